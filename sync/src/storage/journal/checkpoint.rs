@@ -184,12 +184,13 @@ impl Shared {
         }
         {
             let mut layers = self.layers_mut();
-            // The old view first: it keeps pages of the base from being used again.
-            layers.base = None;
-            layers.base = Some(self.base.snapshot()?);
+            layers.renew_base(&*self.base)?;
             layers.frozen = None;
         }
-        lock(&self.checkpoints).frozen = None;
+        // A writer may have frozen the next layer already.
+        lock(&self.checkpoints)
+            .frozen
+            .take_if(|mark| mark == applied);
         let mut log = lock(&self.log);
         log.forget_before(applied.oldest);
         Log::prepare(log);
