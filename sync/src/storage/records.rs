@@ -179,6 +179,15 @@ fn put_prefix(bytes: &mut Vec<u8>, collection: &Collection, prefix: &str) {
 /// # Errors
 /// [`StoreError::Damaged`].
 pub fn decode_key(bytes: &[u8]) -> Result<Key, StoreError> {
+    decode_next_key(bytes, &mut None)
+}
+
+/// The same for one key after another: `last` is the collection of the one before, which most
+/// of them share.
+pub(super) fn decode_next_key(
+    bytes: &[u8],
+    last: &mut Option<Collection>,
+) -> Result<Key, StoreError> {
     let damaged = |detail| StoreError::Damaged {
         table: Table::Entries,
         detail,
@@ -189,8 +198,14 @@ pub fn decode_key(bytes: &[u8]) -> Result<Key, StoreError> {
         .ok_or(damaged("a key has no collection"))?;
     let (collection, name) = bytes.split_at(split);
     let text = |bytes| std::str::from_utf8(bytes).map_err(|_| damaged("a key is not UTF-8"));
-    let collection =
-        Collection::new(text(collection)?).map_err(|_| damaged("a collection's name is wrong"))?;
+    let collection = match last {
+        Some(last) if last.as_str().as_bytes() == collection => last.clone(),
+        _ => {
+            let other = Collection::new(text(collection)?);
+            let other = other.map_err(|_| damaged("a collection's name is wrong"))?;
+            last.insert(other).clone()
+        }
+    };
     Key::new(collection, text(&name[1..])?).map_err(|_| damaged("a key's name is wrong"))
 }
 

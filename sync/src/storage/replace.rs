@@ -141,6 +141,7 @@ pub fn rows_after(
     };
     let from = after.map(next).unwrap_or_default();
     let to = upto.map(next);
+    let mut collection = None;
     state::each(
         reader,
         Table::Entries,
@@ -148,7 +149,7 @@ pub fn rows_after(
         to.as_deref(),
         |key, record| {
             Ok(take(
-                records::decode_key(key)?,
+                records::decode_next_key(key, &mut collection)?,
                 records::decode_entry(record),
             ))
         },
