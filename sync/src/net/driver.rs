@@ -257,8 +257,7 @@ impl Driver {
 
     async fn turn(&mut self, turn: &mut Turn, batch: &mut Batch) {
         if turn.broken {
-            let disk = self.disk.clone();
-            match disk.within(|| self.replica.reload(&*self.storage)) {
+            match self.reload() {
                 Ok(()) => turn.broken = false,
                 Err(error) => {
                     turn.again = std::mem::take(&mut batch.inputs);
@@ -327,7 +326,7 @@ impl Driver {
             }
             Err(error) => {
                 turn.again = about_links;
-                turn.broken = disk.within(|| self.replica.reload(&*self.storage)).is_err();
+                turn.broken = self.reload().is_err();
                 self.failed(turn, batch, &error);
             }
         }
@@ -338,6 +337,17 @@ impl Driver {
             // Who asked may have gone away.
             let _ = published.send(());
         }
+    }
+
+    /// Goes back to what the store holds, after it has failed.
+    fn reload(&mut self) -> Result<(), StoreError> {
+        // The replica gives up a snapshot that it was taking over.
+        self.storage.set_filling(false);
+        let disk = self.disk.clone();
+        disk.within(|| self.replica.reload(&*self.storage))?;
+        // What failed in its very last step may be there all the same.
+        self.hub.0.skip_to(self.replica.feed().head);
+        Ok(())
     }
 
     /// Makes durable what was staged, and returns what is to be done then. `pushes`: some are

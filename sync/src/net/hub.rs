@@ -159,6 +159,15 @@ impl Hub {
         }
     }
 
+    /// The feed has come up to `head`. If not all of that was told, who is live is sent there.
+    pub(super) fn skip_to(&self, head: u64) {
+        let mut state = lock(&self.state);
+        if state.head < head {
+            state.pass_over(&Watched::from_iter([]));
+            state.head = head;
+        }
+    }
+
     /// Notes that somebody watches a collection, or all, for as long as the result is there.
     pub(super) fn interest(self: &Arc<Self>, collection: Option<Collection>) -> Interest {
         let mut state = lock(&self.state);

@@ -28,6 +28,8 @@ enum Fault {
     Full,
     /// A write does not return while it is so.
     Stuck,
+    /// A write fails in its very last step, and is there.
+    Kept,
 }
 
 impl FaultyDisk {
@@ -52,6 +54,10 @@ impl Storage for FaultyDisk {
         let stuck = |fault: &mut Fault| *fault == Fault::Stuck;
         let fault = self.fault.lock().unwrap();
         let fault = *self.changed.wait_while(fault, stuck).unwrap();
+        if fault == Fault::Kept {
+            let failed = StoreError::Io(io::ErrorKind::Other.into());
+            return self.store.write(work).and(Err(failed));
+        }
         self.store.write(&mut |writer| match work(writer)? {
             Finish::Commit if fault == Fault::Full => {
                 Err(StoreError::Full(io::ErrorKind::StorageFull.into()))
@@ -162,4 +168,25 @@ async fn writes_that_come_while_the_disk_is_busy_share_one_commit() {
     let commits = disk.commits.load(Ordering::SeqCst) - before;
     // Whichever came first may have gone alone.
     assert!(commits <= 3, "{commits} commits for {WRITERS} writes");
+}
+
+#[tokio::test]
+async fn watchers_hear_of_a_write_that_failed_and_is_there_all_the_same() {
+    let (disk, node) = alone(PATIENCE);
+    let mut watch = node.handle.watch(None, "", None).unwrap();
+    let writes = async {
+        // By then the watcher has found nothing, and waits to be told.
+        write(&node, put("before", "1")).await.unwrap();
+        disk.set(Fault::Kept);
+        write(&node, put("kept", "1")).await.unwrap_err();
+        disk.set(Fault::None);
+        write(&node, put("after", "1")).await.unwrap();
+    };
+    let watches = async {
+        for name in ["before", "kept", "after"] {
+            let seen = timeout(PATIENCE, watch.next()).await.unwrap().unwrap();
+            assert_eq!(seen.item.change.key.name(), name);
+        }
+    };
+    tokio::join!(watches, writes);
 }
