@@ -20,6 +20,7 @@ mod failing_disk;
 mod full_disk;
 mod kills;
 mod readers;
+mod snapshots;
 mod stuck_disk;
 mod syncs;
 mod world;

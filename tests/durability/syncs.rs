@@ -92,7 +92,8 @@ async fn comes_back(world: &mut World, ledger: &Ledger) {
     assert!(taken, "it takes no writes: {:?}", ledger.answers());
 }
 
-fn kill_at(nth: u32, file: Option<PathBuf>) -> SyncFault {
+/// A kill at the N-th sync of a thread, of this file or of any.
+pub(crate) fn kill_at(nth: u32, file: Option<PathBuf>) -> SyncFault {
     SyncFault {
         calls: Calls::All,
         fault: Fault::Kill,

@@ -11,6 +11,7 @@
 //! A failure that the disk does report is noted here too, until something could be
 //! written again.
 
+use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -100,7 +101,11 @@ impl Disk {
         let mut failure = self.failure();
         let since = failure.as_ref().map(|failure| failure.since);
         *failure = Some(DiskFailure {
-            full: matches!(error, StoreError::Full(_)),
+            full: match error {
+                // Found out too late to refuse a write without a trace; the remedy is the same.
+                StoreError::Io(error) => matches!(error.kind(), StorageFull | QuotaExceeded),
+                other => matches!(other, StoreError::Full(_)),
+            },
             reason: chain(error),
             since: since.unwrap_or(now),
             last: now,

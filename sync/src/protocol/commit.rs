@@ -11,8 +11,8 @@ use crate::storage::{Storage, StoreError};
 /// be done now that it is durable.
 ///
 /// # Errors
-/// [`StoreError`]: nothing was changed. The writes among `inputs` have failed and
-/// must be answered so; other inputs are made good by the protocol.
+/// [`StoreError`]: the replica is as its store has it. The writes among `inputs` have
+/// failed and must be answered so; other inputs are made good by the protocol.
 pub fn commit(
     replica: &mut Replica,
     storage: &dyn Storage,

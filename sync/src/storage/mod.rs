@@ -10,8 +10,8 @@
 //! Contract of a transaction: when [`Storage::write`] has returned `Ok`, everything
 //! it wrote survives the loss of the process and of power; when it has returned
 //! `Err`, readers see nothing of it, unless the disk failed in the very last step: then
-//! the whole of it may come back with the next opening. Readers see whole transactions
-//! only.
+//! the whole of it may come back with the next opening, also that of a file which is opened
+//! anew because it has failed. Readers see whole transactions only.
 
 mod ahead;
 pub(crate) mod chunks;
@@ -245,8 +245,8 @@ pub trait Storage: Send + Sync {
     /// The second half: makes durable what was staged, if anything was.
     ///
     /// # Errors
-    /// [`StoreError`] when the medium fails: readers see nothing of it, but all of it may
-    /// come back with the next opening.
+    /// [`StoreError`] when the medium fails: all of it may be there or none, now or after the
+    /// next opening.
     fn settle(&self) -> Result<(), StoreError> {
         Ok(())
     }
@@ -256,8 +256,8 @@ pub trait Storage: Send + Sync {
         false
     }
 
-    /// Says whether a snapshot is taken over: much comes at once that nobody reads yet. A matter
-    /// of speed alone.
+    /// Says whether a snapshot is taken over: much comes at once that nobody reads yet. All is
+    /// as durable as ever, but a full disk may be found out only by [`Storage::settle`].
     fn set_filling(&self, _fills: bool) {}
 }
 

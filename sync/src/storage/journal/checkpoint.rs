@@ -72,6 +72,17 @@ impl Shared {
         }
     }
 
+    /// Waits until the base has all that is in memory, unless it fails.
+    pub(super) fn wait_until_brought(&self) {
+        let mut checkpoints = lock(&self.checkpoints);
+        while checkpoints.failed.is_none() && !self.layers().are_empty() {
+            checkpoints.wanted = true;
+            self.changed.notify_all();
+            let waited = self.changed.wait_timeout(checkpoints, LOOK_INTERVAL);
+            (checkpoints, _) = waited.unwrap_or_else(std::sync::PoisonError::into_inner);
+        }
+    }
+
     /// Hands what is in memory to the thread, unless it has something or there is
     /// nothing.
     ///
@@ -204,11 +215,8 @@ impl Shared {
             Err(StoreError::Full(_)) => Some(Failure::Full),
             Err(_) => Some(Failure::Other),
         };
-        if checkpoints.failed.is_none() {
-            let layers = self.layers();
-            if layers.frozen.is_none() && layers.active.is_empty() {
-                checkpoints.wanted = false;
-            }
+        if checkpoints.failed.is_none() && self.layers().are_empty() {
+            checkpoints.wanted = false;
         }
         self.changed.notify_all();
     }

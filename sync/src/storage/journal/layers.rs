@@ -73,7 +73,8 @@ impl Batch {
         })
     }
 
-    fn rows(&self, table: Table) -> &Rows {
+    /// The changes of one table.
+    pub(super) fn rows(&self, table: Table) -> &Rows {
         &self.tables[table.index()]
     }
 }

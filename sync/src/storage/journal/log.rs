@@ -26,10 +26,19 @@ pub(super) struct Log {
     oldest: u64,
     next_seq: u64,
     record: Vec<u8>,
-    /// What the record that was written last says, until it is durable.
-    pub(super) staged: Option<Batch>,
+    /// That record was not made durable, and may be found at the next opening all the same.
+    in_doubt: bool,
+    /// The last transaction, until it is durable.
+    pub(super) staged: Option<Staged>,
     /// Why it is not, where somebody else tried to make it so.
     pub(super) failed: Option<StoreError>,
+}
+
+/// A transaction between its two halves.
+pub(super) struct Staged {
+    pub(super) changes: Batch,
+    /// It has no record, and is to go straight into the base.
+    pub(super) through: bool,
 }
 
 /// The segment that is written to.
@@ -84,6 +93,7 @@ impl Log {
             oldest: if applied.is_some() { oldest } else { id },
             next_seq: seq + 1,
             record: Vec::new(),
+            in_doubt: false,
             staged: None,
             failed: None,
         };
@@ -100,6 +110,11 @@ impl Log {
         self.next_seq - 1
     }
 
+    /// Whether an opening might replay a record that never counted.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.in_doubt
+    }
+
     /// Writes a transaction's record, in the place of one that was not made durable.
     pub(super) fn write(&mut self, changes: &Batch) -> Result<(), StoreError> {
         if self.current.doomed {
@@ -107,6 +122,7 @@ impl Log {
         }
         let current = &mut self.current;
         segment::encode_record(&current.key, self.next_seq, changes, &mut self.record)?;
+        self.in_doubt = true;
         // A part of it may be there after a failure; the next record takes its place.
         current
             .segment
@@ -125,6 +141,7 @@ impl Log {
         }
         current.length += self.record.len() as u64;
         self.next_seq += 1;
+        self.in_doubt = false;
         self.record.shrink_to(1024 * 1024);
         Ok(())
     }

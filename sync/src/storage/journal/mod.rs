@@ -10,11 +10,11 @@
 //! ([`checkpoint`]), where rows that changed often are written once and pages that
 //! hold many rows are copied once. This is how PostgreSQL, SQLite (in WAL mode) and
 //! every LSM tree do it; redb stays the sorted base, with its checksums and its
-//! atomic commits.
+//! atomic commits. What a snapshot brings goes straight into the file ([`through`]).
 //!
 //! Opening replays the records that the file lacks: some megabytes at most.
 //!
-//! What can fail, and what then:
+//! What can fail on the way by the journal, and what then:
 //! - The journal cannot be written: the transaction has not happened. Room on the disk
 //!   that comes back is used at once.
 //! - Its sync fails: what the kernel kept is unknown, so that part of the journal is
@@ -26,8 +26,8 @@
 //! - A torn record at the very end is what a crash leaves: it was never acknowledged and
 //!   is dropped. Damage anywhere else is told as such: nothing is dropped in silence.
 //!
-//! Lock order: `log`, then `layers`; `log`, then the segment that it makes ahead. A reader
-//! holds `layers` shared while it reads, so reads are pages, not walks over everything.
+//! Lock order: `log`, `checkpoints`, `layers`; `log`, then the segment that it makes ahead. A
+//! reader holds `layers` shared while it reads, so reads are pages, not walks over everything.
 
 mod checkpoint;
 #[cfg(any(test, fuzzing))]
@@ -39,15 +39,17 @@ mod rows;
 mod segment;
 #[cfg(test)]
 mod tests;
+mod through;
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
 use self::checkpoint::Checkpoints;
 use self::layers::{Batch, View};
-use self::log::Log;
+use self::log::{Log, Staged};
 use self::medium::{Directory, Medium};
 use super::records;
 use super::{
@@ -89,6 +91,8 @@ struct Shared {
     checkpoints: Mutex<Checkpoints>,
     /// A checkpoint has ended, or one is wanted.
     changed: Condvar,
+    /// A snapshot is taken over.
+    filling: AtomicBool,
 }
 
 /// What readers see: the newer layers hide the older ones.
@@ -153,6 +157,7 @@ impl JournaledStorage {
             }),
             checkpoints: Mutex::default(),
             changed: Condvar::new(),
+            filling: AtomicBool::new(false),
         });
         let checkpointer = {
             let shared = shared.clone();
@@ -234,11 +239,26 @@ impl Storage for JournaledStorage {
     }
 
     fn set_filling(&self, fills: bool) {
+        self.shared.filling.store(fills, Ordering::Relaxed);
         self.shared.base.set_filling(fills);
     }
 }
 
 impl Layers {
+    /// Whether the base has all that is committed.
+    fn are_empty(&self) -> bool {
+        self.frozen.is_none() && self.active.is_empty()
+    }
+
+    /// Takes a view of the base as it is now.
+    fn renew_base(&mut self, base: &dyn Base) -> Result<(), StoreError> {
+        // The old one first: it keeps pages from being used again, and a base that has failed
+        // from being opened anew.
+        self.base = None;
+        self.base = Some(base.snapshot()?);
+        Ok(())
+    }
+
     fn read_with(
         &self,
         work: &mut dyn FnMut(&dyn Reader) -> Result<(), StoreError>,
@@ -260,6 +280,9 @@ impl Shared {
         &self,
         work: &mut dyn FnMut(&mut dyn Writer) -> Result<Finish, StoreError>,
     ) -> Result<(), StoreError> {
+        if self.is_filling() {
+            self.wait_until_brought();
+        }
         self.wait_for_room()?;
         let mut log = lock(&self.log);
         // Of somebody who has not come to it yet, and who is to be told.
@@ -283,16 +306,29 @@ impl Shared {
                 Finish::Commit => transaction.changes,
             }
         };
-        log.write(&changes)?;
-        log.staged = Some(changes);
+        let through = self.writes_through(&log);
+        if !through {
+            log.write(&changes)?;
+        }
+        log.staged = Some(Staged { changes, through });
         Ok(())
     }
 
     /// Makes durable what was staged, and shows it to readers.
     fn settle(&self, log: &mut Log) -> Result<(), StoreError> {
-        let Some(changes) = log.staged.take() else {
+        let Some(Staged { changes, through }) = log.staged.take() else {
             return Ok(());
         };
+        if through {
+            if self.write_through(&changes).is_ok() {
+                return Ok(());
+            }
+            log.write(&changes).map_err(|error| match error {
+                // Too late to refuse it without a trace.
+                StoreError::Full(error) => StoreError::Io(error),
+                other => other,
+            })?;
+        }
         log.sync()?;
         let full = {
             let mut layers = self.layers_mut();
@@ -321,9 +357,7 @@ impl Shared {
             let mut layers = self.layers_mut();
             // Of several readers that failed together, the first has done it.
             if self.base.has_failed() || layers.base.is_none() {
-                // A base can be opened once only: first let go of it.
-                layers.base = None;
-                layers.base = self.base.snapshot().ok();
+                let _ = layers.renew_base(&*self.base);
             }
         }
         outcome

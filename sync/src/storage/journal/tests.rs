@@ -1,4 +1,5 @@
 mod power_loss;
+mod through;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -222,6 +223,8 @@ struct FailingBase {
     base: MemoryStorage,
     /// Transactions from now on until it does.
     fault: Arc<Mutex<Option<u32>>>,
+    /// It fails in its very last step, and is there all the same.
+    keeps: bool,
     /// Every transaction panics.
     panics: Arc<AtomicBool>,
 }
@@ -242,6 +245,9 @@ impl Storage for FailingBase {
         let mut fault = self.fault.lock().unwrap();
         let fails = *fault == Some(0);
         *fault = fault.and_then(|transactions| transactions.checked_sub(1));
+        if fails && self.keeps {
+            return self.base.write(work).and(Err(StoreError::NotRun));
+        }
         self.base.write(&mut |writer| match work(writer)? {
             Finish::Commit if fails => Err(StoreError::NotRun),
             finish => Ok(finish),
@@ -315,6 +321,8 @@ enum Step {
     /// The first half of a write; the other comes with the next, if it does.
     Stage(Vec<(u8, Option<u8>)>),
     Checkpoint,
+    /// A snapshot begins or ends.
+    Filling(bool),
     Fault(u32, Fault),
     /// So many transactions from now one of the base fails.
     BaseFault(u32),
@@ -336,6 +344,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => proptest::collection::vec(row.clone(), 1..4).prop_map(Step::SlowWrite),
         2 => proptest::collection::vec(row, 1..4).prop_map(Step::Stage),
         1 => Just(Step::Checkpoint),
+        2 => any::<bool>().prop_map(Step::Filling),
         2 => (0..6_u32, fault).prop_map(|(after, fault)| Step::Fault(after, fault)),
         1 => (0..4_u32).prop_map(Step::BaseFault),
         1 => any::<u64>().prop_map(Step::PowerLoss),
@@ -368,7 +377,7 @@ proptest! {
         let mut staged: Option<Model> = None;
         for step in steps {
             match step {
-                Step::Fault(..) | Step::BaseFault(_) => {}
+                Step::Fault(..) | Step::BaseFault(_) | Step::Filling(_) => {}
                 Step::PowerLoss(_) | Step::Kill => in_doubt = staged.take().or(in_doubt),
                 _ => {
                     if let Some(after) = staged.take() {
@@ -419,6 +428,7 @@ proptest! {
                 }
                 // It may fail on a disk that is broken.
                 Step::Checkpoint => drop(storage.checkpoint()),
+                Step::Filling(fills) => storage.set_filling(fills),
                 Step::Fault(after, fault) => disk.break_after(after, fault),
                 Step::BaseFault(after) => *base.fault.lock().unwrap() = Some(after),
                 Step::PowerLoss(seed) => {

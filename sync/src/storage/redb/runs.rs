@@ -43,9 +43,9 @@ const PAGES_MAX: usize = if cfg!(test) { 16 } else { 4096 };
 
 /// Pages of a run at most. Longer ones gain little, and on some systems lose again; ...
 const RUN_PAGES: usize = if cfg!(test) { 8 } else { 16 };
-/// ... but past the cache each is a wait for the disk, ...
-const DIRECT_RUN_PAGES: usize = 256;
-/// ... which shorter ones are not worth.
+/// ... past the cache, the syncs of whoever else uses the disk wait behind each; ...
+const DIRECT_RUN_PAGES: usize = 32;
+/// ... and each is a wait for the disk, which shorter ones are not worth.
 const DIRECT_RUN_PAGES_MIN: usize = 16;
 
 /// Pages to a piece of memory.

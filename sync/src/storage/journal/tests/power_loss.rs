@@ -225,6 +225,12 @@ fn work(seed: u64, rounds: u64) -> Machine {
         if round % 2 == 0 {
             drop(storage);
             storage = machine.open().unwrap();
+            // Some that go straight into the file; the journal goes on over them.
+            storage.set_filling(true);
+            for _ in 0..2 {
+                machine.commit(&storage, &mut random);
+            }
+            storage.set_filling(false);
         }
     }
     drop(storage);
