@@ -32,9 +32,9 @@ use crate::codec::{self, Hello, Lane, PROTOCOL};
 use crate::model::PeerId;
 use crate::protocol::Message;
 
-/// Messages queued for one peer and lane at most. A pull has a few chunks under way;
-/// vectors and acknowledgements make good for those that are dropped.
-const QUEUE_MAX: usize = 64;
+/// Messages queued for one peer and lane at most: more than the window of a snapshot, and the
+/// answers to it. Vectors and acknowledgements make good for those that are dropped.
+const QUEUE_MAX: usize = 192;
 /// Pauses between attempts to connect: the first, and the longest.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
@@ -103,6 +103,8 @@ struct Link {
     status: Arc<Mutex<LinkStatus>>,
     /// By which the ring knows the live lane.
     reader: Arc<AtomicU64>,
+    /// The session of the last chunk of a snapshot that was queued.
+    snapshot: Arc<AtomicU64>,
     /// The peer can be reached again.
     back: Arc<Notify>,
     tasks: [JoinHandle<()>; 2],
@@ -134,6 +136,9 @@ impl Links {
     pub(super) fn send(&self, peer: &PeerId, message: Message) {
         let links = self.lock();
         let Some(link) = links.get(peer) else { return };
+        if let Message::SnapshotChunk(chunk) = &message {
+            link.snapshot.store(chunk.session, Ordering::Relaxed);
+        }
         let queue = match message {
             Message::PullChunk(_) | Message::SnapshotChunk(_) => &link.bulk,
             _ => &link.live,
@@ -237,15 +242,19 @@ impl Link {
             reader: reader.clone(),
             back: back.clone(),
         };
+        let snapshot = Arc::new(AtomicU64::new(0));
         let tasks = [
             shared.runtime.spawn(task.run_live(live_queue)),
-            shared.runtime.spawn(bulk_task.run_bulk(bulk_queue)),
+            shared
+                .runtime
+                .spawn(bulk_task.run_bulk(bulk_queue, snapshot.clone())),
         ];
         Self {
             live,
             bulk,
             status,
             reader,
+            snapshot,
             back,
             tasks,
         }
@@ -405,7 +414,10 @@ impl LinkTask {
     }
 
     /// Sends the chunks of pulls, over a connection that is there while there are any.
-    async fn run_bulk(self, mut queue: mpsc::Receiver<Message>) {
+    ///
+    /// Of snapshots, only those of the latest session. On a slow link the asker would give that
+    /// one up, too, while it waits behind the window of one that it has given up, and so for ever.
+    async fn run_bulk(self, mut queue: mpsc::Receiver<Message>, snapshot: Arc<AtomicU64>) {
         while let Some(first) = queue.recv().await {
             let (_reader, writer) = match self.connect(Lane::Bulk).await {
                 Ok(halves) => halves,
@@ -416,10 +428,14 @@ impl LinkTask {
                     continue;
                 }
             };
-            let mut writer = BufWriter::with_capacity(64 * 1024, writer);
+            let mut writer = BufWriter::with_capacity(16 * 1024, writer);
             let mut next = Some(first);
             while let Some(message) = next {
-                let sent = self.send_message(&mut writer, &message).await;
+                let latest = snapshot.load(Ordering::Relaxed);
+                let sent = match &message {
+                    Message::SnapshotChunk(chunk) if chunk.session != latest => Ok(()),
+                    message => self.send_message(&mut writer, message).await,
+                };
                 let flushed = match sent {
                     Ok(()) if queue.is_empty() => within(SEND_TIMEOUT, writer.flush()).await,
                     other => other,

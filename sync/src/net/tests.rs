@@ -3,6 +3,7 @@
 mod cursors;
 mod disk;
 mod lanes;
+mod links;
 mod sessions;
 mod settled;
 mod tree;

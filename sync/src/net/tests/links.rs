@@ -1,0 +1,69 @@
+//! What is sent of all that is queued for a peer.
+
+use tokio::io::DuplexStream;
+use tokio::sync::mpsc;
+
+use super::*;
+use crate::model::{Timestamp, VersionVector};
+use crate::net::incoming::{Greeting, read_body, read_hello, read_length};
+use crate::net::links::Links;
+use crate::net::ring::Ring;
+use crate::protocol::{Message, SnapshotChunk};
+
+/// Hands the far end of each connection to the test.
+struct FarEnds(mpsc::Sender<DuplexStream>);
+
+impl Connector for FarEnds {
+    fn connect<'c>(&'c self, _: &'c Peer) -> Connecting<'c> {
+        Box::pin(async {
+            let (near, far) = tokio::io::duplex(1024);
+            self.0.send(far).await.map_err(io::Error::other)?;
+            Ok(Box::new(near) as Box<dyn Stream>)
+        })
+    }
+}
+
+fn chunk(session: u64) -> Message {
+    Message::SnapshotChunk(Box::new(SnapshotChunk {
+        session,
+        index: 0,
+        after: None,
+        upto: Some(key("k")),
+        documents: Vec::new(),
+        vector: VersionVector::default(),
+        claim: VersionVector::default(),
+        floor: Timestamp::default(),
+        end: None,
+    }))
+}
+
+#[tokio::test]
+async fn a_snapshot_does_not_wait_behind_one_that_was_given_up() {
+    let (far_ends, mut opened) = mpsc::channel(2);
+    let (cluster, node) = ("c".to_owned(), "n1".to_owned());
+    let links = Links::new(
+        Greeting { cluster, node },
+        Arc::new(FarEnds(far_ends)),
+        mpsc::channel(1).0,
+        Ring::new(1024),
+        tokio::runtime::Handle::current(),
+    );
+    let (id, address) = (PeerId::new("n2"), address(2));
+    let peer = Peer { id, address };
+    links.set_peers(vec![peer.clone()], &[peer.id.clone()].into());
+    for session in [1, 1, 1, 2] {
+        links.send(&peer.id, chunk(session));
+    }
+    let (mut bulk, mut hello) = loop {
+        let mut far = opened.recv().await.unwrap();
+        let hello = read_hello(&mut far).await.unwrap();
+        if hello.lane == Lane::Bulk {
+            break (far, hello);
+        }
+    };
+    hello.node = "n2".to_owned();
+    bulk.write_all(&codec::encode_hello(&hello)).await.unwrap();
+    let length = read_length(&mut bulk, 1024).await.unwrap().unwrap();
+    let frame = read_body(&mut bulk, length).await.unwrap();
+    assert_eq!(codec::decode_message(&frame), Ok(chunk(2)));
+}
