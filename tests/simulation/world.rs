@@ -330,7 +330,9 @@ impl World {
             tombstone_age: self.options.tombstone_age,
             absent_max: self.options.absent_max,
             snapshot_from: self.options.snapshot_from,
+            snapshot_window: 32,
             index_bytes: 1_000,
+            index_rows: self.options.chunk_changes.div_ceil(2),
             // Some documents are larger, with several writes.
             piece_bytes: 200,
             standing_every: self.options.standing_every,

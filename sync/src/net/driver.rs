@@ -15,13 +15,15 @@
 //! so. They get it first, and join the commit ([`FEW_WRITES`]). Where processors are free, that
 //! takes no time; where they are not, a commit less is time for writes.
 //!
-//! A node that takes over a snapshot is asked for nothing yet, and a sync costs it as much as
-//! dozens of documents. So there all that peers send waits for more of it, and for longer: an
-//! acknowledgement that somebody waits for comes some milliseconds later.
+//! A node that takes over a snapshot is asked for nothing yet, and a commit costs it as much as
+//! hundreds of documents. So there all that peers send waits for more of it, and for longer: an
+//! acknowledgement that somebody waits for comes some tens of milliseconds later.
 //!
 //! While a snapshot is on its way, in either direction, another thread waits for the disk, and
 //! this one goes on: it reads and sends what peers want of a snapshot, or decodes what has come
-//! of one. For a few writes alone the hop between threads would cost more than it gains.
+//! of one. For a few writes alone the hop between threads would cost more than it gains. Before
+//! each chunk that it reads, whoever waits for the processor gets it: the thread that is to ask
+//! the disk, and those that answer clients. So a snapshot is served in the time that they leave.
 //!
 //! When the store fails, the writes of the batch are answered so, the replica goes
 //! back to what is on disk, and the thread goes on: a full disk refuses writes, and
@@ -35,6 +37,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::{timeout, timeout_at};
@@ -65,10 +68,10 @@ const GATHER_FROM: u64 = 4;
 /// ... for so long after it, what peers push waits for more. The timer rounds it up.
 const GATHER_TIME: Duration = Duration::from_millis(1);
 /// While a snapshot is taken over, what peers send waits for so long, ...
-const FILL_GATHER_TIME: Duration = Duration::from_millis(10);
-/// ... or until so many chunks of it are there: a third of those that are under way at once, so
-/// that others come while these are taken over.
-const FILL_GATHER_CHUNKS: usize = 10;
+const FILL_GATHER_TIME: Duration = Duration::from_millis(20);
+/// ... or until so many bytes of it are there: half of what is under way at once, so that the
+/// other half comes while this is taken over.
+const FILL_GATHER_BYTES: usize = 4 * 1024 * 1024;
 /// How often the status is published at most.
 const STATUS_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the thread waits after the store has failed and could not be read again.
@@ -165,8 +168,8 @@ struct Batch {
     published: Vec<oneshot::Sender<()>>,
     /// How many messages are in it with which peers push changes.
     pushes: usize,
-    /// How many chunks of a snapshot.
-    chunks: usize,
+    /// How much of a snapshot.
+    snapshot_bytes: usize,
     /// There is something else in it, or something is due.
     urgent: bool,
     stop: bool,
@@ -202,7 +205,7 @@ impl Driver {
     }
 
     /// Waits for something to do and takes all there is, up to [`BATCH_MAX`] and
-    /// [`FILL_GATHER_CHUNKS`]; while much comes from peers, also what they send in the next
+    /// [`FILL_GATHER_BYTES`]; while much comes from peers, also what they send in the next
     /// moment.
     async fn gather(&mut self, turn: &mut Turn) -> Batch {
         let mut batch = Batch {
@@ -212,24 +215,28 @@ impl Driver {
         };
         let elapsed = self.began.elapsed();
         let status_due = turn.published.duration_since(self.began) + STATUS_INTERVAL;
-        let mut deadline = self.replica.next_deadline();
+        let due = self.replica.next_deadline();
+        let mut deadline = due;
         if turn.unpublished {
             deadline = deadline.min(status_due);
         }
         if turn.broken {
             deadline = elapsed + RELOAD_PAUSE;
         }
-        match timeout(deadline.saturating_sub(elapsed), self.commands.recv()).await {
-            Ok(Some(command)) => {
+        match self.first(deadline.saturating_sub(elapsed)).await {
+            Ok(command) => {
                 turn.unpublished = true;
                 turn.take(command, &mut batch);
             }
-            Ok(None) => batch.stop = true,
-            Err(_) => batch.urgent = true,
+            Err(TryRecvError::Disconnected) => batch.stop = true,
+            Err(TryRecvError::Empty) => batch.urgent = true,
         }
-        let gather_until = turn.gather_until.min(self.began + deadline);
+        let gather_until = turn.gather_until.min(self.began + due);
         let mut has_yielded = false;
-        while batch.inputs.len() < BATCH_MAX && batch.chunks < FILL_GATHER_CHUNKS && !batch.stop {
+        while batch.inputs.len() < BATCH_MAX
+            && batch.snapshot_bytes < FILL_GATHER_BYTES
+            && !batch.stop
+        {
             match self.next(&batch, gather_until).await {
                 Some(command) => turn.take(command, &mut batch),
                 None if !has_yielded && FEW_WRITES.contains(&batch.writes.len()) => {
@@ -241,6 +248,21 @@ impl Driver {
         }
         batch.inputs.push(Input::Tick);
         batch
+    }
+
+    /// The first command for a batch, if one comes in time.
+    async fn first(&mut self, patience: Duration) -> Result<Command, TryRecvError> {
+        // A timer takes a millisecond, also one that is due: longer than a step of a snapshot.
+        if patience.is_zero() && self.replica.moves_snapshot() {
+            return self.commands.try_recv().or_else(|_| {
+                thread::yield_now();
+                self.commands.try_recv()
+            });
+        }
+        match timeout(patience, self.commands.recv()).await {
+            Ok(command) => command.ok_or(TryRecvError::Disconnected),
+            Err(_) => Err(TryRecvError::Empty),
+        }
     }
 
     /// The next command for a batch: one that is there, or comes while the batch may wait.
@@ -359,14 +381,19 @@ impl Driver {
         pushes: bool,
     ) -> Result<Vec<Output>, StoreError> {
         let disk = self.disk.clone();
-        if self.replica.moves_snapshot() && disk.within(|| self.storage.is_staged()) {
+        let has_work = self.replica.takes_over() || self.replica.serves_snapshot();
+        if has_work && disk.within(|| self.storage.is_staged()) {
             let storage = self.storage.clone();
             let settling = spawn_blocking(move || storage.settle());
             let settled = disk.while_awaiting(async {
                 loop {
                     // What was said goes out first: pushes, and then what was read.
                     yield_now().await;
-                    if settling.is_finished() || !self.replica.serves_snapshot() {
+                    let serves = self.replica.serves_snapshot();
+                    if serves && !settling.is_finished() {
+                        thread::yield_now();
+                    }
+                    if !serves || settling.is_finished() {
                         break settling.await;
                     }
                     self.serve(turn);
@@ -498,7 +525,7 @@ impl Turn {
         };
         match message {
             Some(Message::Push { .. }) => batch.pushes += 1,
-            Some(Message::SnapshotChunk(_)) => batch.chunks += 1,
+            Some(Message::SnapshotChunk(chunk)) => batch.snapshot_bytes += chunk.weight(),
             _ => batch.urgent = true,
         }
         let input = match command {

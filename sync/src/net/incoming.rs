@@ -19,6 +19,7 @@ use crate::codec::{
     self, DecodeError, FRAME_BYTES_MAX, HELLO_BYTES_MAX, Hello, LENGTH_BYTES, Lane, PROTOCOL,
 };
 use crate::model::PeerId;
+use crate::protocol::Message;
 
 /// How long a peer may take to greet.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -186,6 +187,11 @@ impl Incoming {
                 .map_err(|_| silent())??;
             drop(arrives);
             let message = codec::decode_message_of(&frame.into()).map_err(invalid)?;
+            if matches!(message, Message::SnapshotChunk(_)) {
+                // The thread that stores those before it comes first: then the next are decoded
+                // while it waits for the disk, also where both share a processor.
+                std::thread::yield_now();
+            }
             let command = Command::Message {
                 peer: peer.clone(),
                 message,

@@ -92,9 +92,14 @@ pub struct Config {
     pub absent_max: Duration,
     /// Who lacks so many writes, and most of all there are, takes over a snapshot.
     pub snapshot_from: u64,
+    /// Chunks of a snapshot that may be under way without an answer; fewer where they are
+    /// larger than the usual 64 KiB.
+    pub snapshot_window: usize,
     /// Memory for the dots of what a snapshot has brought, before they go to their index. Each
     /// time that they do, about all rows are written that have been before.
     pub index_bytes: usize,
+    /// Rows of that index that one transaction writes at most.
+    pub index_rows: usize,
     /// How often it tells how it stands, in intervals of vectors; beyond a full mesh one peer
     /// at a time, and the more seldom the longer its roster.
     pub standing_every: u32,
@@ -140,7 +145,9 @@ impl Default for Config {
             tombstone_age: Duration::from_secs(24 * 3600),
             absent_max: Duration::from_secs(7 * 24 * 3600),
             snapshot_from: 50_000,
-            index_bytes: 16 * 1024 * 1024,
+            snapshot_window: 128,
+            index_bytes: 48 * 1024 * 1024,
+            index_rows: 4096,
             standing_every: 10,
             early_pause: Duration::from_secs(60),
             mesh: Mesh::default(),

@@ -45,6 +45,7 @@ use std::time::Duration;
 
 use super::pieces::{in_pieces, weight_of};
 use super::settle::STEP_BYTES;
+use super::window::Window;
 use super::{Config, Message, Now, Output, Replica};
 use crate::model::document::{Document, Part, Write};
 use crate::model::{Delta, Dot, Key, PeerId, Timestamp, VersionVector};
@@ -60,11 +61,17 @@ const STEP: usize = 1024;
 /// How far ahead of this node's wall clock the floor of a server may be, in milliseconds.
 const FLOOR_AHEAD_MS: u64 = 24 * 3600 * 1000;
 
-/// Bytes of a chunk at most, about. Writes of clients wait while one is read.
-const CHUNK_BYTES: usize = 128 * 1024;
+/// Bytes of a chunk, about. Writes of clients wait while one is read: it should take no longer
+/// than a quick disk takes for a sync.
+const CHUNK_BYTES: usize = 64 * 1024;
 
-/// How many chunks of a snapshot take the place of one of a pull.
-const CHUNKS: usize = 8;
+/// Bytes of a chunk for each origin, where that is more: its vectors must not cost more than its
+/// documents.
+const CHUNK_BYTES_PER_ORIGIN: usize = 2 * 1024;
+
+/// Bytes of chunks that wait to be taken over, beyond which the rest is asked for anew. More
+/// than a window, since pieces are answered before their document is whole.
+const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// A part of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -104,8 +111,7 @@ pub(super) struct ServingSnapshot {
     /// something, after a crash, that the asker has from it.
     admitted: bool,
     next_index: u64,
-    /// Chunks that may be sent.
-    wanted: usize,
+    window: Window,
     /// Those of a large document that are made, and not sent yet.
     made: VecDeque<SnapshotChunk>,
 }
@@ -157,22 +163,16 @@ impl Replica {
             claim: None,
             admitted: false,
             next_index: 0,
-            wanted: self.snapshot_window(),
+            window: Window::new(self.config.snapshot_window, CHUNK_BYTES),
             made: VecDeque::new(),
         });
     }
 
-    /// Chunks of a snapshot that may be under way without an answer.
-    fn snapshot_window(&self) -> usize {
-        self.config.pull_window.saturating_mul(CHUNKS)
-    }
-
     /// One chunk has been taken in, and another may be sent.
     pub(super) fn want_more_snapshot(&mut self, now: Now, peer: &PeerId, session: u64) {
-        let most = self.snapshot_window();
         let mut found = self.snapshots.iter_mut();
         if let Some(one) = found.find(|one| one.peer == *peer && one.session == session) {
-            one.wanted = most.min(one.wanted + 1);
+            one.window.answered();
             one.deadline = now.elapsed + self.config.pull_timeout;
         }
     }
@@ -200,7 +200,6 @@ impl Replica {
         self.snapshots[at..].rotate_left(1);
         let at = self.snapshots.len() - 1;
         let one = &mut self.snapshots[at];
-        one.wanted -= 1;
         let (peer, session) = (one.peer.clone(), one.session);
         if one.made.is_empty() {
             match read_on(&self.config, one.after.as_ref(), reader) {
@@ -219,6 +218,7 @@ impl Replica {
         };
         chunk.index = one.next_index;
         one.next_index += 1;
+        one.window.sent(chunk.weight());
         if chunk.end.is_some() {
             self.snapshots.swap_remove(at);
             self.counters.snapshots_served += 1;
@@ -235,7 +235,6 @@ impl Replica {
         mut chunk: SnapshotChunk,
         writer: &mut dyn Writer,
     ) -> Result<(), StoreError> {
-        let window = self.snapshot_window();
         let pull = self
             .pulling
             .as_mut()
@@ -249,7 +248,9 @@ impl Replica {
         let follows = pull.next_index == chunk.index && from == chunk.after.as_ref();
         let can_write = is_possible(chunk.floor, now);
         let ended = pull.last.is_some();
-        let expected = !ended && follows && pull.parts.len() <= window;
+        let has_room = pull.parts.len() <= self.config.snapshot_window
+            && pull.parts.iter().map(SnapshotChunk::weight).sum::<usize>() <= WAITING_BYTES_MAX;
+        let expected = !ended && follows && has_room;
         if !expected || !chunk.is_sound() || !can_write || !pull.put_together(&mut chunk) {
             self.abandon_pull(now);
             return Ok(());
@@ -529,7 +530,7 @@ impl Replica {
 
 impl ServingSnapshot {
     fn is_due(&self) -> bool {
-        self.admitted && self.wanted > 0
+        self.admitted && self.window.is_open()
     }
 
     /// Makes the chunks of what was read: one, or some pieces and the rest.
@@ -592,7 +593,9 @@ fn read_on(
     after: Option<&Key>,
     reader: &dyn Reader,
 ) -> Result<ReadOn, StoreError> {
-    let chunk_bytes = config.chunk_bytes.min(CHUNK_BYTES);
+    let vector = state::vector(reader)?;
+    let chunk_bytes = CHUNK_BYTES.max(CHUNK_BYTES_PER_ORIGIN * vector.iter().count());
+    let chunk_bytes = chunk_bytes.min(config.chunk_bytes);
     let (mut documents, mut bytes, mut whole) = (Vec::new(), 0, true);
     entries_after(reader, after, None, &mut |key, record| {
         let writes = record.document.into_writes();
@@ -614,7 +617,7 @@ fn read_on(
     Ok(ReadOn {
         documents,
         whole,
-        vector: state::vector(reader)?,
+        vector,
         settled: storage::settlement(reader)?,
     })
 }
@@ -633,12 +636,15 @@ fn goes_on_counting(write: &Write, known: &VersionVector) -> bool {
 }
 
 impl SnapshotChunk {
-    /// About how many bytes its documents take in a frame; never less than they do.
+    /// About how many bytes its documents and vectors take; never less than they do in a frame.
     pub fn weight(&self) -> usize {
+        const RANGE_BYTES: usize = 64;
+        let origins = self.vector.iter().chain(self.claim.iter());
+        let ranges: usize = origins.map(|(_, set)| set.ranges().count()).sum();
         let weight = |(key, writes): &(Key, Vec<Write>)| -> usize {
             writes.iter().map(|write| weight_of(key, write)).sum()
         };
-        self.documents.iter().map(weight).sum()
+        RANGE_BYTES * ranges + self.documents.iter().map(weight).sum::<usize>()
     }
 
     /// Whether it has but some of the writes of a document.
@@ -663,3 +669,6 @@ impl SnapshotChunk {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -305,7 +305,8 @@ impl Replica {
             self.indexing = Some(indexing);
             return Ok(());
         }
-        for _ in 0..self.config.chunk_changes.div_ceil(2) {
+        let mut bytes = 0;
+        for _ in 0..self.config.index_rows {
             let Some((origin, row, dots)) = indexing.next_row() else {
                 self.settled.dirty = true;
                 self.settled.unindexed = match indexing.complete {
@@ -323,8 +324,12 @@ impl Replica {
             let row = records::encode_dots_row(origin, row);
             writer.change(Table::Dots, &row, &mut |row| {
                 indexing.fill_row(dots.clone(), row);
+                bytes += row.len();
             })?;
             self.changed = true;
+            if bytes >= STEP_BYTES {
+                break;
+            }
         }
         self.indexing = Some(indexing);
         Ok(())

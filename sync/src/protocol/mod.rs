@@ -56,6 +56,7 @@ mod standing;
 mod tree;
 mod waiting;
 mod watched;
+mod window;
 
 pub use commit::{commit, finish, serve, stage, write_requests};
 pub use config::{Config, Policies, Policy};

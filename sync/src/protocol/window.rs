@@ -1,0 +1,62 @@
+//! How much of a snapshot is under way: chunks that were sent and are not answered yet.
+//!
+//! Bounded by number and by bytes. Many small chunks keep the asker busy; but a chunk with one
+//! large document is many times as large as others, and as many of those would fill its memory.
+
+use std::collections::VecDeque;
+
+/// The chunks under way. An answer names none of them, and counts for the oldest.
+#[derive(Clone, Debug)]
+pub(super) struct Window {
+    /// The bytes of each, the oldest first.
+    unanswered: VecDeque<usize>,
+    chunks_max: usize,
+    bytes_max: usize,
+}
+
+impl Window {
+    /// For so many chunks of the usual size.
+    pub(super) fn new(chunks_max: usize, chunk_bytes: usize) -> Self {
+        Self {
+            unanswered: VecDeque::new(),
+            chunks_max,
+            bytes_max: chunks_max.saturating_mul(chunk_bytes),
+        }
+    }
+
+    /// Whether another may be sent, however large it is.
+    pub(super) fn is_open(&self) -> bool {
+        self.unanswered.len() < self.chunks_max
+            && self.unanswered.iter().sum::<usize>() < self.bytes_max
+    }
+
+    pub(super) fn sent(&mut self, bytes: usize) {
+        self.unanswered.push_back(bytes);
+    }
+
+    /// An answer for nothing makes no room.
+    pub(super) fn answered(&mut self) {
+        self.unanswered.pop_front();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How many of a size are sent until it closes.
+    fn fill(window: &mut Window, bytes: usize) -> usize {
+        std::iter::from_fn(|| window.is_open().then(|| window.sent(bytes))).count()
+    }
+
+    #[test]
+    fn the_larger_the_chunks_the_fewer_are_under_way_but_one_at_least() {
+        for (bytes, expected) in [(0, 8), (100, 8), (300, 3), (10_000, 1)] {
+            let mut window = Window::new(8, 100);
+            window.answered();
+            assert_eq!(fill(&mut window, bytes), expected, "{bytes}");
+            window.answered();
+            assert_eq!(fill(&mut window, bytes), 1, "{bytes}");
+        }
+    }
+}
