@@ -131,6 +131,20 @@ impl Balancer {
         entry.map(|entry| Picked::new(entry, self.shared.queue.as_ref()))
     }
 
+    /// Picks the endpoint `id` whatever its health and admission; `None` if it is unknown or at its concurrency limit.
+    pub(crate) fn pick_pinned(&self, id: &EndpointId) -> Option<Picked> {
+        let roster = self.lock_roster();
+        let entry = roster.entry(id)?;
+        let limit = self.shared.config.in_flight_max.unwrap_or(u64::MAX);
+        let has_capacity = entry.learned.counters.in_flight.value() < limit;
+        has_capacity.then(|| Picked::new(Arc::clone(entry), self.shared.queue.as_ref()))
+    }
+
+    /// Whether `id` is one of the endpoints.
+    pub(crate) fn knows(&self, id: &EndpointId) -> bool {
+        self.lock_roster().entry(id).is_some()
+    }
+
     /// Where requests wait while no endpoint may take more; `None` if they may take any number.
     pub(crate) fn queue(&self) -> Option<&Queue> {
         self.shared.queue.as_deref()

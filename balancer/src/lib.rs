@@ -11,6 +11,7 @@
 //!   `queue.rs` (who waits while all are full).
 //! - `retry/`: whether a failed request may be sent again: idempotency, attempts, a budget. Pure.
 //! - `routes.rs`: rules of their own for some paths. Pure.
+//! - [`WriteGate`] (`gate.rs`): pins writes to one endpoint and holds their responses until they are replicated.
 //! - `http1/`: HTTP/1 as bytes: which of them are one message with one meaning. Pure.
 //! - [`probe`]: asks one app over HTTP whether it is well, and publishes the answer.
 //! - [`Proxy`] (`proxy/`): the data plane. Sockets and threads.
@@ -27,6 +28,7 @@ mod endpoint;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
+mod gate;
 mod health;
 mod http1;
 mod load;
@@ -52,11 +54,12 @@ pub use config::{Config, EjectionConfig, OutlierConfig, OverloadConfig};
 pub use config::{PoolConfig, ProxyConfig, RetryConfig, StallConfig, Timeouts};
 pub use endpoint::{Admission, Endpoint, EndpointId, Refusal};
 pub use error::{BindError, StartError};
+pub use gate::{GateFuture, WriteGate, WritePermit};
 pub use health::EjectionReason;
 pub use preference::{Preference, UnknownPreference};
 pub use proxy::{AffinityKeys, Drained, Proxy, RunningProxy};
 pub use retry::BudgetConfig;
-pub use routes::{HashKey, Repeat, RouteConfig, Routes, SpreadRule, UnknownHashKey};
+pub use routes::{Access, HashKey, Repeat, RouteConfig, Routes, SpreadRule, UnknownHashKey};
 pub use snapshot::EndpointSnapshot;
 pub use strategy::{Spread, Strategy, UnknownStrategy};
 pub use target::{Connect, Connecting, HttpVersion, Stream, Target, Way};

@@ -109,6 +109,11 @@ impl Roster {
         &self.members
     }
 
+    pub(crate) fn entry(&self, id: &EndpointId) -> Option<&Arc<Entry>> {
+        let mut entries = self.members.iter().map(|member| &member.entry);
+        entries.find(|entry| entry.endpoint.id == *id)
+    }
+
     /// Replaces the endpoints. What was learned about those that stay, which are of the same id and
     /// target, is kept. Of several with one id the first counts.
     pub(crate) fn replace(&mut self, endpoints: Vec<Endpoint>) {

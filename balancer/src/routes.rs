@@ -32,6 +32,8 @@ pub struct RouteConfig {
     pub response_head: Option<Duration>,
     /// Which requests may be sent again after a failure.
     pub repeat: Repeat,
+    /// Whether the requests are reads or writes. By default the method decides.
+    pub access: Option<Access>,
 }
 
 impl RouteConfig {
@@ -43,8 +45,19 @@ impl RouteConfig {
             hash: None,
             response_head: None,
             repeat: Repeat::default(),
+            access: None,
         }
     }
+}
+
+/// Whether a request passes the [`crate::WriteGate`]. Unless its route says otherwise, a request with a safe method
+/// (RFC 9110, 9.2.1) is a read and any other is a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
+pub enum Access {
+    /// It may run on any endpoint.
+    Read,
+    /// It may change the database.
+    Write,
 }
 
 /// Which requests may be sent again when an endpoint failed that may have carried them out.

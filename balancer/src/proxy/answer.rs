@@ -23,6 +23,7 @@ use super::recipient::Recipient;
 use super::trace::RequestId;
 use super::transfer::{self, Trouble, WayOut};
 use super::worker::Worker;
+use super::writes::Write;
 use crate::balancer::{FailureKind, Outcome, Picked};
 use crate::http1::{Body, Framing, Keep, Response, Room, Unfit};
 
@@ -79,6 +80,8 @@ pub(super) struct Answer<'a> {
     pub(super) limit: Duration,
     /// How long the client waits for it, if it has said so.
     pub(super) time_left: Option<Duration>,
+    /// Set if the response must be held until it is replicated.
+    pub(super) write: Option<&'a Write<'a>>,
     /// What the response passes through that is no socket, if anything.
     pub(super) bridge: Option<&'a Bridge>,
 }
@@ -142,13 +145,19 @@ impl Answer<'_> {
                     self.write(client, &buffer.bytes()[..length]).await?;
                     buffer.consume(length);
                 }
-                Step::Switched(length) => {
+                Step::Switched(mut length) => {
+                    if let Some(write) = self.write {
+                        length += self.hold(write, &mut buffer).await?;
+                    }
                     self.write(client, &buffer.bytes()[..length]).await?;
                     buffer.consume(length);
                     return Ok(Answered::Switched(buffer));
                 }
             }
         };
+        if let Some(write) = self.write {
+            self.hold(write, &mut buffer).await?;
+        }
         self.progress.is_answered.set(true);
         self.write(client, buffer.bytes()).await?;
         if !head.body.is_done() {
@@ -159,6 +168,18 @@ impl Answer<'_> {
             idle_max: head.idle_max,
             client_closes: head.client_closes,
         })
+    }
+
+    /// Holds the head at the front of `buffer` until the write is replicated. Returns the number of bytes added to it.
+    async fn hold(&self, write: &Write<'_>, buffer: &mut Buffer) -> Result<usize, AnswerError> {
+        const PENDING: &[u8] = b"Basic-Replication: pending\r\n";
+        let replicated = write.replicated(self.picked.id()).await;
+        if replicated.map_err(AnswerError::Client)? {
+            return Ok(0);
+        }
+        let status_line = buffer.bytes().iter().take_while(|byte| **byte != b'\n');
+        buffer.insert(status_line.count() + 1, PENDING);
+        Ok(PENDING.len())
     }
 
     /// Reads on until there is a head, of which a part may have come since it was `begun`.

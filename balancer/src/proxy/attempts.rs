@@ -14,7 +14,8 @@ use super::problem::{Failure, Unanswered};
 use super::recipient::Recipient;
 use super::wishes::Wishes;
 use super::worker::Worker;
-use crate::balancer::{Ask, Outcome, Picked};
+use super::writes::Write;
+use crate::balancer::{Ask, Outcome, Picked, Prospect};
 use crate::endpoint::EndpointId;
 use crate::metrics::ProxyMetrics;
 use crate::queue::{Needs, Queue};
@@ -40,6 +41,8 @@ pub(super) struct Attempt<'a> {
     pub(super) limit: Duration,
     /// How long the client waits, if it has said so.
     pub(super) time_left: Option<Duration>,
+    /// Set if the response must be held until it is replicated.
+    pub(super) write: Option<&'a Write<'a>>,
 }
 
 /// Why an attempt brought no response.
@@ -76,11 +79,16 @@ struct Search<'a> {
     wishes: &'a Wishes,
     request: retry::Request,
     tried: &'a [EndpointId],
+    /// The only endpoint that will do, for a pinned write.
+    writer: Option<&'a EndpointId>,
 }
 
 impl Search<'_> {
     fn pick(&self, now: Instant, stay: Option<&EndpointId>) -> Option<Picked> {
         let (worker, wishes) = (self.worker, self.wishes);
+        if let Some(writer) = self.writer {
+            return worker.balancer.pick_pinned(writer);
+        }
         worker.balancer.next_attempt(Ask {
             now,
             tried: self.tried,
@@ -94,7 +102,10 @@ impl Search<'_> {
 
     /// Whether there may be one, be it when it has room.
     fn has_hope(&self) -> bool {
-        self.worker.balancer.has_others(self.tried)
+        match self.writer {
+            Some(writer) => self.worker.balancer.knows(writer),
+            None => self.worker.balancer.has_others(self.tried),
+        }
     }
 
     /// Picks one at `now`, if one has room.
@@ -120,10 +131,14 @@ impl Search<'_> {
         };
         let config = &worker.config;
         if config.timeouts.queue.is_zero() || worker.metrics.waiting.value() >= config.queue_max {
-            return Err(Failure::Overload);
+            // Writes that fill the queue must not shed reads for which other endpoints have capacity.
+            let may_pass = worker.gate.is_some() && self.writer.is_none();
+            let picked = may_pass.then(|| self.pick(now, self.wishes.stay.as_ref()));
+            let picked = picked.flatten().ok_or(Failure::Overload)?;
+            return Ok(Next { picked, at: now });
         }
         let _waiting = Waiting::new(&worker.metrics);
-        let needs = if self.tried.is_empty() {
+        let needs = if self.tried.is_empty() && self.writer.is_none() {
             Needs::Any
         } else {
             Needs::Some
@@ -203,36 +218,77 @@ pub(super) async fn attempt_until_answered<A: Asker>(
     let mut attempts = Attempts::default();
     let mut via = Via::PooledOrNew;
     let mut tried = Vec::new();
-    let first = Search {
-        worker,
-        patience,
-        wishes,
-        request,
-        tried: &[],
-    };
-    let next = match first.find(begin) {
-        Some(next) => next,
-        None => Box::pin(first.wait(begin, wishes.timeout, asker.client())).await?,
-    };
-    let Next {
-        mut picked,
-        at: mut now,
-    } = next;
+    let gate = worker
+        .gate
+        .as_deref()
+        .filter(|_| worker.guide.is_write(wishes));
+    let write = gate.map(|gate| Box::new(Write::new(gate, patience)));
+    let write = write.as_deref();
+    let mut now = begin;
+    // The endpoint to try again, after a stale connection.
+    let mut same = None;
+    let mut last_failure: Option<Box<(Unanswered, Prospect)>> = None;
     loop {
-        let left = time_left(now);
+        let mut writer = None;
+        if let Some(write) = write {
+            writer = write.admit(time_left(Instant::now())).await?;
+            now = Instant::now();
+        }
+        let pinned = write.zip(writer.as_ref());
+        let next = {
+            let search = Search {
+                worker,
+                patience,
+                wishes,
+                request,
+                tried: &tried,
+                writer: writer.as_ref(),
+            };
+            match same.take().or_else(|| search.find(now)) {
+                Some(next) => Ok(next),
+                None => Box::pin(search.wait(now, time_left(now), asker.client())).await,
+            }
+        };
+        let Next { picked, at } = match (next, pinned) {
+            (Ok(next), _) => next,
+            (Err(Failure::NoEndpoint), Some((write, writer))) => {
+                if time_left(now) == Some(Duration::ZERO) {
+                    return Err(Failure::Deadline);
+                }
+                if !write.awaits_failover(now) {
+                    let detail =
+                        format!("the writer {writer} is not a known server; try again shortly");
+                    return Err(Failure::NoWriter(detail));
+                }
+                write.back_off(asker.client()).await?;
+                continue;
+            }
+            // The previous attempt's error is more useful to the client.
+            (Err(failure @ (Failure::NoEndpoint | Failure::Overload | Failure::HalfClosed)), _) => {
+                return Err(last_failure.map_or(failure, |last| Failure::Unanswered(last.0)));
+            }
+            (Err(failure), _) => return Err(failure),
+        };
+        if let Some(last) = last_failure.take() {
+            last.1.add_retry();
+            count_retry(worker, wishes);
+        }
+        let left = time_left(at);
         if left == Some(Duration::ZERO) {
             return Err(Failure::Deadline);
         }
         // With nobody left to go to, waiting is all that is left.
-        let may_leave = attempts.may_repeat(request, &worker.config.retry)
+        let may_leave = pinned.is_none()
+            && attempts.may_repeat(request, &worker.config.retry)
             && (tried.is_empty() || has_others(worker, &tried, &picked));
         let this = Attempt {
             picked: &picked,
-            began: now,
+            began: at,
             via,
             may_leave,
             limit,
             time_left: left,
+            write,
         };
         let (failed, error) = match asker.attempt(this).await {
             Ok(brought) => return Ok((brought, picked)),
@@ -240,48 +296,40 @@ pub(super) async fn attempt_until_answered<A: Asker>(
             Err(AttemptError::Endpoint(failed, error)) => (failed, error),
         };
         now = Instant::now();
-        let decision = after_failure(worker, now, failed, request, &mut attempts);
+        let decision = match pinned {
+            // A failover is limited by time, not by the number of attempts.
+            Some((write, _)) if !failed.sent && !failed.reused => write
+                .awaits_failover(now)
+                .then_some(Decision::Elsewhere)
+                .ok_or(retry::Refused::AttemptsSpent),
+            _ => after_failure(worker, now, failed, request, &mut attempts),
+        };
         if decision == Ok(Decision::SamePlaceNewConnection) {
             via = Via::New;
             picked.prospect().add_retry();
             count_retry(worker, wishes);
+            // A write's next permit may name another endpoint.
+            same = write.is_none().then_some(Next { picked, at: now });
             continue;
         }
         let outcome = Outcome::Failed(failed.kind, &error);
         worker.balancer.record(now, &picked, outcome);
-        let endpoint = picked.id().clone();
-        tried.push(endpoint.clone());
-        // Its place is another's while this request waits for one.
-        let left_behind = picked.prospect();
-        drop(picked);
-        let another = Search {
-            tried: &tried,
-            ..first
+        let unanswered = Unanswered {
+            endpoint: picked.id().clone(),
+            kind: failed.kind,
+            error,
+            refused: decision.err(),
         };
-        let next = match decision {
-            Ok(_) => match another.find(now) {
-                Some(next) => Ok(next),
-                None => Box::pin(another.wait(now, time_left(now), asker.client())).await,
-            },
-            Err(_) => Err(Failure::NoEndpoint),
-        };
-        match next {
-            Ok(next) => {
-                Next { picked, at: now } = next;
-                via = Via::PooledOrNew;
-                left_behind.add_retry();
-                count_retry(worker, wishes);
-            }
-            // Of more use to whoever reads it is how the last attempt failed.
-            Err(Failure::NoEndpoint | Failure::Overload | Failure::HalfClosed) => {
-                return Err(Failure::Unanswered(Unanswered {
-                    endpoint,
-                    kind: failed.kind,
-                    error,
-                    refused: decision.err(),
-                }));
-            }
-            Err(failure) => return Err(failure),
+        if decision.is_err() {
+            return Err(Failure::Unanswered(unanswered));
+        }
+        last_failure = Some(Box::new((unanswered, picked.prospect())));
+        via = Via::PooledOrNew;
+        if let Some((write, _)) = pinned {
+            drop(picked);
+            write.back_off(asker.client()).await?;
+        } else {
+            tried.push(picked.id().clone());
         }
     }
 }

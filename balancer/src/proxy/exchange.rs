@@ -158,6 +158,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             may_leave,
             limit,
             time_left,
+            write,
         } = attempt;
         let worker = self.worker;
         if worker.journal.is_some() {
@@ -198,6 +199,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             may_leave,
             limit,
             time_left,
+            write,
             bridge: upstream.bridge.as_ref(),
         };
         let answered = if request.body_kept {

@@ -10,7 +10,7 @@
 //! (`tunnel.rs`). One task drives both sockets, so that nothing is handed from one to another. What is
 //! changed in heads is in `headers.rs` and `trace.rs`; what a client is told when nothing comes back, in
 //! `problem.rs`; what is written down of it all, in `access_log.rs`. What leads a request
-//! to one endpoint rather than another is in `wishes.rs` and `affinity.rs`.
+//! to one endpoint rather than another is in `wishes.rs`, `affinity.rs` and `writes.rs`.
 //!
 //! A client that speaks HTTP/2 has many requests at once. Each goes the same way, and a call of gRPC by
 //! HTTP/2 to its endpoint as well (`http2/`). One that speaks TLS is served behind that (`secure.rs`).
@@ -45,6 +45,7 @@ mod upload;
 mod upstream;
 mod wishes;
 mod worker;
+mod writes;
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -65,6 +66,7 @@ use self::guests::Guests;
 use crate::balancer::Balancer;
 use crate::config::ProxyConfig;
 use crate::error::{BindError, StartError};
+use crate::gate::WriteGate;
 use crate::metrics::{ProxyMetrics, RouteCounters};
 use crate::routes::Routes;
 
@@ -93,6 +95,7 @@ pub struct Proxy {
     local_addr: SocketAddr,
     balancer: Balancer,
     config: ProxyConfig,
+    gate: Option<Arc<dyn WriteGate>>,
 }
 
 impl Proxy {
@@ -113,7 +116,15 @@ impl Proxy {
             local_addr,
             balancer,
             config,
+            gate: None,
         })
+    }
+
+    /// Passes every write through `gate`.
+    #[must_use]
+    pub fn with_write_gate(mut self, gate: Arc<dyn WriteGate>) -> Self {
+        self.gate = Some(gate);
+        self
     }
 
     /// Where it listens; with the port that was given out if none was asked for.
@@ -171,6 +182,7 @@ impl Proxy {
                 metrics: Arc::clone(&running.metrics),
                 lifecycle: observer.clone(),
                 log: log.clone(),
+                gate: self.gate.clone(),
                 routes: routes.clone(),
                 permits: Arc::clone(&permits),
                 guests: Arc::clone(&guests),

@@ -9,6 +9,7 @@ use http::StatusCode;
 use serde_json::json;
 
 use super::headers;
+use super::patience::Interrupt;
 use super::trace::RequestId;
 use crate::balancer::FailureKind;
 use crate::endpoint::EndpointId;
@@ -33,6 +34,9 @@ pub(super) enum Failure {
     /// There is nothing to send it to.
     #[error("no server is available: none is known, or all were taken out; try again shortly")]
     NoEndpoint,
+    /// The write gate refused the request, or named a writer that is not an endpoint.
+    #[error("{0}")]
+    NoWriter(String),
     /// As many requests are in flight as are allowed, in all or at every endpoint.
     #[error(
         "all servers are busy: as many requests are under way as are allowed; try again shortly"
@@ -67,11 +71,21 @@ impl Failure {
         match self {
             Failure::Stopped | Failure::ClientLeft | Failure::HalfClosed => {}
             Failure::Loop => metrics.loops.add_one(),
-            Failure::NoEndpoint => metrics.no_endpoint.add_one(),
+            Failure::NoEndpoint | Failure::NoWriter(_) => metrics.no_endpoint.add_one(),
             Failure::Overload => metrics.shed.add_one(),
             Failure::Unanswered(_) | Failure::Deadline => metrics.failed.add_one(),
             Failure::BodyStalled(_) => metrics.refused.add_one(RefusalReason::BodyTimeout),
             Failure::BodyRefused(_) => metrics.refused.add_one(RefusalReason::Body),
+        }
+    }
+}
+
+/// For waits that are limited only by the client's deadline.
+impl From<Interrupt> for Failure {
+    fn from(interrupt: Interrupt) -> Self {
+        match interrupt {
+            Interrupt::Overdue => Self::Deadline,
+            Interrupt::Lifecycle => Self::Stopped,
         }
     }
 }
@@ -261,9 +275,11 @@ impl From<Failure> for Problem {
     fn from(failure: Failure) -> Self {
         let (status, retry) = match &failure {
             Failure::Loop => (StatusCode::LOOP_DETECTED, false),
-            Failure::NoEndpoint | Failure::Overload | Failure::HalfClosed | Failure::Stopped => {
-                (StatusCode::SERVICE_UNAVAILABLE, true)
-            }
+            Failure::NoEndpoint
+            | Failure::NoWriter(_)
+            | Failure::Overload
+            | Failure::HalfClosed
+            | Failure::Stopped => (StatusCode::SERVICE_UNAVAILABLE, true),
             Failure::BodyStalled(_) => (StatusCode::REQUEST_TIMEOUT, false),
             Failure::BodyRefused(_) | Failure::ClientLeft => (StatusCode::BAD_REQUEST, false),
             Failure::Deadline => (StatusCode::GATEWAY_TIMEOUT, false),

@@ -10,7 +10,7 @@ use super::affinity::Affinity;
 use crate::endpoint::EndpointId;
 use crate::http1::{Field, Request};
 use crate::retry;
-use crate::routes::{HashKey, Repeat, Route, Routes, path_of};
+use crate::routes::{Access, HashKey, Repeat, Route, Routes, path_of};
 use crate::strategy::{Spread, seed};
 
 /// What is to be respected when an endpoint is picked, and waited for.
@@ -22,6 +22,8 @@ pub(super) struct Wishes {
     pub(super) spread: Option<Arc<Spread>>,
     /// The endpoint at which the client stays.
     pub(super) stay: Option<EndpointId>,
+    /// The method is safe (RFC 9110, 9.2.1).
+    pub(super) is_safe: bool,
     /// The cookie that says so is to be replaced.
     pub(super) is_stay_old: bool,
     /// Requests with the same one are to meet the same endpoint.
@@ -68,6 +70,7 @@ impl Guide {
         Wishes {
             route: rule.and_then(|rule| rule.route),
             spread: rule.and_then(|rule| rule.spread.clone()),
+            is_safe: matches!(request.method, "GET" | "HEAD" | "OPTIONS" | "TRACE"),
             is_stay_old: stay.as_ref().is_some_and(|stay| stay.is_old),
             stay: stay.map(|stay| stay.endpoint),
             key: told.map_or(client, seed),
@@ -78,6 +81,12 @@ impl Guide {
     /// The configured rule that holds for a request with these wishes.
     pub(super) fn route(&self, wishes: &Wishes) -> Option<&Route> {
         self.routes.at(wishes.route)
+    }
+
+    /// Whether the request may change the database.
+    pub(super) fn is_write(&self, wishes: &Wishes) -> bool {
+        let access = self.route(wishes).and_then(|route| route.config.access);
+        access.map_or(!wishes.is_safe, |access| access == Access::Write)
     }
 
     /// Whether to carry a request out twice does what to carry it out once does.

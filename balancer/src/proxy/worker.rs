@@ -36,6 +36,7 @@ use super::trace::Randoms;
 use super::wishes::{Guide, Wishes};
 use crate::balancer::{Balancer, Outcome, Picked};
 use crate::config::ProxyConfig;
+use crate::gate::WriteGate;
 use crate::http1::{HeadRefusal, Request};
 use crate::metrics::ProxyMetrics;
 use crate::retry::RetryBudget;
@@ -52,6 +53,7 @@ pub(super) struct Context {
     pub(super) lifecycle: watch::Receiver<Lifecycle>,
     pub(super) log: Option<AccessLog>,
     pub(super) routes: Routes,
+    pub(super) gate: Option<Arc<dyn WriteGate>>,
     /// One for each connection that may be open.
     pub(super) permits: Arc<Semaphore>,
     pub(super) guests: Arc<Guests>,
@@ -77,6 +79,7 @@ pub(super) struct Worker {
     pub(super) journal: Option<RefCell<Journal>>,
     pub(super) hop: Hop,
     pub(super) guide: Guide,
+    pub(super) gate: Option<Arc<dyn WriteGate>>,
     /// Ids need not be secret, only different.
     random: RefCell<SmallRng>,
 }
@@ -87,6 +90,7 @@ impl Worker {
         let budget = RetryBudget::new(Instant::now(), &config.retry.budget);
         Self {
             balancer: context.balancer.clone(),
+            gate: context.gate.clone(),
             metrics: Arc::clone(&context.metrics),
             sweep: Rc::new(Sweep::new()),
             buffers: Rc::default(),

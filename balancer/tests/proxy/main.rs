@@ -21,3 +21,4 @@ mod shutdown;
 mod strictness;
 mod targets;
 mod upgrades;
+mod writes;

@@ -106,11 +106,18 @@ impl Asker for &Call<'_> {
         let response = self.send(&place, &attempt, reused).await?;
         self.upload.forget();
         let (parts, body) = response.into_parts();
-        let head = self
+        let mut head = self
             .response_head(&parts, picked)
             .map_err(|unfit| failed(FailureKind::Malformed, true, reused, unfit.to_string()))?;
         let (now, status) = (Instant::now(), parts.status.as_u16());
         worker.record_answer(now, picked, attempt.began, &self.wishes, status);
+        if let Some(write) = attempt.write {
+            let replicated = write.replicated(picked.id()).await;
+            if !replicated.map_err(AttemptError::Client)? {
+                head.headers_mut()
+                    .insert("basic-replication", HeaderValue::from_static("pending"));
+            }
+        }
         Ok((head.map(|()| body), place))
     }
 
@@ -199,10 +206,7 @@ impl Call<'_> {
 
 /// The client has no more time, or the proxy stops.
 fn interrupted(interrupt: Interrupt) -> AttemptError {
-    AttemptError::Client(match interrupt {
-        Interrupt::Overdue => Failure::Deadline,
-        Interrupt::Lifecycle => Failure::Stopped,
-    })
+    AttemptError::Client(interrupt.into())
 }
 
 fn failed(kind: FailureKind, sent: bool, reused: bool, error: String) -> AttemptError {

@@ -1,0 +1,30 @@
+//! The interface through which database replication routes writes and holds their responses.
+
+use std::fmt::Debug;
+use std::pin::Pin;
+
+use crate::endpoint::EndpointId;
+
+/// A future returned by a gate or a permit. It is polled on a proxy worker and may be dropped at any time.
+pub type GateFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// Decides when and where a write may run. See [`crate::Access`] for which requests are writes.
+pub trait WriteGate: Debug + Send + Sync {
+    /// Admits one attempt of a write. It may wait, for example during a handover, but must bound that wait.
+    ///
+    /// An error becomes the `detail` of a 503 response.
+    fn admit(&self) -> GateFuture<'_, Result<Box<dyn WritePermit>, String>>;
+}
+
+/// Permission for one attempt of a write.
+///
+/// The proxy drops it once [`WritePermit::replicated`] returns, the attempt fails or the client disconnects.
+pub trait WritePermit: Send + Sync {
+    /// The only endpoint that may receive the write, whatever its health. `None` balances as usual.
+    fn writer(&self) -> Option<&EndpointId>;
+
+    /// Waits, for a bounded time, until the commits of `served_by` are readable on every serving node.
+    ///
+    /// The response head is held meanwhile. On `false` it gets the header `Basic-Replication: pending`.
+    fn replicated<'a>(&'a self, served_by: &'a EndpointId) -> GateFuture<'a, bool>;
+}

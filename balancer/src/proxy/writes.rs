@@ -1,0 +1,94 @@
+//! The waits that a [`WriteGate`] adds to a write: for admission, for a reachable writer, and for replication.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use super::patience::{Lane, Patience};
+use super::problem::Failure;
+use super::recipient::Recipient;
+use crate::endpoint::EndpointId;
+use crate::gate::{WriteGate, WritePermit};
+
+/// Delay between two attempts of a pinned write.
+const BACKOFF: Duration = Duration::from_millis(50);
+
+/// How long an unsent write waits for a reachable writer.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// One write, across all of its attempts.
+pub(super) struct Write<'a> {
+    gate: &'a dyn WriteGate,
+    patience: &'a Patience,
+    permit: Cell<Option<Box<dyn WritePermit>>>,
+    /// When the writer was first found unreachable.
+    unreachable_since: Cell<Option<Instant>>,
+}
+
+impl<'a> Write<'a> {
+    pub(super) fn new(gate: &'a dyn WriteGate, patience: &'a Patience) -> Self {
+        Self {
+            gate,
+            patience,
+            permit: Cell::new(None),
+            unreachable_since: Cell::new(None),
+        }
+    }
+
+    /// Obtains the permit for the next attempt, and returns the endpoint that it is pinned to.
+    pub(super) async fn admit(
+        &self,
+        time_left: Option<Duration>,
+    ) -> Result<Option<EndpointId>, Failure> {
+        // A handover waits for the previous permit.
+        self.permit.set(None);
+        let limit = time_left.unwrap_or(Duration::MAX);
+        let admitted = self
+            .patience
+            .within(Lane::Response, limit, self.gate.admit());
+        let permit = admitted.await?.map_err(Failure::NoWriter)?;
+        let writer = permit.writer().cloned();
+        self.permit.set(Some(permit));
+        Ok(writer)
+    }
+
+    /// Notes that the writer is unreachable, and returns whether to keep waiting for a failover.
+    pub(super) fn awaits_failover(&self, now: Instant) -> bool {
+        let since = self.unreachable_since.get().unwrap_or(now);
+        self.unreachable_since.set(Some(since));
+        now.saturating_duration_since(since) < FAILOVER_TIMEOUT
+    }
+
+    /// Releases the permit and delays the next attempt. Fails if the client has disconnected meanwhile.
+    pub(super) async fn back_off(
+        &self,
+        client: Option<&mut impl Recipient>,
+    ) -> Result<(), Failure> {
+        self.permit.set(None);
+        let delay = Box::pin(tokio::time::sleep(BACKOFF));
+        self.patience
+            .within(Lane::Response, Duration::MAX, delay)
+            .await?;
+        let Some(client) = client else {
+            return Ok(());
+        };
+        match poll_fn(|cx| Poll::Ready(client.poll_heard(cx))).await {
+            Poll::Ready(Ok(0)) => Err(Failure::HalfClosed),
+            Poll::Ready(Err(_)) => Err(Failure::ClientLeft),
+            Poll::Ready(Ok(_)) | Poll::Pending => Ok(()),
+        }
+    }
+
+    /// Waits for replication and releases the permit. Returns whether replication finished.
+    pub(super) async fn replicated(&self, served_by: &EndpointId) -> Result<bool, Failure> {
+        let Some(permit) = self.permit.take() else {
+            return Ok(false);
+        };
+        let replicated = permit.replicated(served_by);
+        Ok(self
+            .patience
+            .within(Lane::Response, Duration::MAX, replicated)
+            .await?)
+    }
+}
