@@ -1,9 +1,12 @@
 //! The flags: the named ones of the schema, and `--set table.key=value` for every key but those of the families.
 
+use std::fmt;
+
 use super::family;
 use super::layer::{self, Layer};
 use super::origin::Origin;
 use super::problem::Fault;
+use super::redact::redact;
 use super::schema;
 use super::value::Raw;
 
@@ -11,12 +14,21 @@ use super::value::Raw;
 pub(crate) const SET: &str = "--set";
 
 /// One flag as it was given.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct FlagValue {
     /// Its name with the dashes: a flag of the schema such as `--seed`, or `--set`.
     pub flag: String,
     /// Its value. Values of a flag that was repeated are joined by commas.
     pub value: String,
+}
+
+impl fmt::Debug for FlagValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FlagValue")
+            .field("flag", &self.flag)
+            .field("value", &redact(&self.value))
+            .finish()
+    }
 }
 
 /// Reads flags in the order in which they were given; of several for one key the last wins.
@@ -48,11 +60,12 @@ pub(super) fn read(flags: &[FlagValue]) -> Layer {
 fn read_set(argument: &str, layer: &mut Layer) {
     let parts = argument.split_once('=').and_then(|(path, value)| {
         let (table, name) = path.trim().split_once('.')?;
-        Some((table, name, value.trim()))
+        // A URL in place of the key must not be echoed as an unknown key.
+        (!path.contains(':')).then_some((table, name, value.trim()))
     });
     let Some((table, name, value)) = parts else {
         let fault = Fault::MalformedSet {
-            argument: argument.to_owned(),
+            argument: redact(argument),
         };
         return layer.refuse(
             Origin::Flag {

@@ -197,12 +197,12 @@ impl Setting for EventKinds {
     }
 }
 
-fn texts(text: &str) -> Vec<&str> {
+pub(super) fn texts(text: &str) -> Vec<&str> {
     let texts = text.split(',').map(str::trim);
     texts.filter(|item| !item.is_empty()).collect()
 }
 
-fn strings<T: Setting>(value: &Value) -> Result<Vec<&str>, ValueError> {
+pub(super) fn strings<T: Setting>(value: &Value) -> Result<Vec<&str>, ValueError> {
     let array = value
         .as_array()
         .ok_or_else(|| ValueError::wrong_type::<T>(value))?;

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use toml_edit::Value;
-
 use super::check;
+use super::database::DatabaseConfig;
 use super::environment::Environment;
 use super::family::{Family, Named};
 use super::file;
@@ -186,6 +185,16 @@ impl Reader {
                 probes_up: self.required(&schema::APP_PROBES_UP),
                 probes_down: self.required(&schema::APP_PROBES_DOWN),
             },
+            database: DatabaseConfig {
+                url: self.optional(&schema::database::URL),
+                install_url: self.optional(&schema::database::INSTALL_URL),
+                password_file: self.optional(&schema::database::PASSWORD_FILE),
+                topology: self.required(&schema::database::TOPOLOGY),
+                exclude: self.required(&schema::database::EXCLUDE).0,
+                writes: self.required(&schema::database::WRITES),
+                apply_wait: self.required(&schema::database::APPLY_WAIT),
+                require_majority: self.required(&schema::database::REQUIRE_MAJORITY),
+            },
             api: ApiConfig {
                 listen: self.required(&schema::API_LISTEN),
                 watches_max: self.required(&schema::API_WATCHES_MAX),
@@ -272,6 +281,7 @@ impl Reader {
             hash: self.optional(&schema::ROUTE_HASH),
             response_timeout: self.optional(&schema::ROUTE_RESPONSE_TIMEOUT),
             repeat: self.required(&schema::ROUTE_REPEAT),
+            access: self.optional(&schema::ROUTE_ACCESS),
         }
     }
 
@@ -324,10 +334,10 @@ impl Reader {
             ))
         };
         let (value, origin) = last.or_else(default)?;
-        let shown: Value = value.to_toml();
         self.effective.push(Effective {
             key,
-            value: shown,
+            value: value.to_redacted_toml(),
+            unredacted: value.to_toml(),
             origin,
         });
         Some(value)

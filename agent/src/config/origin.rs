@@ -64,7 +64,10 @@ pub struct Origins {
 #[derive(Clone)]
 pub(super) struct Effective {
     pub(super) key: &'static dyn AnyKey,
+    /// For display: secrets are redacted.
     pub(super) value: Value,
+    /// For writing a configuration file.
+    pub(super) unredacted: Value,
     pub(super) origin: Origin,
 }
 

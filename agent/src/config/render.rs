@@ -41,6 +41,7 @@ pub fn default_file() -> String {
 
 impl Loaded {
     /// A configuration file with what is not at its default, and every other key explained in a comment.
+    /// It includes database passwords.
     pub fn to_file(&self) -> String {
         let mut text = comment(
             "Configuration of Basic Agent. Keys in comments are at their default. A variable of the environment goes \
@@ -55,7 +56,7 @@ impl Loaded {
                 });
                 let name = key.id().name;
                 text.push_str(&match set {
-                    Some(effective) => format!("{name} = {}\n", effective.value),
+                    Some(effective) => format!("{name} = {}\n", effective.unredacted),
                     None => format!("# {name} = {}\n", initial(*key)),
                 });
             }

@@ -1,6 +1,6 @@
 //! Routes in the configuration: what may be the path of one, and how its keys are written.
 
-use basic_balancer::{HashKey, Repeat};
+use basic_balancer::{Access, HashKey, Repeat};
 
 use super::address::HealthPath;
 use super::problem::Fault;
@@ -38,4 +38,10 @@ impl Choice for Repeat {
         ("never", Self::Never),
         ("always", Self::Always),
     ];
+}
+
+impl Choice for Access {
+    const EXPECTED: &'static str = "\"read\" or \"write\"";
+    const CHOICES: &'static [(&'static str, Self)] =
+        &[("read", Self::Read), ("write", Self::Write)];
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use basic_balancer::{HashKey, Repeat};
+use basic_balancer::{Access, HashKey, Repeat};
 use basic_sync::model::document::Merge;
 use bytesize::ByteSize;
 use ipnet::IpNet;
@@ -13,6 +13,7 @@ use ipnet::IpNet;
 use crate::peer_port::{CertificateFiles, ClientCertificate};
 
 use super::address::{AppUrl, HealthPath, HostPort};
+use super::database::DatabaseConfig;
 use super::hook::{CommandLine, EventKinds, HooksOn, WebhookUrl};
 use super::log_filter::LogFilter;
 use super::name::{ClusterName, NodeName};
@@ -29,6 +30,8 @@ pub struct Config {
     pub gossip: GossipConfig,
     /// The server beside it.
     pub app: AppConfig,
+    /// That server's database.
+    pub database: DatabaseConfig,
     /// Its HTTP API and page.
     pub api: ApiConfig,
     /// Its proxy for clients.
@@ -360,6 +363,8 @@ pub struct RouteSettings {
     pub response_timeout: Option<Duration>,
     /// Which requests may be sent again after a failure.
     pub repeat: Repeat,
+    /// Whether the requests are reads or writes. By default the method decides.
+    pub access: Option<Access>,
 }
 
 /// The policy of a collection of documents.

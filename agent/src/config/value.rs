@@ -46,6 +46,11 @@ pub(super) trait Setting: Clone + PartialOrd + Send + Sync + 'static {
     fn to_toml(&self) -> Value {
         Value::from(self.to_text())
     }
+
+    /// The value for display, without any secret in it.
+    fn to_redacted_toml(&self) -> Value {
+        self.to_toml()
+    }
 }
 
 /// A type with a few named values.

@@ -146,6 +146,7 @@ pub fn proxy(
         hash: rule.hash.clone(),
         response_head: rule.response_timeout,
         repeat: rule.repeat,
+        access: rule.access,
         ..RouteConfig::new(path)
     });
     settings.routes = routes.collect();

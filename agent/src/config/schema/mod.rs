@@ -5,6 +5,7 @@
 //! families ([`FAMILIES`]) for tables whose names the user chooses.
 
 mod collection;
+pub(super) mod database;
 mod route;
 
 use std::collections::BTreeMap;
@@ -29,7 +30,9 @@ pub(super) use collection::{
     COLLECTION_DOCUMENT_MAX, COLLECTION_HISTORY, COLLECTION_HISTORY_AGE, COLLECTION_MERGE,
     COLLECTION_TTL, COLLECTIONS,
 };
-pub(super) use route::{ROUTE_HASH, ROUTE_REPEAT, ROUTE_RESPONSE_TIMEOUT, ROUTE_STRATEGY, ROUTES};
+pub(super) use route::{
+    ROUTE_ACCESS, ROUTE_HASH, ROUTE_REPEAT, ROUTE_RESPONSE_TIMEOUT, ROUTE_STRATEGY, ROUTES,
+};
 
 /// One key whose values are of type `T`.
 pub(super) struct Key<T: 'static> {
@@ -113,6 +116,14 @@ pub(crate) static KEYS: &[&dyn AnyKey] = &[
     &APP_PROBE_TIMEOUT,
     &APP_PROBES_UP,
     &APP_PROBES_DOWN,
+    &database::URL,
+    &database::INSTALL_URL,
+    &database::PASSWORD_FILE,
+    &database::TOPOLOGY,
+    &database::EXCLUDE,
+    &database::WRITES,
+    &database::APPLY_WAIT,
+    &database::REQUIRE_MAJORITY,
     &API_LISTEN,
     &API_WATCHES_MAX,
     &PROXY_LISTEN,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use basic_balancer::{HashKey, Repeat};
+use basic_balancer::{Access, HashKey, Repeat};
 
 use super::{Initial, Key, KeyId};
 use crate::config::family::Family;
@@ -20,6 +20,7 @@ pub(in crate::config) static ROUTES: Family = Family {
         &ROUTE_HASH,
         &ROUTE_RESPONSE_TIMEOUT,
         &ROUTE_REPEAT,
+        &ROUTE_ACCESS,
     ],
     tables_max: 100,
     check_name: route::check_path,
@@ -66,4 +67,14 @@ pub(in crate::config) static ROUTE_REPEAT: Key<Repeat> = Key::new(
     Initial::Default("idempotent"),
     "Which requests are sent again after a failure if a server may have carried them out: idempotent, those that do no \
      harm by their method, such as GET; never; always, where it is known that none does harm.",
+);
+
+pub(in crate::config) static ROUTE_ACCESS: Key<Access> = Key::new(
+    KeyId {
+        table: TABLE,
+        name: "access",
+    },
+    Initial::Unset { example: "read" },
+    "With a replicated database: read, for a POST that may run on any node; write, for a GET or WebSocket that writes. \
+     Without it, GET, HEAD, OPTIONS and TRACE are reads.",
 );

@@ -41,6 +41,15 @@ probe_interval = "2s"
 probe_timeout = "500ms"
 probes_up = 3
 probes_down = 4
+[database]
+url = "postgres://agent@db/app"
+install_url = "postgres://owner@db/app"
+password_file = "password"
+topology = "shared"
+exclude = ["cache_*"]
+writes = "anywhere"
+apply_wait = "2s"
+require_majority = true
 [api]
 listen = "127.0.0.1:6"
 watches_max = 5

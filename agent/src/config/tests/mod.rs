@@ -2,6 +2,7 @@
 
 mod collection_refusals;
 mod collections;
+mod database;
 mod loading;
 mod refusals;
 mod routes;

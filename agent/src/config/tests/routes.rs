@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use basic_balancer::{HashKey, Repeat};
+use basic_balancer::{Access, HashKey, Repeat};
 
 use super::super::*;
 use super::Given;
@@ -13,6 +13,7 @@ strategy = "ip-hash"
 hash = "header:X-Tenant"
 response_timeout = "5m"
 repeat = "always"
+access = "read"
 [routes."/"]
 "#;
 
@@ -24,6 +25,7 @@ fn a_rule_is_read_and_shown_by_its_path() {
         hash: Some(HashKey::Header("X-Tenant".to_owned())),
         response_timeout: Some(Duration::from_secs(300)),
         repeat: Repeat::Always,
+        access: Some(Access::Read),
     };
     assert_eq!(loaded.config.routes["/search"], rule);
     assert_eq!(loaded.config.routes["/"].repeat, Repeat::Idempotent);
@@ -55,7 +57,7 @@ fn what_is_no_path_or_no_rule_is_refused() {
         ),
         (
             "[routes.\"/a\"]\nretry = \"never\"\n",
-            "agent.toml:2:1: [routes.\"/a\"] retry: unknown key; [routes.\"/a\"] takes strategy, hash, response_timeout, repeat",
+            "agent.toml:2:1: [routes.\"/a\"] retry: unknown key; [routes.\"/a\"] takes strategy, hash, response_timeout, repeat, access",
         ),
         (
             "[proxy]\ntrusted = [\"10.0.0.0/33\"]\n",

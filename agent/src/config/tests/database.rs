@@ -1,0 +1,64 @@
+//! `[database]`: defaults, sources, and passwords that stay hidden.
+
+use std::time::Duration;
+
+use super::super::{Topology, Writes};
+use super::Given;
+
+#[test]
+fn variables_set_keys_and_the_rest_have_defaults() {
+    let database = Given::nothing()
+        .environment(&[
+            ("BASIC_AGENT_DATABASE_URL", "sqlite:app.db"),
+            ("BASIC_AGENT_DATABASE_EXCLUDE", "cache_*, jobs"),
+        ])
+        .config()
+        .database;
+    assert_eq!(database.url.unwrap().expose(), "sqlite:app.db");
+    assert_eq!(database.exclude, ["cache_*", "jobs"]);
+    assert_eq!(database.topology, Topology::PerNode);
+    assert_eq!(database.writes, Writes::Preferred);
+    assert_eq!(database.apply_wait, Duration::from_secs(1));
+    assert!(!database.require_majority);
+}
+
+#[test]
+fn a_password_is_never_shown_but_is_kept_in_a_written_file() {
+    for (url, shown) in [
+        ("mysql://u:XYZ@h:3306/d", "mysql://u:***@h:3306/d"),
+        ("mysql://u:XYZ@/:?#XYZ@h/d", "mysql://u:***@h/d"),
+        ("mysql://u@srv:XYZ@h/d", "mysql://u@srv:***@h/d"),
+        ("mysql://u:XYZpwd=XYZ@h/d", "mysql://u:***"),
+        ("mysql://u:XYZ/d", "mysql://u:***"),
+        ("u://XYZ@tcp(h:1)/d?a=b", "u:***@tcp(h:1)/d?a=b"),
+        (
+            "postgres://h:1/d?password=XYZ",
+            "postgres://h:1/d?password=***",
+        ),
+        ("postgres://h:1/d?password=XYZ@XYZ", "postgres://h:***"),
+        ("host=h Password = 'XYZ XYZ'", "host=h Password =***"),
+        ("mysql://u@h:3306/d", "mysql://u@h:3306/d"),
+        ("sqlite:a@b.db", "sqlite:a@b.db"),
+    ] {
+        let given = Given::nothing().flag("--set", &format!("database.url={url}"));
+        let loaded = given.load().unwrap();
+        assert_eq!(loaded.to_json(false)["database"]["url"], shown);
+        let all = format!("{loaded:?} {:?} {}", given.sources, loaded.to_toml(true));
+        assert!(!all.contains("XYZ"), "{all}");
+        let written = Given::nothing().file(loaded.to_file()).config();
+        assert_eq!(written.database.url.unwrap().expose(), url);
+    }
+}
+
+#[test]
+fn diagnostics_hide_the_password() {
+    for given in [
+        Given::nothing().file("[database]\nurl = \"mysql://u:XYZ@h/d\\n\""),
+        Given::nothing().file("[database]\nurl = mysql://u:XYZ@h/d"),
+        Given::nothing().flag("--set", "url=mysql://u:XYZ@h/d"),
+        Given::nothing().flag("--set", "database.url mysql://u:XYZ@h/d?a=b"),
+    ] {
+        let problems = given.problems().concat();
+        assert!(!problems.contains("XYZ"), "{problems}");
+    }
+}
