@@ -44,6 +44,8 @@ where
     let filter = EnvFilter::builder().parse_lossy(config.level.as_str());
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
+        // A failed write would be reported with `eprintln!`, which panics when standard error is what failed.
+        .log_internal_errors(false)
         .with_writer(writer);
     match config.format {
         LogFormat::Text => Box::new(lines.with_ansi(colour).finish()),
@@ -89,6 +91,26 @@ mod tests {
         fn flush(&mut self) -> io::Result<()> {
             Ok(())
         }
+    }
+
+    #[test]
+    fn a_closed_standard_error_does_not_end_the_process() {
+        const NAME: &str = "a_closed_standard_error_does_not_end_the_process";
+        if env::var_os(NAME).is_some() {
+            init(&Config::load(&Sources::default()).unwrap().config.log).unwrap();
+            tracing::error!("lost");
+            return;
+        }
+        let (reader, writer) = io::pipe().unwrap();
+        drop(reader);
+        let child = std::process::Command::new(env::current_exe().unwrap())
+            .args([NAME, "--nocapture"])
+            .env(NAME, "child")
+            .stderr(writer)
+            .output()
+            .unwrap();
+        let report = String::from_utf8_lossy(&child.stdout);
+        assert!(report.contains("ok. 1 passed"), "{report}");
     }
 
     #[test]
