@@ -285,8 +285,14 @@ impl Roster {
             let is_preferred = self.prefer.is_for(&member.entry.endpoint);
             is_preferred && member.is_serving() && member.share(now, longest) == 100
         });
+        let probes_fail = self.probes_fail();
         let eligible = self.members.iter().filter_map(|member| {
             let standing = match member.standing()? {
+                Standing::Draining | Standing::Doubtful
+                    if probes_fail && member.entry.endpoint.admission == Admission::Draining =>
+                {
+                    Standing::Drained
+                }
                 Standing::Doubtful if panics => Standing::Serving,
                 standing => standing,
             };
@@ -333,6 +339,20 @@ impl Roster {
         next.map_or(Review::Never, Review::At)
     }
 
+    /// Whether the best endpoints that are not draining are ones that fail their probes.
+    fn probes_fail(&self) -> bool {
+        let fails = |member: &Member| {
+            member.entry.endpoint.admission == Admission::Refusing(Refusal::Unhealthy)
+        };
+        let passes = |member: &Member| {
+            matches!(
+                member.standing(),
+                Some(Standing::Serving | Standing::Returning)
+            )
+        };
+        self.members.iter().any(fails) && !self.members.iter().any(passes)
+    }
+
     /// Whether so few serve that doubts no longer count.
     ///
     /// With nobody left there is no need to: then the next best standing gets the requests anyway.
@@ -344,7 +364,7 @@ impl Roster {
                 Standing::Serving => serving += 1,
                 Standing::Doubtful | Standing::Dead => {}
                 // They will be gone soon, or are not back yet.
-                Standing::Draining | Standing::Returning => continue,
+                Standing::Draining | Standing::Drained | Standing::Returning => continue,
             }
             all += 1;
         }

@@ -64,6 +64,8 @@ pub(crate) enum Standing {
     Returning,
     /// It answers, but not well: a probe says so, or how it answered lately.
     Doubtful,
+    /// It is draining while the others fail their probes, so the probe itself may be wrong.
+    Drained,
     /// Nobody reaches it.
     Dead,
 }

@@ -358,3 +358,14 @@ proptest! {
         prop_assert_eq!(found.collect::<Vec<_>>(), expected);
     }
 }
+
+#[test]
+fn a_drained_endpoint_stays_drained_when_all_probes_fail() {
+    let balancer = balancer(&[UNHEALTHY, Admission::Draining, UNHEALTHY]);
+    let now = Instant::now();
+    let picks = picks(&balancer, now, 4);
+    assert_eq!((picks["n0"], picks["n2"]), (2, 2));
+    let tried = &["n0".into(), "n2".into()];
+    let last_resort = balancer.next_attempt(Ask { tried, ..ask(now) });
+    assert_eq!(last_resort.unwrap().id().as_str(), "n1");
+}
