@@ -350,6 +350,11 @@ impl Prospect {
         self.0.is_forsaken.load(Ordering::Relaxed)
     }
 
+    /// Whether its node has failed, as opposed to its app being slow or failing probes.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.0.has_failed.load(Ordering::Relaxed)
+    }
+
     /// A request that the endpoint failed is sent again.
     pub(crate) fn add_retry(&self) {
         self.0.counters.retries.add_one();

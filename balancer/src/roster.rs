@@ -272,6 +272,13 @@ impl Roster {
             let is_forsaken = somebody_serves && member.is_given_up();
             let told = &member.entry.learned.is_forsaken;
             told.store(is_forsaken, Ordering::Relaxed);
+            let has_failed =
+                member.entry.endpoint.admission == Admission::Refusing(Refusal::Unreachable);
+            member
+                .entry
+                .learned
+                .has_failed
+                .store(has_failed, Ordering::Relaxed);
         }
     }
 

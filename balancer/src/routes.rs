@@ -34,6 +34,9 @@ pub struct RouteConfig {
     pub repeat: Repeat,
     /// Whether the requests are reads or writes. By default the method decides.
     pub access: Option<Access>,
+    /// Whether a repeatable request in flight is sent elsewhere once its app fails probes or is ejected. Off by
+    /// default, because a busy app looks the same as a frozen one.
+    pub retry_stalled: bool,
 }
 
 impl RouteConfig {
@@ -46,6 +49,7 @@ impl RouteConfig {
             response_head: None,
             repeat: Repeat::default(),
             access: None,
+            retry_stalled: false,
         }
     }
 }

@@ -26,6 +26,8 @@ pub(crate) struct Learned {
     pub(crate) is_troubled: AtomicBool,
     /// Whether to wait for an answer from it is in vain, while others would answer.
     pub(crate) is_forsaken: AtomicBool,
+    /// Whether membership has declared its node failed.
+    pub(crate) has_failed: AtomicBool,
 }
 
 /// An endpoint with what was learned about it.

@@ -282,6 +282,7 @@ impl Reader {
             response_timeout: self.optional(&schema::ROUTE_RESPONSE_TIMEOUT),
             repeat: self.required(&schema::ROUTE_REPEAT),
             access: self.optional(&schema::ROUTE_ACCESS),
+            retry_stalled: self.required(&schema::ROUTE_RETRY_STALLED),
         }
     }
 

@@ -365,6 +365,9 @@ pub struct RouteSettings {
     pub repeat: Repeat,
     /// Whether the requests are reads or writes. By default the method decides.
     pub access: Option<Access>,
+    /// Whether a repeatable request in flight is sent elsewhere once its app fails probes or is ejected. Off by
+    /// default, because a busy app looks the same as a frozen one.
+    pub retry_stalled: bool,
 }
 
 /// The policy of a collection of documents.

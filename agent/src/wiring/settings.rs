@@ -147,6 +147,7 @@ pub fn proxy(
         response_head: rule.response_timeout,
         repeat: rule.repeat,
         access: rule.access,
+        retry_stalled: rule.retry_stalled,
         ..RouteConfig::new(path)
     });
     settings.routes = routes.collect();

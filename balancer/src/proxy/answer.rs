@@ -198,8 +198,10 @@ impl Answer<'_> {
         let left = left.map(|left| left.saturating_sub(since(self.began)));
         let limit = left.map_or(own, |left| left.min(own));
         let failed = |kind, error: String| Err(AnswerError::Endpoint(kind, error));
+        let route = self.worker.guide.route(&self.terms.wishes);
         let way_out = self.may_leave.then_some(WayOut {
             picked: self.picked,
+            retry_stalled: route.is_some_and(|route| route.config.retry_stalled),
             budget: &self.worker.budget,
         });
         match self.hear(limit, endpoint, client, way_out, buffer).await {

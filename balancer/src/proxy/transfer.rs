@@ -92,6 +92,8 @@ pub(super) async fn write(
 #[derive(Clone, Copy)]
 pub(super) struct WayOut<'a> {
     pub(super) picked: &'a Picked,
+    /// Whether a stalled app is reason enough to leave. Otherwise its node must have failed.
+    pub(super) retry_stalled: bool,
     pub(super) budget: &'a RefCell<RetryBudget>,
 }
 
@@ -137,8 +139,7 @@ async fn await_either(
     mut client: Option<&mut impl Recipient>,
     way_out: Option<WayOut<'_>>,
 ) -> Result<Heard, Trouble> {
-    let way_out =
-        way_out.map(|way_out| (patience.watch(way_out.picked.prospect()), way_out.budget));
+    let way_out = way_out.map(|way_out| (patience.watch(way_out.picked.prospect()), way_out));
     let either = poll_fn(|cx| {
         if let Poll::Ready(ready) = endpoint.poll_read_ready(cx) {
             return Poll::Ready(ready.map(|()| Heard::Endpoint));
@@ -152,9 +153,10 @@ async fn await_either(
                 Poll::Ready(Err(_)) => return Poll::Ready(Ok(Heard::LossOfClient)),
             }
         }
-        if let Some((watch, budget)) = &way_out
+        if let Some((watch, way_out)) = &way_out
             && watch.is_lost()
-            && budget.borrow_mut().withdraw(patience.now())
+            && (way_out.retry_stalled || way_out.picked.prospect().has_failed())
+            && way_out.budget.borrow_mut().withdraw(patience.now())
         {
             return Poll::Ready(Ok(Heard::LossOfHope));
         }

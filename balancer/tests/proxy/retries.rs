@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use basic_balancer::{Admission, Refusal};
+use basic_balancer::{Admission, Refusal, RouteConfig};
 use futures_util::future::{join, join_all};
 
 use crate::harness::{Backend, TestProxy, endpoints, eventually, get, with_body};
@@ -326,7 +326,7 @@ async fn who_waits_at_a_server_that_is_given_up_goes_elsewhere_if_that_does_no_h
     let give_up = async {
         eventually("both wait", || stopped.received().len() == 2).await;
         let mut endpoints = endpoints(&[stopped.addr, good.addr]);
-        endpoints[0].admission = Admission::Refusing(Refusal::Unhealthy);
+        endpoints[0].admission = Admission::Refusing(Refusal::Unreachable);
         proxy.balancer.set_endpoints(endpoints);
     };
     let (answer, ()) = join(put, give_up).await;
@@ -339,9 +339,14 @@ async fn who_waits_at_a_server_that_is_given_up_goes_elsewhere_if_that_does_no_h
 }
 
 #[tokio::test]
-async fn a_server_that_stops_answering_costs_no_request_that_may_be_repeated() {
+async fn a_route_can_opt_in_to_leaving_a_stalled_server() {
     let (stopped, good) = (stopped().await, Backend::answering("ok").await);
-    let proxy = TestProxy::over(&[stopped.addr, good.addr]);
+    let proxy = TestProxy::with(&[stopped.addr, good.addr], |config| {
+        config.routes = vec![RouteConfig {
+            retry_stalled: true,
+            ..RouteConfig::new("/")
+        }];
+    });
     let request = get("/");
     let answers = join_all((0..40).map(|_| proxy.ask(&request))).await;
     assert!(answers.iter().all(|answer| answer.status == 200));
@@ -381,7 +386,7 @@ async fn who_waits_at_the_last_server_stays_there_when_it_is_given_up() {
     let waiting = proxy.ask(&request);
     let give_up = async {
         eventually("it waits", || last.received().len() == 1).await;
-        endpoints[1].admission = Admission::Refusing(Refusal::Unhealthy);
+        endpoints[1].admission = Admission::Refusing(Refusal::Unreachable);
         proxy.balancer.set_endpoints(endpoints);
         assert_eq!(proxy.ask(&request).await.text(), "other");
         // Whoever may leave does so within a tenth of a second.
@@ -390,4 +395,20 @@ async fn who_waits_at_the_last_server_stays_there_when_it_is_given_up() {
     };
     let (response, ()) = join(waiting, give_up).await;
     assert_eq!((response.status, response.text()), (200, "late".into()));
+}
+
+#[tokio::test]
+async fn a_failing_probe_stops_new_requests_but_not_those_in_flight() {
+    let (busy, good) = (stopped().await, Backend::answering("ok").await);
+    let proxy = TestProxy::over(&[busy.addr]);
+    let mut slow = proxy.client().await;
+    slow.send(with_body("GET", "/", "Basic-Timeout: 2\r\n", ""))
+        .await;
+    eventually("it waits", || busy.received().len() == 1).await;
+    let mut endpoints = endpoints(&[busy.addr, good.addr]);
+    endpoints[0].admission = Admission::Refusing(Refusal::Unhealthy);
+    proxy.balancer.set_endpoints(endpoints);
+    assert_eq!(proxy.ask(&get("/")).await.status, 200);
+    assert_eq!(slow.response().await.status, 504);
+    assert_eq!(good.received().len(), 1);
 }

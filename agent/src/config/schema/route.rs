@@ -21,6 +21,7 @@ pub(in crate::config) static ROUTES: Family = Family {
         &ROUTE_RESPONSE_TIMEOUT,
         &ROUTE_REPEAT,
         &ROUTE_ACCESS,
+        &ROUTE_RETRY_STALLED,
     ],
     tables_max: 100,
     check_name: route::check_path,
@@ -77,4 +78,14 @@ pub(in crate::config) static ROUTE_ACCESS: Key<Access> = Key::new(
     Initial::Unset { example: "read" },
     "With a replicated database: read, for a POST that may run on any node; write, for a GET or WebSocket that writes. \
      Without it, GET, HEAD, OPTIONS and TRACE are reads.",
+);
+
+pub(in crate::config) static ROUTE_RETRY_STALLED: Key<bool> = Key::new(
+    KeyId {
+        table: TABLE,
+        name: "retry_stalled",
+    },
+    Initial::Default("false"),
+    "Send a repeatable request elsewhere, before its timeout, once its app fails probes or stops responding. A slow \
+     request may then run on several nodes.",
 );

@@ -14,6 +14,7 @@ hash = "header:X-Tenant"
 response_timeout = "5m"
 repeat = "always"
 access = "read"
+retry_stalled = true
 [routes."/"]
 "#;
 
@@ -26,6 +27,7 @@ fn a_rule_is_read_and_shown_by_its_path() {
         response_timeout: Some(Duration::from_secs(300)),
         repeat: Repeat::Always,
         access: Some(Access::Read),
+        retry_stalled: true,
     };
     assert_eq!(loaded.config.routes["/search"], rule);
     assert_eq!(loaded.config.routes["/"].repeat, Repeat::Idempotent);
@@ -56,8 +58,8 @@ fn what_is_no_path_or_no_rule_is_refused() {
             "agent.toml:2:1: [routes.\"/a\"] hash: \"header\" is not \"client\", \"path\", \"header:NAME\" or \"cookie:NAME\"",
         ),
         (
-            "[routes.\"/a\"]\nretry = \"never\"\n",
-            "agent.toml:2:1: [routes.\"/a\"] retry: unknown key; [routes.\"/a\"] takes strategy, hash, response_timeout, repeat, access",
+            "[routes.\"/a\"]\nagain = \"never\"\n",
+            "agent.toml:2:1: [routes.\"/a\"] again: unknown key; [routes.\"/a\"] takes strategy, hash, response_timeout, repeat, access, retry_stalled",
         ),
         (
             "[proxy]\ntrusted = [\"10.0.0.0/33\"]\n",
