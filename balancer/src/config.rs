@@ -353,9 +353,12 @@ impl Default for RetryConfig {
 pub struct PoolConfig {
     /// Idle connections kept for each endpoint and worker; more are closed. Default 256.
     pub idle_max: usize,
-    /// How long an idle connection is kept. Shorter than the keep-alive of common servers, so
-    /// that it is this side that closes. Default 30 s.
+    /// How long an idle connection is kept. Default 30 s.
     pub idle_timeout: Duration,
+    /// How long after its last response a connection may carry a request that cannot be repeated. Such a request is
+    /// lost if the server closes the connection at that moment. Default 1 s: gunicorn closes after 2 s and uvicorn
+    /// after 5 s, both unannounced.
+    pub reuse_timeout: Duration,
 }
 
 impl Default for PoolConfig {
@@ -363,6 +366,7 @@ impl Default for PoolConfig {
         Self {
             idle_max: 256,
             idle_timeout: Duration::from_secs(30),
+            reuse_timeout: Duration::from_secs(1),
         }
     }
 }

@@ -219,6 +219,7 @@ impl Reader {
                 connect_timeout: self.required(&schema::PROXY_CONNECT_TIMEOUT),
                 response_timeout: self.required(&schema::PROXY_RESPONSE_TIMEOUT),
                 body_timeout: self.required(&schema::PROXY_BODY_TIMEOUT),
+                app_idle_timeout: self.required(&schema::PROXY_APP_IDLE_TIMEOUT),
                 retry_body_max: self.required(&schema::PROXY_RETRY_BODY_MAX),
                 access_log: self.optional(&schema::PROXY_ACCESS_LOG),
                 access_log_format: self.required(&schema::PROXY_ACCESS_LOG_FORMAT),

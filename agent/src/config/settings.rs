@@ -189,6 +189,8 @@ pub struct ProxyConfig {
     pub response_timeout: Duration,
     /// How long a body may stand still.
     pub body_timeout: Duration,
+    /// How long a connection to an app may have been idle and still carry a request that cannot be repeated.
+    pub app_idle_timeout: Duration,
     /// How much of a request body is kept so that the request can be sent again; 0 keeps none.
     pub retry_body_max: ByteSize,
     /// A file with one line for each request.

@@ -159,6 +159,8 @@ pub fn proxy(
     settings.timeouts.connect = config.proxy.connect_timeout;
     settings.timeouts.response_head = config.proxy.response_timeout;
     settings.timeouts.body_idle = config.proxy.body_timeout;
+    settings.pool.reuse_timeout = config.proxy.app_idle_timeout;
+    settings.pool.idle_timeout = settings.pool.idle_timeout.max(settings.pool.reuse_timeout);
     settings.retry.body_bytes_max = bytes(config.proxy.retry_body_max);
     let log = config.proxy.access_log.clone();
     settings.access_log = log.map(|path| basic_balancer::AccessLogConfig {

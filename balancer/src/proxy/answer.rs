@@ -34,6 +34,8 @@ pub(super) struct Progress {
     pub(super) is_sent: Cell<bool>,
     /// The client has been sent a part of the response.
     pub(super) is_answered: Cell<bool>,
+    /// When the response head arrived.
+    pub(super) responded: Cell<Option<Instant>>,
 }
 
 /// A response that has reached the client.
@@ -316,6 +318,7 @@ impl Answer<'_> {
     /// The endpoint has answered, be it by another protocol.
     fn record_answer(&self, status: u16) {
         let (now, wishes) = (Instant::now(), &self.terms.wishes);
+        self.progress.responded.set(Some(now));
         self.worker
             .record_answer(now, self.picked, self.began, wishes, status);
     }

@@ -225,9 +225,14 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             }) => {
                 if endpoint_stays && progress.is_sent.get() {
                     upstream.be_strict_again(timeouts);
-                    worker
-                        .pool
-                        .give_back(picked, upstream, worker.sweep.now(), idle_max);
+                    let responded = progress.responded.get().unwrap_or(began);
+                    worker.pool.give_back(
+                        picked,
+                        upstream,
+                        worker.sweep.now(),
+                        responded,
+                        idle_max,
+                    );
                 }
                 self.payload.sent(self.buffer);
                 if client_closes {

@@ -23,6 +23,8 @@ pub(super) struct Pool {
 
 struct Idle {
     upstream: Upstream,
+    /// When its last response began. The server's idle timer cannot have started earlier.
+    responded: Instant,
     /// When it is too old.
     until: Instant,
 }
@@ -36,7 +38,7 @@ impl Pool {
     }
 
     /// Takes the connection to the endpoint that was used last. With `must_be_quiet`, only one that is
-    /// still open for certain; this costs a system call.
+    /// still open and was used too recently for the server to be closing it; this costs a system call.
     pub(super) fn take(
         &self,
         picked: &Picked,
@@ -45,14 +47,19 @@ impl Pool {
     ) -> Option<Upstream> {
         let mut pools = self.idle.borrow_mut();
         let (_, idle) = pools.iter_mut().find(|(count, _)| count.is_of(picked))?;
-        while let Some(Idle { upstream, until }) = idle.pop() {
+        while let Some(Idle {
+            upstream,
+            responded,
+            until,
+        }) = idle.pop()
+        {
             if until < now {
                 // Those below it are older still.
                 idle.clear();
                 return None;
             }
             let is_fit = if must_be_quiet {
-                upstream.is_quiet()
+                now < responded + self.config.reuse_timeout && upstream.is_quiet()
             } else {
                 upstream.seems_open()
             };
@@ -70,6 +77,7 @@ impl Pool {
         picked: &Picked,
         upstream: Upstream,
         now: Instant,
+        responded: Instant,
         said: Option<Duration>,
     ) {
         let limit = self.config.idle_timeout;
@@ -87,6 +95,7 @@ impl Pool {
         if idle.len() < self.config.idle_max {
             idle.push(Idle {
                 upstream,
+                responded,
                 until: now + limit,
             });
         }

@@ -412,3 +412,21 @@ async fn a_failing_probe_stops_new_requests_but_not_those_in_flight() {
     assert_eq!(slow.response().await.status, 504);
     assert_eq!(good.received().len(), 1);
 }
+
+#[tokio::test]
+async fn a_post_avoids_a_connection_that_the_server_may_be_closing() {
+    let app = Backend::start(|mut connection| async move {
+        connection.request().await;
+        connection.answer("ok").await;
+        // The keep-alive timer fires just as the next request arrives.
+        connection.request().await;
+    })
+    .await;
+    let proxy = TestProxy::over(&[app.addr]);
+    let mut client = proxy.client().await;
+    let post = with_body("POST", "/", "", "");
+    assert_eq!(client.ask(&post).await.status, 200);
+    let gunicorn_keep_alive = Duration::from_secs(2);
+    tokio::time::sleep(gunicorn_keep_alive).await;
+    assert_eq!(client.ask(&post).await.status, 200);
+}

@@ -146,6 +146,7 @@ pub(crate) static KEYS: &[&dyn AnyKey] = &[
     &PROXY_CONNECT_TIMEOUT,
     &PROXY_RESPONSE_TIMEOUT,
     &PROXY_BODY_TIMEOUT,
+    &PROXY_APP_IDLE_TIMEOUT,
     &PROXY_RETRY_BODY_MAX,
     &PROXY_ACCESS_LOG,
     &PROXY_ACCESS_LOG_FORMAT,
@@ -608,6 +609,17 @@ pub(super) static PROXY_BODY_TIMEOUT: Key<Duration> = Key::new(
      of known length that does not bring 500 bytes in this time.",
 )
 .within(Duration::from_secs(1), Duration::from_secs(24 * 3600));
+
+pub(super) static PROXY_APP_IDLE_TIMEOUT: Key<Duration> = Key::new(
+    KeyId {
+        table: "proxy",
+        name: "app_idle_timeout",
+    },
+    Initial::Default("1s"),
+    "How long a connection to an app may have been idle and still carry a request that cannot be repeated, such as a POST. \
+     Keep it below the app's keep-alive timeout; 0s opens a new connection for each such request.",
+)
+.within(Duration::ZERO, Duration::from_secs(3600));
 
 pub(super) static PROXY_RETRY_BODY_MAX: Key<ByteSize> = Key::new(
     KeyId {

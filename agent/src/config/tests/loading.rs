@@ -54,6 +54,7 @@ require_majority = true
 listen = "127.0.0.1:6"
 watches_max = 5
 [proxy]
+app_idle_timeout = "3s"
 listen = "0.0.0.0:7"
 strategy = "latency"
 prefer = "zone"
