@@ -12,16 +12,16 @@ use super::HEADERS_MAX;
 use super::field::Field;
 
 /// Room for the header lines of one head, to be lent to a parser. Making it costs next to nothing.
-pub(crate) struct Room<'b> {
-    lines: [MaybeUninit<Header<'b>>; HEADERS_MAX],
-    known: [Field; HEADERS_MAX],
+pub(crate) struct Room<'b, const LINES: usize = HEADERS_MAX> {
+    lines: [MaybeUninit<Header<'b>>; LINES],
+    known: [Field; LINES],
 }
 
-impl<'b> Room<'b> {
+impl<'b, const LINES: usize> Room<'b, LINES> {
     pub(crate) fn new() -> Self {
         Self {
-            lines: [const { MaybeUninit::uninit() }; HEADERS_MAX],
-            known: [Field::Other; HEADERS_MAX],
+            lines: [const { MaybeUninit::uninit() }; LINES],
+            known: [Field::Other; LINES],
         }
     }
 

@@ -22,7 +22,7 @@ mod trailers;
 pub(crate) use body::{Body, BodyRefusal, Keep};
 pub(crate) use field::Field;
 pub(crate) use fields::{Fields, Room};
-pub(crate) use request::{HeadRefusal, Request};
+pub(crate) use request::{HeadRefusal, Request, encode_target, is_host, percent_encode};
 pub(crate) use response::{Response, Unfit};
 
 /// Most bytes of a head, its first line included.
@@ -32,8 +32,11 @@ pub(crate) const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// longer target than twice that is a mistake, such as a redirect that adds to itself (RFC 9110, 15.5.15).
 pub(crate) const TARGET_BYTES_MAX: usize = 16 * 1024;
 
-/// Most header lines of a head.
+/// Most header lines of a request.
 pub(crate) const HEADERS_MAX: usize = 100;
+
+/// Most header lines of a response, which needs one for each cookie.
+const RESPONSE_HEADERS_MAX: usize = 1000;
 
 /// How a body is framed. No body is a length of zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

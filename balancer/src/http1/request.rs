@@ -144,6 +144,30 @@ impl<'r, 'b> Request<'r, 'b> {
     }
 }
 
+/// Percent-encodes the target of a request line that is not UTF-8 (GBK or Latin-1, say), which httparse refuses.
+/// Returns how many bytes at the front of `head` to replace, and with what.
+pub(crate) fn encode_target(head: &[u8]) -> Option<(usize, String)> {
+    let line = head.split(|byte| *byte == b'\n').next()?;
+    let mut parts = line.split(|byte| *byte == b' ');
+    let (method, target, _version) = (parts.next()?, parts.next()?, parts.next()?);
+    let end = method.len() + 1 + target.len();
+    (method.is_ascii() && str::from_utf8(target).is_err())
+        .then(|| (end, percent_encode(&line[..end])))
+}
+
+/// Percent-encodes the bytes that are not ASCII (RFC 3986, 2.1).
+pub(crate) fn percent_encode(bytes: &[u8]) -> String {
+    let mut encoded = String::with_capacity(3 * bytes.len());
+    for &byte in bytes {
+        if byte.is_ascii() {
+            encoded.push(byte.into());
+        } else {
+            encoded.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    encoded
+}
+
 /// What is wrong where a version of ours should be: it is another, or the target has a space in it.
 fn not_a_version(found: &[u8]) -> HeadRefusal {
     let begins_like_one = found
@@ -174,7 +198,7 @@ fn host<'b>(fields: &Fields<'_, 'b>, is_http10: bool) -> Result<&'b [u8], HeadRe
 
 /// `uri-host [ ":" port ]` (RFC 3986, 3.2.2) without the characters that are legal in a registered
 /// name but occur in no host name, and that other parsers take for separators.
-fn is_host(host: &[u8]) -> bool {
+pub(crate) fn is_host(host: &[u8]) -> bool {
     let (name_is_sound, port) = match host.strip_prefix(b"[") {
         Some(rest) => match str::from_utf8(rest)
             .ok()

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::field::Field;
 use super::fields::{Fields, Room};
-use super::{Framing, HEAD_BYTES_MAX};
+use super::{Framing, HEAD_BYTES_MAX, RESPONSE_HEADERS_MAX};
 
 /// A response head that may be passed on.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(crate) struct Response<'r, 'b> {
 pub(crate) enum Unfit {
     #[error("it is not HTTP/1")]
     Malformed,
-    #[error("its head is larger than 64 KiB or has more than 100 header lines")]
+    #[error("its head is larger than 64 KiB or has more than 1000 header lines")]
     TooLarge,
     #[error("its Content-Length is not one number")]
     ContentLength,
@@ -45,7 +45,7 @@ impl<'r, 'b> Response<'r, 'b> {
     /// Reads the head at the front of `bytes`, and says where it ends. `None` if it has not all come.
     pub(crate) fn parse(
         bytes: &'b [u8],
-        room: &'r mut Room<'b>,
+        room: &'r mut Room<'b, RESPONSE_HEADERS_MAX>,
         to_head_request: bool,
     ) -> Result<Option<(Self, usize)>, Unfit> {
         let (lines, known) = room.parts();
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn what_may_not_be_passed_on_is_told_apart() {
-        let many = format!("HTTP/1.1 200 OK\r\n{}\r\n", "a: b\r\n".repeat(101));
+        let many = format!("HTTP/1.1 200 OK\r\n{}\r\n", "a: b\r\n".repeat(1001));
         let large = format!("HTTP/1.1 200 OK\r\na: {}", "b".repeat(HEAD_BYTES_MAX));
         let cases = [
             ("SSH-2.0-OpenSSH_9.2\r\n\r\n", Unfit::Malformed),

@@ -34,6 +34,11 @@ use crate::http1::HeadRefusal;
 const LINGER_BYTES_MAX: usize = 1024 * 1024;
 const LINGER_TIME_MAX: Duration = Duration::from_secs(1);
 
+/// How long the rest of an upload is discarded after an early response: in total, and without a byte arriving.
+/// These are nginx's `lingering_time` and `lingering_timeout`.
+const DISCARD_TIME_MAX: Duration = Duration::from_secs(30);
+const DISCARD_IDLE_MAX: Duration = Duration::from_secs(5);
+
 /// How a connection ended.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Ended {
@@ -127,6 +132,9 @@ async fn serve_as(
             // Who has not asked for the end may have sent another request.
             After::Close { lingers: false } if !is_last => return Ended::default(),
             After::Close { .. } => {
+                if !order.payload.is_whole() {
+                    discard_upload(&patience, &mut stream, worker.buffers.large()).await;
+                }
                 close_gently(stream, worker.buffers.small()).await;
                 return Ended::default();
             }
@@ -321,6 +329,20 @@ async fn part(worker: &Worker, mut stream: TcpStream, answer: Vec<u8>) {
     // If the client is gone or takes nothing, there is nobody to tell.
     let _ = tokio::time::timeout(LINGER_TIME_MAX, stream.write_all(&answer)).await;
     close_gently(stream, worker.buffers.small()).await;
+}
+
+/// Discards the rest of an upload, because many clients read the response only after sending all of it.
+async fn discard_upload(patience: &Patience, stream: &mut TcpStream, mut buffer: Buffer) {
+    // If the client is gone, the first read fails too.
+    let _ = stream.shutdown().await;
+    let deadline = patience.now() + DISCARD_TIME_MAX;
+    while patience.now() < deadline {
+        let read = poll_fn(|cx| buffer.poll_read(cx, stream));
+        match patience.idle(DISCARD_IDLE_MAX, read).await {
+            Ok(Ok(length @ 1..)) => buffer.consume(length),
+            _ => return,
+        }
+    }
 }
 
 /// Closes without losing what was sent last.

@@ -10,7 +10,7 @@ use super::order::{Lookout, Order};
 use super::trace::{Randoms, RequestId};
 use super::wishes::Guide;
 use crate::http1::{Body, Field, Framing, Keep, Request, Response, Room};
-use crate::http1::{HEAD_BYTES_MAX, HEADERS_MAX, TARGET_BYTES_MAX};
+use crate::http1::{HEAD_BYTES_MAX, HEADERS_MAX, TARGET_BYTES_MAX, encode_target, percent_encode};
 
 pub use leading::leading;
 
@@ -106,6 +106,11 @@ fn read_request(mut bytes: &[u8]) -> Option<(Message, &[u8])> {
     while let Some(rest) = bytes.strip_prefix(b"\r\n") {
         bytes = rest;
     }
+    if let Some((end, encoded)) = encode_target(bytes) {
+        let encoded = [encoded.as_bytes(), &bytes[end..]].concat();
+        let (message, behind) = read_request(&encoded)?;
+        return Some((message, &bytes[bytes.len() - behind.len()..]));
+    }
     let mut room = Room::new();
     let (request, end) = Request::parse(bytes, &mut room).ok()??;
     let slash = if request.target.starts_with('?') {
@@ -114,7 +119,11 @@ fn read_request(mut bytes: &[u8]) -> Option<(Message, &[u8])> {
         ""
     };
     let host = String::from_utf8_lossy(request.host);
-    let first = format!("{} {slash}{} at {host}", request.method, request.target);
+    let first = format!(
+        "{} {slash}{} at {host}",
+        request.method,
+        percent_encode(request.target.as_bytes())
+    );
     let (data, behind) = read_body(request.framing, &bytes[end..])?;
     Some((Message { first, data }, behind))
 }

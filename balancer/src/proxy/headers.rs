@@ -14,7 +14,7 @@ use ipnet::IpNet;
 
 use super::affinity::Affinity;
 use super::trace::{Randoms, RequestId, Trace};
-use crate::http1::{Field, Fields, Framing, Request, Response};
+use crate::http1::{Field, Fields, Framing, Request, Response, percent_encode};
 use crate::strategy::seed;
 
 /// Most bytes of a node's name that clients are told.
@@ -248,17 +248,7 @@ fn encoded(target: &str) -> Cow<'_, str> {
     if target.is_ascii() {
         return Cow::Borrowed(target);
     }
-    let mut encoded = String::with_capacity(3 * target.len());
-    for character in target.chars() {
-        if character.is_ascii() {
-            encoded.push(character);
-        } else {
-            let mut bytes = [0; 4];
-            let bytes = character.encode_utf8(&mut bytes).bytes();
-            encoded.extend(bytes.map(|byte| format!("%{byte:02X}")));
-        }
-    }
-    Cow::Owned(encoded)
+    Cow::Owned(percent_encode(target.as_bytes()))
 }
 
 /// Whether the client takes trailers (RFC 9110, 10.1.4). What else it takes is between it and this proxy.

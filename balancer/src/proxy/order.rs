@@ -16,6 +16,7 @@ use super::trace::{Randoms, RequestId};
 use super::wishes::{Guide, Wishes};
 use crate::http1::{
     Body, BodyRefusal, Field, Framing, HEAD_BYTES_MAX, HeadRefusal, Keep, Request, Room,
+    encode_target,
 };
 
 /// Bytes that a body of known length has to bring in the time for which one may stand still.
@@ -74,8 +75,14 @@ impl Order {
         note: impl FnOnce(&Request<'_, '_>),
     ) -> Result<bool, HeadRefusal> {
         let mut room = Room::new();
-        let Some((request, end)) = Request::parse(buffer.bytes(), &mut room)? else {
-            return Ok(false);
+        let (request, end) = match Request::parse(buffer.bytes(), &mut room) {
+            Ok(Some(parsed)) => parsed,
+            Ok(None) => return Ok(false),
+            Err(refusal) => {
+                let (end, encoded) = encode_target(buffer.bytes()).ok_or(refusal)?;
+                buffer.replace_front(end, encoded.as_bytes());
+                return self.take((buffer, scratch), (hop, guide), client, randoms, id, note);
+            }
         };
         note(&request);
         let fields = &request.fields;

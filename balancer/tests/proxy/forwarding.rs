@@ -1,6 +1,7 @@
 //! What servers and clients see of each other's heads.
 
-use crate::harness::{Backend, TestProxy, eventually, get};
+use crate::harness::http2::{Http2Client, request};
+use crate::harness::{Backend, TestProxy, eventually, get, with_body};
 
 #[tokio::test]
 async fn a_server_sees_who_asked_for_what_and_nothing_of_the_hop_before() {
@@ -180,4 +181,41 @@ async fn nobody_passes_for_another_address() {
     let received = backend.received();
     let told = received.iter().map(|request| request.header("x-real-ip"));
     assert!(told.eq([Some("127.0.0.1"), Some("10.9.8.7")]));
+}
+
+#[tokio::test]
+async fn a_target_in_a_legacy_encoding_keeps_its_bytes() {
+    let backend = Backend::answering("ok").await;
+    let proxy = TestProxy::over(&[backend.addr]);
+    let mut client = proxy.client().await;
+    client
+        .send(b"GET /\xf1?q=\xc4\xe3 HTTP/1.1\r\nHost: a\r\n\r\n")
+        .await;
+    assert_eq!(client.response().await.status, 200);
+    assert_eq!(backend.received()[0].target, "/%F1?q=%C4%E3");
+}
+
+#[tokio::test]
+async fn a_response_may_set_hundreds_of_cookies() {
+    let cookies = "Set-Cookie: a=\r\n".repeat(300);
+    let backend = Backend::sending(format!("HTTP/1.1 204 OK\r\n{cookies}\r\n").leak()).await;
+    let proxy = TestProxy::over(&[backend.addr]);
+    assert_eq!(proxy.ask(&get("/")).await.head.all("set-cookie").len(), 300);
+    let mut client = Http2Client::connect(proxy.addr()).await;
+    let response = client.ask(request("GET", "/")).await;
+    assert_eq!(response.headers.get_all("set-cookie").iter().count(), 300);
+}
+
+#[tokio::test]
+async fn an_early_response_reaches_a_client_that_uploads_before_it_reads() {
+    let backend = Backend::start(|mut connection| async move {
+        connection
+            .send("HTTP/1.1 401 No\r\nContent-Length: 0\r\n\r\n")
+            .await;
+        connection.closed().await;
+    })
+    .await;
+    let proxy = TestProxy::over(&[backend.addr]);
+    let upload = with_body("POST", "/", "", &"x".repeat(40 << 20));
+    assert_eq!(proxy.ask(&upload).await.status, 401);
 }
