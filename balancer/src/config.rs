@@ -209,8 +209,8 @@ pub struct ProxyConfig {
     /// For clients that speak TLS, on the same address. Default none: they are refused.
     pub tls: Option<ServerTls>,
     /// Proxies of one's own in front of this one. What they say of their clients is believed: the address in
-    /// `X-Forwarded-For`, `X-Forwarded-Proto` and `X-Forwarded-Host`. Of others the last two are overwritten
-    /// with what this proxy saw. Default none.
+    /// `X-Forwarded-For`, `X-Forwarded-Proto` and `X-Forwarded-Host`. From other clients, `Forwarded` and all
+    /// `X-Forwarded-*` headers are replaced with what this proxy saw. Default none.
     pub trusted: Vec<IpNet>,
     /// What leads to the same endpoint by [`Strategy::IpHash`]. Default the client's address;
     /// [`crate::Routes::decide`] changes it live.

@@ -195,7 +195,7 @@ async fn check(config: &ProbeConfig) -> Result<(), CheckError> {
             source,
         })?;
     if is_call {
-        return Ok(call::check(stream).await?);
+        return Ok(call::check(stream, target.scheme()).await?);
     }
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let mut request = Request::new(Empty::<Bytes>::new());

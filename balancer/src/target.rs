@@ -13,6 +13,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::uri::Scheme;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 
@@ -45,6 +46,14 @@ impl Target {
             Target::Unix(path) => Box::new(connect_unix(path).await?),
             Target::Via(way) => way.connect(version).await?,
         })
+    }
+
+    /// The `:scheme` of HTTP/2 requests to it: `https` for a [`Way`] whose name is an `https://` URL.
+    pub fn scheme(&self) -> Scheme {
+        match self {
+            Target::Via(way) if way.name.starts_with("https://") => Scheme::HTTPS,
+            _ => Scheme::HTTP,
+        }
     }
 
     /// What a request names as its host that is sent there by us.

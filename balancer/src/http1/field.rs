@@ -37,6 +37,8 @@ pub(crate) enum Field {
     XForwardedFor,
     XForwardedHost,
     XForwardedProto,
+    /// Any other `X-Forwarded-*`, or one spelled with underscores, which CGI-style servers read as hyphens.
+    XForwardedOther,
     XRealIp,
     XRequestId,
 }
@@ -92,7 +94,18 @@ impl Field {
         known
             .iter()
             .find(|(known, _)| is_named(name, known))
-            .map_or(Field::Other, |(_, field)| *field)
+            .map_or_else(|| Self::by_prefix(name), |(_, field)| *field)
+    }
+
+    fn by_prefix(name: &str) -> Self {
+        match name.as_bytes().first_chunk::<12>() {
+            Some([b'x' | b'X', b'-' | b'_', word @ .., b'-' | b'_'])
+                if word.eq_ignore_ascii_case(b"forwarded") =>
+            {
+                Field::XForwardedOther
+            }
+            _ => Field::Other,
+        }
     }
 
     /// A bit of its own in a set of fields.

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, TE, USER_AGENT};
+use http::uri::Scheme;
 use http::{HeaderMap, Request};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http2;
@@ -37,10 +38,10 @@ pub(super) enum CallError {
 }
 
 /// Asks once.
-pub(super) async fn check(stream: Box<dyn Stream>) -> Result<(), CallError> {
+pub(super) async fn check(stream: Box<dyn Stream>, scheme: Scheme) -> Result<(), CallError> {
     let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
     let (mut sender, connection) = handshake.await?;
-    let target = format!("http://localhost{METHOD}");
+    let target = format!("{scheme}://localhost{METHOD}");
     let request = Request::post(target)
         .header(CONTENT_TYPE, "application/grpc")
         .header(TE, "trailers")

@@ -60,7 +60,7 @@ fn is_crowded(message: &[u8]) -> bool {
 fn pass_on(bytes: &[u8], piece: usize) -> Vec<Vec<u8>> {
     let (hop, guide) = (Hop::new("n1", Vec::new()), Guide::default());
     let client = hop.client([192, 0, 2, 7].into(), Manner::default());
-    let randoms = Randoms { trace: 1, span: 2 };
+    let randoms = Randoms { trace: 1 };
     let (mut id, mut scratch) = (RequestId::default(), Vec::new());
     let mut buffer: Buffer = Rc::new(Buffers::default()).small();
     let mut lookout = Lookout::default();

@@ -14,7 +14,7 @@ use ipnet::IpNet;
 
 use super::affinity::Affinity;
 use super::trace::{Randoms, RequestId, Trace};
-use crate::http1::{Field, Fields, Framing, Request, Response, percent_encode};
+use crate::http1::{Field, Fields, Framing, Request, Response, is_host, percent_encode};
 use crate::strategy::seed;
 
 /// Most bytes of a node's name that clients are told.
@@ -186,13 +186,11 @@ impl Hop {
             Field::Expect => false,
             // Follows, as it was understood.
             Field::ContentLength => false,
-            Field::XForwardedHost | Field::XForwardedProto | Field::XRealIp => client.is_trusted,
-            Field::Tracestate => trace.continues,
-            Field::Forwarded
-            | Field::Traceparent
-            | Field::Via
-            | Field::XForwardedFor
-            | Field::XRequestId => false,
+            Field::XForwardedHost
+            | Field::XForwardedProto
+            | Field::XForwardedOther
+            | Field::XRealIp => client.is_trusted,
+            Field::Forwarded | Field::Via | Field::XForwardedFor | Field::XRequestId => false,
             _ => true,
         };
         let slash: &[u8] = if request.target.starts_with('?') {
@@ -208,8 +206,7 @@ impl Hop {
             write(out, &[b"Host: ", request.host, b"\r\n"]);
         }
         self.write_origin(out, request, client);
-        let names = [&trace.line()[..], b"X-Request-Id: ", id.as_bytes(), b"\r\n"];
-        write(out, &names);
+        write(out, &[b"X-Request-Id: ", id.as_bytes(), b"\r\n"]);
         match request.framing {
             Framing::Length(0) if !fields.has(Field::ContentLength) => {}
             Framing::Length(length) => write_length(out, length),
@@ -287,20 +284,33 @@ impl Hop {
 
     /// Writes it for this request, behind what other proxies said.
     fn write_anew(&self, out: &mut Vec<u8>, request: &Request<'_, '_>, client: &Client) {
-        let (fields, host) = (&request.fields, request.host);
+        let fields = &request.fields;
+        let claim = |field, parameter| {
+            client
+                .is_trusted
+                .then(|| claimed(fields, field, parameter))
+                .flatten()
+        };
+        let host = claim(Field::XForwardedHost, "host=")
+            .filter(|host| is_host(host))
+            .unwrap_or(request.host);
+        let scheme = claim(Field::XForwardedProto, "proto=")
+            .filter(|scheme| !scheme.is_empty() && scheme.iter().all(u8::is_ascii_alphabetic))
+            .unwrap_or(client.scheme.as_bytes());
         let address = client.address.as_bytes();
         write_appended(
             out,
             "X-Forwarded-For",
-            fields.values(Field::XForwardedFor),
+            fields
+                .values(Field::XForwardedFor)
+                .filter(|_| client.is_trusted),
             &[address],
         );
         // Host was checked to have no quote and no backslash.
         let node = client.node.as_ref().unwrap_or(&client.address).as_bytes();
-        let scheme = client.scheme.as_bytes();
         let forwarded: [&[u8]; 6] = [b"for=", node, b";host=\"", host, b"\";proto=", scheme];
         let before = fields.values(Field::Forwarded);
-        let before = before.filter(|value| ends_its_quotes(value));
+        let before = before.filter(|value| client.is_trusted && ends_its_quotes(value));
         write_appended(out, "Forwarded", before, &forwarded);
         if !(client.is_trusted && fields.has(Field::XForwardedProto)) {
             write(out, &[b"X-Forwarded-Proto: ", scheme, b"\r\n"]);
@@ -316,6 +326,18 @@ impl Hop {
         let via = [version, b" ", self.pseudonym.as_bytes()];
         write_appended(out, "Via", fields.values(Field::Via), &via);
     }
+}
+
+/// What the first proxy reported about the original request: in `field`, or else in this `parameter` of `Forwarded`.
+fn claimed<'b>(fields: &Fields<'_, 'b>, field: Field, parameter: &str) -> Option<&'b [u8]> {
+    fields.elements(field).next().or_else(|| {
+        let first = str::from_utf8(fields.elements(Field::Forwarded).next()?).ok()?;
+        first.split(';').find_map(|pair| {
+            let (name, value) = pair.trim().split_at_checked(parameter.len())?;
+            name.eq_ignore_ascii_case(parameter)
+                .then(|| value.trim_matches('"').as_bytes())
+        })
+    })
 }
 
 /// Whether all quoted strings in a value end (RFC 9110, 5.6.4). One that does not would take in whatever is written

@@ -247,7 +247,7 @@ mod tests {
     use crate::proxy::buffer::Buffers;
     use crate::proxy::headers::Manner;
 
-    const RANDOMS: Randoms = Randoms { trace: 1, span: 2 };
+    const RANDOMS: Randoms = Randoms { trace: 1 };
 
     fn take(order: &mut Order, buffer: &mut Buffer) -> Result<bool, HeadRefusal> {
         let (hop, guide) = (Hop::new("n1", Vec::new()), Guide::default());

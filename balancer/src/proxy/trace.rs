@@ -1,8 +1,7 @@
 //! The ids by which a request is found again: `X-Request-Id` and W3C `traceparent`.
 //!
-//! Valid ones of the client are kept, so that its logs and ours name the same request; others are
-//! replaced. A request that brings no id of its own is known by that of its trace. In: values of
-//! header fields, and random numbers. Out: what goes into header fields. Format of `traceparent`:
+//! A valid request id from the client is kept. Otherwise the id is the client's trace id, or random.
+//! The proxy exports no spans, so it only reads `traceparent` and never writes one. Its format is in
 //! W3C Trace Context, 3.2: version, trace id, parent id, flags, in lower-case hexadecimal.
 
 /// Most characters of a request id of a client. It ends up in logs.
@@ -11,9 +10,6 @@ const REQUEST_ID_CHARS_MAX: usize = 128;
 /// Length of a `traceparent` of version 00.
 const TRACEPARENT_CHARS: usize = 55;
 
-/// Length of the header line with it.
-const LINE_CHARS: usize = 70;
-
 /// Digits of a trace id.
 const TRACE_DIGITS: usize = 32;
 
@@ -21,7 +17,6 @@ const TRACE_DIGITS: usize = 32;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Randoms {
     pub(super) trace: u128,
-    pub(super) span: u64,
 }
 
 /// The id to know a request by. A connection has room for one, so that none is allocated or moved.
@@ -58,42 +53,17 @@ impl RequestId {
 
 /// The trace that a request belongs to.
 pub(super) struct Trace {
-    /// In hexadecimal, like its flags.
+    /// In hexadecimal.
     id: [u8; TRACE_DIGITS],
-    flags: [u8; 2],
-    span: u64,
-    /// Whether it is the client's, so that its `tracestate` belongs to it.
-    pub(super) continues: bool,
 }
 
 impl Trace {
-    /// The client's if it sent a valid one, with this proxy as the parent. Else a new one, which is
-    /// not sampled unless someone decides so. Zeros are no ids: they become ones.
+    /// The client's trace if it sent a valid one, else a random id.
     pub(super) fn new(sent: Option<&[u8]>, randoms: Randoms) -> Self {
-        let span = randoms.span.max(1);
-        match sent.and_then(parse_traceparent) {
-            Some((id, flags)) => Self {
-                id,
-                flags,
-                span,
-                continues: true,
-            },
-            None => Self {
-                id: hexadecimal(randoms.trace.max(1)),
-                flags: *b"00",
-                span,
-                continues: false,
-            },
+        let id = sent.and_then(parse_traceparent);
+        Self {
+            id: id.unwrap_or_else(|| hexadecimal(randoms.trace)),
         }
-    }
-
-    /// The header line `traceparent`.
-    pub(super) fn line(&self) -> [u8; LINE_CHARS] {
-        let mut line = *b"traceparent: 00-................................-................-..\r\n";
-        line[16..48].copy_from_slice(&self.id);
-        line[49..65].copy_from_slice(&hexadecimal::<16>(self.span.into()));
-        line[66..68].copy_from_slice(&self.flags);
-        line
     }
 }
 
@@ -102,8 +72,8 @@ fn is_request_id(id: &[u8]) -> bool {
     (1..=REQUEST_ID_CHARS_MAX).contains(&id.len()) && id.iter().all(is_plain)
 }
 
-/// Trace id and flags. Of a version after 00, what version 00 knows of it (4.2).
-fn parse_traceparent(sent: &[u8]) -> Option<([u8; TRACE_DIGITS], [u8; 2])> {
+/// The trace id. Of a version after 00, what version 00 knows of it (4.2).
+fn parse_traceparent(sent: &[u8]) -> Option<[u8; TRACE_DIGITS]> {
     let mut parts = sent.splitn(5, |byte| *byte == b'-');
     let (version, trace) = (parts.next()?, parts.next()?);
     let (parent, flags) = (parts.next()?, parts.next()?);
@@ -115,7 +85,7 @@ fn parse_traceparent(sent: &[u8]) -> Option<([u8; TRACE_DIGITS], [u8; 2])> {
         && is_hexadecimal(parent, 16)
         && parent.iter().any(|digit| *digit != b'0')
         && is_hexadecimal(flags, 2);
-    Some((trace.try_into().ok()?, flags.try_into().ok()?)).filter(|_| is_sound)
+    trace.try_into().ok().filter(|_| is_sound)
 }
 
 fn is_hexadecimal(text: &[u8], length: usize) -> bool {
@@ -152,36 +122,25 @@ fn eight_digits(number: u32) -> [u8; 8] {
 mod tests {
     use super::*;
 
-    const RANDOMS: Randoms = Randoms {
-        trace: 0xabc,
-        span: 0xdef,
-    };
+    const RANDOMS: Randoms = Randoms { trace: 0xabc };
 
-    fn forwarded(sent: &str) -> (String, bool) {
-        let trace = Trace::new(Some(sent.as_bytes()), RANDOMS);
-        let line = String::from_utf8(trace.line().to_vec()).unwrap();
-        let value = line.strip_prefix("traceparent: ").unwrap().trim_end();
-        (value.to_owned(), trace.continues)
+    fn trace_id(sent: &str) -> String {
+        String::from_utf8(Trace::new(Some(sent.as_bytes()), RANDOMS).id.to_vec()).unwrap()
     }
 
     const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 
     #[test]
-    fn a_valid_trace_is_continued_under_this_parent() {
-        let (value, continues) = forwarded(&format!("00-{TRACE}-b7ad6b7169203331-01"));
-        assert_eq!(value, format!("00-{TRACE}-0000000000000def-01"));
-        assert!(continues);
+    fn the_trace_id_is_read_from_this_and_later_versions() {
+        assert_eq!(trace_id(&format!("00-{TRACE}-b7ad6b7169203331-01")), TRACE);
+        assert_eq!(
+            trace_id(&format!("cc-{TRACE}-b7ad6b7169203331-01-x")),
+            TRACE
+        );
     }
 
     #[test]
-    fn a_later_version_is_read_as_far_as_it_is_known() {
-        let (value, continues) = forwarded(&format!("cc-{TRACE}-b7ad6b7169203331-01-what"));
-        assert_eq!(value, format!("00-{TRACE}-0000000000000def-01"));
-        assert!(continues);
-    }
-
-    #[test]
-    fn an_invalid_trace_is_replaced() {
+    fn an_invalid_trace_gives_a_random_id() {
         let zeros = "0".repeat(32);
         let invalid = [
             String::new(),
@@ -193,9 +152,9 @@ mod tests {
             format!("00-{TRACE}-b7ad6b7169203331-01-what"),
             format!("ff-{TRACE}-b7ad6b7169203331-01"),
         ];
-        let new = format!("00-{:032x}-0000000000000def-00", 0xabc);
+        let new = format!("{:032x}", 0xabc);
         for sent in invalid {
-            assert_eq!(forwarded(&sent), (new.clone(), false), "{sent}");
+            assert_eq!(trace_id(&sent), new, "{sent}");
         }
     }
 

@@ -122,12 +122,8 @@ impl Worker {
         client: &Client,
         notes: &mut Notes,
     ) -> Result<bool, HeadRefusal> {
-        let randoms = {
-            let mut random = self.random.borrow_mut();
-            Randoms {
-                trace: random.random(),
-                span: random.random(),
-            }
+        let randoms = Randoms {
+            trace: self.random.borrow_mut().random(),
         };
         let mut scratch = self.scratch.borrow_mut();
         let Notes { id, entry } = notes;

@@ -58,7 +58,7 @@ pub fn leading(input: &[u8]) {
         assert_eq!(wishes.key, seed(address.as_bytes()));
     }
 
-    let randoms = Randoms { trace: 1, span: 2 };
+    let randoms = Randoms { trace: 1 };
     let mut passed = Vec::new();
     let id = &mut RequestId::default();
     hop.write_request(&mut passed, &request, &client, None, randoms, id);
@@ -70,6 +70,7 @@ pub fn leading(input: &[u8]) {
     let (again, _) = again.expect("it is a request").expect("a whole one");
     assert!(hop.has_seen(&again.fields), "it has been here");
     let mut hops = elements(&request.fields, Field::XForwardedFor);
+    hops.retain(|_| is_trusted);
     hops.push(address.as_bytes());
     assert_eq!(elements(&again.fields, Field::XForwardedFor), hops);
     let forwarded = again.fields.only(Field::Forwarded).expect("one line");
@@ -81,8 +82,9 @@ pub fn leading(input: &[u8]) {
         request.host,
         b"\";proto=http",
     ];
-    assert_eq!(last, own.concat());
+    assert!(last.starts_with(&own[..3].concat()));
     if !is_trusted {
+        assert_eq!(forwarded, own.concat());
         let told =
             [Field::XForwardedHost, Field::XForwardedProto].map(|field| again.fields.only(field));
         assert_eq!(told, [Some(request.host), Some(b"http")]);

@@ -1,7 +1,7 @@
 use super::*;
 use crate::http1::Room;
 
-const RANDOMS: Randoms = Randoms { trace: 2, span: 3 };
+const RANDOMS: Randoms = Randoms { trace: 2 };
 
 /// The head that an endpoint gets, for a request with these header lines beside `Host`.
 fn forwarded(trust: bool, lines: &[(&str, &str)]) -> Head {
@@ -199,7 +199,7 @@ fn each_request_of_a_connection_says_which_host_it_asks() {
 #[test]
 fn the_chain_of_proxies_is_continued_on_one_line() {
     let head = forwarded(
-        false,
+        true,
         &[
             ("x-forwarded-for", "198.51.100.1"),
             ("x-forwarded-for", "198.51.100.2"),
@@ -233,12 +233,50 @@ fn only_trusted_clients_say_what_was_asked_of_them() {
 }
 
 #[test]
-fn the_state_of_a_broken_trace_is_not_passed_on() {
-    let broken = forwarded(false, &[("traceparent", "x"), ("tracestate", "a=b")]);
-    assert_eq!(broken.get("tracestate"), "");
-    let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
-    let sound = forwarded(false, &[("traceparent", trace), ("tracestate", "a=b")]);
-    assert_eq!(sound.get("tracestate"), "a=b");
+fn trace_headers_pass_unchanged() {
+    let head = forwarded(false, &[("traceparent", "x"), ("tracestate", "a=b")]);
+    assert_eq!(head.get("traceparent"), "x");
+    assert_eq!(head.get("tracestate"), "a=b");
+}
+
+#[test]
+fn forwarding_headers_pass_from_trusted_clients_only() {
+    for name in [
+        "forwarded",
+        "x-forwarded-for",
+        "x-forwarded-port",
+        "x-forwarded-prefix",
+        "x_forwarded_proto",
+    ] {
+        for trusted in [false, true] {
+            let head = forwarded(trusted, &[(name, "claim")]);
+            assert_eq!(head.get(name).contains("claim"), trusted, "{name}");
+        }
+    }
+}
+
+#[test]
+fn a_trusted_proxy_is_not_contradicted() {
+    let head = forwarded(
+        true,
+        &[("x-forwarded-proto", "https"), ("x-forwarded-host", "b")],
+    );
+    assert_eq!(
+        head.get("forwarded"),
+        "for=192.0.2.7;host=\"b\";proto=https"
+    );
+    let head = forwarded(true, &[("forwarded", "host=\"b\";Proto=https")]);
+    assert_eq!(head.get("x-forwarded-proto"), "https");
+    assert_eq!(head.get("x-forwarded-host"), "b");
+    let malformed = [
+        ("x-forwarded-proto", "a;b"),
+        ("x-forwarded-host", "\""),
+        ("forwarded", "for=\"open"),
+    ];
+    assert_eq!(
+        forwarded(true, &malformed).get("forwarded"),
+        forwarded(true, &[]).get("forwarded")
+    );
 }
 
 #[test]

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use http::header::{CONTENT_TYPE, TE};
-use http::{HeaderMap, HeaderValue, Request, Response, request, response};
+use http::{HeaderMap, HeaderValue, Request, Response, Uri, request, response};
 use hyper::body::Incoming;
 use tokio::io::DuplexStream;
 
@@ -135,6 +135,11 @@ impl Call<'_> {
         reused: bool,
     ) -> Result<Response<Incoming>, AttemptError> {
         let mut request = Request::from_parts(self.head.clone(), self.upload.body());
+        let mut uri = request.uri().clone().into_parts();
+        uri.scheme = Some(attempt.picked.target().scheme());
+        if let Ok(uri) = Uri::from_parts(uri) {
+            *request.uri_mut() = uri;
+        }
         let left = self.wishes.time_to_tell(attempt.time_left);
         if let Some(left) = left.and_then(timeout) {
             request.headers_mut().insert(TIMEOUT, left);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use basic_balancer::RouteConfig;
+use basic_balancer::{Connect, Connecting, HttpVersion, RouteConfig, Target, Way};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream;
@@ -385,4 +385,27 @@ async fn calls_are_finished_while_it_drains_or_cut_and_counted() {
         }
         assert_eq!(soon("shutdown", shutdown).await.unwrap().cut, cut);
     }
+}
+
+#[tokio::test]
+async fn a_call_to_a_tls_app_has_the_scheme_https() {
+    struct Direct(Target);
+    impl Connect for Direct {
+        fn connect(&self, version: HttpVersion) -> Connecting<'_> {
+            Box::pin(self.0.connect(version))
+        }
+    }
+    let server =
+        Http2Server::start(
+            |request| async move { Response::new(whole(request.uri().to_string())) },
+        )
+        .await;
+    let way = Way::new(
+        "https://app",
+        std::sync::Arc::new(Direct(server.addr.into())),
+    );
+    let proxy = TestProxy::to(&[Target::Via(way)], |_| {});
+    let mut client = Http2Client::connect(proxy.addr()).await;
+    let response = client.ask(call("/a/b", whole(""))).await;
+    assert_eq!(response.text(), "https://app.example/a/b");
 }

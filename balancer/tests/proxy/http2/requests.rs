@@ -54,7 +54,7 @@ async fn a_server_sees_a_request_of_http_1_that_says_whence_it_came() {
     for (name, value) in expected {
         assert_eq!(seen.header(name), value, "{name}");
     }
-    assert_eq!(seen.header("traceparent").unwrap().len(), 55);
+    assert_eq!(seen.header("traceparent"), None);
 }
 
 #[tokio::test]
