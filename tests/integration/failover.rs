@@ -136,8 +136,14 @@ async fn killing_only_the_server_of_a_node_loses_no_get() {
 
 /// It takes connections and requests as before, and answers none.
 #[tokio::test]
-async fn stopping_the_server_of_a_node_loses_no_get() {
+async fn stopping_the_server_of_a_node_loses_no_get_with_retry_stalled() {
     let cluster = Cluster::up("stop-server", 3).await.unwrap();
+    let file = cluster.node(1).config_file();
+    let route = "\n[routes.\"/whoami\"]\nretry_stalled = true\n";
+    std::fs::write(&file, std::fs::read_to_string(&file).unwrap() + route).unwrap();
+    cluster.command(&["kill", "1"]).await.unwrap();
+    cluster.command(&["restart", "1"]).await.unwrap();
+    wait_for_server(&cluster, 1, "n2").await;
     let traffic = traffic_around(&cluster, &["stop", "2", "--app"]).await;
     traffic.assert_no_get_was_lost();
     cluster.command(&["cont", "2", "--app"]).await.unwrap();
