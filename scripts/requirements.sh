@@ -18,6 +18,42 @@ require() {
         { "${as_root[@]}" apt-get update -q >&2 && "${as_root[@]}" apt-get install -y -q "$package" >&2; }
 }
 
+# install_servers PACKAGE...: Debian packages, without starting their services (unless this machine has its own policy).
+install_servers() {
+    local as_root=() policy=/usr/sbin/policy-rc.d own_policy= status=0
+    if ! command -v apt-get >/dev/null; then
+        echo "install the equivalent of the Debian packages $*" >&2
+        return 1
+    fi
+    ((EUID == 0)) || as_root=(sudo)
+    if [[ ! -e $policy ]]; then
+        own_policy=1
+        printf '#!/bin/sh\nexit 101\n' | "${as_root[@]}" install -m 755 /dev/stdin "$policy"
+    fi
+    echo "installing the Debian packages $*" >&2
+    {
+        "${as_root[@]}" apt-get update -q &&
+            "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "$@"
+    } >&2 || status=$?
+    [[ -z $own_policy ]] || "${as_root[@]}" rm -f "$policy"
+    return "$status"
+}
+
+# require_database ENGINE: the server that scripts/database-server runs. Only mariadb and postgres are installed.
+require_database() {
+    case $1 in
+    mariadb) PATH=$PATH:/usr/sbin command -v mariadbd || install_servers mariadb-server ;;
+    postgres) command -v initdb || compgen -G '/usr/lib/postgresql/*/bin/initdb' || install_servers postgresql ;;
+    esac >/dev/null
+}
+
+# require_database_suite DIR: the Python packages of tests/database. Run it from the repository's root.
+require_database_suite() {
+    local packages
+    mapfile -t packages <tests/database/requirements.txt
+    require_python "$1" "${packages[@]}"
+}
+
 # require_unpacked COMMAND PACKAGE DIR: a command out of a Debian package that is not installed, because it would start
 # a server. Only the command is taken, into DIR, which others find it in from then on.
 require_unpacked() {

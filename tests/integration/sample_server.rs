@@ -132,7 +132,13 @@ async fn registering_and_logging_in_answer_as_the_original_does() {
     assert!(answer["token"].is_string());
     let wrong = json!({ "username": "ann", "password": "not it" });
     assert_eq!(client.post_json(&login, &wrong).await.unwrap().status, 401);
+    for name in 'a'..='l' {
+        let user = json!({ "username": name, "email": "a@example.org", "password": "pw" });
+        assert_eq!(client.post_json(&login, &user).await.unwrap().status, 401);
+        client.post_json(&register, &user).await.unwrap();
+    }
     let users = client.get(&format!("{url}/api/v1/users")).await.unwrap();
+    assert_eq!(users.json()["users"].as_array().unwrap().len(), 10);
     assert!(!users.text().contains("password"), "{}", users.text());
 }
 

@@ -91,15 +91,23 @@ impl Cluster {
         started.map(|_| cluster)
     }
 
-    /// `scripts/cluster up` with the size and ports that were prepared.
+    /// `scripts/cluster up` with the size and ports that were prepared, without a database.
     ///
     /// # Errors
     /// When it does not come up.
     pub async fn start(&self) -> Result<Output, ClusterError> {
         let nodes = self.layout.len().to_string();
         let base_port = self.layout.base_port().to_string();
-        self.command(&["up", "-n", &nodes, "--base-port", &base_port])
-            .await
+        self.command(&[
+            "up",
+            "-n",
+            &nodes,
+            "--base-port",
+            &base_port,
+            "--database",
+            "none",
+        ])
+        .await
     }
 
     /// Runs a command of `scripts/cluster` that must succeed.

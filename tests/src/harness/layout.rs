@@ -256,6 +256,16 @@ impl NodeLayout {
         }
     }
 
+    /// Its database server, if it has one.
+    pub fn database(&self) -> SocketAddr {
+        self.address(4)
+    }
+
+    /// The log of its database server.
+    pub fn database_log(&self) -> PathBuf {
+        self.directory.join("database.log")
+    }
+
     /// Its ports, each with what it is for and the setting that names it.
     pub fn ports(&self) -> [(SocketAddr, &'static str, &'static str); 4] {
         [

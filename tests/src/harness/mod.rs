@@ -15,6 +15,7 @@
 
 pub mod binaries;
 pub mod cluster;
+pub mod database;
 pub mod disk;
 pub mod http;
 pub mod layout;

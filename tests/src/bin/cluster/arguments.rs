@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use basic_tests::harness::binaries::{self, Binaries};
+use basic_tests::harness::database::Engine;
 use clap::{Args, Parser, Subcommand};
 
 use crate::failure::Failure;
@@ -15,6 +16,7 @@ const DIRECTORY_VARIABLE: &str = "BASIC_CLUSTER_DIR";
 ///
 /// Node N, counted from 1, has ten ports from base + 10·N on: the first is the
 /// peer port, then API, proxy and the server itself. So node 1 has 9410 to 9413.
+/// A database server takes the fifth port.
 /// Its logs and data are in target/cluster/node-N/.
 #[derive(Parser)]
 #[command(name = "scripts/cluster", bin_name = "scripts/cluster", version, verbatim_doc_comment, after_help = EXAMPLES)]
@@ -29,6 +31,7 @@ pub(crate) struct Arguments {
 const EXAMPLES: &str = "\
 Examples:
   scripts/cluster up                     three nodes, ready for requests
+  scripts/cluster up --database mariadb  the same with MariaDB instead of SQLite
   eval \"$(scripts/cluster env)\"          $API_1, $PROXY_1, $PID_1 …
   curl $PROXY_1/whoami                   one of the three servers answers
   scripts/cluster kill 2                 its agent and its server are gone
@@ -49,7 +52,7 @@ pub(crate) enum Task {
         #[arg(long)]
         kill: bool,
     },
-    /// Start whichever of agent and server of a node is down
+    /// Start whichever of agent, server and database of a node is down
     Restart {
         /// Number of the node, from 1
         node: u16,
@@ -95,6 +98,9 @@ pub(crate) struct UpOptions {
     /// Port from which all others are counted
     #[arg(long, value_name = "PORT", default_value_t = 9400)]
     pub(crate) base_port: u16,
+    /// Where the sample servers keep their users; a missing server is installed from Debian
+    #[arg(long, value_name = "ENGINE", value_enum, default_value = "sqlite")]
+    pub(crate) database: Engine,
     /// Run what is built for release
     #[arg(long)]
     release: bool,

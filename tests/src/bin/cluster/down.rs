@@ -14,6 +14,8 @@ use crate::state::{self, State};
 const AGENT_GRACE: Duration = Duration::from_secs(15);
 /// How long servers may take to finish their requests.
 const APP_GRACE: Duration = Duration::from_secs(8);
+/// How long database servers may take to shut down.
+const DATABASE_GRACE: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Stops everything and forgets the cluster; logs and data stay.
@@ -59,6 +61,8 @@ pub(crate) async fn stop_all(state: &State) {
     let apps: Vec<_> = processes.iter().filter_map(|node| node.app).collect();
     terminate("agent", &agents, AGENT_GRACE).await;
     terminate("server", &apps, APP_GRACE).await;
+    let databases: Vec<_> = processes.iter().filter_map(|node| node.database).collect();
+    terminate("database", &databases, DATABASE_GRACE).await;
 }
 
 async fn terminate(kind: &str, processes: &[ProcessId], grace: Duration) {

@@ -40,7 +40,7 @@ pub(crate) async fn restart(directory: &Path, number: u16) -> Result<(), Failure
         }
     }
     let start = Instant::now();
-    let started = start_missing(&mut state, &node)?;
+    let started = start_missing(&mut state, &node).await?;
     // Other nodes may start meanwhile: this one may even wait for them.
     drop(lock);
     if started.is_empty() {
@@ -62,14 +62,23 @@ pub(crate) async fn restart(directory: &Path, number: u16) -> Result<(), Failure
 }
 
 /// Starts what is down of a node, and remembers it. Returns what was started.
-pub(crate) fn start_missing(
+pub(crate) async fn start_missing(
     state: &mut State,
     node: &NodeLayout,
 ) -> Result<Vec<&'static str>, Failure> {
-    let mut processes = state.processes(node);
     let mut started = Vec::new();
+    if start_database(state, node).await? {
+        started.push("database");
+    }
+    let mut processes = state.processes(node);
     if !processes.app.is_some_and(|process| process.is_alive()) {
         let mut command = app_command(&state.binaries, node);
+        command.args(
+            state
+                .engine
+                .url(node)
+                .map(|url| format!("--database={url}")),
+        );
         let app = spawn_detached(&mut command, &node.app_log()).with_context(|| {
             format!("cannot start {}", state.binaries.sample_server().display())
         })?;
@@ -86,6 +95,35 @@ pub(crate) fn start_missing(
     state.set_processes(node, processes);
     state.save()?;
     Ok(started)
+}
+
+/// Creates a node's database, starting its server if that is down. Returns whether it was.
+async fn start_database(state: &mut State, node: &NodeLayout) -> Result<bool, Failure> {
+    let engine = state.engine;
+    let mut processes = state.processes(node);
+    if processes.database.is_some_and(|process| process.is_alive()) {
+        return Ok(false);
+    }
+    let Some(mut command) = engine.server_command(node) else {
+        engine.create(node).await?;
+        return Ok(false);
+    };
+    // Otherwise the node would use whichever database listens there.
+    std::net::TcpListener::bind(node.database()).with_context(|| {
+        let (port, number) = (node.database().port(), node.number());
+        format!("port {port} is taken: the database of node {number} needs it")
+    })?;
+    let server = spawn_detached(&mut command, &node.database_log());
+    processes.database = Some(server.context("cannot run scripts/database-server")?);
+    // `wait` would report processes that ended earlier as failed starts.
+    processes.agent = processes.agent.filter(|process| process.is_alive());
+    processes.app = processes.app.filter(|process| process.is_alive());
+    state.set_processes(node, processes);
+    state.save()?;
+    let not_yet = |error| format!("the database of node {}: {error}", node.number());
+    let created = || async { engine.create(node).await.map_err(not_yet) };
+    wait(state, std::slice::from_ref(node), created).await?;
+    Ok(true)
 }
 
 /// Waits until `ready` succeeds. Fails at once when a process of `nodes` has
@@ -127,6 +165,7 @@ fn check_alive(state: &State, nodes: &[NodeLayout]) -> Result<(), Failure> {
         let watched = [
             ("agent", processes.agent, node.agent_log()),
             ("server", processes.app, node.app_log()),
+            ("database", processes.database, node.database_log()),
         ];
         for (name, process, log) in watched {
             if process.is_some_and(|process| !process.is_alive()) {

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use basic_tests::harness::binaries::Binaries;
+use basic_tests::harness::database::Engine;
 use basic_tests::harness::layout::{Layout, NodeLayout};
 use basic_tests::harness::process::{ProcessId, boot_id};
 use serde::{Deserialize, Serialize};
@@ -25,20 +26,22 @@ const FORMAT: u32 = 1;
 pub(crate) struct State {
     pub(crate) layout: Layout,
     pub(crate) binaries: Binaries,
+    pub(crate) engine: Engine,
     nodes: Vec<Processes>,
 }
 
-/// The two processes of a node, as far as they were started.
+/// The processes of a node, as far as they were started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Processes {
     pub(crate) agent: Option<ProcessId>,
     pub(crate) app: Option<ProcessId>,
+    pub(crate) database: Option<ProcessId>,
 }
 
 impl Processes {
     /// Those that have not ended.
     pub(crate) fn alive(self) -> impl Iterator<Item = ProcessId> {
-        [self.agent, self.app]
+        [self.agent, self.app, self.database]
             .into_iter()
             .flatten()
             .filter(|process| process.is_alive())
@@ -51,16 +54,19 @@ struct Document {
     boot: String,
     base_port: u16,
     binaries: PathBuf,
+    #[serde(default)]
+    engine: Engine,
     nodes: Vec<Processes>,
 }
 
 impl State {
     /// A cluster of which nothing runs yet.
-    pub(crate) fn new(layout: Layout, binaries: Binaries) -> Self {
+    pub(crate) fn new(layout: Layout, binaries: Binaries, engine: Engine) -> Self {
         let nodes = vec![Processes::default(); usize::from(layout.len())];
         Self {
             layout,
             binaries,
+            engine,
             nodes,
         }
     }
@@ -114,6 +120,7 @@ impl State {
         Ok(Self {
             layout,
             binaries,
+            engine: document.engine,
             nodes,
         })
     }
@@ -125,6 +132,7 @@ impl State {
             boot: boot_id().context("cannot tell this boot of the machine from the next")?,
             base_port: self.layout.base_port(),
             binaries: self.binaries.directory().to_owned(),
+            engine: self.engine,
             nodes: self.nodes.clone(),
         };
         let path = state_file(self.layout.directory());
@@ -215,7 +223,7 @@ mod tests {
 
     fn some_state(directory: &Path) -> State {
         let layout = Layout::new(directory.to_owned(), 9400, 2).unwrap();
-        State::new(layout, Binaries::assume(PathBuf::from("bin")))
+        State::new(layout, Binaries::assume(PathBuf::from("bin")), Engine::None)
     }
 
     #[test]
@@ -224,12 +232,16 @@ mod tests {
         let mut state = some_state(directory.path());
         let node = state.layout.node(2).unwrap();
         let app = ProcessId::of(std::process::id());
-        state.set_processes(&node, Processes { agent: None, app });
+        let processes = Processes {
+            app,
+            ..Processes::default()
+        };
+        state.set_processes(&node, processes);
         state.save().unwrap();
 
         let found = State::find(directory.path()).unwrap().unwrap();
         assert_eq!(found.layout, state.layout);
-        assert_eq!(found.processes(&node), Processes { agent: None, app });
+        assert_eq!(found.processes(&node), processes);
         assert!(found.is_running());
     }
 
@@ -239,7 +251,13 @@ mod tests {
         let mut state = some_state(directory.path());
         let node = state.layout.node(1).unwrap();
         let agent = ProcessId::of(std::process::id());
-        state.set_processes(&node, Processes { agent, app: None });
+        state.set_processes(
+            &node,
+            Processes {
+                agent,
+                ..Processes::default()
+            },
+        );
         state.save().unwrap();
         let path = state_file(directory.path());
         let text = fs::read_to_string(&path).unwrap();

@@ -149,6 +149,12 @@ pub(crate) fn environment(directory: &Path) -> Result<(), Failure> {
             "DATA_{number}={}",
             shell_word(&node.data_directory())
         ));
+        if let Some(url) = state.engine.url(&node) {
+            output::line(format!("DATABASE_{number}={}", shell_word(Path::new(&url))));
+        }
+        if processes.database.is_some() {
+            output::line(format!("DATABASE_PID_{number}={}", pid(processes.database)));
+        }
         output::line(format!("PID_{number}={}", pid(processes.agent)));
         output::line(format!("APP_PID_{number}={}", pid(processes.app)));
     }

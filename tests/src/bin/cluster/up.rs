@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
+use basic_tests::harness::database::Engine;
 use basic_tests::harness::layout::{Layout, NodeLayout};
 use basic_tests::harness::ports;
 
@@ -14,12 +15,16 @@ use crate::probe::Probe;
 use crate::state::{self, State};
 use crate::{down, output, start, status};
 
+/// Records the engine. It is in a node's directory so that it is deleted with the data.
+const ENGINE_FILE: &str = "node-1/engine.json";
+
 /// Starts all nodes and waits until each is ready, sees all, and forwards.
 pub(crate) async fn up(directory: PathBuf, options: &UpOptions) -> Result<(), Failure> {
     let layout = Layout::new(directory.clone(), options.base_port, options.nodes)
         .map_err(|error| Failure::Usage(error.to_string()))?;
     let _lock = state::lock(&directory)?;
     if let Some(running) = State::find(&directory)?.filter(State::is_running) {
+        check_engine(&directory, options.database)?;
         return already_running(&running, &layout).await;
     }
     let binaries = options.binaries()?;
@@ -31,13 +36,26 @@ pub(crate) async fn up(directory: PathBuf, options: &UpOptions) -> Result<(), Fa
     if options.fresh {
         delete_nodes(&directory)?;
     }
+    check_engine(&directory, options.database)?;
     layout
         .write()
         .with_context(|| format!("cannot write to {}", directory.display()))?;
+    fs::write(
+        directory.join(ENGINE_FILE),
+        serde_json::to_vec(&options.database)?,
+    )?;
+    for node in layout.iter() {
+        options.database.configure(&node)?;
+    }
 
     let started = Instant::now();
-    let mut state = State::new(layout, binaries);
-    if let Err(failure) = bring_up(&mut state).await {
+    let mut state = State::new(layout, binaries, options.database);
+    let outcome = tokio::select! {
+        biased;
+        _ = tokio::signal::ctrl_c() => Err(Failure::Failed(anyhow!("interrupted"))),
+        outcome = bring_up(&mut state) => outcome,
+    };
+    if let Err(failure) = outcome {
         down::stop_all(&state).await;
         state.delete()?;
         return Err(failure);
@@ -45,13 +63,13 @@ pub(crate) async fn up(directory: PathBuf, options: &UpOptions) -> Result<(), Fa
     announce(&state, started.elapsed()).await
 }
 
-/// Until all are ready, or an interrupt asks to give it up.
+/// Starts every process and waits until all nodes are ready.
 async fn bring_up(state: &mut State) -> Result<(), Failure> {
     let nodes: Vec<NodeLayout> = state.layout.iter().collect();
     // Saved before the first process runs: whatever happens, `down` knows all.
     state.save()?;
     for node in &nodes {
-        start::start_missing(state, node)?;
+        start::start_missing(state, node).await?;
     }
     let probe = Probe::new();
     let all_up = || async {
@@ -61,9 +79,18 @@ async fn bring_up(state: &mut State) -> Result<(), Failure> {
         }
         Ok(())
     };
-    tokio::select! {
-        waited = start::wait(state, &nodes, all_up) => waited,
-        _ = tokio::signal::ctrl_c() => Err(Failure::Failed(anyhow!("interrupted"))),
+    start::wait(state, &nodes, all_up).await
+}
+
+/// Refuses to reuse data that was replicated from another engine.
+fn check_engine(directory: &Path, wanted: Engine) -> Result<(), Failure> {
+    let name = fs::read_to_string(directory.join(ENGINE_FILE)).unwrap_or_default();
+    match serde_json::from_str::<Engine>(&name) {
+        Ok(engine) if engine != wanted => Err(Failure::Failed(anyhow!(
+            "this cluster was created with --database {name}; to change the engine, \
+             stop it and add --fresh, which deletes its data, or use another --dir"
+        ))),
+        _ => Ok(()),
     }
 }
 
@@ -113,12 +140,18 @@ async fn announce(state: &State, took: Duration) -> Result<(), Failure> {
         true => String::new(),
         false => format!(" --dir {}", directory.display()),
     };
-    output::line(format!(
-        "\nTry:\n  curl http://{proxy}/whoami\n  curl -X PUT http://{api}/v1/data/users/u1 \
-         -H 'content-type: application/json' -d '{{\"name\":\"梁鑫\"}}'\n  scripts/cluster kill 2{dir}",
-        proxy = first.proxy(),
-        api = first.api(),
-    ));
+    output::line("\nTry:");
+    if state.engine != Engine::None {
+        let user = r#"{"username":"ann","email":"ann@example.org","password":"secret"}"#;
+        for (node, action) in [(1, "register"), (state.layout.len(), "login")] {
+            let proxy = state.node(node)?.0.proxy();
+            output::line(format!(
+                "  curl http://{proxy}/api/v1/auth/{action} --json '{user}'"
+            ));
+        }
+    }
+    output::line(format!("  curl http://{}/whoami", first.proxy()));
+    output::line(format!("  scripts/cluster kill 2{dir}"));
     Ok(())
 }
 

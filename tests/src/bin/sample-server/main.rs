@@ -4,16 +4,17 @@
 //! register, login, users, the author's cluster status), and a few more by
 //! which a test sees what reached it: `/whoami`, `/echo`, `/count`. Faults are
 //! asked for request by request, with headers (`switches`), or for the process
-//! through `/control/health`. Data lives in memory and dies with the process.
+//! through `/control/health`. Users are kept in SQLite, MariaDB or PostgreSQL.
 //!
 //! It knows nothing of agents: no line here replicates, gossips or balances,
 //! which is what makes it a fair subject for the claim that a server need not
-//! change to be clustered. It fails to start only if it cannot bind its port.
+//! change to be clustered.
 
 mod accounts;
 mod bodies;
 mod connection;
 mod counts;
+mod database;
 mod health;
 mod routes;
 mod switches;
@@ -30,6 +31,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::connection::{AbortableListener, ConnectionHandle};
 use crate::counts::Counts;
+use crate::database::Database;
 
 /// How long running requests may take to finish after SIGTERM.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
@@ -47,6 +49,9 @@ struct Arguments {
     /// File that remembers the ids of requests, also when the server is killed
     #[arg(long, value_name = "FILE")]
     counts: Option<PathBuf>,
+    /// Database of the users: sqlite:PATH, mysql://… or postgres://…
+    #[arg(long, value_name = "URL", default_value = database::IN_MEMORY)]
+    database: String,
 }
 
 impl Arguments {
@@ -90,6 +95,7 @@ async fn main() -> anyhow::Result<()> {
         }
         None => Counts::default(),
     };
+    let database = Database::open(&arguments.database).await?;
     let listener = AbortableListener::bind(address)
         .await
         .with_context(|| format!("cannot listen on {address}"))?;
@@ -102,7 +108,7 @@ async fn main() -> anyhow::Result<()> {
     let _ = writeln!(std::io::stdout(), "listening on http://{address}");
 
     let (stopping, stopped) = tokio::sync::oneshot::channel::<()>();
-    let router = routes::router(address, counts);
+    let router = routes::router(address, counts, database);
     let serving = axum::serve(
         listener,
         router.into_make_service_with_connect_info::<ConnectionHandle>(),

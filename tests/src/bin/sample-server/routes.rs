@@ -8,25 +8,26 @@ use axum::routing::{any, get, post, put};
 use axum::{Json, Router, middleware};
 use serde_json::{Value, json};
 
-use crate::accounts::{self, Accounts};
+use crate::accounts;
 use crate::bodies;
 use crate::counts::{self, Counts};
+use crate::database::Database;
 use crate::health::{self, Health};
 use crate::switches;
 
 /// What the handlers share; every part has its own lock.
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
-    pub(crate) accounts: Accounts,
+    pub(crate) database: Database,
     pub(crate) counts: Counts,
     pub(crate) health: Health,
 }
 
 /// The whole server, for the address that it listens on, and with what was counted before.
-pub(crate) fn router(address: SocketAddr, counts: Counts) -> Router {
+pub(crate) fn router(address: SocketAddr, counts: Counts, database: Database) -> Router {
     let server = Arc::new(Server {
         address,
-        accounts: Accounts::default(),
+        database,
         counts,
         health: Health::default(),
     });

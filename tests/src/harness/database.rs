@@ -1,0 +1,84 @@
+//! The database of each node in a local cluster.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::process::Command;
+
+use serde::{Deserialize, Serialize};
+
+use crate::harness::binaries::repository;
+use crate::harness::layout::NodeLayout;
+use crate::sql::Connection;
+
+/// Where the sample servers keep their users.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Engine {
+    /// One SQLite file per node
+    Sqlite,
+    /// One MariaDB server per node
+    Mariadb,
+    /// One PostgreSQL server per node
+    Postgres,
+    /// In memory, not replicated
+    #[default]
+    None,
+}
+
+impl Engine {
+    /// The URL of a node's database, for both the app and the agent.
+    pub fn url(self, node: &NodeLayout) -> Option<String> {
+        let address = node.database();
+        Some(match self {
+            Self::Sqlite => format!("sqlite:{}/app.sqlite", node.directory().display()),
+            Self::Mariadb => format!("mysql://root@{address}/app"),
+            Self::Postgres => format!("postgres://postgres@{address}/postgres"),
+            Self::None => return None,
+        })
+    }
+
+    /// The command that runs a node's database server, if the engine has one.
+    pub fn server_command(self, node: &NodeLayout) -> Option<Command> {
+        let name = match self {
+            Self::Mariadb => "mariadb",
+            Self::Postgres => "postgres",
+            Self::Sqlite | Self::None => return None,
+        };
+        let mut command = Command::new(repository().join("scripts/database-server"));
+        command.arg(name).arg(node.directory().join(name));
+        command.arg(node.database().port().to_string());
+        Some(command)
+    }
+
+    /// Creates a node's database unless it exists.
+    ///
+    /// # Errors
+    /// While the server does not accept connections.
+    pub async fn create(self, node: &NodeLayout) -> anyhow::Result<()> {
+        if self == Self::Mariadb {
+            let mut server = Connection::open(&format!("mysql://root@{}", node.database())).await?;
+            server
+                .query("CREATE DATABASE IF NOT EXISTS app", &[])
+                .await?;
+        } else if let Some(url) = self.url(node) {
+            Connection::open(&url).await?;
+        }
+        Ok(())
+    }
+
+    /// Appends the database settings to a node's `agent.toml`.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn configure(self, node: &NodeLayout) -> io::Result<()> {
+        let Some(url) = self.url(node).map(serde_json::Value::from) else {
+            return Ok(());
+        };
+        writeln!(
+            File::options().append(true).open(node.config_file())?,
+            "\n[database]\nurl = {url}\n\n\
+             # Logging in is a POST that writes nothing, so any node may serve it.\n\
+             [routes.\"/api/v1/auth/login\"]\naccess = \"read\""
+        )
+    }
+}
