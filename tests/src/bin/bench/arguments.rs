@@ -2,6 +2,7 @@
 
 use clap::{Parser, ValueEnum};
 
+use crate::database::Part;
 use crate::peers::Program;
 
 /// Measures a cluster of agents, and programs that people know on the same work.
@@ -27,6 +28,13 @@ pub(crate) struct Arguments {
     /// Of the proxies, count the instructions for a request instead, by valgrind (which is installed when missing)
     #[arg(long)]
     pub(crate) instructions: bool,
+    /// Parts of the database bench [default: all]
+    #[arg(long, value_name = "PART,...", value_enum, value_delimiter = ',')]
+    pub(crate) parts: Vec<Part>,
+    /// Table sizes for the database bench's copy and update [default: 100000,1000000]
+    #[arg(long, value_name = "N,...", value_delimiter = ',',
+          value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    rows: Vec<u32>,
     /// End with 1 if ours has not kept to the goals that are printed with its figures
     #[arg(long)]
     pub(crate) check: bool,
@@ -48,6 +56,7 @@ Examples:
   scripts/bench detection -n 3,10,30
   scripts/bench proxy --workers 1 --only basic-agent --only nginx --json
   scripts/bench proxy --instructions --check
+  scripts/bench database --parts latency,copy --rows 100000
 
 Exit codes: 0 done, 1 failed, 2 wrong usage.";
 
@@ -66,6 +75,8 @@ pub(crate) enum Bench {
     Proxy,
     /// Requests through the proxy while servers and agents die, stall, restart, come and go, beside nginx
     Failover,
+    /// Replication of the app's MariaDB database on three nodes, beside Galera
+    Database,
 }
 
 /// Who can be measured.
@@ -81,6 +92,8 @@ pub(crate) enum Name {
     Nginx,
     /// For the proxy
     Haproxy,
+    /// For the database
+    Galera,
 }
 
 impl Arguments {
@@ -94,9 +107,11 @@ impl Arguments {
     /// have one: their work does not depend on it.
     pub(crate) fn sizes(&self, bench: Bench) -> &[u16] {
         match bench {
-            Bench::Proxy | Bench::Failover | Bench::Bootstrap | Bench::Storage => {
-                self.nodes.get(..1).unwrap_or_default()
-            }
+            Bench::Proxy
+            | Bench::Failover
+            | Bench::Bootstrap
+            | Bench::Storage
+            | Bench::Database => self.nodes.get(..1).unwrap_or_default(),
             Bench::Replication | Bench::Detection => &self.nodes,
         }
     }
@@ -105,6 +120,15 @@ impl Arguments {
     pub(crate) fn rounds(&self, usual: u16, quick: u16) -> u16 {
         self.rounds
             .unwrap_or(if self.quick { quick } else { usual })
+    }
+
+    /// The table sizes of the database bench.
+    pub(crate) fn rows(&self) -> &[u32] {
+        match self.rows.as_slice() {
+            [] if self.quick => &[20_000],
+            [] => &[100_000, 1_000_000],
+            rows => rows,
+        }
     }
 
     /// Whether ours is to be measured.
@@ -119,6 +143,7 @@ impl Arguments {
             Program::Serf => Name::Serf,
             Program::Nginx => Name::Nginx,
             Program::Haproxy => Name::Haproxy,
+            Program::Galera => Name::Galera,
         })
     }
 
@@ -137,6 +162,7 @@ impl Bench {
             Bench::Detection => "detection",
             Bench::Proxy => "proxy",
             Bench::Failover => "failover",
+            Bench::Database => "database",
         }
     }
 }
@@ -174,7 +200,8 @@ mod tests {
                 "storage",
                 "detection",
                 "proxy",
-                "failover"
+                "failover",
+                "database"
             ]
         );
         assert_eq!(

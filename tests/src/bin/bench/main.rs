@@ -2,7 +2,8 @@
 //!
 //! Each bench gives the same work to an agent cluster and, in the same run on
 //! the same machine, to a peer: etcd for replication, serf for failure
-//! detection and all else about membership, nginx and HAProxy for the proxy.
+//! detection and all else about membership, nginx and HAProxy for the proxy,
+//! Galera for database replication.
 //! A peer that is not installed is named with the way to install it; nothing is
 //! left out in silence. Figures are medians over rounds, and every load is
 //! bounded in number and in time. Of the proxies, instructions can be counted
@@ -19,6 +20,7 @@ mod arguments;
 mod backend;
 mod bootstrap;
 mod callgrind;
+mod database;
 mod detection;
 mod documents;
 mod exchange;
@@ -108,6 +110,7 @@ async fn measure(
             return Ok(());
         }
         Bench::Proxy => return proxy::run(arguments, workspace, results).await,
+        Bench::Database => return database::run(arguments, workspace, results).await,
         Bench::Failover => return failover::run(arguments, workspace, results).await,
     };
     results.add_table(&table)?;

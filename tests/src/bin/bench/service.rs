@@ -84,6 +84,14 @@ impl Contestant {
             .resident)
     }
 
+    /// The most bytes that were resident at once since it started.
+    pub(crate) fn peak_resident(&self) -> anyhow::Result<u64> {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.service.id().pid))?;
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+        let peak = peak.context("a process that is measured has ended")?;
+        Ok(peak.trim_end_matches("kB").trim().parse::<u64>()? * 1024)
+    }
+
     /// Fails with its last lines if it has ended.
     pub(crate) fn check_alive(&self, name: &str) -> anyhow::Result<()> {
         if self.service.id().is_alive() {

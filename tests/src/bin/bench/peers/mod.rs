@@ -4,6 +4,7 @@
 //! the file of each says what was set and why.
 
 pub(crate) mod etcd;
+pub(crate) mod galera;
 pub(crate) mod haproxy;
 pub(crate) mod nginx;
 pub(crate) mod serf;
@@ -26,6 +27,8 @@ pub(crate) enum Program {
     Nginx,
     /// Reverse proxy.
     Haproxy,
+    /// Synchronous replication for MariaDB; a library, not an executable.
+    Galera,
 }
 
 impl Program {
@@ -36,6 +39,7 @@ impl Program {
             Program::Serf => "serf",
             Program::Nginx => "nginx",
             Program::Haproxy => "haproxy",
+            Program::Galera => "galera",
         }
     }
 
@@ -43,6 +47,7 @@ impl Program {
     pub(crate) fn advice(self) -> String {
         let package = match self {
             Program::Etcd => "etcd-server",
+            Program::Galera => "galera-4",
             Program::Serf | Program::Nginx | Program::Haproxy => self.name(),
         };
         format!("scripts/bench --install-peers (Debian package {package})")
@@ -50,6 +55,9 @@ impl Program {
 
     /// The executable, if it is installed.
     pub(crate) fn find(self) -> Option<PathBuf> {
+        if self == Program::Galera {
+            return Some(PathBuf::from(galera::PROVIDER)).filter(|path| path.is_file());
+        }
         let path = std::env::var_os("PATH").unwrap_or_default();
         let system = OsStr::new(SYSTEM_DIRECTORIES);
         let directories = std::env::split_paths(&path).chain(std::env::split_paths(system));
@@ -62,6 +70,8 @@ impl Program {
         let argument = match self {
             Program::Etcd | Program::Serf => "version",
             Program::Nginx | Program::Haproxy => "-v",
+            // Only a running server reports it.
+            Program::Galera => return String::new(),
         };
         let argument = if self == Program::Etcd {
             "--version"
