@@ -1,0 +1,90 @@
+"""Fixtures. Three servers per engine are started once; each test gets empty databases."""
+
+import os
+import shutil
+import signal
+import tempfile
+from pathlib import Path
+
+import pytest
+
+pytest.register_assert_rewrite("engines", "nodes", "support")
+
+import engines  # noqa: E402
+from nodes import Cluster  # noqa: E402
+from support import BINARIES, parallel  # noqa: E402
+
+ENGINES = os.environ["DATABASE_ENGINES"].split(",")
+TIME_ZONES = ("+00:00", "+08:00", "-03:30")
+
+
+def pytest_configure():
+    if unknown := set(ENGINES) - {"sqlite", *engines.SERVERS}:
+        raise pytest.UsageError(f"unknown DATABASE_ENGINES: {unknown}")
+    if "mysql" in ENGINES and "MYSQLD" not in os.environ:
+        raise pytest.UsageError("set MYSQLD to the path of MySQL's server")
+    for name in ("basic-agent", "sample-server", "cluster"):
+        if not (BINARIES / name).exists():
+            raise pytest.UsageError(f"no {BINARIES / name}: run `cargo build --workspace --bins`")
+    for name in [name for name in os.environ if name.startswith("BASIC_AGENT_")]:
+        del os.environ[name]
+    # Tear the fixtures down on SIGTERM too.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+
+
+def pytest_generate_tests(metafunc):
+    marker = metafunc.definition.get_closest_marker
+    only = marker("engines")
+    names = [name for name in ENGINES if not only or name in only.args]
+    metafunc.parametrize("engine", names[:1] if marker("one_engine") else names)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item, call):
+    report = yield
+    if report.failed and call.when == "call" and "cluster" in item.funcargs:
+        report.sections.extend(item.funcargs["cluster"].diagnostics())
+    return report
+
+
+@pytest.fixture(scope="session")
+def root(request):
+    """A directory that PostgreSQL's user can reach. It is kept if a test fails."""
+    path = Path(tempfile.mkdtemp(prefix="basic-database-"))
+    path.chmod(0o755)
+    yield path
+    if not request.session.testsfailed:
+        shutil.rmtree(path)
+
+
+@pytest.fixture
+def directory(root, request):
+    path = root / request.node.name.replace("[", "-").rstrip("]")
+    path.mkdir()
+    return path
+
+
+@pytest.fixture(scope="session")
+def databases(root):
+    pool = {
+        engine: [
+            engines.create(engine, root / f"{engine}-{number}", zone)
+            for number, zone in enumerate(TIME_ZONES, 1)
+        ]
+        for engine in ENGINES
+    }
+    yield pool
+    for engine in pool.keys() - {"sqlite"}:
+        for server in pool[engine]:
+            server.kill()
+            shutil.rmtree(server.directory, ignore_errors=True)
+
+
+@pytest.fixture
+def cluster(engine, databases, directory):
+    """Three nodes that are not started yet."""
+    parallel(lambda database: database.wipe(), databases[engine])
+    nodes = Cluster(directory, databases[engine])
+    yield nodes
+    for node in nodes:
+        node.kill()

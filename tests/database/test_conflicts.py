@@ -1,0 +1,56 @@
+"""Rows written independently on two nodes, and the `conflicts` commands."""
+
+import json
+
+import pytest
+
+from nodes import ITEMS
+from support import wait
+
+
+def write_apart(cluster, earlier, later):
+    """Runs a statement on each of the two replicas while their agents are stopped."""
+    _, *replicas = cluster.roles()
+    for node, statement in zip(replicas, (earlier, later), strict=True):
+        node.agent.kill()
+        node.db.sql(statement)
+    for node in replicas:
+        node.start()
+    cluster.wait_ready()
+
+
+def wait_conflicts(cluster, count):
+    wait(lambda: all(len(n.conflicts()) == n.status()["conflicts"] == count for n in cluster))
+
+
+@pytest.mark.one_engine
+def test_unique_conflicts_are_listed_and_resolved(cluster):
+    cluster.start(ITEMS[0])
+    write_apart(
+        cluster,
+        "INSERT INTO items VALUES (101, 'fig', 1), (102, 'plum', 1)",
+        "INSERT INTO items VALUES (201, 'fig', 2), (202, 'plum', 2)",
+    )
+    cluster.wait_items(fig=1, plum=1)
+    wait_conflicts(cluster, 2)
+    node = cluster[0]
+    wait(lambda: "conflict" in node.cli("status", code=None))
+    listed = json.loads(node.cli("database conflicts list --json"))["items"]
+    assert all(each["table"] == "items" and each["reason"] for each in listed)
+    ids = {int(each["key"]["id"]): each["id"] for each in listed}
+    assert "fig" in node.cli("database conflicts show", ids[201])
+    node.cli("database conflicts resolve", ids[201], "--discard")
+    node.cli("database conflicts resolve", ids[202], "--restore", "--set", "name=prune")
+    cluster.wait_items(fig=1, plum=1, prune=2)
+    wait_conflicts(cluster, 0)
+
+
+@pytest.mark.engines("sqlite")
+def test_rows_with_one_generated_id_are_both_withheld(cluster):
+    cluster.start(*ITEMS)
+    insert = "INSERT INTO items (name) VALUES ('{}')"
+    write_apart(cluster, insert.format("fig"), insert.format("plum"))
+    wait_conflicts(cluster, 2)
+    cluster.wait_items(apple=1, pear=2)
+    cluster.roles()[0].add_item("quince")
+    cluster.wait_rows("SELECT name FROM items WHERE id > 3", [("quince",)])

@@ -1,0 +1,54 @@
+"""Replicated, shared or not configured."""
+
+import pytest
+
+from engines import SERVERS
+from nodes import ITEMS
+from support import wait
+
+
+def assert_mode(node, mode):
+    assert wait(node.status)["mode"] == mode
+    for command in ("status", "doctor", "database status"):
+        output = node.cli(command, code=None).replace(str(node.data.parent.parent), "")
+        assert mode.replace("-", " ") in output.lower(), command
+
+
+@pytest.mark.one_engine
+def test_status_and_doctor_state_the_mode(cluster):
+    node = cluster[0]
+    settings = node.settings.pop("database")
+    node.start()
+    assert_mode(node, "not-configured")
+    node.agent.kill()
+    node.settings["database"] = settings
+    cluster.start(*ITEMS, nodes=1)
+    assert_mode(node, "replicated")
+    assert node.status()["tables"] == 2
+
+
+@pytest.mark.engines(*SERVERS)
+@pytest.mark.one_engine
+def test_shared_database(cluster):
+    first, second, third = cluster
+    second.db = third.db = first.db
+    cluster.start(url=first.db.url, topology="shared")
+    assert_mode(second, "shared")
+    second.register("ann").expect(200)
+    first.kill()
+    wait(lambda: third.register("bob").expect(200))
+    for name in ("ann", "bob"):
+        second.login(name).expect(200)
+    assert first.db.column("SELECT username FROM users ORDER BY id") == ["ann", "bob"]
+
+
+def test_two_urls_of_one_database_are_detected(cluster):
+    first, second, _ = cluster
+    cluster.start(*ITEMS, nodes=1)
+    alias = first.db.url.replace("127.0.0.1", "localhost").replace("sqlite:/", "sqlite:/./")
+    second.start(url=alias)
+    second.wait_problem("topology", "shared")
+    assert "topology" in second.cli("doctor", code=None)
+    first.add_item("plum")
+    cluster.wait_ready([first])
+    cluster.wait_items([first], apple=1, pear=2, plum=0)
