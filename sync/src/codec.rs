@@ -39,8 +39,10 @@ pub const HELLO_BYTES_MAX: usize = 1024;
 const CODEC_BINCODE: u8 = 1;
 /// Room that every frame begins with.
 const FRAME_MIN: usize = 64;
-/// Version of the protocol between agents.
+/// Newest version of the replication protocol that this build speaks.
 pub const PROTOCOL: u16 = 5;
+/// Oldest version that it speaks. Rolling upgrades need this to cover the previous release.
+pub(crate) const PROTOCOL_MIN: u16 = 5;
 
 /// Bytes that the vectors of a message may take. The end of a snapshot needs the rest of its
 /// frame for the largest write there is and for the roster.
@@ -93,10 +95,10 @@ pub enum Lane {
     Verify,
 }
 
-/// The first frame of a connection, in both directions.
+/// The first frame of a connection, in both directions. Its layout is the same in every version.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct Hello {
-    /// [`PROTOCOL`] of the sender.
+    /// The protocol version that the sender proposes for this connection.
     pub protocol: u16,
     /// The cluster that the sender belongs to.
     pub cluster: String,

@@ -6,23 +6,24 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use thiserror::Error;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use super::Stream;
 use super::driver::Command;
+use super::handshake::{self, SUPPORTED};
 use super::links::Links;
 use super::verify::Desk;
 use crate::codec::{
-    self, DecodeError, FRAME_BYTES_MAX, HELLO_BYTES_MAX, Hello, LENGTH_BYTES, Lane, PROTOCOL,
+    self, DecodeError, FRAME_BYTES_MAX, HELLO_BYTES_MAX, Hello, LENGTH_BYTES, Lane,
 };
 use crate::model::PeerId;
 use crate::protocol::Message;
 
 /// How long a peer may take to greet.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// A live connection on which nothing comes for so long is dead: vectors come every
 /// second.
 const LIVE_SILENCE_MAX: Duration = Duration::from_secs(15);
@@ -48,10 +49,6 @@ pub(super) struct Greeting {
 #[derive(Debug, Error)]
 enum HelloRefused {
     #[error(
-        "the peer speaks protocol {theirs} and this node {PROTOCOL}; bring both to the same version"
-    )]
-    Protocol { theirs: u16 },
-    #[error(
         "the peer belongs to the cluster \"{theirs}\" and this node to \"{ours}\"; set [node] cluster alike"
     )]
     Cluster { theirs: String, ours: String },
@@ -64,11 +61,7 @@ enum HelloRefused {
 impl Greeting {
     /// Checks a peer's greeting against its certificate.
     pub(super) fn check(&self, hello: &Hello, certified: &PeerId) -> io::Result<()> {
-        let refused = if hello.protocol != PROTOCOL {
-            HelloRefused::Protocol {
-                theirs: hello.protocol,
-            }
-        } else if hello.cluster != self.cluster {
+        let refused = if hello.cluster != self.cluster {
             HelloRefused::Cluster {
                 theirs: hello.cluster.clone(),
                 ours: self.cluster.clone(),
@@ -148,20 +141,8 @@ impl Incoming {
     }
 
     async fn read_all(&self, stream: &mut Box<dyn Stream>, peer: &PeerId) -> io::Result<()> {
-        let theirs = read_hello(stream).await?;
-        let Greeting { cluster, node } = self.greeting.clone();
-        let hello = Hello {
-            protocol: PROTOCOL,
-            cluster,
-            node,
-            lane: theirs.lane,
-        };
-        // The answer goes out before the check, so that both sides know what is wrong.
-        stream.write_all(&codec::encode_hello(&hello)).await?;
-        stream.flush().await?;
-        self.greeting.check(&theirs, peer)?;
-
-        let silence_max = match theirs.lane {
+        let lane = handshake::accept(stream, &self.greeting, peer, SUPPORTED).await?;
+        let silence_max = match lane {
             Lane::Live => {
                 self.links.is_back(peer);
                 LIVE_SILENCE_MAX

@@ -25,10 +25,11 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
 use super::driver::Command;
-use super::incoming::{Greeting, read_hello};
+use super::handshake::{self, INCOMPATIBLE, SUPPORTED};
+use super::incoming::Greeting;
 use super::ring::{Next, Reader, Ring};
 use super::{Connector, Stream};
-use crate::codec::{self, Hello, Lane, PROTOCOL};
+use crate::codec::{self, Lane};
 use crate::model::PeerId;
 use crate::protocol::Message;
 
@@ -69,6 +70,14 @@ pub struct LinkStatus {
     pub frames_lost: u64,
     /// What waits to be sent to it.
     pub queued: Queued,
+}
+
+impl LinkStatus {
+    /// The last error, if it is that the two nodes share no protocol version.
+    pub fn incompatibility(&self) -> Option<&str> {
+        let error = self.last_error.as_deref();
+        error.filter(|error| error.starts_with(INCOMPATIBLE))
+    }
 }
 
 /// What waits to be sent to a peer. What its kernel and ours hold is not in it.
@@ -419,7 +428,7 @@ impl LinkTask {
     /// one up, too, while it waits behind the window of one that it has given up, and so for ever.
     async fn run_bulk(self, mut queue: mpsc::Receiver<Message>, snapshot: Arc<AtomicU64>) {
         while let Some(first) = queue.recv().await {
-            let (_reader, writer) = match self.connect(Lane::Bulk).await {
+            let (mut reader, writer) = match self.connect(Lane::Bulk).await {
                 Ok(halves) => halves,
                 Err(error) => {
                     debug!(peer = %self.peer.id, %error, "a pull cannot be answered: no bulk connection");
@@ -444,7 +453,12 @@ impl LinkTask {
                     debug!(peer = %self.peer.id, %error, "the bulk connection failed");
                     break;
                 }
-                next = timeout(BULK_IDLE, queue.recv()).await.ok().flatten();
+                next = tokio::select! {
+                    biased;
+                    // The peer closed the connection. Chunks for its next process would be lost on it.
+                    _ = reader.read_u8() => None,
+                    next = timeout(BULK_IDLE, queue.recv()) => next.ok().flatten(),
+                };
             }
             let _ = timeout(SEND_TIMEOUT, writer.shutdown()).await;
         }
@@ -455,20 +469,9 @@ impl LinkTask {
         &self,
         lane: Lane,
     ) -> io::Result<(ReadHalf<Box<dyn Stream>>, WriteHalf<Box<dyn Stream>>)> {
-        let stream = self.shared.connector.connect(&self.peer).await?;
-        let (mut reader, mut writer) = tokio::io::split(stream);
-        let Greeting { cluster, node } = self.shared.greeting.clone();
-        let hello = Hello {
-            protocol: PROTOCOL,
-            cluster,
-            node,
-            lane,
-        };
-        within(SEND_TIMEOUT, writer.write_all(&codec::encode_hello(&hello))).await?;
-        within(SEND_TIMEOUT, writer.flush()).await?;
-        let theirs = read_hello(&mut reader).await?;
-        self.shared.greeting.check(&theirs, &self.peer.id)?;
-        Ok((reader, writer))
+        let (connector, greeting) = (&*self.shared.connector, &self.shared.greeting);
+        let stream = handshake::connect(connector, greeting, &self.peer, lane, SUPPORTED).await?;
+        Ok(tokio::io::split(stream))
     }
 
     fn note_down(&self, error: &io::Error) {

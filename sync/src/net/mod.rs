@@ -12,6 +12,7 @@
 //! - `arrival`: waiting until what others have written is here.
 //! - `lag`: how far behind a peer is, and this node, from what the replica and the links know.
 //! - `incoming`: one task a connection that greets and reads.
+//! - `handshake`: the first frames of a connection, and version negotiation.
 //! - `hub`: tells watchers that have caught up of what concerns them.
 //! - `ring`: encoded pushes, once for all peers, with a cursor for each. There is no
 //!   queue for each peer to grow; who falls off the ring pulls from the disk.
@@ -33,6 +34,7 @@ mod arrival;
 mod disk;
 mod driver;
 mod handle;
+mod handshake;
 mod hub;
 mod incoming;
 mod lag;

@@ -37,9 +37,8 @@ fn chunk(session: u64) -> Message {
     }))
 }
 
-#[tokio::test]
-async fn a_snapshot_does_not_wait_behind_one_that_was_given_up() {
-    let (far_ends, mut opened) = mpsc::channel(2);
+fn link() -> (Links, PeerId, mpsc::Receiver<DuplexStream>) {
+    let (far_ends, opened) = mpsc::channel(2);
     let (cluster, node) = ("c".to_owned(), "n1".to_owned());
     let links = Links::new(
         Greeting { cluster, node },
@@ -51,9 +50,11 @@ async fn a_snapshot_does_not_wait_behind_one_that_was_given_up() {
     let (id, address) = (PeerId::new("n2"), address(2));
     let peer = Peer { id, address };
     links.set_peers(vec![peer.clone()], &[peer.id.clone()].into());
-    for session in [1, 1, 1, 2] {
-        links.send(&peer.id, chunk(session));
-    }
+    (links, peer.id, opened)
+}
+
+/// Accepts the next bulk connection, reads one message and closes it.
+async fn receive(opened: &mut mpsc::Receiver<DuplexStream>) -> Message {
     let (mut bulk, mut hello) = loop {
         let mut far = opened.recv().await.unwrap();
         let hello = read_hello(&mut far).await.unwrap();
@@ -65,5 +66,24 @@ async fn a_snapshot_does_not_wait_behind_one_that_was_given_up() {
     bulk.write_all(&codec::encode_hello(&hello)).await.unwrap();
     let length = read_length(&mut bulk, 1024).await.unwrap().unwrap();
     let frame = read_body(&mut bulk, length).await.unwrap();
-    assert_eq!(codec::decode_message(&frame), Ok(chunk(2)));
+    codec::decode_message(&frame).unwrap()
+}
+
+#[tokio::test]
+async fn a_snapshot_does_not_wait_behind_one_that_was_given_up() {
+    let (links, peer, mut opened) = link();
+    for session in [1, 1, 1, 2] {
+        links.send(&peer, chunk(session));
+    }
+    assert_eq!(receive(&mut opened).await, chunk(2));
+}
+
+#[tokio::test]
+async fn a_chunk_is_not_sent_on_a_connection_that_the_peer_has_closed() {
+    let (links, peer, mut opened) = link();
+    for session in [1, 2] {
+        links.send(&peer, chunk(session));
+        let received = timeout(PATIENCE, receive(&mut opened)).await;
+        assert_eq!(received.unwrap(), chunk(session));
+    }
 }

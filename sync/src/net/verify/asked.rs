@@ -6,10 +6,11 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
-use super::super::incoming::{Greeting, invalid, read_body, read_hello, read_length};
+use super::super::handshake::{self, SUPPORTED};
+use super::super::incoming::{Greeting, invalid, read_body, read_length};
 use super::super::{Connector, Peer, Stream};
 use super::desk::Desk;
-use crate::codec::{self, FRAME_BYTES_MAX, Hello, Lane, PROTOCOL};
+use crate::codec::{self, FRAME_BYTES_MAX, Lane};
 use crate::verify::{Answer, Request};
 
 /// An answer that takes longer will not come.
@@ -40,27 +41,16 @@ async fn greet(
     greeting: &Greeting,
     peer: &Peer,
 ) -> io::Result<Box<dyn Stream>> {
-    let mut stream = connector.connect(peer).await?;
-    let Greeting { cluster, node } = greeting.clone();
-    let hello = Hello {
-        protocol: PROTOCOL,
-        cluster,
-        node,
-        lane: Lane::Verify,
-    };
-    stream.write_all(&codec::encode_hello(&hello)).await?;
-    stream.flush().await?;
+    let connected = handshake::connect(connector, greeting, peer, Lane::Verify, SUPPORTED).await;
     // A version that does not know the lane cannot decode the greeting, and parts.
-    let theirs = read_hello(&mut stream).await.map_err(|error| match error.kind() {
+    connected.map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof
         | io::ErrorKind::ConnectionReset
         | io::ErrorKind::BrokenPipe => io::Error::other(
             "it hung up at the greeting: its agent runs an older version, which cannot be compared; bring it to this version",
         ),
         _ => error,
-    })?;
-    greeting.check(&theirs, &peer.id)?;
-    Ok(stream)
+    })
 }
 
 impl Way {
