@@ -250,10 +250,18 @@ fn replay(
     let mut next = None;
     for (at, id) in ids.iter().copied().enumerate() {
         let read = |id| {
-            medium.read(id).map_err(|source| OpenError::Io {
+            let bytes = medium.read(id).map_err(|source| OpenError::Io {
                 path: path(id),
                 source,
-            })
+            })?;
+            match Header::format(&bytes) {
+                Some(found) if found > segment::FORMAT => Err(OpenError::TooNew {
+                    path: path(id),
+                    found,
+                    known: segment::FORMAT,
+                }),
+                _ => Ok(bytes),
+            }
         };
         let bytes = match next.take() {
             Some(bytes) => bytes,

@@ -10,6 +10,9 @@
 //! | 60 | 16 | blake3 of the above, cut |
 //! | 76 | 4 | 0 |
 //!
+//! Later formats must keep the magic, the format and the checksum in place, so that an older
+//! agent can tell a newer segment from a corrupt one.
+//!
 //! Then records, one for each transaction, each beginning at a multiple of 16:
 //!
 //! | bytes | record |
@@ -33,7 +36,7 @@ const RECORD_HEADER_BYTES: usize = 32;
 const ALIGNMENT: usize = 16;
 const MAGIC: &[u8; 8] = b"BASICJNL";
 const MARK: [u8; 4] = 0xB51C_0DE5_u32.to_be_bytes();
-const FORMAT: u32 = 1;
+pub(super) const FORMAT: u32 = 1;
 
 /// The beginning of a segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -60,21 +63,24 @@ impl Header {
         bytes
     }
 
-    /// `None` where no header was ever wholly written.
-    pub(super) fn decode(segment: &[u8]) -> Option<Self> {
+    /// The format of a segment whose header is intact.
+    pub(super) fn format(segment: &[u8]) -> Option<u32> {
         let (fields, rest) = segment.split_at_checked(60)?;
-        let checksum = rest.get(..16)?;
-        let sound = fields.starts_with(MAGIC)
-            && fields[8..12] == FORMAT.to_be_bytes()
-            && blake3::hash(fields).as_bytes()[..16] == *checksum;
-        if !sound {
+        let format = fields.strip_prefix(MAGIC)?.first_chunk()?;
+        let intact = rest.starts_with(&blake3::hash(fields).as_bytes()[..16]);
+        intact.then_some(u32::from_be_bytes(*format))
+    }
+
+    /// `None` unless the segment starts with an intact header of this format.
+    pub(super) fn decode(segment: &[u8]) -> Option<Self> {
+        if Self::format(segment)? != FORMAT {
             return None;
         }
-        let number = |at: usize| Some(u64::from_be_bytes(*fields.get(at..)?.first_chunk()?));
+        let number = |at: usize| Some(u64::from_be_bytes(*segment.get(at..)?.first_chunk()?));
         Some(Self {
             id: number(12)?,
             before_length: number(20)?,
-            key: *fields.get(28..)?.first_chunk()?,
+            key: *segment.get(28..)?.first_chunk()?,
         })
     }
 }

@@ -572,6 +572,26 @@ fn damage_before_the_end_is_told_and_nothing_is_dropped() {
 }
 
 #[test]
+fn a_newer_journal_is_distinguished_from_a_corrupt_format_field() {
+    let (base, disk) = crashed();
+    let open_after = |edit: fn(&mut [u8])| {
+        disk.with(|disk| edit(&mut disk.segments.first_entry().unwrap().into_mut().durable));
+        open(&base, &disk).err().unwrap()
+    };
+    let corrupt = open_after(|header| header[11] = 2);
+    assert!(matches!(corrupt, OpenError::Damaged { .. }), "{corrupt:?}");
+    let newer = open_after(|header| {
+        let checksum = blake3::hash(&header[..60]);
+        header[60..76].copy_from_slice(&checksum.as_bytes()[..16]);
+    });
+    assert!(
+        matches!(newer, OpenError::TooNew { found: 2, .. }),
+        "{newer:?}"
+    );
+    assert_eq!(rows(&base), Model::new(), "the file is left alone");
+}
+
+#[test]
 fn a_journal_that_is_gone_is_told() {
     let (base, disk) = crashed();
     disk.with(|disk| disk.segments.clear());
