@@ -316,3 +316,27 @@ fn largest_file(directory: &Path) -> PathBuf {
         .expect("the data directory has files")
         .1
 }
+
+#[tokio::test]
+async fn a_wiped_node_without_seeds_is_not_ready_before_it_has_the_data() {
+    let cluster = Cluster::prepare("wiped-first", 2).unwrap();
+    cluster.layout().write().unwrap();
+    let layout = cluster.node(1);
+    let settings = layout.settings(&cluster.layout().secret_file(), &[]);
+    fs::write(layout.config_file(), settings).unwrap();
+    let start = |node| Node::start(cluster.binaries(), cluster.node(node)).unwrap();
+    let (mut first, _second) = (start(1), start(2));
+    wait_for_state(&cluster, 2, "n1", "active").await;
+    let path = "/v1/data/users/u1";
+    put(&Client::default(), &cluster.api(2, path), &json!({})).await;
+    for signal in [Signal::TERM, Signal::KILL] {
+        first.agent.signal(signal).unwrap();
+        first.agent.exit(LIMIT).await.unwrap();
+        drop(first);
+        fs::remove_dir_all(layout.data_directory()).unwrap();
+        first = start(1);
+        let client = Client::default();
+        wait_for_document(&client, &cluster.api(1, "/readyz")).await;
+        assert_eq!(client.get(&cluster.api(1, path)).await.unwrap().status, 200);
+    }
+}

@@ -9,8 +9,10 @@
 //! - what a member sends is refused, its clock being far off, while another member
 //!   has been caught up with. If all are refused it is this node's clock that is wrong,
 //!   and it does not become ready.
+//!
+//! A running member that shares no protocol version with this node is waited for without limit.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -19,7 +21,7 @@ use basic_sync::model::PeerId;
 use basic_sync::net::Handle;
 use basic_sync::protocol::{Status, Trust};
 use tokio::time::sleep;
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use crate::config::Config;
 
@@ -28,6 +30,11 @@ use crate::config::Config;
 const DISCOVERY_MIN: Duration = Duration::from_secs(3);
 /// Rounds of gossip in which a member that runs is surely found.
 const DISCOVERY_ROUNDS: u32 = 15;
+/// How long an empty node without seeds listens for a cluster that remembers its address.
+/// Members contact a missing one every second, ...
+const LISTEN_MIN: Duration = Duration::from_millis(1500);
+/// ... and their seed about once a round.
+const LISTEN_ROUNDS: u32 = 8;
 /// Rounds of gossip after the first other member was found, for the rest to be found.
 const SETTLING_ROUNDS: u32 = 2;
 /// How long a member that cannot be caught up with is waited for.
@@ -37,29 +44,33 @@ const LOOK: Duration = Duration::from_millis(50);
 
 /// Looks for other members. Others are to be expected if there are seeds besides this
 /// node itself, if the roster names others that have not left, or if the store holds
-/// writes of others; without, it returns at once.
+/// writes of others. Otherwise a node with data returns at once. An empty one listens briefly,
+/// because it may be the first node of a running cluster that has lost its disk.
 pub async fn discover(config: &Config, own: SocketAddr, cluster: &Cluster, replica: &Handle) {
     let others_are_seeds = config
         .peer
         .seeds
         .iter()
         .any(|seed| seed.socket_address() != Some(own));
-    let others_have_written = {
-        let status = replica.status().borrow().clone();
-        status
-            .vector
-            .iter()
-            .any(|(origin, _)| origin.replica != status.origin.replica)
-    };
+    let status = replica.status().borrow().clone();
+    let is_empty = status.vector.iter().next().is_none();
+    let others_have_written = status
+        .vector
+        .iter()
+        .any(|(origin, _)| origin.replica != status.origin.replica);
     let others_are_known = cluster
         .roster()
         .iter()
         .any(|entry| entry.id != cluster.identity().id && entry.last_state != MemberState::Left);
-    if !others_are_seeds && !others_are_known && !others_have_written {
+    let others_expected = others_are_seeds || others_are_known || others_have_written;
+    let limit = if others_expected {
+        DISCOVERY_MIN.max(config.gossip.interval * DISCOVERY_ROUNDS)
+    } else if is_empty {
+        LISTEN_MIN.max(config.gossip.interval * LISTEN_ROUNDS)
+    } else {
         return;
-    }
+    };
     let began = Instant::now();
-    let limit = DISCOVERY_MIN.max(config.gossip.interval * DISCOVERY_ROUNDS);
     let settling = config.gossip.interval * SETTLING_ROUNDS;
     let mut changes = cluster.watch();
     let mut found = None;
@@ -69,7 +80,9 @@ pub async fn discover(config: &Config, own: SocketAddr, cluster: &Cluster, repli
             None if others > 0 => found = Some(Instant::now()),
             Some(when) if when.elapsed() >= settling => return,
             None if began.elapsed() >= limit => {
-                warn!("no other member answers; going on alone");
+                if others_expected {
+                    warn!("no other member answers; going on alone");
+                }
                 return;
             }
             _ => {}
@@ -94,12 +107,23 @@ pub async fn caught_up(cluster: &Cluster, replica: &Handle) {
     let mut members_changed = cluster.watch();
     let mut status_changed = replica.status();
     let mut since: HashMap<PeerId, Instant> = HashMap::new();
+    let mut reported = HashSet::new();
     loop {
         let members = members_changed.borrow_and_update().clone();
         let status = status_changed.borrow_and_update().clone();
         let now = Instant::now();
         let waits = waits(members.iter().as_slice(), &status);
         since.retain(|peer, _| waits.iter().any(|wait| wait.peer == *peer));
+        for link in replica.links() {
+            let peer = &link.peer.id;
+            if let Some((reason, since)) = link.incompatibility().zip(since.get_mut(peer)) {
+                // Restarting the timeout also outlasts a connection that fails for another reason.
+                *since = now;
+                if reported.insert(peer.clone()) {
+                    error!(%peer, reason, "this node will not become ready while that member runs");
+                }
+            }
+        }
         let mut hopeful = false;
         for wait in &waits {
             let waited = now - *since.entry(wait.peer.clone()).or_insert(now);

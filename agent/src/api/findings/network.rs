@@ -216,9 +216,14 @@ fn broken(facts: &Facts<'_>, link: &LinkStatus) -> Option<Finding> {
     let error = link.last_error.as_ref().filter(|_| !link.up)?;
     // Who has just died still counts as alive for a moment.
     let lasts = facts.now.duration_since(link.since).unwrap_or_default();
-    if lasts < LINK_DOWN_MIN {
-        return None;
-    }
+    let next = match link.incompatibility() {
+        Some(_) => {
+            "run the same or consecutive releases on both nodes, or stop one of them; \
+             until then a node that starts does not become ready"
+        }
+        None if lasts < LINK_DOWN_MIN => return None,
+        None => "if the cause is the network, let TCP through on the peer port as well as UDP",
+    };
     Some(
         Finding::error(
             Code::ReplicationBroken,
@@ -230,7 +235,7 @@ fn broken(facts: &Facts<'_>, link: &LinkStatus) -> Option<Finding> {
             "a connection to {} fails; gossip reaches it",
             link.peer.address
         ))
-        .next("if the cause is the network, let TCP through on the peer port as well as UDP"),
+        .next(next),
     )
 }
 

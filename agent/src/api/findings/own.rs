@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use basic_membership::AnnouncedState;
+use basic_sync::net::LinkStatus;
 
 use super::{Code, Facts, Finding, START_MAX};
 use crate::events::HookStatus;
@@ -103,14 +104,21 @@ fn slow_start(facts: &Facts<'_>) -> Option<Finding> {
     } else {
         format!("not yet level with: {}", waits.join(", "))
     };
+    let (cause, next) = match facts.links.iter().find_map(LinkStatus::incompatibility) {
+        Some(reason) => (reason, "run the same or consecutive releases on all nodes"),
+        None => (
+            "it fetches what its peers wrote while it was away",
+            "wait; `basic-agent status` shows the numbers fall",
+        ),
+    };
     Some(
         Finding::warning(
             Code::CatchingUp,
             "this node is still catching up and takes no traffic",
         )
-        .cause("it fetches what its peers wrote while it was away")
+        .cause(cause)
         .evidence(evidence)
-        .next("wait; `basic-agent status` shows the numbers fall"),
+        .next(next),
     )
 }
 
