@@ -353,3 +353,35 @@ async fn a_page_of_large_documents_ends_early_and_the_next_one_goes_on() {
     assert_eq!(keys, ["k0", "k1", "k2", "k3", "k4"]);
     assert!(pages > 1, "all on one page");
 }
+
+#[tokio::test]
+async fn only_merge_patches_are_applied() {
+    let cluster = Cluster::up("patch-formats", 1).await.unwrap();
+    let (client, url) = (Client::default(), cluster.api(1, "/v1/data/users/u1"));
+    put(&client, &url, &json!({"a": 1})).await;
+    let send = |media_type: &str, body: &'static str| {
+        let request = Request::patch(&url).header("content-type", media_type);
+        client.send(request.body(Bytes::from(body)).unwrap())
+    };
+    for media_type in [
+        "application/json-patch+json",
+        "Application/JSON-Patch+JSON; charset=utf-8",
+        "application/strategic-merge-patch+json",
+    ] {
+        let refused = send(media_type, r#"[{"op":"remove","path":"/a"}]"#)
+            .await
+            .unwrap();
+        assert_problem(&refused, 415);
+        assert_eq!(
+            refused.header("accept-patch"),
+            Some("application/merge-patch+json")
+        );
+    }
+    send("application/merge-patch+json; charset=utf-8", r#"{"b":2}"#)
+        .await
+        .unwrap();
+    assert_eq!(
+        client.get(&url).await.unwrap().json(),
+        json!({"a": 1, "b": 2})
+    );
+}

@@ -41,6 +41,9 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const TTL_MIN: Duration = Duration::from_secs(1);
 const TTL_MAX: Duration = Duration::from_secs(10 * 366 * 24 * 3600);
 
+/// The only patch format that is supported.
+const MERGE_PATCH: &str = "application/merge-patch+json";
+
 /// What to do where this node takes no writes.
 const ELSEWHERE: &str = "write on another node meanwhile; `basic-agent status` shows what is wrong";
 /// What to do where nobody knows whether a write was done.
@@ -164,7 +167,25 @@ pub(super) async fn patch(
     request: Request,
 ) -> Result<Response, Problem> {
     let (Parts { headers, .. }, body) = request.into_parts();
+    if is_other_patch_format(&headers) {
+        let problem = Problem::new(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            format!(
+                "this patch format is not supported; send a JSON Merge Patch (RFC 7396) as {MERGE_PATCH}"
+            ),
+        );
+        return Ok(([("accept-patch", MERGE_PATCH)], problem).into_response());
+    }
     write(&api, name, &query, &headers, Some(body), Action::Patch).await
+}
+
+/// Read as a merge patch, a JSON Patch (RFC 6902) would replace the document with its list of operations.
+fn is_other_patch_format(headers: &HeaderMap) -> bool {
+    headers.get(header::CONTENT_TYPE).is_some_and(|value| {
+        let value = String::from_utf8_lossy(value.as_bytes()).to_ascii_lowercase();
+        let media_type = value.split(';').next().unwrap_or_default().trim();
+        media_type.contains("patch") && media_type != MERGE_PATCH
+    })
 }
 
 /// `DELETE /v1/data/{collection}/{key}`.
