@@ -8,6 +8,7 @@
 //! collection of that name (`config`, `state`, `business`, …). **The key** is the first of `id`, `TYPE_id` and `uuid`
 //! that `data` has, a string or a whole number. Data without one is refused: under an invented key nobody would find
 //! it. (Numbers that each node's database counts out for itself collide; such data should bring its `uuid` as `id`.)
+//! If that key is a Go zero value, a `uuid` or else a `TYPE_id` that is set takes its place.
 
 use basic_sync::model::{Collection, InvalidName, Key};
 use bytes::Bytes;
@@ -189,12 +190,16 @@ pub fn collection_of(data_type: &str) -> &str {
 fn key_in(data: &Value, data_type: &str) -> Result<String, TaskError> {
     let members = data.as_object().ok_or(TaskError::NotAnObject)?;
     let of_type = format!("{data_type}_id");
-    let names = ["id", &of_type, "uuid"];
-    let found = names.iter().find_map(|name| {
-        let value = members.get(*name).filter(|value| !value.is_null())?;
-        Some((*name, value))
-    });
-    match found {
+    let member = |name: &str| {
+        members
+            .get_key_value(name)
+            .filter(|(_, value)| !value.is_null())
+    };
+    let first = ["id", &of_type, "uuid"].into_iter().find_map(member);
+    let mut candidates = [first, member("uuid"), member(&of_type)]
+        .into_iter()
+        .flatten();
+    match candidates.find(|(_, value)| !is_go_zero(value)).or(first) {
         None => Err(TaskError::NoKey(data_type.to_owned())),
         Some((_, Value::String(key))) => Ok(key.clone()),
         Some((_, Value::Number(number))) if number.is_i64() || number.is_u64() => {
@@ -202,6 +207,15 @@ fn key_in(data: &Value, data_type: &str) -> Result<String, TaskError> {
         }
         Some((name, _)) => Err(TaskError::OddKey(name.to_owned())),
     }
+}
+
+/// Whether Go marshals an unset id to this: an integer (also one tagged `,string`), a string or a UUID.
+fn is_go_zero(id: &Value) -> bool {
+    id.as_u64() == Some(0)
+        || matches!(
+            id.as_str(),
+            Some("" | "0" | "00000000-0000-0000-0000-000000000000")
+        )
 }
 
 fn fingerprint(said: &Value) -> String {

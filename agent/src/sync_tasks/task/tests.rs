@@ -80,6 +80,24 @@ fn the_key_is_the_first_that_there_is() {
 }
 
 #[test]
+fn a_go_zero_id_yields_to_a_key_that_is_set() {
+    let nil = "00000000-0000-0000-0000-000000000000";
+    for (data, key) in [
+        (json!({"id": 0, "uuid": "a"}), "a"),
+        (json!({"id": "", "uuid": "a"}), "a"),
+        (json!({"id": "0", "uuid": "a"}), "a"),
+        (json!({"user_id": 0, "uuid": "a"}), "a"),
+        (json!({"id": 0, "user_id": 7, "uuid": "a"}), "a"),
+        (json!({"id": 0, "user_id": 7, "uuid": nil}), "7"),
+        (json!({"id": 1, "uuid": "a"}), "1"),
+        (json!({"id": 0, "uuid": ""}), "0"),
+    ] {
+        let body = with_data("user", data);
+        assert_eq!(task(&body).document.name(), key, "{body}");
+    }
+}
+
+#[test]
 fn what_makes_no_sense_is_refused_with_the_reason() {
     for (body, words) in [
         ("", "not a ClusterSyncTask"),
