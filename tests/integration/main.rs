@@ -42,5 +42,6 @@ mod settled;
 mod support;
 mod tasks;
 mod trust;
+mod upgrade;
 mod verify;
 mod watchers;
