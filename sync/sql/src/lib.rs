@@ -1,1 +1,89 @@
-//! Replication of an SQL database.
+//! Replication of an unchanged application's SQL database: MySQL, MariaDB, PostgreSQL or SQLite.
+//!
+//! Triggers write the keys of changed rows to an outbox. The agent folds them into a shadow table,
+//! which holds one CRDT record per row, and peers pull the records that their version vector lacks.
+//! The shadow and the vector live in the application's database, so each capture and each apply is
+//! one SQL transaction. `agent/docs/database-internals.md` has the reasons and the formats.
+//!
+//! From the inside out:
+//! - `value`, `vector`, `record`, `schema`, `fragment`: data and merge rules, without IO.
+//! - `engine`: everything that differs between database engines.
+//! - `replica`: capture, apply, conflicts and schema changes on one database. Blocking, no network.
+//! - `cluster`: peers, the preferred writer and held responses, behind [`Database`].
+//!
+//! Gossip, peer TLS and HTTP are not known here: the agent supplies members and streams.
+
+mod cluster;
+mod codec;
+mod engine;
+mod error;
+mod fragment;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
+mod record;
+mod replica;
+mod schema;
+mod spool;
+#[cfg(test)]
+mod tests;
+mod url;
+mod value;
+mod vector;
+
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+pub use cluster::{
+    Connect, Database, Member, Membership, NodeReport, Permit, Remembered, Report, State, Stream,
+    Topology, Verification,
+};
+pub use error::{Code, Error};
+pub use replica::{Conflict, Conflicts, Difference, Outcome, Plan, Resolution, plan, uninstall};
+pub use url::DatabaseUrl;
+
+/// The step between generated ids, and so the most nodes whose ids can be kept apart.
+pub const ID_STRIDE: u32 = 16;
+
+/// The settings of database replication on one node.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// This node's name.
+    pub node: String,
+    /// The application's database.
+    pub url: DatabaseUrl,
+    /// The same database with the credentials used for installation.
+    pub install_url: Option<DatabaseUrl>,
+    /// All nodes use one database: changes are captured once and never applied.
+    pub shared: bool,
+    /// Patterns of node-local tables, with `*` and `?`.
+    pub exclude: Vec<String>,
+    /// Balance writes over all nodes instead of sending them to the preferred writer.
+    pub writes_anywhere: bool,
+    /// Refuse writes without a majority even where generated ids are kept apart.
+    pub require_majority: bool,
+    /// How long a response is held for the other nodes.
+    pub apply_wait: Duration,
+    /// How long a tombstone is kept at least.
+    pub tombstone_age: Duration,
+    /// A private directory for temporary files and saved rows.
+    pub directory: PathBuf,
+}
+
+impl Config {
+    /// Whether the database is replicated or shared.
+    pub fn topology(&self) -> Topology {
+        if self.shared {
+            Topology::Shared
+        } else {
+            Topology::Replicated
+        }
+    }
+
+    fn create_directory(&self) -> std::io::Result<()> {
+        std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.directory)
+    }
+}

@@ -1,0 +1,351 @@
+//! Operators' commands. Each fails with an [`Error`] that says what to do next.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{Read, Write};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use futures_util::{Stream, StreamExt};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::time::timeout;
+
+use super::view::State;
+use super::wire::Request;
+use super::writer::HANDOVER_TIMEOUT;
+use super::{Database, blocking};
+use crate::error::{Code, Error, Result};
+use crate::replica::{
+    self, Audit, Conflict, Conflicts, Delta, Difference, Digests, Outcome, Plan, Replica,
+    Resolution,
+};
+use crate::spool;
+use crate::vector::Vector;
+
+/// How long `verify` holds up replication at a time.
+const AUDIT_SLICE: Duration = Duration::from_millis(200);
+
+/// The result of comparing the nodes.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Verification {
+    /// The nodes that were compared.
+    pub nodes: Vec<String>,
+    /// What differs, up to 20 rows per node and table.
+    pub differences: Vec<Difference>,
+    /// Tables that were checked on each node, but changed too recently to compare between nodes.
+    pub in_flight: BTreeSet<String>,
+    /// The nodes that could not be compared, with the cause.
+    pub failed: BTreeMap<String, String>,
+}
+
+impl Database {
+    /// What an installation consists of.
+    pub async fn plan(&self) -> Result<Plan> {
+        let config = self.0.config.clone();
+        blocking(move || replica::plan(config, true)).await
+    }
+
+    /// Hands the writer's role to `node`, also without a majority, and waits for the handover.
+    pub async fn set_writer(&self, node: &str) -> Result<()> {
+        self.update(|view| view.appoint(node))?;
+        let opened = timeout(
+            HANDOVER_TIMEOUT * 2,
+            self.until(|view| view.status(node).is_some_and(|status| status.open)),
+        )
+        .await;
+        opened.map_err(|_| Error::new(Code::NoWriter, format!("{node} did not take over")))
+    }
+
+    /// The page of conflicts after a cursor, which is empty at first.
+    pub async fn conflicts(&self, after: String) -> Result<Conflicts> {
+        self.on_worker(move |worker| worker.member()?.conflicts(&after))
+            .await
+    }
+
+    /// One conflict, with the row's values.
+    pub async fn conflict(&self, id: String) -> Result<Conflict> {
+        self.on_worker(move |worker| worker.member()?.conflict(&id))
+            .await
+    }
+
+    /// Discards or restores a withheld row on all nodes.
+    pub async fn resolve(&self, id: String, resolution: Resolution) -> Result<Outcome> {
+        self.change(move |replica| replica.resolve(&id, resolution))
+            .await
+    }
+
+    /// The tables, columns, indexes and other objects that some nodes lack.
+    pub async fn schema_diff(&self) -> Verification {
+        let (mut result, schemas) = self
+            .ask_all::<BTreeSet<(String, String)>>(Request::Describe)
+            .await;
+        let all: BTreeSet<_> = schemas.values().flatten().collect();
+        for (node, own) in &schemas {
+            for item @ (table, what) in all.iter().filter(|item| !own.contains(item)) {
+                if table.is_empty()
+                    || what == "the table"
+                    || own.contains(&(table.clone(), "the table".to_owned()))
+                {
+                    let holders = schemas.iter().filter(|(_, other)| other.contains(item));
+                    let holders = crate::engine::joined(holders, ", ", |(node, _)| node.clone());
+                    result.differences.push(Difference::new(
+                        node,
+                        table,
+                        format!("lacks {what}, found on {holders}"),
+                    ));
+                }
+            }
+        }
+        result
+    }
+
+    /// Rebuilds the tables that have paused any node from `source`'s version of them.
+    pub async fn schema_apply(&self, source: &str) -> Result<Outcome> {
+        let mut outcome: Outcome = self.call(source, Request::Accept).await?;
+        let others: Vec<_> = self
+            .view()
+            .nodes()
+            .map(|(node, _)| node.clone())
+            .filter(|node| node != source)
+            .collect();
+        for node in others {
+            outcome
+                .tables
+                .extend(self.call::<Outcome>(&node, Request::Revert).await?.tables);
+        }
+        self.call::<bool>(source, Request::Flush).await?;
+        Ok(outcome)
+    }
+
+    /// Compares every node's tables with its shadow, and the shadows with each other.
+    pub async fn verify(&self) -> Verification {
+        let (mut result, found) = self
+            .ask_all::<(Vec<Difference>, Digests)>(Request::Verify)
+            .await;
+        let writer = self
+            .view()
+            .own
+            .writer()
+            .and_then(|writer| found.get_key_value(writer));
+        let Some((reference, (_, expected))) = writer.or(found.first_key_value()) else {
+            return result;
+        };
+        for (node, (differences, digests)) in &found {
+            result.differences.extend(differences.iter().cloned());
+            for table in expected
+                .tables
+                .keys()
+                .chain(digests.tables.keys())
+                .collect::<BTreeSet<_>>()
+            {
+                match expected.tables.get(table).zip(digests.tables.get(table)) {
+                    Some((wanted, own)) if wanted.0 == own.0 => {}
+                    Some((wanted, own))
+                        if digests.vector.covers(&wanted.1) && expected.vector.covers(&own.1) =>
+                    {
+                        let detail = format!(
+                            "its replicated state differs from {reference}; run `basic-agent database adopt` on one of them"
+                        );
+                        result
+                            .differences
+                            .push(Difference::new(node, table, detail));
+                    }
+                    _ if self.view().is_serving(node) => {
+                        drop(result.in_flight.insert(table.clone()))
+                    }
+                    _ => result.differences.push(Difference::new(
+                        node,
+                        table,
+                        format!("it has not caught up with {reference}"),
+                    )),
+                }
+            }
+        }
+        result
+    }
+
+    /// Rebuilds the tables of this node that differ from the replicated state, or only lists them.
+    pub async fn repair(&self, apply: bool) -> Result<Outcome> {
+        if apply {
+            return self.change(|replica| replica.repair(true)).await;
+        }
+        Ok(Outcome {
+            tables: self
+                .audit()
+                .await?
+                .into_iter()
+                .map(|difference| difference.table)
+                .collect(),
+            saved: None,
+        })
+    }
+
+    /// Replaces this node's rows with the cluster's after saving them, or makes them the cluster's.
+    pub async fn adopt(&self, as_source: bool) -> Result<Outcome> {
+        self.on_worker(move |worker| worker.adopt(as_source)).await
+    }
+
+    /// Removes the agent's tables and triggers from this node's database, until the next start.
+    pub async fn uninstall(&self) -> Result<Outcome> {
+        self.flush().await;
+        self.on_worker(|worker| worker.uninstall()).await
+    }
+
+    /// The schema and every row committed so far, from one snapshot.
+    pub async fn backup(&self) -> Result<impl Read + Send + Sync + use<>> {
+        let state = self.view().own.state;
+        if state != State::Ready {
+            let error = Error::new(
+                Code::Busy,
+                format!("this node's database is {state}, so a backup would lack rows"),
+            );
+            return Err(error.next("back up another node, or see `basic-agent database status`"));
+        }
+        self.on_worker(|worker| {
+            worker
+                .member()?
+                .inspect()
+                .and_then(|()| worker.member()?.capture())
+        })
+        .await?;
+        self.export(Vector::default()).await
+    }
+
+    /// Writes the rows of a [`Database::backup`] again, in one transaction. A truncated one changes nothing.
+    pub async fn restore(
+        &self,
+        backup: impl Stream<Item = Bytes>,
+        delete_newer: bool,
+    ) -> Result<Outcome> {
+        let (mut backup, mut file) = (
+            std::pin::pin!(backup),
+            spool::file(&self.0.config.directory),
+        );
+        while let Some(bytes) = backup.next().await {
+            file.write_all(&bytes)?;
+        }
+        let backup = Delta::open(file, self.0.config.url.dialect)?;
+        self.change(move |replica| replica.restore(backup, delete_newer))
+            .await
+    }
+
+    /// Handles the requests that have a single response.
+    pub(super) async fn respond(&self, request: Request) -> Result<serde_json::Value> {
+        Ok(match request {
+            Request::Flush => json!(self.flush().await),
+            Request::Describe => json!(self.on_worker(|worker| describe(worker.replica()?)).await?),
+            Request::Verify => {
+                let (differences, dialect) = (self.audit().await?, self.0.config.url.dialect);
+                let file = self.export(Vector::default()).await?;
+                json!((
+                    differences,
+                    blocking(move || Delta::open(file, dialect)?.digests()).await?
+                ))
+            }
+            Request::Accept => json!(self.change(Replica::accept).await?),
+            Request::Revert => {
+                let revert = self.on_worker(|worker| {
+                    if worker.is_paused() {
+                        worker.member()?.repair(false)
+                    } else {
+                        Ok(Outcome::default())
+                    }
+                });
+                json!(revert.await?)
+            }
+            Request::Watch | Request::Pull(_) => {
+                return Err(Error::new(Code::Invalid, "the request needs a connection"));
+            }
+        })
+    }
+
+    /// Changes the replica, and gives the peers `apply_wait` to follow.
+    async fn change(
+        &self,
+        change: impl FnOnce(&mut Replica) -> Result<Outcome> + Send + 'static,
+    ) -> Result<Outcome> {
+        let outcome = self.on_worker(|worker| change(worker.member()?)).await?;
+        // A round runs between two jobs, and resumes a paused replica.
+        self.on_worker(|_| Ok(())).await?;
+        self.flush().await;
+        Ok(outcome)
+    }
+
+    async fn audit(&self) -> Result<Vec<Difference>> {
+        let mut audit = Audit::default();
+        while !audit.done {
+            audit = self
+                .on_worker(move |worker| {
+                    worker
+                        .member()?
+                        .audit(&mut audit, AUDIT_SLICE)
+                        .map(|()| audit)
+                })
+                .await?;
+        }
+        Ok(audit.differences)
+    }
+
+    async fn ask_all<T: DeserializeOwned>(
+        &self,
+        request: Request,
+    ) -> (Verification, BTreeMap<String, T>) {
+        let mut nodes = self.report().nodes;
+        if self.0.config.shared {
+            // Only the capturing node may touch the outbox.
+            nodes.sort_by_key(|report| report.state != State::Ready);
+            nodes.truncate(1);
+        }
+        let responses = join_all(
+            nodes
+                .iter()
+                .map(|report| self.call(&report.node, request.clone())),
+        )
+        .await;
+        let (mut result, mut found) = (Verification::default(), BTreeMap::new());
+        for (report, response) in nodes.into_iter().zip(responses) {
+            match response {
+                Ok(response) => drop(found.insert(report.node, response)),
+                Err(error) => drop(result.failed.insert(report.node, error.message)),
+            }
+        }
+        result.nodes = found.keys().cloned().collect();
+        (result, found)
+    }
+}
+
+/// Every element of the local schema, with its table.
+fn describe(replica: &mut Replica) -> Result<BTreeSet<(String, String)>> {
+    replica.read_catalog()?;
+    let mut items: BTreeSet<_> = replica
+        .catalog
+        .objects
+        .iter()
+        .map(|object| (String::new(), object.clone()))
+        .collect();
+    for (label, local) in &replica.catalog.tables {
+        let columns = local.table.columns.iter().map(|column| {
+            format!(
+                "column {} {}{}",
+                column.name,
+                column.data_type,
+                if column.nullable { "" } else { " NOT NULL" }
+            )
+        });
+        let parts = local
+            .table
+            .parts
+            .iter()
+            .map(|part| format!("index or constraint {}", part.name));
+        items.extend(
+            columns
+                .chain(parts)
+                .chain(["the table".to_owned()])
+                .map(|item| (label.clone(), item)),
+        );
+    }
+    Ok(items)
+}

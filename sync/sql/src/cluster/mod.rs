@@ -1,0 +1,289 @@
+//! A replica among its peers: the handle that the agent holds, and the state behind it.
+
+mod admin;
+mod bootstrap;
+mod hold;
+mod peers;
+mod report;
+#[cfg(test)]
+mod tests;
+mod view;
+mod wire;
+mod worker;
+mod writer;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
+use std::thread::Thread;
+use std::time::{Duration, Instant};
+use std::{fmt, io};
+
+use futures_util::future::BoxFuture;
+use tempfile::SpooledTempFile;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::time::{sleep, timeout};
+
+pub use admin::Verification;
+pub use hold::Permit;
+pub use report::{NodeReport, Report, Topology};
+pub use view::{Member, Membership, Remembered, State};
+
+use self::view::{Status, View};
+use self::worker::{Job, Worker};
+use crate::Config;
+use crate::engine::{self, Engine};
+use crate::error::{Code, Error, Result};
+use crate::vector::Vector;
+
+/// Operator commands that may wait for the worker.
+const JOBS_MAX: usize = 16;
+/// Connections that read deltas.
+const READERS_MAX: usize = 4;
+/// A database that takes longer for a trivial query leaves rotation.
+const STALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often deadlines and the set of peers are checked.
+const TICK: Duration = Duration::from_millis(100);
+
+/// A private, authenticated connection to another agent.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for T {}
+
+/// Connects to the named node at an address, and fails within seconds if it cannot.
+pub type Connect = Box<
+    dyn Fn(String, SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> + Send + Sync,
+>;
+
+/// Database replication on one node. Clones share it.
+#[derive(Clone)]
+pub struct Database(Arc<Shared>);
+
+struct Shared {
+    config: Arc<Config>,
+    connect: Connect,
+    view: watch::Sender<View>,
+    /// Projections of the view, which notify only when they change.
+    status: watch::Sender<Status>,
+    serving: watch::Sender<Option<BTreeSet<String>>>,
+    jobs: mpsc::SyncSender<Job>,
+    worker: OnceLock<Thread>,
+    stopped: AtomicBool,
+    capture_requests: AtomicU64,
+    pending_responses: AtomicU64,
+    queued_writes: Semaphore,
+    links: Mutex<BTreeMap<String, Arc<peers::Link>>>,
+    readers: Mutex<Vec<Box<dyn Engine>>>,
+    reader_slots: Arc<Semaphore>,
+}
+
+/// Stops the worker thread when dropped.
+struct Running(Database);
+
+impl Database {
+    /// Returns the handle and the task that replicates until it is dropped. The task outlasts any
+    /// failure of the database, and ends only on a defect. Set the membership before polling it.
+    pub fn new(config: Config, connect: Connect) -> (Self, impl Future<Output = ()> + Send) {
+        let config = Arc::new(config);
+        let (jobs, queue) = mpsc::sync_channel(JOBS_MAX);
+        let database = Self(Arc::new(Shared {
+            view: watch::Sender::new(View::new(config.clone(), Membership::default())),
+            config,
+            connect,
+            status: watch::Sender::default(),
+            serving: watch::Sender::default(),
+            jobs,
+            worker: OnceLock::new(),
+            stopped: AtomicBool::new(false),
+            capture_requests: AtomicU64::new(0),
+            pending_responses: AtomicU64::new(0),
+            queued_writes: Semaphore::new(hold::QUEUED_WRITES_MAX),
+            links: Mutex::default(),
+            readers: Mutex::default(),
+            reader_slots: Arc::new(Semaphore::new(READERS_MAX)),
+        }));
+        (database.clone(), Running(database).run(queue))
+    }
+
+    /// Updates what is known about the cluster.
+    pub fn set_membership(&self, membership: Membership) {
+        self.update(|view| view.membership = membership);
+    }
+
+    /// The nodes whose application may be sent requests; `None` means all.
+    pub fn serving(&self) -> watch::Receiver<Option<BTreeSet<String>>> {
+        self.0.serving.subscribe()
+    }
+
+    /// What the agent should store for the cluster, if this node is the writer.
+    pub fn remembered(&self) -> Option<Remembered> {
+        let own = self.0.status.borrow();
+        Some(Remembered {
+            claim: own.claim.clone().filter(|_| own.open)?,
+            lineage: own.lineage?,
+        })
+    }
+
+    /// The id offset that this node uses.
+    pub fn id_offset(&self) -> Option<u32> {
+        self.view().membership.id_offset
+    }
+
+    /// Waits until the database has caught up, or cannot without help.
+    pub async fn started(&self) {
+        self.until(|view| {
+            !matches!(view.own.state, State::Starting | State::Copying) || view.own.stalled
+        })
+        .await;
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut View) -> T) -> T {
+        let mut result = None;
+        self.0.view.send_modify(|view| {
+            result = Some(change(view));
+            view.settle(Instant::now());
+            let serving = view
+                .nodes()
+                .map(|(node, _)| node)
+                .filter(|node| view.is_serving(node));
+            publish(
+                &self.0.serving,
+                &view.own.claim.as_ref().map(|_| serving.cloned().collect()),
+            );
+            publish(&self.0.status, &view.own);
+        });
+        result.expect("send_modify calls its argument")
+    }
+
+    fn view(&self) -> watch::Ref<'_, View> {
+        self.0.view.borrow()
+    }
+
+    async fn until(&self, condition: impl FnMut(&View) -> bool) {
+        // It fails only without a sender, and `self` holds one.
+        let _ = self.0.view.subscribe().wait_for(condition).await;
+    }
+
+    fn wake_worker(&self) {
+        if let Some(worker) = self.0.worker.get() {
+            worker.unpark();
+        }
+    }
+
+    /// Runs `job` on the worker thread, between two rounds of replication.
+    async fn on_worker<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&mut Worker) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let busy = || Error::new(Code::Busy, "too many database commands are waiting");
+        let (done, result) = oneshot::channel();
+        let job: Job = Box::new(move |worker| {
+            if !done.is_closed() {
+                drop(done.send(worker.run_job(job)));
+            }
+        });
+        self.0.jobs.try_send(job).map_err(|_| busy())?;
+        self.wake_worker();
+        result.await.map_err(|_| busy())?
+    }
+
+    /// Reads a delta on a connection of its own, so that the worker goes on meanwhile.
+    async fn export(&self, base: Vector) -> Result<SpooledTempFile> {
+        let (shared, slot) = (
+            self.0.clone(),
+            self.0.reader_slots.clone().acquire_owned().await,
+        );
+        blocking(move || {
+            let _slot = slot;
+            let read = |mut db: Box<dyn Engine>| {
+                let delta = crate::replica::export(&mut *db, &shared.config, &base)?;
+                lock(&shared.readers).push(db);
+                Ok(delta)
+            };
+            let idle = lock(&shared.readers).pop();
+            // An idle connection may have gone stale.
+            idle.and_then(|db| read(db).ok())
+                .map_or_else(|| read(engine::connect(&shared.config.url)?), Ok)
+        })
+        .await
+    }
+
+    /// The worker's statements have no timeout, as some take minutes. This notices a frozen server.
+    async fn watch_for_stalls(&self) {
+        let mut idle = None;
+        loop {
+            sleep(Duration::from_secs(1)).await;
+            if self.0.config.url.dialect == engine::Dialect::Sqlite {
+                return std::future::pending().await;
+            }
+            let (config, db) = (self.0.config.clone(), idle.take());
+            let mut ping = std::pin::pin!(blocking(move || {
+                let mut db = db.map_or_else(|| engine::connect(&config.url), Ok)?;
+                db.batch("SELECT 1").map(|()| db)
+            }));
+            let timely = timeout(STALL_TIMEOUT, &mut ping).await;
+            self.update(|view| view.own.stalled = timely.is_err());
+            idle = match timely {
+                Ok(result) => result.ok(),
+                Err(_) => ping.await.ok(),
+            };
+        }
+    }
+}
+
+impl Running {
+    async fn run(self, queue: mpsc::Receiver<Job>) {
+        let database = &self.0;
+        let worker = Worker::new(database.clone());
+        let (alive, ended) = oneshot::channel::<()>();
+        let spawned = std::thread::Builder::new()
+            .name("database".to_owned())
+            .spawn(move || {
+                worker.run(&queue);
+                drop(alive);
+            });
+        match spawned {
+            Ok(thread) => drop(database.0.worker.set(thread.thread().clone())),
+            Err(error) => tracing::error!(%error, "cannot start the database thread"),
+        }
+        tokio::select! {
+            _ = ended => {}
+            () = database.follow_peers() => {}
+            () = database.watch_for_stalls() => {}
+        }
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.0.stopped.store(true, Ordering::Relaxed);
+        self.0.update(|view| view.peers.clear());
+        self.0.wake_worker();
+    }
+}
+
+impl fmt::Debug for Database {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Database").field(&self.0.config.url).finish()
+    }
+}
+
+fn publish<T: Clone + PartialEq>(channel: &watch::Sender<T>, value: &T) {
+    if *channel.borrow() != *value {
+        channel.send_replace(value.clone());
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(|error| Error::new(Code::Other, error.to_string()))?
+}

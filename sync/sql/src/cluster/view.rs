@@ -1,0 +1,297 @@
+//! What this node knows about every node's database, and what follows from it. No IO.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use super::writer::{Claim, Election};
+use crate::Config;
+use crate::error::Error;
+use crate::replica::Lineage;
+use crate::vector::Vector;
+
+/// How long a node that takes no writes goes on reporting an unreachable peer as lagging.
+const LAG_EXPIRY: Duration = Duration::from_secs(10);
+
+/// The state of one node's database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum State {
+    /// The agent is connecting.
+    #[default]
+    Starting,
+    /// It needs to hear from other nodes before it can found or join the cluster.
+    Waiting,
+    /// It is making the initial copy or catching up.
+    Copying,
+    /// It captures and applies.
+    Ready,
+    /// A schema change or drift needs a decision.
+    Paused,
+    /// Its rows differ from the cluster's, and it needs `adopt`.
+    Blocked,
+    /// The agent's tables and triggers were removed.
+    Uninstalled,
+    /// Its agent does not respond, or has no database configured.
+    Unreachable,
+    /// Capture or apply fails.
+    #[serde(other)]
+    Unavailable,
+}
+
+/// What the agent knows about the cluster.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Membership {
+    /// Every other node that has not been removed.
+    pub others: BTreeMap<String, Member>,
+    /// This node's application is healthy.
+    pub healthy: bool,
+    /// This node is active and not drained.
+    pub accepting: bool,
+    /// This node's permanent id offset, from 1 to [`crate::ID_STRIDE`].
+    pub id_offset: Option<u32>,
+    /// The last stored [`crate::Database::remembered`] of any node.
+    pub remembered: Option<Remembered>,
+}
+
+/// Another node.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Member {
+    /// Its peer port.
+    pub address: SocketAddr,
+    /// Its agent is running, according to gossip.
+    pub live: bool,
+    /// It stopped gracefully, and does not count towards a majority.
+    pub left: bool,
+}
+
+/// The writer and the lineage, which must outlive restarts and wiped databases.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Remembered {
+    pub(super) claim: Claim,
+    pub(super) lineage: Lineage,
+}
+
+/// What a node streams to its peers.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Status {
+    pub(super) state: State,
+    pub(super) lineage: Option<Lineage>,
+    pub(super) vector: Vector,
+    /// Rows and tables, while it has no lineage.
+    pub(super) size: Option<(u64, usize)>,
+    pub(super) healthy: bool,
+    pub(super) accepting: bool,
+    /// Its database has stopped responding.
+    pub(super) stalled: bool,
+    /// The peers whose status it receives.
+    pub(super) connected: BTreeSet<String>,
+    pub(super) claim: Option<Claim>,
+    /// It is the writer and has completed the handover.
+    pub(super) open: bool,
+    pub(super) needs_majority: bool,
+    /// Former writers at which its proxy still has requests.
+    pub(super) writing_to: BTreeSet<String>,
+    /// Nodes that lack a write whose response it has released.
+    pub(super) lagging: BTreeSet<String>,
+    pub(super) tables: usize,
+    pub(super) conflicts: u64,
+    /// Its views, routines and triggers: their number and a hash of their names.
+    pub(super) objects: (usize, u64),
+    pub(super) problems: Vec<Error>,
+}
+
+/// A node returns to rotation in two steps, so that it cannot chase a moving target forever:
+/// it reaches `target`, responses wait for it again, and it reaches the vector of that moment.
+pub(super) struct Lag {
+    target: Vector,
+    returning: bool,
+    noted: Instant,
+}
+
+pub(super) struct View {
+    pub(super) config: Arc<Config>,
+    pub(super) membership: Membership,
+    pub(super) own: Status,
+    /// The connected peers.
+    pub(super) peers: BTreeMap<String, Status>,
+    pub(super) election: Election,
+    /// This proxy's write requests, by the node that serves them.
+    pub(super) in_flight: BTreeMap<String, usize>,
+    /// The last capture request that the worker has completed.
+    pub(super) captured: u64,
+    /// The last one whose response was released before that. Until it completes, all peers lag.
+    uncaptured: Option<u64>,
+    lags: BTreeMap<String, Lag>,
+}
+
+impl Status {
+    pub(super) fn is_ready(&self) -> bool {
+        self.state == State::Ready && !self.stalled
+    }
+
+    pub(super) fn writer(&self) -> Option<&str> {
+        self.claim.as_ref().map(|claim| claim.node.as_str())
+    }
+
+    pub(super) fn has_lineage(&self, lineage: Option<Lineage>) -> bool {
+        self.lineage
+            .zip(lineage)
+            .is_some_and(|(own, other)| own.id == other.id)
+    }
+
+    /// Whether deltas can be pulled from it.
+    pub(super) fn is_source(&self, lineage: Option<Lineage>) -> bool {
+        self.has_lineage(lineage)
+            && !self.stalled
+            && !matches!(self.state, State::Blocked | State::Waiting)
+    }
+}
+
+impl View {
+    pub(super) fn new(config: Arc<Config>, membership: Membership) -> Self {
+        let (own, peers, election, in_flight, lags) = Default::default();
+        Self {
+            config,
+            membership,
+            own,
+            peers,
+            election,
+            in_flight,
+            captured: 0,
+            uncaptured: None,
+            lags,
+        }
+    }
+
+    /// Derives everything that depends on the rest. Runs after every change.
+    pub(super) fn settle(&mut self, now: Instant) {
+        (self.own.healthy, self.own.accepting) =
+            (self.membership.healthy, self.membership.accepting);
+        self.own.connected = self.peers.keys().cloned().collect();
+        if self.config.shared {
+            return;
+        }
+        self.elect(now);
+        if self
+            .uncaptured
+            .take_if(|ticket| *ticket <= self.captured)
+            .is_some()
+        {
+            self.note_lagging(&self.own.vector.clone(), now);
+        }
+        let is_writer = self.is_writer();
+        self.lags.retain(|node, lag| {
+            let Some(peer) = self.peers.get(node) else {
+                return self.membership.others.contains_key(node)
+                    && (is_writer || now < lag.noted + LAG_EXPIRY);
+            };
+            if !peer.has_lineage(self.own.lineage) {
+                return false;
+            }
+            if !lag.returning && peer.is_ready() && peer.vector.covers(&lag.target) {
+                (lag.returning, lag.target) = (true, self.own.vector.clone());
+            }
+            !(lag.returning && peer.vector.covers(&lag.target))
+        });
+        let all = self
+            .membership
+            .others
+            .keys()
+            .filter(|_| self.uncaptured.is_some());
+        self.own.lagging = self.lags.keys().chain(all).cloned().collect();
+    }
+
+    /// This node and the connected peers.
+    pub(super) fn nodes(&self) -> impl Iterator<Item = (&String, &Status)> {
+        [(&self.config.node, &self.own)]
+            .into_iter()
+            .chain(&self.peers)
+    }
+
+    pub(super) fn status(&self, node: &str) -> Option<&Status> {
+        if node == self.config.node {
+            Some(&self.own)
+        } else {
+            self.peers.get(node)
+        }
+    }
+
+    /// The best lineage among the connected nodes.
+    pub(super) fn lineage(&self) -> Option<Lineage> {
+        self.nodes()
+            .filter_map(|(_, status)| status.lineage)
+            .max_by_key(Lineage::rank)
+    }
+
+    /// Whether a node's application may be sent requests.
+    pub(super) fn is_serving(&self, node: &str) -> bool {
+        // Until replication has started, requests are balanced as without a database.
+        let Some(writer) = self.own.writer() else {
+            return true;
+        };
+        let Some(status) = self.status(node) else {
+            return false;
+        };
+        if node == writer {
+            // As a last resort it serves even if its agent cannot use the database.
+            let alone = status.state == State::Unavailable
+                && !self.nodes().any(|(_, other)| other.is_ready());
+            return status.is_ready() || status.state == State::Paused || alone;
+        }
+        let writer_paused = self
+            .status(writer)
+            .is_some_and(|writer| writer.state == State::Paused);
+        let lagging = self
+            .nodes()
+            .any(|(_, other)| other.is_ready() && other.lagging.contains(node));
+        status.is_ready() && status.has_lineage(self.lineage()) && !lagging && !writer_paused
+    }
+
+    /// Whether every node that responses wait for has `vector`.
+    pub(super) fn is_applied(&self, vector: &Vector) -> bool {
+        let awaited = |node: &String| self.lags.get(node).is_none_or(|lag| lag.returning);
+        self.peers
+            .iter()
+            .all(|(node, peer)| !peer.is_ready() || !awaited(node) || peer.vector.covers(vector))
+    }
+
+    /// Takes all peers out of rotation until a capture request completes. Returns whether that is news.
+    pub(super) fn note_uncaptured(&mut self, ticket: u64) -> bool {
+        let before = self.uncaptured;
+        self.uncaptured = before.max(Some(ticket));
+        before.is_none()
+    }
+
+    /// Takes the nodes that lack `vector` out of rotation. Returns whether that is news.
+    pub(super) fn note_lagging(&mut self, vector: &Vector, now: Instant) -> bool {
+        let mut news = false;
+        for node in self.membership.others.keys() {
+            if self.peers.get(node).is_some_and(|peer| {
+                peer.vector.covers(vector) || !peer.has_lineage(self.own.lineage)
+            }) {
+                continue;
+            }
+            let old = self.lags.remove(node);
+            news |= old.is_none();
+            let catching_up = self.peers.get(node).is_some_and(Status::is_ready);
+            let target = old
+                .filter(|lag| catching_up && !lag.returning)
+                .map_or_else(|| vector.clone(), |lag| lag.target);
+            self.lags.insert(
+                node.clone(),
+                Lag {
+                    target,
+                    returning: false,
+                    noted: now,
+                },
+            );
+        }
+        news
+    }
+}

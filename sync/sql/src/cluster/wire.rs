@@ -1,0 +1,99 @@
+//! The peer protocol. A message is a big-endian 32-bit length and that many bytes of JSON.
+//!
+//! A connection carries one [`Request`] at a time. The response is `{"Ok": ...}` or `{"Err": ...}`,
+//! and an unknown request gets an error, so later versions can add requests and fields.
+
+use std::io::{self, Read, Seek, SeekFrom, Write};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tempfile::SpooledTempFile;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufStream};
+
+use super::Stream;
+use crate::error::{Code, Error, Result};
+use crate::vector::Vector;
+
+const MESSAGE_BYTES_MAX: u32 = 32 << 20;
+const CHUNK_BYTES: u64 = 64 << 10;
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Request {
+    /// The node's status follows whenever it changes, and as a heartbeat, until the connection ends.
+    Watch,
+    /// The response is the size of the delta from this vector, and the delta's bytes follow it.
+    Pull(Vector),
+    /// Capture, and respond with whether all serving nodes applied the result in time.
+    Flush,
+    Describe,
+    Verify,
+    Accept,
+    /// Rebuild the changed tables if the node is paused.
+    Revert,
+}
+
+pub(super) struct Connection(BufStream<Box<dyn Stream>>);
+
+pub(super) fn broken(error: io::Error) -> Error {
+    Error::new(
+        Code::Peer,
+        format!("the connection to a peer failed: {error}"),
+    )
+}
+
+impl Connection {
+    pub(super) fn new(stream: Box<dyn Stream>) -> Self {
+        Self(BufStream::new(stream))
+    }
+
+    pub(super) async fn send(&mut self, message: &impl Serialize) -> Result<()> {
+        self.write(message).await?;
+        self.0.flush().await.map_err(broken)
+    }
+
+    pub(super) async fn receive<T: DeserializeOwned>(&mut self) -> Result<T> {
+        let length = self.0.read_u32().await.map_err(broken)?;
+        if length > MESSAGE_BYTES_MAX {
+            return Err(broken(io::ErrorKind::InvalidData.into()));
+        }
+        let mut bytes = vec![0; length as usize];
+        self.0.read_exact(&mut bytes).await.map_err(broken)?;
+        Ok(serde_json::from_slice(&bytes)?)
+    }
+
+    /// The file was just written, so reading it does not wait for the disk.
+    pub(super) async fn send_file(&mut self, mut file: SpooledTempFile) -> Result<()> {
+        self.write(&Ok::<_, Error>(file.seek(SeekFrom::End(0))?))
+            .await?;
+        file.rewind()?;
+        let mut chunk = Vec::new();
+        while (&mut file).take(CHUNK_BYTES).read_to_end(&mut chunk)? > 0 {
+            self.0.write_all(&chunk).await.map_err(broken)?;
+            chunk.clear();
+        }
+        self.0.flush().await.map_err(broken)
+    }
+
+    pub(super) async fn receive_file(
+        &mut self,
+        mut size: u64,
+        file: &mut SpooledTempFile,
+    ) -> Result<()> {
+        while size > 0 {
+            let mut chunk = vec![0; size.min(CHUNK_BYTES) as usize];
+            size -= self.0.read_exact(&mut chunk).await.map_err(broken)? as u64;
+            file.write_all(&chunk)?;
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self, message: &impl Serialize) -> Result<()> {
+        let bytes = serde_json::to_vec(message)?;
+        self.0
+            .write_u32(u32::try_from(bytes.len()).unwrap_or(u32::MAX))
+            .await
+            .map_err(broken)?;
+        self.0.write_all(&bytes).await.map_err(broken)
+    }
+}

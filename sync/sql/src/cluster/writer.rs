@@ -1,0 +1,260 @@
+//! The preferred writer: who claims the role, and when it may start. No IO.
+//!
+//! Every node adopts the highest claim that it hears of. Proxies queue writes until the claimed
+//! node reports that it is open, which it does once every connected proxy has finished its requests
+//! at the former writer and it has applied all that its peers hold.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use super::view::{State, Status, View};
+use crate::error::{Code, Error, Result};
+use crate::vector::Vector;
+
+/// How long a writer may be absent, to reconnect for instance, before another takes over.
+const FAILOVER_DELAY: Duration = Duration::from_millis(400);
+/// How long a handover waits for slow requests and for catching up.
+pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Claim {
+    /// Raised with a majority, so that the majority's writer stays when a partition heals.
+    term: u64,
+    /// Raised without one.
+    round: u64,
+    /// An operator has allowed writes without a majority.
+    forced: bool,
+    pub(super) node: String,
+}
+
+#[derive(Default)]
+pub(super) struct Election {
+    vacant_since: Option<Instant>,
+    pub(super) handover: Option<Handover>,
+    /// The former writer may hold commits that have not arrived.
+    pub(super) after_failure: bool,
+    peers: usize,
+}
+
+pub(super) struct Handover {
+    began: Instant,
+    /// What each peer had when the last request to the former writer ended.
+    targets: Option<BTreeMap<String, Vector>>,
+    /// The worker has checked the id stride.
+    pub(super) prepared: bool,
+}
+
+impl View {
+    pub(super) fn is_writer(&self) -> bool {
+        self.own.writer() == Some(&self.config.node)
+    }
+
+    pub(super) fn elect(&mut self, now: Instant) {
+        let remembered = self
+            .membership
+            .remembered
+            .as_ref()
+            .map(|remembered| &remembered.claim);
+        let highest = self
+            .nodes()
+            .filter_map(|(_, status)| status.claim.as_ref())
+            .chain(remembered)
+            .max();
+        self.adopt(highest.cloned());
+        let lost_peer =
+            self.peers.len() < std::mem::replace(&mut self.election.peers, self.peers.len());
+        let forced = self.own.claim.as_ref().is_some_and(|claim| claim.forced);
+        // A new term outranks whatever the lost peer claims on its own.
+        let renew = self.own.open && self.has_majority() && (lost_peer || forced);
+        if renew || self.should_take_over(now) {
+            self.claim(self.config.node.clone(), false);
+        }
+        let former = self
+            .in_flight
+            .iter()
+            .filter(|(node, count)| **count > 0 && self.own.writer() != Some(node));
+        self.own.writing_to = former.map(|(node, _)| node.clone()).collect();
+        if !self.is_writer() || !self.is_serving(&self.config.node) {
+            (self.own.open, self.election.handover) = (false, None);
+        } else if !self.own.open {
+            self.own.open = !self.own.is_ready() || self.hand_over(now);
+        }
+    }
+
+    /// Makes `node` the writer on an operator's word.
+    pub(super) fn appoint(&mut self, node: &str) -> Result<()> {
+        let refuse = |code, cause: &str| {
+            Err(Error::new(
+                code,
+                format!("{node} cannot become the writer: {cause}"),
+            ))
+        };
+        let paused = self.own.writer().filter(|writer| {
+            self.status(writer)
+                .is_some_and(|status| status.state == State::Paused)
+        });
+        match self.status(node) {
+            _ if self.config.shared => {
+                refuse(Code::Invalid, "a shared database has no preferred writer")
+            }
+            None => refuse(Code::NotFound, "it is unknown or unreachable"),
+            Some(status) if !self.is_candidate(status) => {
+                refuse(Code::Invalid, "it is drained, unhealthy or not ready")
+            }
+            _ if paused.is_some() => refuse(
+                Code::SchemaChanged,
+                "the current writer is paused and has writes that no other node has",
+            ),
+            Some(_) => {
+                self.claim(node.to_owned(), !self.has_majority());
+                Ok(())
+            }
+        }
+    }
+
+    /// Where a write goes now: to one node, or to any. `None` means wait.
+    pub(super) fn route_write(&self) -> Option<Result<Option<String>>> {
+        let Some(claim) = &self.own.claim else {
+            return Some(Ok(None));
+        };
+        if self.lacks_majority() && !claim.forced {
+            return Some(Err(Error::new(
+                Code::NoWriter,
+                "writes are refused because this node cannot reach a majority of the cluster",
+            )));
+        }
+        if self.config.writes_anywhere {
+            return Some(Ok(None));
+        }
+        let writer = self.status(&claim.node)?;
+        (writer.open && writer.claim.as_ref() == Some(claim)).then(|| Ok(Some(claim.node.clone())))
+    }
+
+    fn has_majority(&self) -> bool {
+        let others = self.membership.others.iter();
+        let absent =
+            others.filter(|(node, member)| !member.left && !self.peers.contains_key(*node));
+        1 + self.peers.len() > absent.count()
+    }
+
+    fn lacks_majority(&self) -> bool {
+        !self.has_majority()
+            && (self.config.require_majority
+                || self.nodes().any(|(_, status)| status.needs_majority))
+    }
+
+    fn is_candidate(&self, status: &Status) -> bool {
+        status.is_ready()
+            && status.healthy
+            && status.accepting
+            && status.has_lineage(self.lineage())
+    }
+
+    fn should_take_over(&mut self, now: Instant) -> bool {
+        let Some(writer) = self.own.writer() else {
+            return self.own.is_ready();
+        };
+        let (in_office, steps_down) = match self.status(writer) {
+            Some(status) if status.is_ready() => (self.is_candidate(status), true),
+            Some(status) => (status.state == State::Paused && !status.stalled, false),
+            None => (
+                self.peers
+                    .values()
+                    .any(|peer| peer.connected.contains(writer)),
+                false,
+            ),
+        };
+        if in_office {
+            self.election.vacant_since = None;
+            return false;
+        }
+        let due =
+            steps_down || now >= *self.election.vacant_since.get_or_insert(now) + FAILOVER_DELAY;
+        // If the writer is gone, even a drained or unhealthy node is better than none.
+        let eligible = self
+            .nodes()
+            .filter(|(_, status)| self.is_candidate(status) || (!steps_down && status.is_ready()));
+        let best = eligible.max_by_key(|(node, status)| {
+            (
+                self.is_candidate(status),
+                status.vector.total(),
+                Reverse(*node),
+            )
+        });
+        due && !self.lacks_majority() && best.is_some_and(|(node, _)| *node == self.config.node)
+    }
+
+    fn claim(&mut self, node: String, forced: bool) {
+        let Claim { term, round, .. } = self.own.claim.clone().unwrap_or_default();
+        let (term, round) = if self.has_majority() {
+            (term.saturating_add(1), 0)
+        } else {
+            (term, round.saturating_add(1))
+        };
+        self.adopt(Some(Claim {
+            term,
+            round,
+            forced,
+            node,
+        }));
+    }
+
+    fn adopt(&mut self, claim: Option<Claim>) {
+        if let Some(claim) = claim
+            .as_ref()
+            .filter(|claim| self.own.writer() != Some(&claim.node))
+        {
+            tracing::info!(writer = claim.node, "the preferred database writer changed");
+            let after_failure = self
+                .own
+                .writer()
+                .is_some_and(|former| !self.status(former).is_some_and(Status::is_ready));
+            self.election = Election {
+                after_failure,
+                peers: self.election.peers,
+                ..Election::default()
+            };
+            self.own.open = false;
+        }
+        self.own.claim = claim;
+    }
+
+    /// Advances the handover to this node, and returns whether it is complete.
+    fn hand_over(&mut self, now: Instant) -> bool {
+        let working = |node: &String| {
+            self.status(node)
+                .is_some_and(|status| status.is_ready() && status.healthy)
+        };
+        let quiet = self.nodes().all(|(_, status)| {
+            status.writer() == self.own.writer() && !status.writing_to.iter().any(working)
+        });
+        let handover = self.election.handover.get_or_insert(Handover {
+            began: now,
+            targets: None,
+            prepared: false,
+        });
+        if quiet && handover.targets.is_none() {
+            handover.targets = Some(
+                self.peers
+                    .iter()
+                    .map(|(node, peer)| (node.clone(), peer.vector.clone()))
+                    .collect(),
+            );
+        }
+        let fetched = |(node, target): (&String, &Vector)| {
+            self.own.vector.covers(target)
+                || !self
+                    .peers
+                    .get(node)
+                    .is_some_and(|peer| peer.is_source(self.own.lineage))
+        };
+        let caught_up = handover
+            .targets
+            .as_ref()
+            .is_some_and(|targets| targets.iter().all(fetched));
+        (caught_up && handover.prepared) || now >= handover.began + HANDOVER_TIMEOUT
+    }
+}

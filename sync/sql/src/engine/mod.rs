@@ -1,0 +1,183 @@
+//! The seam between replication and the database engines.
+
+mod dialect;
+mod mysql;
+mod postgres;
+mod sqlite;
+
+use std::time::Duration;
+
+use tokio::runtime::Runtime;
+
+pub(crate) use dialect::{Dialect, Event, Mode, Sql, joined};
+
+use crate::error::{Code, Error, Result};
+use crate::schema::{Catalog, Column, Local, Part, PartKind, Table};
+use crate::url::DatabaseUrl;
+use crate::value::Value;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const KEEPALIVE: Duration = Duration::from_secs(10);
+/// The size above which a result of several rows is not collected in memory.
+const RESULT_BYTES_MAX: usize = 16 << 20;
+
+pub(crate) type Sink<'a> = &'a mut dyn FnMut(Vec<Value>) -> Result<()>;
+
+/// A schema change brackets the rows that arrive with it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// Before the rows: add columns and relax constraints.
+    Expand,
+    /// After the rows: tighten columns, add indexes and constraints.
+    Constrain,
+    /// Last: foreign keys, which need the unique keys of other tables.
+    Reference,
+}
+
+impl Phase {
+    /// The phase that adds a part.
+    fn of(part: &Part) -> Self {
+        if part.kind == PartKind::ForeignKey {
+            Self::Reference
+        } else {
+            Self::Constrain
+        }
+    }
+}
+
+/// A blocking connection. Its writes fire no capture trigger, cascade or foreign key check.
+/// Methods that return statements do not run them.
+pub(crate) trait Engine: Send {
+    /// Runs statements that have no parameters.
+    fn batch(&mut self, sql: &str) -> Result<()>;
+    /// Runs one statement, passes its rows to `sink`, and returns the number of rows it changed.
+    fn stream(&mut self, sql: &str, params: &[Value], sink: Sink<'_>) -> Result<u64>;
+    /// Takes a lock that only one connection to this database can hold, until it closes.
+    fn lock(&mut self) -> Result<bool>;
+    fn is_installed(&mut self) -> Result<bool>;
+    /// Changes whenever the catalog does, and is cheaper to read. Fails on a read-only database.
+    fn fingerprint(&mut self) -> Result<String>;
+    fn catalog(&mut self) -> Result<Catalog>;
+
+    /// The privileges that the agent needs.
+    fn grants(&self) -> Vec<String>;
+    /// Creates the agent's tables.
+    fn install(&self) -> Vec<String>;
+    /// Creates the capture triggers.
+    fn triggers(&self, table: &Table) -> Vec<String>;
+    /// Creates the types that a table needs. Idempotent, and run outside a transaction.
+    fn prerequisites(&self, _table: &Table) -> Vec<String> {
+        Vec::new()
+    }
+    /// Creates a table in place of [`Phase::Expand`].
+    fn create(&self, table: &Table) -> Vec<String>;
+    /// One phase of a compatible change; `None` if the table must be recreated instead.
+    fn alter(&self, from: &Table, to: &Table, phase: Phase) -> Option<Vec<String>>;
+    /// Removes the foreign keys that would prevent dropping a table.
+    fn detach(&mut self, _table: &Table) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+    /// An application trigger that would fire on this connection.
+    fn unguarded_trigger<'a>(&self, _local: &'a Local) -> Option<&'a str> {
+        None
+    }
+
+    /// Makes generated ids equal `offset` modulo `step`; `None` if that is impossible.
+    fn stride(&mut self, tables: &[&Table], step: u32, offset: u32) -> Result<Option<Vec<String>>>;
+    /// The number of open connections that do not use the stride yet.
+    fn unstrided_connections(&mut self) -> Result<u64> {
+        Ok(0)
+    }
+    /// Makes ids generated from now on exceed `id`. Returns the DDL that this needs in addition if
+    /// `id` was never inserted here.
+    fn advance_ids(&mut self, table: &Table, column: &Column, id: u64) -> Result<Option<String>>;
+    /// The last id used, on an engine whose DDL could move the counter backwards.
+    fn last_id(&mut self, _table: &Table) -> Result<u64> {
+        Ok(0)
+    }
+    /// Leaves the next `gap` ids unused, directly or by the statements returned.
+    fn skip_ids(&mut self, table: &Table, column: &Column, gap: u64) -> Result<Vec<String>>;
+
+    /// Collects a result. Fails with [`Code::TooLarge`] if the caller should ask for fewer rows.
+    fn query(&mut self, sql: &str, params: &[Value]) -> Result<Vec<Vec<Value>>> {
+        let (mut rows, mut size) = (Vec::new(), 0);
+        self.stream(sql, params, &mut |row| {
+            size += row.iter().map(|value| value.bytes().len()).sum::<usize>();
+            if size > RESULT_BYTES_MAX && !rows.is_empty() {
+                return Err(Error::new(Code::TooLarge, "a result is too large"));
+            }
+            rows.push(row);
+            Ok(())
+        })?;
+        Ok(rows)
+    }
+
+    /// The first value of a result, or NULL.
+    fn scalar(&mut self, sql: &str, params: &[Value]) -> Result<Value> {
+        Ok(self
+            .query(sql, params)?
+            .into_iter()
+            .flatten()
+            .next()
+            .unwrap_or(Value::Null))
+    }
+
+    fn execute(&mut self, sql: &Sql) -> Result<u64> {
+        self.stream(&sql.text, &sql.params, &mut |_| Ok(()))
+    }
+}
+
+pub(crate) fn connect(url: &DatabaseUrl) -> Result<Box<dyn Engine>> {
+    let connect = || -> Result<Box<dyn Engine>> {
+        Ok(match url.dialect {
+            Dialect::Mysql => Box::new(mysql::Mysql::connect(url)?),
+            Dialect::Postgres => Box::new(postgres::Postgres::connect(url)?),
+            Dialect::Sqlite => Box::new(sqlite::Sqlite::connect(url)?),
+        })
+    };
+    connect().map_err(|error| Error {
+        message: format!("cannot connect to {url}: {error}"),
+        ..error
+    })
+}
+
+/// Drives an asynchronous driver on the calling thread. Unlike a runtime, it may be dropped anywhere.
+struct Blocking(Option<Runtime>);
+
+impl Blocking {
+    fn new() -> Result<Self> {
+        Ok(Self(Some(
+            tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()?,
+        )))
+    }
+
+    fn run<T>(&self, future: impl Future<Output = T>) -> T {
+        self.0
+            .as_ref()
+            .expect("present until dropped")
+            .block_on(future)
+    }
+
+    fn connect<T>(&self, future: impl Future<Output = Result<T>>) -> Result<T> {
+        let connected = self.run(async { tokio::time::timeout(CONNECT_TIMEOUT, future).await });
+        connected.map_err(|_| Error::new(Code::Connection, "the connection timed out"))?
+    }
+}
+
+impl Drop for Blocking {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// Adds the GRANT statements to an error about privileges.
+fn with_grants(error: Error, grants: &[String]) -> Error {
+    match error.code {
+        Code::Privilege => error.next(format!("run as an administrator: {};", grants.join("; "))),
+        _ => error,
+    }
+}

@@ -1,0 +1,264 @@
+//! Reads MySQL's tables from `SHOW CREATE TABLE` and `information_schema`.
+
+use std::collections::BTreeMap;
+
+use super::{Mysql, SQL};
+use crate::engine::{Engine, joined};
+use crate::error::{Code, Error, Result};
+use crate::fragment::{self, Class, Token};
+use crate::schema::{
+    Catalog, Column, ForeignKey, Kind, Local, PREFIX, Part, PartKind, Table, Unique,
+};
+use crate::value::Value;
+
+const TRIGGERS: &str = "SELECT event_object_table, trigger_name, created FROM information_schema.triggers \
+    WHERE event_object_schema = DATABASE() ORDER BY 1, action_order, 2";
+const COLUMNS: &str = "SELECT column_name, data_type, column_type, collation_name, is_nullable, column_default, \
+    extra, generation_expression FROM information_schema.columns \
+    WHERE table_schema = DATABASE() AND table_name = ? ORDER BY ordinal_position";
+const ROUTINES: &str =
+    "SELECT routine_name FROM information_schema.routines WHERE routine_schema = DATABASE()";
+
+pub(super) fn fingerprint(db: &mut Mysql) -> Result<String> {
+    if !matches!(
+        db.scalar("SELECT @@global.read_only", &[])?.text().as_str(),
+        "0" | "OFF"
+    ) {
+        return Err(Error::new(Code::ReadOnly, "the database is read-only"));
+    }
+    let lists = [db.query(TRIGGERS, &[])?, db.query(ROUTINES, &[])?];
+    let lists = joined(lists.iter().flatten().flatten(), ",", Value::text);
+    Ok(format!("{:?}{:?}{lists}", definitions(db)?, storage(db)?))
+}
+
+pub(super) fn read(db: &mut Mysql) -> Result<Catalog> {
+    let mut catalog = Catalog::default();
+    let (storage, all_triggers) = (storage(db)?, db.query(TRIGGERS, &[])?);
+    for (name, definition) in definitions(db)? {
+        let Some(definition) = definition else {
+            catalog.objects.insert(format!("view {name}"));
+            continue;
+        };
+        let mut triggers = Vec::new();
+        for row in all_triggers.iter().filter(|row| row[0].text() == name) {
+            let (trigger, mut sql) = (row[1].text(), String::new());
+            if !trigger.starts_with(PREFIX) {
+                sql = db
+                    .query(&format!("SHOW CREATE TRIGGER {}", SQL.quote(&trigger)), &[])?
+                    .concat()[2]
+                    .text();
+            }
+            triggers.push((trigger, sql));
+        }
+        let columns = db.query(COLUMNS, &[name.as_str().into()])?;
+        let storage = storage.get(&name).cloned().unwrap_or_default();
+        catalog.insert(Local {
+            table: table(name, &definition, &columns),
+            storage,
+            triggers,
+        });
+    }
+    let routines = db.query(ROUTINES, &[])?;
+    catalog.objects.extend(
+        routines
+            .iter()
+            .map(|row| format!("routine {}", row[0].text())),
+    );
+    Ok(catalog)
+}
+
+/// The table options that are copied. Others can name files or remote servers.
+pub(super) fn options(text: &str) -> String {
+    let any = |token: &Token<'_>, words: &[&str]| words.iter().any(|word| token.is(word));
+    let tokens = fragment::tokens(SQL, text);
+    let copied = tokens.windows(3).filter(|option| {
+        let known = any(&option[0], &["charset", "collate", "row_format", "comment"])
+            || option[0].is("engine") && any(&option[2], &["innodb", "myisam", "aria", "memory"]);
+        known
+            && option[1].is("=")
+            && option[1].depth == 0
+            && matches!(option[2].class, Class::Word | Class::String)
+    });
+    joined(copied, " ", |option| {
+        format!("{}={}", option[0].text, option[2].text)
+    })
+}
+
+/// The CREATE statement of each table, without its id counter. A view has none.
+fn definitions(db: &mut Mysql) -> Result<BTreeMap<String, Option<String>>> {
+    let mut found = BTreeMap::new();
+    for row in db.query("SHOW FULL TABLES", &[])? {
+        let name = row[0].text();
+        if row[1].text() == "VIEW" {
+            found.insert(name, None);
+        } else if !name.starts_with(PREFIX) {
+            let mut text = db
+                .query(&format!("SHOW CREATE TABLE {}", SQL.quote(&name)), &[])?
+                .concat()[1]
+                .text();
+            if let Some(end) = text.rfind("\n) ENGINE=")
+                && let Some((before, after)) = text[end..].split_once(" AUTO_INCREMENT=")
+            {
+                text = [
+                    &text[..end],
+                    before,
+                    after.trim_start_matches(|c: char| c.is_ascii_digit()),
+                ]
+                .concat();
+            }
+            found.insert(name, Some(text));
+        }
+    }
+    Ok(found)
+}
+
+/// InnoDB's table ids. Without the PROCESS privilege, only the background scan notices a TRUNCATE.
+fn storage(db: &mut Mysql) -> Result<BTreeMap<String, String>> {
+    let sql = format!(
+        "SELECT SUBSTRING_INDEX(name, '/', -1), table_id FROM information_schema.{} \
+        WHERE SUBSTRING_INDEX(name, '/', 1) = REPLACE(DATABASE(), '-', '@002d')",
+        if db.mariadb {
+            "innodb_sys_tables"
+        } else {
+            "innodb_tables"
+        }
+    );
+    match db.query(&sql, &[]) {
+        Err(error) if error.code == Code::Privilege => Ok(BTreeMap::new()),
+        rows => Ok(rows?
+            .iter()
+            .map(|row| (row[0].text(), row[1].text()))
+            .collect()),
+    }
+}
+
+fn table(name: String, definition: &str, columns: &[Vec<Value>]) -> Table {
+    let definition = fragment::uncommented(SQL, definition);
+    let (items, rest) = fragment::list(SQL, &definition);
+    let mut table = Table {
+        name,
+        options: options(rest),
+        ..Table::default()
+    };
+    for (row, item) in columns.iter().zip(&items) {
+        let (name, kind) = (row[0].text(), kind(&row[1].text()));
+        if kind.is_none() {
+            table.skip = Some(format!(
+                "column {name} has the unsupported type {}",
+                row[2].text()
+            ));
+        }
+        let collation = row[3].optional().map(|name| format!(" COLLATE {name}"));
+        table.columns.push(Column {
+            name,
+            kind: kind.unwrap_or_default(),
+            data_type: fragment::uncommented(SQL, &row[2].text()) + &collation.unwrap_or_default(),
+            definition: fragment::after_name(SQL, item).to_owned(),
+            nullable: row[4].text() == "YES",
+            // Only compared, never executed. MySQL prints it unquoted, which is no valid fragment.
+            default: row[5].optional().map(hex::encode),
+            auto: row[6].text().contains("auto_increment"),
+            computed: !row[7].bytes().is_empty(),
+            ..Column::default()
+        });
+    }
+    items
+        .iter()
+        .skip(columns.len())
+        .for_each(|item| add_part(&mut table, item));
+    if let Some(column) = table
+        .key_columns()
+        .iter()
+        .find(|column| column.kind == Kind::Real)
+    {
+        table.skip = Some(format!(
+            "key column {} has the inexact type {}",
+            column.name, column.data_type
+        ));
+    }
+    if rest.contains("WITH SYSTEM VERSIONING") {
+        table.skip = Some("system-versioned tables are not supported".to_owned());
+    } else if let Some(engine) = rest
+        .split(' ')
+        .next()
+        .filter(|engine| *engine != "ENGINE=InnoDB")
+    {
+        table.skip = Some(format!(
+            "it is not transactional ({engine}); convert it to InnoDB"
+        ));
+    }
+    table
+}
+
+fn add_part(table: &mut Table, item: &str) {
+    let tokens = fragment::tokens(SQL, item);
+    let has = |word| {
+        tokens
+            .iter()
+            .any(|token| token.depth == 0 && token.is(word))
+    };
+    let identifiers = tokens
+        .iter()
+        .filter(|token| token.depth == 0 && token.class == Class::Identifier);
+    let identifiers: Vec<_> = identifiers.filter_map(Token::name).collect();
+    let (terms, rest) = fragment::list(SQL, item);
+    let names = |terms: &[&str]| -> Vec<String> {
+        let name = |term| fragment::tokens(SQL, term).first().and_then(Token::name);
+        terms
+            .iter()
+            .map(|term| name(*term).unwrap_or_default())
+            .collect()
+    };
+    let kind = if has("foreign") {
+        table.foreign_keys.push(ForeignKey {
+            columns: names(&terms),
+            parent: joined(identifiers.iter().skip(1), ".", String::clone),
+            parent_columns: names(&fragment::list(SQL, rest).0),
+            silent: has("cascade") || has("set"),
+        });
+        PartKind::ForeignKey
+    } else if has("primary") || has("unique") {
+        // The primary key is listed first.
+        table.offer_key(names(&terms));
+        let term = |term: &&str| match fragment::tokens(SQL, term).as_slice() {
+            [column, open, length, ..] if column.class == Class::Identifier && open.is("(") => {
+                format!("LEFT({}, {})", column.text, length.text)
+            }
+            _ => fragment::unordered(SQL, term).to_owned(),
+        };
+        table.uniques.push(Unique {
+            terms: terms.iter().map(term).collect(),
+            predicate: None,
+        });
+        PartKind::UniqueIndex
+    } else if has("key") {
+        PartKind::Index
+    } else {
+        PartKind::Constraint
+    };
+    let name = identifiers
+        .first()
+        .map_or("PRIMARY", String::as_str)
+        .to_owned();
+    table.parts.push(Part {
+        name,
+        kind,
+        definition: item.to_owned(),
+    });
+}
+
+fn kind(data_type: &str) -> Option<Kind> {
+    Some(match data_type {
+        "tinyint" | "smallint" | "mediumint" | "int" | "bigint" | "year" => Kind::Int,
+        "float" | "double" => Kind::Real,
+        "char" | "varchar" | "tinytext" | "text" | "mediumtext" | "longtext" => Kind::Text,
+        "binary" | "varbinary" | "tinyblob" | "blob" | "mediumblob" | "longblob" => Kind::Blob,
+        "date" | "time" | "datetime" | "uuid" | "inet4" | "inet6" => Kind::Printed,
+        "timestamp" => Kind::Timestamp,
+        "decimal" => Kind::Decimal,
+        "bit" => Kind::Bit,
+        "enum" | "set" => Kind::Enum,
+        "json" => Kind::Json,
+        _ => return None,
+    })
+}

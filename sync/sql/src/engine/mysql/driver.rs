@@ -1,0 +1,165 @@
+//! Connections, values and errors of the MySQL driver.
+
+use mysql_async::prelude::{Protocol, Queryable};
+use mysql_async::{Conn, OptsBuilder, QueryResult, SslOpts, Value as Wire};
+
+use super::{Mysql, SQL};
+use crate::engine::{Blocking, Engine, KEEPALIVE, Sink, with_grants};
+use crate::error::{Code, Error, Result};
+use crate::url::DatabaseUrl;
+use crate::value::Value;
+
+/// The lock timeouts are short because a waiting statement stalls the application behind it.
+const SESSION: &str = "SET NAMES utf8mb4; SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ; \
+    SET @basic_agent_applying = 1, time_zone = '+00:00', foreign_key_checks = 0, autocommit = 1, \
+    sql_mode = 'STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', sql_safe_updates = 0, \
+    sql_quote_show_create = 1, lock_wait_timeout = 1, innodb_lock_wait_timeout = 2";
+const BINARY_CHARSET: u16 = 63;
+
+impl Mysql {
+    pub(in crate::engine) fn connect(url: &DatabaseUrl) -> Result<Self> {
+        let roots = url.ca_file.iter().map(|path| path.clone().into()).collect();
+        let tls = SslOpts::default()
+            .with_root_certs(roots)
+            .with_disable_built_in_roots(url.ca_file.is_some());
+        let options = OptsBuilder::default()
+            .ip_or_hostname(&url.host)
+            .tcp_port(url.port)
+            .socket(url.host.starts_with('/').then_some(&url.host))
+            .prefer_socket(false)
+            .tcp_keepalive(Some(KEEPALIVE))
+            .user(Some(&url.user))
+            .pass(url.password()?)
+            .db_name(Some(&url.name))
+            .stmt_cache_size(128)
+            .ssl_opts(url.tls.then_some(tls));
+        let runtime = Blocking::new()?;
+        let conn = runtime.connect(async { Ok(Conn::new(options).await?) });
+        let conn = conn.map_err(|error| with_grants(error, &grants(url, "%")))?;
+        let mut db = Self {
+            conn,
+            runtime,
+            mariadb: false,
+            grants: Vec::new(),
+            stride: None,
+        };
+        db.batch(SESSION)?;
+        db.mariadb = db
+            .scalar("SELECT VERSION()", &[])?
+            .text()
+            .contains("MariaDB");
+        db.grants = grants(
+            url,
+            &db.scalar("SELECT SUBSTRING_INDEX(CURRENT_USER(), '@', -1)", &[])?
+                .text(),
+        );
+        // Marks the connection as the agent's. Galera may refuse, and is then shared and needs no mark.
+        let _ = db.batch("DO GET_LOCK(CONCAT('basic_agent_connection_', CONNECTION_ID()), 0)");
+        Ok(db)
+    }
+}
+
+fn grants(url: &DatabaseUrl, host: &str) -> Vec<String> {
+    let account = format!("{}@{}", SQL.quote(&url.user), SQL.quote(host));
+    let privileges =
+        "SELECT, INSERT, UPDATE, DELETE, CREATE, ALTER, DROP, INDEX, REFERENCES, TRIGGER";
+    vec![
+        format!(
+            "GRANT {privileges} ON {}.* TO {account}",
+            SQL.quote(&url.name)
+        ),
+        format!("GRANT PROCESS, SUPER ON *.* TO {account}"),
+    ]
+}
+
+pub(super) async fn run(
+    conn: &mut Conn,
+    sql: &str,
+    params: &[Value],
+    sink: Sink<'_>,
+) -> Result<u64> {
+    // Rows are always read with the binary protocol, because FLOAT loses digits as text.
+    if params.is_empty() && !sql.starts_with("SELECT") {
+        return read(conn.query_iter(sql).await?, sink).await;
+    }
+    let params: Vec<_> = params.iter().map(to_wire).collect();
+    read(conn.exec_iter(sql, params).await?, sink).await
+}
+
+async fn read(mut result: QueryResult<'_, '_, impl Protocol>, sink: Sink<'_>) -> Result<u64> {
+    while let Some(row) = result.next().await? {
+        let columns = row.columns();
+        let values = row.unwrap().into_iter().zip(columns.iter());
+        sink(
+            values
+                .map(|(value, column)| from_wire(value, column.character_set() == BINARY_CHARSET))
+                .collect(),
+        )?;
+    }
+    let changed = result.affected_rows();
+    result.drop_result().await?;
+    Ok(changed)
+}
+
+fn to_wire(value: &Value) -> Wire {
+    match value {
+        Value::Null => Wire::NULL,
+        Value::Int(number) => {
+            i64::try_from(*number).map_or_else(|_| Wire::UInt(value.number()), Wire::Int)
+        }
+        Value::Real(bits) => Wire::Double(f64::from_bits(*bits)),
+        Value::Text(bytes) | Value::Blob(bytes) => Wire::Bytes(bytes.to_vec()),
+    }
+}
+
+fn from_wire(value: Wire, binary: bool) -> Value {
+    match value {
+        Wire::NULL => Value::Null,
+        Wire::Int(number) => Value::Int(number.into()),
+        Wire::UInt(number) => number.into(),
+        Wire::Float(number) => Value::Real(f64::from(number).to_bits()),
+        Wire::Double(number) => Value::Real(number.to_bits()),
+        Wire::Bytes(bytes) if binary => Value::Blob(bytes.into()),
+        Wire::Bytes(bytes) => Value::Text(bytes.into()),
+        Wire::Date(..) | Wire::Time(..) => value.as_sql(true).trim_matches('\'').into(),
+    }
+}
+
+impl From<mysql_async::Error> for Error {
+    fn from(error: mysql_async::Error) -> Self {
+        let mysql_async::Error::Server(error) = error else {
+            let mut cause: &dyn std::error::Error = &error;
+            while let Some(source) = cause.source() {
+                cause = source;
+            }
+            let message = cause.to_string();
+            let code = if message.contains("too large") {
+                Code::TooLarge
+            } else {
+                Code::Connection
+            };
+            return Self::new(code, message);
+        };
+        let code = match error.code {
+            1045 | 1698 => Code::Authentication,
+            1044 | 1142 | 1143 | 1227 | 1419 => Code::Privilege,
+            1040 | 1049 | 1053 | 1927 => Code::Connection,
+            1036 | 1290 | 1792 | 1836 => Code::ReadOnly,
+            1021 | 1114 => Code::Full,
+            1020 | 1205 | 1213 | 1412 | 1615 => Code::Busy,
+            1048 | 1062 | 1364 | 1586 | 3819 | 4025 => Code::Constraint,
+            _ if error.message.contains("max_allowed_packet") => Code::TooLarge,
+            _ => Code::Other,
+        };
+        // These messages quote the offending value before they name the key or column.
+        let subject = error
+            .message
+            .rfind("' for key ")
+            .or_else(|| error.message.rfind("' for column "));
+        let message = match subject {
+            Some(at) => format!("duplicate or invalid value{}", &error.message[at + 1..]),
+            None => error.message,
+        };
+        Self::new(code, format!("{message} (error {})", error.code))
+    }
+}

@@ -1,0 +1,257 @@
+//! MySQL and MariaDB.
+
+mod catalog;
+mod driver;
+
+use mysql_async::Conn;
+
+use super::{Blocking, Dialect, Engine, Event, Phase, Sink, joined};
+use crate::error::Result;
+use crate::schema::{Catalog, Column, Kind, Local, PartKind, Table};
+use crate::value::Value;
+
+const SQL: Dialect = Dialect::Mysql;
+/// Set on the agent's connections, so that triggers can recognise them.
+const GUARD: &str = "@basic_agent_applying";
+
+pub(super) struct Mysql {
+    conn: Conn,
+    runtime: Blocking,
+    mariadb: bool,
+    grants: Vec<String>,
+    /// The offset that this connection has found or set, and the last connection id before it was set.
+    stride: Option<(u32, u64)>,
+}
+
+impl Engine for Mysql {
+    fn batch(&mut self, sql: &str) -> Result<()> {
+        self.stream(sql, &[], &mut |_| Ok(())).map(drop)
+    }
+
+    fn stream(&mut self, sql: &str, params: &[Value], sink: Sink<'_>) -> Result<u64> {
+        let result = self
+            .runtime
+            .run(driver::run(&mut self.conn, sql, params, sink));
+        result.map_err(|error| super::with_grants(error, &self.grants))
+    }
+
+    fn lock(&mut self) -> Result<bool> {
+        let sql = "SELECT GET_LOCK(CONCAT('basic_agent_', LEFT(SHA2(DATABASE(), 256), 32)), 0)";
+        Ok(self.scalar(sql, &[])?.number() == 1)
+    }
+
+    fn is_installed(&mut self) -> Result<bool> {
+        Ok(!self
+            .query("SHOW TABLES LIKE '_basic_agent_state'", &[])?
+            .is_empty())
+    }
+
+    fn fingerprint(&mut self) -> Result<String> {
+        catalog::fingerprint(self)
+    }
+
+    fn catalog(&mut self) -> Result<Catalog> {
+        catalog::read(self)
+    }
+
+    fn grants(&self) -> Vec<String> {
+        self.grants.clone()
+    }
+
+    fn install(&self) -> Vec<String> {
+        [
+            "outbox (id BIGINT AUTO_INCREMENT PRIMARY KEY, tbl BIGINT NOT NULL, row_key VARBINARY(25000), event TINYINT NOT NULL, micros BIGINT NOT NULL)",
+            "shadow (id VARBINARY(80) PRIMARY KEY, origin BIGINT NOT NULL, seq BIGINT NOT NULL, state TINYINT NOT NULL, record LONGBLOB NOT NULL, KEY dot (origin, seq))",
+            "links (link VARBINARY(96) PRIMARY KEY)",
+            "state (name VARCHAR(16) PRIMARY KEY, revision BIGINT NOT NULL, content LONGBLOB NOT NULL)",
+        ]
+        .map(|table| format!("CREATE TABLE _basic_agent_{table} ENGINE=InnoDB"))
+        .into()
+    }
+
+    fn triggers(&self, table: &Table) -> Vec<String> {
+        let key = |row| {
+            format!(
+                "CONCAT_WS(',', {})",
+                joined(table.key_columns(), ", ", |column| key_part(row, column))
+            )
+        };
+        let log = |row, event| {
+            format!(
+                "INSERT INTO _basic_agent_outbox (tbl, row_key, event, micros) VALUES ({}, {}, {event}, TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)));",
+                table.id(),
+                key(row)
+            )
+        };
+        let (insert, delete) = (log("NEW", Event::INSERT), log("OLD", Event::DELETE));
+        let update = format!(
+            "IF {} = {} THEN {} ELSE {delete} {insert} END IF;",
+            key("OLD"),
+            key("NEW"),
+            log("NEW", Event::UPDATE)
+        );
+        let create = |(event, body)| {
+            format!(
+                "CREATE TRIGGER {} AFTER {event} ON {} FOR EACH ROW IF {GUARD} IS NULL THEN {body} END IF",
+                table.trigger(event),
+                SQL.table(table)
+            )
+        };
+        [("insert", insert), ("update", update), ("delete", delete)]
+            .map(create)
+            .into()
+    }
+
+    fn create(&self, table: &Table) -> Vec<String> {
+        let columns = table
+            .columns
+            .iter()
+            .map(|column| format!("{} {}", SQL.quote(&column.name), column.definition));
+        let items: Vec<_> = columns
+            .chain(table.parts.iter().map(|part| part.definition.clone()))
+            .collect();
+        vec![format!(
+            "CREATE TABLE {} ({}) {}",
+            SQL.table(table),
+            items.join(", "),
+            catalog::options(&table.options)
+        )]
+    }
+
+    fn alter(&self, from: &Table, to: &Table, phase: Phase) -> Option<Vec<String>> {
+        let mut clauses = Vec::new();
+        let mut position = "FIRST".to_owned();
+        for column in &to.columns {
+            let (name, definition) = (SQL.quote(&column.name), &column.definition);
+            let due = if column.nullable {
+                Phase::Expand
+            } else {
+                Phase::Constrain
+            };
+            match from.column(&column.name) {
+                None if column.nullable || column.computed || column.default.is_some() => {
+                    clauses.push(format!("ADD COLUMN {name} {definition} {position}"));
+                }
+                None => clauses.push(format!(
+                    "ADD COLUMN {name} {} NULL {position}",
+                    column.data_type
+                )),
+                Some(old) if phase == due && old.definition != *definition => {
+                    clauses.push(format!("MODIFY COLUMN {name} {definition}"));
+                }
+                Some(_) => {}
+            }
+            position = format!("AFTER {name}");
+        }
+        if phase == Phase::Constrain {
+            let dropped = from
+                .parts
+                .iter()
+                .filter(|part| part.kind == PartKind::Index && !to.has_part(part));
+            clauses.extend(dropped.map(|part| format!("DROP INDEX {}", SQL.quote(&part.name))));
+        }
+        for part in to.parts.iter().filter(|part| !from.has_part(part)) {
+            if phase == Phase::of(part) {
+                clauses.push(format!("ADD {}", part.definition));
+            }
+        }
+        let statement = format!("ALTER TABLE {} {}", SQL.table(to), clauses.join(", "));
+        Some(if clauses.is_empty() {
+            Vec::new()
+        } else {
+            vec![statement]
+        })
+    }
+
+    fn unguarded_trigger<'a>(&self, local: &'a Local) -> Option<&'a str> {
+        let unguarded = local
+            .app_triggers()
+            .find(|(_, sql)| !sql.to_ascii_lowercase().contains(GUARD));
+        unguarded.map(|(name, _)| name.as_str())
+    }
+
+    fn stride(&mut self, _: &[&Table], step: u32, offset: u32) -> Result<Option<Vec<String>>> {
+        let current = self
+            .query(
+                "SELECT @@global.auto_increment_increment, @@global.auto_increment_offset",
+                &[],
+            )?
+            .concat();
+        let known = self.stride.filter(|(known, _)| *known == offset);
+        if current[0].number() == u64::from(step) {
+            if current[1].number() == u64::from(offset) {
+                self.stride = known.or(Some((offset, 0)));
+                return Ok(Some(Vec::new()));
+            }
+            if known.is_some() {
+                // Another node's database is on the same server, and the setting is global.
+                return Ok(None);
+            }
+        }
+        let last = self.scalar("SELECT MAX(id) FROM information_schema.processlist", &[])?;
+        self.stride = Some((offset, last.number()));
+        Ok(Some(vec![format!(
+            "SET GLOBAL auto_increment_increment = {step}, GLOBAL auto_increment_offset = {offset}"
+        )]))
+    }
+
+    fn unstrided_connections(&mut self) -> Result<u64> {
+        let Some((offset, last @ 1..)) = self.stride else {
+            return Ok(0);
+        };
+        let sql = "SELECT COUNT(*) FROM information_schema.processlist \
+            WHERE db = DATABASE() AND id <= ? AND IS_USED_LOCK(CONCAT('basic_agent_connection_', id)) IS NULL";
+        let count = self.scalar(sql, &[last.into()])?.number();
+        self.stride = Some((offset, if count == 0 { 0 } else { last }));
+        Ok(count)
+    }
+
+    fn advance_ids(&mut self, table: &Table, _: &Column, id: u64) -> Result<Option<String>> {
+        // InnoDB advances its counter on every insert.
+        Ok(Some(format!(
+            "ALTER TABLE {} AUTO_INCREMENT = {}",
+            SQL.table(table),
+            id.saturating_add(1)
+        )))
+    }
+
+    fn skip_ids(&mut self, table: &Table, column: &Column, gap: u64) -> Result<Vec<String>> {
+        if ["tinyint", "smallint"]
+            .iter()
+            .any(|small| column.data_type.starts_with(small))
+        {
+            return Ok(Vec::new());
+        }
+        let id = self.last_id(table)?.saturating_add(gap);
+        Ok(Vec::from_iter(self.advance_ids(table, column, id)?))
+    }
+
+    fn last_id(&mut self, table: &Table) -> Result<u64> {
+        // `information_schema` caches the counter.
+        let create = self
+            .query(&format!("SHOW CREATE TABLE {}", SQL.table(table)), &[])?
+            .concat()[1]
+            .text();
+        let next = create
+            .split_once("\n) ENGINE=InnoDB AUTO_INCREMENT=")
+            .and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
+        Ok(next.unwrap_or(1_u64) - 1)
+    }
+}
+
+/// One value of an outbox key, independent of the session's time zone and character set.
+fn key_part(row: &str, column: &Column) -> String {
+    let value = match column.kind {
+        Kind::Timestamp => format!(
+            "CAST(TIMESTAMP'1970-01-01 00:00:00' + INTERVAL UNIX_TIMESTAMP({row}.{}) SECOND AS {})",
+            SQL.quote(&column.name),
+            column.data_type.replace("timestamp", "DATETIME")
+        ),
+        _ => SQL.read(row, column),
+    };
+    match column.kind {
+        Kind::Blob => format!("CONCAT('b', HEX({value}))"),
+        Kind::Int | Kind::Bit => format!("CONCAT('i', HEX(CONVERT({value} USING ascii)))"),
+        _ => format!("CONCAT('t', HEX(CONVERT({value} USING utf8mb4)))"),
+    }
+}

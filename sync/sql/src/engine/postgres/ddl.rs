@@ -1,0 +1,210 @@
+//! Statements that create and alter PostgreSQL tables. Roles that do not exist here are left out.
+
+use std::collections::BTreeSet;
+
+use super::SQL;
+use crate::engine::{Phase, joined};
+use crate::schema::{Column, Kind, Part, PartKind, Table};
+
+type Roles = BTreeSet<String>;
+
+/// The extensions that are installed on a peer's word.
+const EXTENSIONS: [&str; 9] = [
+    "btree_gin",
+    "btree_gist",
+    "citext",
+    "hstore",
+    "ltree",
+    "pg_trgm",
+    "pgcrypto",
+    "unaccent",
+    "uuid-ossp",
+];
+const PRIVILEGES: [&str; 7] = [
+    "SELECT",
+    "INSERT",
+    "UPDATE",
+    "DELETE",
+    "TRUNCATE",
+    "REFERENCES",
+    "TRIGGER",
+];
+
+pub(super) fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+pub(super) fn sequence(column: &Column) -> Option<String> {
+    let (namespace, name) = column.sequence.as_ref()?;
+    Some(format!("{}.{}", SQL.quote(namespace), SQL.quote(name)))
+}
+
+pub(super) fn prerequisites(table: &Table, roles: &Roles) -> Vec<String> {
+    let owner = owner(table, roles);
+    let schema = |name: &str| {
+        format!(
+            "CREATE SCHEMA IF NOT EXISTS {} AUTHORIZATION {owner}",
+            SQL.quote(name)
+        )
+    };
+    let extensions = table
+        .extensions
+        .iter()
+        .filter(|name| EXTENSIONS.contains(&name.as_str()));
+    let mut statements = vec![schema(table.namespace.as_deref().unwrap_or("public"))];
+    statements.extend(
+        extensions.map(|name| format!("CREATE EXTENSION IF NOT EXISTS {}", SQL.quote(name))),
+    );
+    for (namespace, name, labels) in table
+        .columns
+        .iter()
+        .filter_map(|column| column.labels.as_ref())
+    {
+        let name = format!("{}.{}", SQL.quote(namespace), SQL.quote(name));
+        let create = format!(
+            "BEGIN CREATE TYPE {name} AS ENUM (); ALTER TYPE {name} OWNER TO {owner}; EXCEPTION WHEN duplicate_object THEN NULL; END"
+        );
+        statements.extend([schema(namespace), format!("DO {}", literal(&create))]);
+        let mut position = String::new();
+        for label in labels.iter().rev().map(|label| literal(label)) {
+            statements.push(format!(
+                "ALTER TYPE {name} ADD VALUE IF NOT EXISTS {label}{position}"
+            ));
+            position = format!(" BEFORE {label}");
+        }
+    }
+    statements
+}
+
+pub(super) fn create(table: &Table, roles: &Roles) -> Vec<String> {
+    let name = SQL.table(table);
+    let columns = joined(&table.columns, ", ", |column| {
+        format!(
+            "{} {}{}",
+            SQL.quote(&column.name),
+            column.definition,
+            if column.nullable { "" } else { " NOT NULL" }
+        )
+    });
+    let owner = owner(table, roles);
+    let mut statements = vec![format!(
+        "CREATE TABLE {name} ({columns}); ALTER TABLE {name} OWNER TO {owner}"
+    )];
+    let defaults = table
+        .columns
+        .iter()
+        .filter(|column| column.default.is_some());
+    statements.extend(defaults.map(|column| set_default(table, column, &owner)));
+    let parts = table.parts.iter().filter(|part| {
+        part.kind != PartKind::ForeignKey && !part.definition.ends_with("NOT VALID")
+    });
+    statements.extend(parts.map(|part| add_part(table, part)));
+    statements
+}
+
+pub(super) fn alter(from: &Table, to: &Table, phase: Phase, roles: &Roles) -> Option<Vec<String>> {
+    let table = SQL.table(to);
+    let mut statements = Vec::new();
+    for column in &to.columns {
+        let (name, old) = (SQL.quote(&column.name), from.column(&column.name));
+        match old {
+            None => statements.push(format!(
+                "ALTER TABLE {table} ADD COLUMN {name} {}",
+                column.definition
+            )),
+            Some(old) if old.definition != column.definition && !column.computed => return None,
+            Some(old) if old.nullable == column.nullable => {}
+            Some(_) if column.nullable => {
+                statements.push(format!("ALTER TABLE {table} ALTER {name} DROP NOT NULL"))
+            }
+            Some(_) if phase == Phase::Constrain => {
+                // Rows inserted here while the column was added elsewhere have no value yet.
+                statements.push(format!(
+                    "UPDATE {table} SET {name} = DEFAULT WHERE {name} IS NULL"
+                ));
+                statements.push(format!("ALTER TABLE {table} ALTER {name} SET NOT NULL"));
+            }
+            Some(_) => {}
+        }
+        if phase == Phase::Expand
+            && old.and_then(|old| old.default.as_ref()) != column.default.as_ref()
+        {
+            statements.push(set_default(to, column, &owner(from, roles)));
+        }
+    }
+    if phase == Phase::Constrain {
+        let namespace = SQL.quote(to.namespace.as_deref().unwrap_or("public"));
+        let dropped = from
+            .parts
+            .iter()
+            .filter(|part| part.kind == PartKind::Index && !to.has_part(part));
+        statements.extend(
+            dropped.map(|part| format!("DROP INDEX {namespace}.{}", SQL.quote(&part.name))),
+        );
+        for (role, privilege) in to
+            .grants
+            .iter()
+            .filter(|grant| !from.grants.contains(grant))
+        {
+            if roles.contains(role) && PRIVILEGES.contains(&privilege.as_str()) {
+                let role = SQL.quote(role);
+                statements.push(format!("GRANT {privilege} ON {table} TO {role}"));
+                statements.extend(
+                    to.namespace
+                        .iter()
+                        .map(|_| format!("GRANT USAGE ON SCHEMA {namespace} TO {role}")),
+                );
+                let sequences = from
+                    .columns
+                    .iter()
+                    .filter_map(sequence)
+                    .filter(|_| privilege == "INSERT");
+                statements.extend(
+                    sequences.map(|name| format!("GRANT USAGE ON SEQUENCE {name} TO {role}")),
+                );
+            }
+        }
+    }
+    let added = to
+        .parts
+        .iter()
+        .filter(|part| !from.has_part(part) && Phase::of(part) == phase);
+    statements.extend(added.map(|part| add_part(to, part)));
+    Some(statements)
+}
+
+fn owner(table: &Table, roles: &Roles) -> String {
+    let known = table.owner.as_ref().filter(|owner| roles.contains(*owner));
+    known.map_or_else(|| "CURRENT_USER".to_owned(), |owner| SQL.quote(owner))
+}
+
+fn set_default(table: &Table, column: &Column, owner: &str) -> String {
+    let (table, name) = (SQL.table(table), SQL.quote(&column.name));
+    let Some(default) = &column.default else {
+        return format!("ALTER TABLE {table} ALTER {name} DROP DEFAULT");
+    };
+    let width = if column.kind == Kind::Int {
+        &column.data_type
+    } else {
+        "bigint"
+    };
+    let create = sequence(column).map(|sequence| {
+        format!(
+            "CREATE SEQUENCE IF NOT EXISTS {sequence} AS {width}; ALTER SEQUENCE {sequence} OWNER TO {owner}; \
+            ALTER SEQUENCE {sequence} OWNED BY {table}.{name}; "
+        )
+    });
+    format!(
+        "{}ALTER TABLE {table} ALTER {name} SET DEFAULT {default}",
+        create.unwrap_or_default()
+    )
+}
+
+fn add_part(table: &Table, part: &Part) -> String {
+    let (table, name, definition) = (SQL.table(table), SQL.quote(&part.name), &part.definition);
+    match part.kind {
+        PartKind::Index => format!("CREATE INDEX {name} ON {table} {definition}"),
+        PartKind::UniqueIndex => format!("CREATE UNIQUE INDEX {name} ON {table} {definition}"),
+        _ => format!("ALTER TABLE {table} ADD CONSTRAINT {name} {definition}"),
+    }
+}

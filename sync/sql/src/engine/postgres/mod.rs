@@ -1,0 +1,252 @@
+//! PostgreSQL.
+
+mod ddl;
+mod driver;
+
+use std::collections::{BTreeSet, HashMap};
+
+use tokio_postgres::{Client, Statement};
+
+use super::{Blocking, Dialect, Engine, Event, Phase, Sink, joined};
+use crate::error::{Code, Error, Result};
+use crate::schema::{Catalog, Column, Kind, Table};
+use crate::url::DatabaseUrl;
+use crate::value::Value;
+
+const SQL: Dialect = Dialect::Postgres;
+/// The settings on which the text form of a value depends.
+const FORMATS: [&str; 6] = [
+    "SET timezone = 'UTC'",
+    "SET datestyle = 'ISO, YMD'",
+    "SET intervalstyle = 'postgres'",
+    "SET extra_float_digits = 3",
+    "SET bytea_output = 'hex'",
+    "SET lc_monetary = 'C'",
+];
+/// Users' objects have ids from 16384. `pg_relation_filenode` ignores the snapshot, so it shows a
+/// rewrite that makes a table look empty to the current transaction.
+const FINGERPRINT: &str = "WITH own AS (SELECT oid, xmin FROM pg_class WHERE oid >= 16384 AND relpersistence <> 't') \
+    SELECT current_setting('transaction_read_only'), concat_ws(',', \
+    (SELECT sum(xmin::text::int8) || '/' || sum(pg_relation_filenode(oid)::int8) FROM own), \
+    (SELECT sum(a.xmin::text::int8) FROM pg_attribute a JOIN own ON own.oid = attrelid WHERE attrelid >= 16384), \
+    (SELECT sum(i.xmin::text::int8 + indisvalid::int) FROM pg_index i JOIN own ON own.oid = indexrelid), \
+    (SELECT sum(c.xmin::text::int8) FROM pg_constraint c JOIN own ON own.oid = conrelid), \
+    (SELECT sum(xmin::text::int8) FROM pg_trigger), (SELECT sum(xmin::text::int8) FROM pg_enum), \
+    (SELECT count(*) FROM pg_proc WHERE oid >= 16384))";
+const OBJECTS: &str = "SELECT label FROM (\
+    SELECT oid, relnamespace, CASE relkind WHEN 'S' THEN 'sequence ' ELSE 'view ' END || oid::regclass::text \
+    FROM pg_class WHERE oid >= 16384 AND relkind IN ('v', 'm', 'S') AND relpersistence <> 't' \
+    UNION ALL SELECT oid, pronamespace, 'routine ' || proname FROM pg_proc WHERE oid >= 16384) o(id, namespace, label) \
+    WHERE namespace::regnamespace::text <> '_basic_agent' \
+    AND id NOT IN (SELECT objid FROM pg_depend WHERE deptype IN ('e', 'a', 'i')) \
+    AND id NOT IN (SELECT refobjid FROM pg_depend WHERE classid = 'pg_attrdef'::regclass)";
+
+pub(super) struct Postgres {
+    client: Client,
+    statements: HashMap<String, Statement>,
+    runtime: Blocking,
+    url: DatabaseUrl,
+    /// The roles that exist here, and the owners of the tables, as of the last catalog.
+    roles: BTreeSet<String>,
+    owners: BTreeSet<String>,
+}
+
+impl Engine for Postgres {
+    fn batch(&mut self, sql: &str) -> Result<()> {
+        let result = self.runtime.run(self.client.batch_execute(sql));
+        result.map_err(|error| super::with_grants(error.into(), &self.grants()))
+    }
+
+    fn stream(&mut self, sql: &str, params: &[Value], sink: Sink<'_>) -> Result<u64> {
+        self.run(sql, params, sink)
+            .map_err(|error| super::with_grants(error, &self.grants()))
+    }
+
+    fn lock(&mut self) -> Result<bool> {
+        let sql = "SELECT pg_try_advisory_lock(hashtextextended('basic_agent', 0))::int";
+        Ok(self.scalar(sql, &[])?.number() == 1)
+    }
+
+    fn is_installed(&mut self) -> Result<bool> {
+        Ok(self.scalar("SELECT to_regclass('_basic_agent.state')::text", &[])? != Value::Null)
+    }
+
+    fn fingerprint(&mut self) -> Result<String> {
+        match self.query(FINGERPRINT, &[])?.concat().as_slice() {
+            [read_only, fingerprint] if read_only.text() == "off" => Ok(fingerprint.text()),
+            _ => Err(Error::new(Code::ReadOnly, "the database is read-only")),
+        }
+    }
+
+    fn catalog(&mut self) -> Result<Catalog> {
+        // The types of their parameters may have changed.
+        self.statements.clear();
+        let mut catalog = Catalog::default();
+        for row in self.query(include_str!("catalog.sql"), &[])? {
+            catalog.insert(serde_json::from_slice(row[0].bytes())?);
+        }
+        catalog.objects.extend(self.texts(OBJECTS, &[])?);
+        self.roles = self
+            .texts(
+                "SELECT rolname::text FROM pg_roles UNION SELECT 'public'",
+                &[],
+            )?
+            .into_iter()
+            .collect();
+        self.owners = catalog
+            .tables
+            .values()
+            .filter_map(|local| local.table.owner.clone())
+            .collect();
+        Ok(catalog)
+    }
+
+    fn grants(&self) -> Vec<String> {
+        driver::grants(&self.url, &self.owners)
+    }
+
+    fn install(&self) -> Vec<String> {
+        let user = SQL.quote(&self.url.user);
+        // The outbox has no sequence, which would change the application's lastval().
+        vec![format!(
+            "CREATE SCHEMA _basic_agent AUTHORIZATION {user}\n\
+            CREATE TABLE outbox (tbl int8 NOT NULL, row_key text, event int2 NOT NULL, micros int8 NOT NULL)\n\
+            CREATE TABLE shadow (id bytea PRIMARY KEY, origin int8 NOT NULL, seq int8 NOT NULL, state int2 NOT NULL, record bytea NOT NULL)\n\
+            CREATE INDEX dot ON shadow (origin, seq)\n\
+            CREATE TABLE links (link bytea PRIMARY KEY)\n\
+            CREATE TABLE state (name text PRIMARY KEY, revision int8 NOT NULL, content bytea NOT NULL)"
+        )]
+    }
+
+    fn triggers(&self, table: &Table) -> Vec<String> {
+        let columns = table.key_columns();
+        let key = |row| {
+            joined(&columns, " || ',' || ", |column| {
+                match (column.kind, SQL.read(row, column)) {
+                    (Kind::Blob, value) => format!("'b' || encode({value}, 'hex')"),
+                    (Kind::Int, value) => format!("'i' || encode({value}::text::bytea, 'hex')"),
+                    (_, value) => format!("'t' || encode(convert_to({value}, 'UTF8'), 'hex')"),
+                }
+            })
+        };
+        let log = |row, event| {
+            format!(
+                "INSERT INTO _basic_agent.outbox VALUES ({}, {}, {event}, date_part('epoch', clock_timestamp()) * 1000000);",
+                table.id(),
+                key(row)
+            )
+        };
+        let (insert, delete) = (log("NEW", Event::INSERT), log("OLD", Event::DELETE));
+        let body = ddl::literal(&format!(
+            "BEGIN IF TG_OP = 'INSERT' THEN {insert} ELSIF TG_OP = 'DELETE' THEN {delete} ELSIF {} = {} THEN {} ELSE {delete} {insert} END IF; RETURN NULL; END",
+            key("OLD"),
+            key("NEW"),
+            log("NEW", Event::UPDATE)
+        ));
+        let formats = if columns.iter().any(|column| column.kind == Kind::Text) {
+            FORMATS.join(" ")
+        } else {
+            String::new()
+        };
+        let function = format!("_basic_agent.capture_{:012x}()", table.id());
+        let mut statements = vec![
+            format!("DROP FUNCTION IF EXISTS {function} CASCADE"),
+            format!(
+                "CREATE FUNCTION {function} RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp {formats} AS {body}"
+            ),
+        ];
+        statements.extend(["insert", "update", "delete"].map(|event| {
+            format!(
+                "CREATE TRIGGER {} AFTER {event} ON {} FOR EACH ROW EXECUTE FUNCTION {function}",
+                table.trigger(event),
+                SQL.table(table)
+            )
+        }));
+        vec![statements.join(";\n")]
+    }
+
+    fn prerequisites(&self, table: &Table) -> Vec<String> {
+        ddl::prerequisites(table, &self.roles)
+    }
+
+    fn create(&self, table: &Table) -> Vec<String> {
+        ddl::create(table, &self.roles)
+    }
+
+    fn alter(&self, from: &Table, to: &Table, phase: Phase) -> Option<Vec<String>> {
+        ddl::alter(from, to, phase, &self.roles)
+    }
+
+    fn detach(&mut self, table: &Table) -> Result<Vec<String>> {
+        let sql = "SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname) \
+            FROM pg_constraint WHERE confrelid = to_regclass($1)";
+        self.texts(sql, &[SQL.table(table).as_str().into()])
+    }
+
+    fn stride(&mut self, tables: &[&Table], step: u32, offset: u32) -> Result<Option<Vec<String>>> {
+        let mut statements = Vec::new();
+        let columns = tables.iter().flat_map(|table| &table.columns);
+        for name in columns.filter_map(ddl::sequence).collect::<BTreeSet<_>>() {
+            let literal = ddl::literal(&name);
+            let check = format!(
+                "SELECT seqincrement, ((last_value - {offset}) % {step} = 0)::int FROM {name}, pg_sequence WHERE seqrelid = {literal}::regclass"
+            );
+            let found = self.query(&check, &[])?.concat();
+            let increment = found[0].number();
+            // An application that allocates blocks of ids relies on its own increment.
+            if increment != 1 && increment != u64::from(crate::ID_STRIDE) {
+                if step > 1 {
+                    return Ok(None);
+                }
+            } else if increment != u64::from(step) || found[1].number() == 0 {
+                // One transaction, in which ALTER SEQUENCE blocks nextval().
+                statements.push(format!(
+                    "ALTER SEQUENCE {name} INCREMENT BY {step}; \
+                    SELECT setval({literal}, next + (({offset} - next) % {step} + {step}) % {step}, false) \
+                    FROM (SELECT last_value + is_called::int AS next FROM {name}) s"
+                ));
+            }
+        }
+        Ok(Some(statements))
+    }
+
+    fn advance_ids(&mut self, _: &Table, column: &Column, id: u64) -> Result<Option<String>> {
+        let Some(name) = ddl::sequence(column) else {
+            return Ok(None);
+        };
+        // setval() could undo a concurrent nextval(), so it is used for long jumps only.
+        let sql = format!(
+            "SELECT count(CASE WHEN steps > 1000 THEN setval(seqrelid::regclass, last_value + steps * seqincrement) ELSE nextval(seqrelid::regclass) END) \
+            FROM {name}, pg_sequence, LATERAL (SELECT ($1 - last_value) / seqincrement AS steps) s, \
+            generate_series(1, CASE WHEN steps > 1000 THEN 1 ELSE steps + (NOT is_called)::int END) \
+            WHERE seqrelid = {}::regclass AND seqincrement > 0 AND $1 BETWEEN last_value AND seqmax - 1000 * seqincrement",
+            ddl::literal(&name)
+        );
+        self.query(&sql, &[id.into()]).map(|_| None)
+    }
+
+    fn skip_ids(&mut self, _: &Table, column: &Column, gap: u64) -> Result<Vec<String>> {
+        let skip = |name: String| {
+            format!(
+                "SELECT count(nextval({})) FROM generate_series(1, {gap})",
+                ddl::literal(&name)
+            )
+        };
+        Ok(ddl::sequence(column)
+            .filter(|_| column.data_type != "smallint")
+            .map(skip)
+            .into_iter()
+            .collect())
+    }
+}
+
+impl Postgres {
+    fn texts(&mut self, sql: &str, params: &[Value]) -> Result<Vec<String>> {
+        Ok(self
+            .query(sql, params)?
+            .iter()
+            .flatten()
+            .map(Value::text)
+            .collect())
+    }
+}

@@ -1,0 +1,169 @@
+//! Reads SQLite's tables from their CREATE statements and the pragmas.
+
+use super::{SQL, Sqlite};
+use crate::engine::{Engine, joined};
+use crate::error::Result;
+use crate::fragment;
+use crate::schema::{Catalog, Column, ForeignKey, Local, PREFIX, Part, PartKind, Table, Unique};
+use crate::value::Value;
+
+pub(super) fn read(db: &mut Sqlite) -> Result<Catalog> {
+    let mut catalog = Catalog::default();
+    let sql = "SELECT m.name, l.type, m.sql, m.rowid || '/' || m.rootpage FROM sqlite_master m JOIN pragma_table_list l USING (name) \
+        WHERE m.type IN ('table', 'view') AND l.type <> 'shadow' AND m.name NOT GLOB 'sqlite_*'";
+    for row in db.query(sql, &[])? {
+        let mut table = Table {
+            name: row[0].text(),
+            ..Table::default()
+        };
+        match row[1].text().as_str() {
+            _ if table.name.starts_with(PREFIX) => continue,
+            "view" => {
+                catalog.objects.insert(format!("view {}", table.name));
+                continue;
+            }
+            "virtual" => table.skip = Some("virtual tables are not supported".to_owned()),
+            _ => {
+                columns(db, &mut table, &fragment::uncommented(SQL, &row[2].text()))?;
+                indexes(db, &mut table)?;
+                foreign_keys(db, &mut table)?;
+            }
+        }
+        let sql = "SELECT name, sql FROM sqlite_master WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE";
+        let triggers = db
+            .query(sql, &row[..1])?
+            .iter()
+            .map(|row| (row[0].text(), row[1].text()))
+            .collect();
+        catalog.insert(Local {
+            table,
+            triggers,
+            storage: row[3].text(),
+        });
+    }
+    Ok(catalog)
+}
+
+pub(super) fn options(text: &str) -> String {
+    let known = [("ROWID", "WITHOUT ROWID"), ("STRICT", "STRICT")];
+    let present = known
+        .iter()
+        .filter(|(word, _)| text.to_ascii_uppercase().contains(word));
+    joined(present, ", ", |(_, option)| (*option).to_owned())
+}
+
+fn primary_key(db: &mut Sqlite, table: &str) -> Result<Vec<String>> {
+    let rows = db.query(
+        "SELECT name FROM pragma_table_info(?) WHERE pk > 0 ORDER BY pk",
+        &[table.into()],
+    )?;
+    Ok(rows.iter().flatten().map(Value::text).collect())
+}
+
+fn columns(db: &mut Sqlite, table: &mut Table, create: &str) -> Result<()> {
+    let (items, rest) = fragment::list(SQL, create);
+    table.options = options(rest);
+    table.key = primary_key(db, &table.name)?;
+    let sql =
+        "SELECT name, lower(type), \"notnull\", dflt_value, hidden FROM pragma_table_xinfo(?)";
+    for (row, item) in db
+        .query(sql, &[table.name.as_str().into()])?
+        .iter()
+        .zip(&items)
+    {
+        table.columns.push(Column {
+            name: row[0].text(),
+            data_type: row[1].text(),
+            definition: fragment::after_name(SQL, item).to_owned(),
+            nullable: row[2].number() == 0,
+            default: row[3].optional(),
+            computed: row[4].number() != 0,
+            auto: table.key == [row[0].text()]
+                && row[1].text() == "integer"
+                && !table.options.contains("ROWID"),
+            ..Column::default()
+        });
+    }
+    for item in &items[table.columns.len()..] {
+        // A constraint needs no name, so its normalised text serves as one.
+        let name = joined(fragment::tokens(SQL, item), " ", |token| {
+            token
+                .name()
+                .map_or_else(|| token.text.to_owned(), |name| name.to_ascii_lowercase())
+        });
+        table.parts.push(Part {
+            name,
+            kind: PartKind::Constraint,
+            definition: (*item).to_owned(),
+        });
+    }
+    Ok(())
+}
+
+fn indexes(db: &mut Sqlite, table: &mut Table) -> Result<()> {
+    let sql = "SELECT l.name, l.\"unique\", m.sql FROM pragma_index_list(?) l \
+        LEFT JOIN sqlite_master m ON m.name = l.name AND m.type = 'index' ORDER BY 1";
+    for row in db.query(sql, &[table.name.as_str().into()])? {
+        let create = fragment::uncommented(SQL, &row[2].text());
+        let (terms, rest) = fragment::list(SQL, &create);
+        let kind = if row[1].number() == 1 {
+            PartKind::UniqueIndex
+        } else {
+            PartKind::Index
+        };
+        if !terms.is_empty() {
+            let definition = format!("({}) {rest}", terms.join(", ")).trim().to_owned();
+            table.parts.push(Part {
+                name: row[0].text(),
+                kind,
+                definition,
+            });
+        }
+        if kind == PartKind::UniqueIndex {
+            let columns = db.query(
+                "SELECT name, coll FROM pragma_index_xinfo(?) WHERE key",
+                &row[..1],
+            )?;
+            let term = |(at, column): (usize, &Vec<Value>)| match column[0].optional() {
+                Some(name) => format!(
+                    "{} COLLATE {}",
+                    SQL.quote(&name),
+                    SQL.quote(&column[1].text())
+                ),
+                None => fragment::unordered(SQL, terms.get(at).unwrap_or(&"NULL")).to_owned(),
+            };
+            let predicate = (!rest.is_empty()).then(|| fragment::after_name(SQL, rest).to_owned());
+            if predicate.is_none() {
+                table.offer_key(columns.iter().map(|column| column[0].text()).collect());
+            }
+            table.uniques.push(Unique {
+                terms: columns.iter().enumerate().map(term).collect(),
+                predicate,
+            });
+        }
+    }
+    Ok(())
+}
+
+fn foreign_keys(db: &mut Sqlite, table: &mut Table) -> Result<()> {
+    let sql = "SELECT k.id, m.name, k.\"from\", k.\"to\" FROM pragma_foreign_key_list(?) k \
+        JOIN sqlite_master m ON m.type = 'table' AND m.name = k.\"table\" COLLATE NOCASE ORDER BY k.id, k.seq";
+    for rows in db
+        .query(sql, &[table.name.as_str().into()])?
+        .chunk_by(|a, b| a[0] == b[0])
+    {
+        let parent = rows[0][1].text();
+        let parent_columns = match rows.iter().map(|row| row[3].optional()).collect() {
+            Some(named) => named,
+            None => primary_key(db, &parent)?,
+        };
+        let columns = rows.iter().map(|row| row[2].text()).collect();
+        table.foreign_keys.push(ForeignKey {
+            columns,
+            parent,
+            parent_columns,
+            silent: false,
+        });
+    }
+    Ok(())
+}

@@ -1,0 +1,109 @@
+//! Connections, values and errors of the SQLite driver.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::Duration;
+
+use rusqlite::config::DbConfig;
+use rusqlite::types::{Assign, ValueRef};
+use rusqlite::{Connection, ErrorCode, ToSql};
+
+use super::Sqlite;
+use crate::engine::{Engine, Sink};
+use crate::error::{Code, Error, Result};
+use crate::url::DatabaseUrl;
+use crate::value::Value;
+
+/// How often a lock is tried, a millisecond apart. SQLite's own backoff starves behind a busy application.
+const LOCK_ATTEMPTS: i32 = 2000;
+
+impl Sqlite {
+    pub(in crate::engine) fn connect(url: &DatabaseUrl) -> Result<Self> {
+        let mut conn = Connection::open(&url.name)?;
+        conn.busy_handler(Some(|attempts| {
+            std::thread::sleep(Duration::from_millis(1));
+            attempts < LOCK_ATTEMPTS
+        }))?;
+        conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
+        conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
+        conn.set_prepared_statement_cache_capacity(64);
+        let path = std::fs::canonicalize(&url.name)?;
+        let mut db = Self {
+            conn,
+            inode: inode(&path),
+            path,
+            lock: None,
+        };
+        if db.scalar("PRAGMA encoding", &[])?.text() != "UTF-8" {
+            return Err(
+                Error::new(Code::Unsupported, "the database is encoded in UTF-16")
+                    .next("dump it and load it into a UTF-8 database"),
+            );
+        }
+        Ok(db)
+    }
+
+    /// An open connection would go on using a file that was deleted.
+    pub(super) fn check_file(&self) -> Result<()> {
+        if self.conn.is_autocommit() && inode(&self.path) != self.inode {
+            return Err(Error::new(
+                Code::Connection,
+                "the database file was deleted or replaced",
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn inode(path: &Path) -> Option<u64> {
+    path.metadata().ok().map(|metadata| metadata.ino())
+}
+
+pub(super) fn run(conn: &Connection, sql: &str, params: &[Value], sink: Sink<'_>) -> Result<u64> {
+    let mut statement = conn.prepare_cached(sql)?;
+    let width = statement.column_count();
+    let mut rows = statement.query(rusqlite::params_from_iter(params))?;
+    while let Some(row) = rows.next()? {
+        let value = |index| {
+            Ok(match row.get_ref(index)? {
+                ValueRef::Null => Value::Null,
+                ValueRef::Integer(number) => Value::Int(number.into()),
+                ValueRef::Real(number) => Value::Real(number.to_bits()),
+                ValueRef::Text(bytes) => Value::Text(bytes.into()),
+                ValueRef::Blob(bytes) => Value::blob(bytes),
+            })
+        };
+        sink((0..width).map(value).collect::<Result<_>>()?)?;
+    }
+    Ok(conn.changes())
+}
+
+impl ToSql for Value {
+    fn to_sql(&self, parameter: Assign<'_>) -> rusqlite::Result<()> {
+        let overflow = |error| rusqlite::Error::ToSqlConversionFailure(Box::new(error));
+        let value = match self {
+            Self::Null => ValueRef::Null,
+            Self::Int(number) => ValueRef::Integer(i64::try_from(*number).map_err(overflow)?),
+            Self::Real(bits) => ValueRef::Real(f64::from_bits(*bits)),
+            Self::Text(bytes) => ValueRef::Text(bytes),
+            Self::Blob(bytes) => ValueRef::Blob(bytes),
+        };
+        value.to_sql(parameter)
+    }
+}
+
+impl From<rusqlite::Error> for Error {
+    fn from(error: rusqlite::Error) -> Self {
+        let code = match error.sqlite_error_code() {
+            Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => Code::Busy,
+            Some(ErrorCode::ConstraintViolation) => Code::Constraint,
+            Some(ErrorCode::ReadOnly) => Code::ReadOnly,
+            Some(ErrorCode::DiskFull) => Code::Full,
+            Some(ErrorCode::CannotOpen | ErrorCode::NotADatabase | ErrorCode::SystemIoFailure) => {
+                Code::Connection
+            }
+            _ => Code::Other,
+        };
+        Self::new(code, error.to_string())
+    }
+}

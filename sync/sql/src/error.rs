@@ -1,0 +1,181 @@
+//! Errors, in the form in which operators see them: a stable code, the cause and the next step.
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// A failed operation or a standing problem. It never contains row values.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    /// The kind of error.
+    pub code: Code,
+    /// The cause, with the table if there is one.
+    pub message: String,
+    /// What the operator should do.
+    pub next: String,
+    /// The table concerned.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub table: Option<String>,
+}
+
+/// The kinds of [`Error`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Code {
+    /// The database cannot be reached.
+    Connection,
+    /// The database rejected the credentials.
+    Authentication,
+    /// The database user lacks a privilege.
+    Privilege,
+    /// The database is read-only.
+    ReadOnly,
+    /// A disk is full.
+    Full,
+    /// A lock timeout, deadlock or concurrent schema change. Retrying helps.
+    Busy,
+    /// A row violates a constraint.
+    Constraint,
+    /// A row or a result exceeds a size limit.
+    TooLarge,
+    /// Another agent replicates the same database.
+    SameDatabase,
+    /// The schema changed in a way that other nodes do not follow.
+    SchemaChanged,
+    /// A peer's schema cannot be applied here.
+    SchemaConflict,
+    /// Rows changed without passing through the triggers.
+    Drift,
+    /// The database holds other rows than the cluster.
+    DifferentRows,
+    /// A table cannot be replicated.
+    Unsupported,
+    /// One of the application's triggers would fire again on apply.
+    Trigger,
+    /// Generated ids may collide with those of other nodes.
+    Ids,
+    /// Views, routines or triggers exist on some nodes only.
+    MissingObjects,
+    /// Rows are withheld.
+    Conflicts,
+    /// Another agent cannot be reached.
+    Peer,
+    /// No node accepts writes.
+    NoWriter,
+    /// The request or setting is wrong.
+    Invalid,
+    /// There is no such node or conflict.
+    NotFound,
+    /// Anything else, including the codes of newer versions.
+    #[serde(other)]
+    Other,
+}
+
+impl std::fmt::Display for Code {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.serialize(f)
+    }
+}
+
+impl Error {
+    pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
+        let next = match code {
+            Code::Connection => "check that the database exists and is running at [database] url",
+            Code::Authentication => {
+                "correct the user and password in [database] url or password_file"
+            }
+            Code::Privilege => "run the GRANT statements that `basic-agent database plan` prints",
+            Code::ReadOnly => "make the database writable; replication resumes by itself",
+            Code::Full => "free disk space; replication resumes by itself",
+            Code::Busy => "retry; if it persists, end the long transaction that holds the lock",
+            Code::Constraint => "correct the rows that violate the constraint",
+            Code::TooLarge => "raise max_allowed_packet on MySQL, or shrink the row below 256 MiB",
+            Code::SameDatabase => {
+                "give each node its own database, or set [database] topology = \"shared\" on all nodes"
+            }
+            Code::SchemaChanged => {
+                "run `basic-agent database schema apply --from NODE` with the node whose tables are correct"
+            }
+            Code::SchemaConflict => {
+                "compare the nodes with `basic-agent database schema diff` and make the same change on this node"
+            }
+            Code::Drift => {
+                "keep the change with `basic-agent database schema apply --from NODE`, or undo it with `basic-agent database repair --apply` on that node"
+            }
+            Code::DifferentRows => {
+                "`basic-agent database adopt` on that node saves its rows to a file and copies the cluster's; with --as-source its rows become the cluster's"
+            }
+            Code::Unsupported => "change the table, or add it to [database] exclude on all nodes",
+            Code::Trigger => {
+                "wrap the trigger's body in `IF @basic_agent_applying IS NULL THEN ... END IF` on every node"
+            }
+            Code::MissingObjects => {
+                "create them on that node; views, routines and triggers are not copied"
+            }
+            Code::Conflicts => "review them with `basic-agent database conflicts list`",
+            Code::Peer => {
+                "start or upgrade that node's agent with [database] configured, or remove the node"
+            }
+            Code::NoWriter => {
+                "restore the other nodes, or choose a writer with `basic-agent database writer NODE`"
+            }
+            Code::Ids | Code::Invalid | Code::NotFound | Code::Other => {
+                "see `basic-agent database status`"
+            }
+        };
+        Self {
+            code,
+            message: message.into(),
+            next: next.to_owned(),
+            table: None,
+        }
+    }
+
+    pub(crate) fn next(self, next: impl Into<String>) -> Self {
+        Self {
+            next: next.into(),
+            ..self
+        }
+    }
+
+    /// Names the table, unless the error already names one.
+    pub(crate) fn table(mut self, table: &str) -> Self {
+        if self.table.is_none() {
+            self.message = format!("table {table}: {}", self.message);
+            self.table = Some(table.to_owned());
+        }
+        self
+    }
+
+    /// Whether replication works in spite of this problem.
+    pub fn is_warning(&self) -> bool {
+        matches!(
+            self.code,
+            Code::Ids | Code::MissingObjects | Code::Conflicts | Code::Busy | Code::Peer
+        )
+    }
+}
+
+impl From<std::io::Error> for Error {
+    fn from(error: std::io::Error) -> Self {
+        let code = match error.kind() {
+            std::io::ErrorKind::StorageFull => Code::Full,
+            _ => Code::Other,
+        };
+        Self::new(
+            code,
+            format!("a file in the data directory failed: {error}"),
+        )
+    }
+}
+
+impl From<serde_json::Error> for Error {
+    fn from(error: serde_json::Error) -> Self {
+        Self::new(
+            Code::Invalid,
+            format!("malformed replication metadata: {error}"),
+        )
+    }
+}

@@ -1,0 +1,211 @@
+//! The replicated state of one key: an observed-remove set of rows with last-writer-wins columns.
+//!
+//! Every INSERT creates an [`Instance`], so rows created independently never merge. A DELETE
+//! removes the instances it has seen, and therefore wins over a concurrent UPDATE.
+//! [`Record::join`] is commutative, associative and idempotent.
+
+use std::collections::BTreeMap;
+
+use bincode::{Decode, Encode};
+
+use crate::value::{Key, Row, Value};
+use crate::vector::{Dot, Vector};
+
+/// When and where a change was made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub(crate) struct Stamp {
+    pub(crate) micros: u64,
+    pub(crate) origin: u64,
+}
+
+/// Why a row is withheld from SQL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub(crate) enum Reason {
+    Orphan,
+    Constraint,
+    Unique,
+    Id,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Instance {
+    pub(crate) created: Stamp,
+    /// Once set, it stays. Restoring the row creates a new instance.
+    pub(crate) withheld: Option<Reason>,
+    /// A column's first value has no stamp. A column added later is absent until it is backfilled.
+    cells: BTreeMap<u32, (Option<Stamp>, Value)>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Record {
+    pub(crate) key: Key,
+    /// The latest creation time seen from each origin.
+    seen: Vector,
+    /// Oldest first. A record without instances is a tombstone.
+    pub(crate) instances: Vec<Instance>,
+}
+
+impl Reason {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Orphan => "orphan",
+            Self::Constraint => "constraint",
+            Self::Unique => "unique",
+            Self::Id => "id-collision",
+        }
+    }
+}
+
+impl Instance {
+    pub(crate) fn row(&self) -> Row {
+        self.cells
+            .iter()
+            .map(|(column, (_, value))| (*column, value.clone()))
+            .collect()
+    }
+
+    pub(crate) fn value(&self, column: u32) -> Option<&Value> {
+        self.cells.get(&column).map(|(_, value)| value)
+    }
+
+    /// The columns that both have, with different values.
+    pub(crate) fn differences(&self, row: &Row) -> impl Iterator<Item = u32> {
+        let differs =
+            |(id, value): &(&u32, &Value)| self.value(**id).is_some_and(|own| own != *value);
+        row.iter().filter(differs).map(|(id, _)| *id)
+    }
+
+    /// Since when the row has had its values in these columns.
+    pub(crate) fn claim(&self, columns: &[u32]) -> Stamp {
+        let stamps = columns
+            .iter()
+            .filter_map(|column| self.cells.get(column)?.0);
+        stamps.max().unwrap_or(self.created)
+    }
+}
+
+impl Record {
+    pub(crate) fn new(key: Key) -> Self {
+        Self {
+            key,
+            ..Self::default()
+        }
+    }
+
+    /// The instance that belongs in the table.
+    pub(crate) fn visible(&self) -> Option<&Instance> {
+        self.instances
+            .iter()
+            .find(|instance| instance.withheld.is_none())
+    }
+
+    /// Whether a table that holds `row` agrees with this record.
+    pub(crate) fn matches(&self, row: Option<&Row>) -> bool {
+        match (self.visible(), row) {
+            (Some(instance), Some(row)) => instance.differences(row).next().is_none(),
+            (instance, row) => instance.is_none() && row.is_none(),
+        }
+    }
+
+    /// Records a local write. It wins over all that the record holds, whatever the clock says.
+    pub(crate) fn write(&mut self, row: Option<&Row>, mut stamp: Stamp) {
+        let Some(row) = row else {
+            return self
+                .instances
+                .retain(|instance| instance.withheld.is_some());
+        };
+        let cells = self
+            .instances
+            .iter()
+            .flat_map(|instance| instance.cells.values());
+        let times = cells.filter_map(|(stamp, _)| Some(stamp.as_ref()?.micros));
+        let latest = times.chain(self.seen.dots().map(|dot| dot.seq)).max();
+        stamp.micros = stamp.micros.max(latest.unwrap_or(0).saturating_add(1));
+        if self.visible().is_none() {
+            self.seen.insert(Dot {
+                origin: stamp.origin,
+                seq: stamp.micros,
+            });
+            self.instances.push(Instance {
+                created: stamp,
+                withheld: None,
+                cells: BTreeMap::new(),
+            });
+        }
+        for instance in self.live() {
+            for (column, value) in row {
+                let cell = instance
+                    .cells
+                    .entry(*column)
+                    .or_insert_with(|| (None, value.clone()));
+                if cell.1 != *value {
+                    *cell = (Some(stamp), value.clone());
+                }
+            }
+        }
+    }
+
+    pub(crate) fn withhold(&mut self, reason: Reason) {
+        self.live()
+            .for_each(|instance| instance.withheld = Some(reason));
+    }
+
+    /// Joins `other`, then withholds rows that compete for the key: all of them if the key is
+    /// generated, otherwise all but the oldest. Equal rows do not compete.
+    pub(crate) fn merge(&mut self, other: &Self, generated_key: bool) {
+        let has_news = |a: &Self, b: &Self| a.instances.iter().any(|one| !b.has_seen(one));
+        let independent = has_news(self, other) && has_news(other, self);
+        self.join(other);
+        let Some(oldest) = self
+            .visible()
+            .filter(|_| self.instances.len() > 1)
+            .map(Instance::row)
+        else {
+            return;
+        };
+        let differs = |one: &Instance| one.differences(&oldest).next().is_some();
+        let competes = |one: &Instance| (independent || one.withheld.is_none()) && differs(one);
+        if generated_key && self.instances.iter().any(competes) {
+            self.withhold(Reason::Id);
+        }
+        for loser in self.live().filter(|one| differs(one)) {
+            loser.withheld = Some(Reason::Unique);
+        }
+    }
+
+    pub(crate) fn join(&mut self, other: &Self) {
+        self.instances.retain_mut(|own| {
+            let Some(theirs) = other
+                .instances
+                .iter()
+                .find(|one| one.created == own.created)
+            else {
+                return !other.has_seen(own);
+            };
+            own.withheld = own.withheld.max(theirs.withheld);
+            for (column, cell) in &theirs.cells {
+                if own.cells.get(column) < Some(cell) {
+                    own.cells.insert(*column, cell.clone());
+                }
+            }
+            true
+        });
+        for theirs in &other.instances {
+            if !self.has_seen(theirs) {
+                self.instances.push(theirs.clone());
+            }
+        }
+        self.instances.sort_by_key(|instance| instance.created);
+        self.seen.join(&other.seen);
+    }
+
+    fn has_seen(&self, instance: &Instance) -> bool {
+        self.seen.of(instance.created.origin) >= instance.created.micros
+    }
+
+    fn live(&mut self) -> impl Iterator<Item = &mut Instance> {
+        self.instances
+            .iter_mut()
+            .filter(|instance| instance.withheld.is_none())
+    }
+}

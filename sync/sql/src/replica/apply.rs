@@ -1,0 +1,285 @@
+//! Apply: merges a peer's delta into the shadow and the tables, in one transaction.
+
+use std::collections::BTreeMap;
+
+use super::audit::Trust;
+use super::conflicts::{OnConflict, Work};
+use super::rows::Pair;
+use super::shadow::Shadow;
+use super::{Delta, Head, Replica};
+use crate::engine::Mode;
+use crate::error::{Code, Error, Result};
+use crate::record::Record;
+use crate::schema::{Table, table_id};
+use crate::value::{Key, Value};
+use crate::vector::Dot;
+
+impl Replica {
+    /// Applies a delta that was exported from this replica's vector.
+    pub(crate) fn apply(&mut self, delta: Delta) -> Result<()> {
+        let (own, theirs) = (&self.head, &delta.header.head);
+        if own.lineage.map(|lineage| lineage.id) != theirs.lineage.map(|lineage| lineage.id)
+            || !theirs.vector.covers(&own.low_watermark)
+            || own
+                .migrating
+                .as_ref()
+                .is_some_and(|needed| !theirs.vector.covers(needed))
+        {
+            return Err(Error::new(
+                Code::Peer,
+                "the peer must catch up or rejoin first",
+            ));
+        }
+        if !own.vector.covers(&theirs.low_watermark) {
+            return Err(Error::new(
+                Code::DifferentRows,
+                "the database has missed deletions that are no longer recorded",
+            ));
+        }
+        if own.migrating.is_some() {
+            self.read_catalog()?;
+        } else if !self.inspected || !delta.header.schema.is_empty() {
+            self.inspect()?;
+        }
+        self.merge_delta(delta)
+    }
+
+    pub(super) fn merge_delta(&mut self, mut delta: Delta) -> Result<()> {
+        let theirs = delta.header.head.clone();
+        let mut steps = self.plan_migration(&delta.header)?;
+        self.prepare_migration(&steps)?;
+        self.transaction(Mode::Apply, |this| {
+            if !steps.is_empty() {
+                this.head.migrating = Some(theirs.vector.clone());
+            }
+            let mut work = this.work(match this.head.lineage {
+                Some(_) => OnConflict::WithholdIfConcurrent(theirs.vector.clone()),
+                None => OnConflict::Unchecked,
+            });
+            this.expand(&mut steps, &mut work)?;
+            this.check_exclusions(
+                &theirs,
+                theirs
+                    .skipped
+                    .iter()
+                    .filter(|label| this.tables.contains_key(&table_id(label))),
+            )?;
+            while let Some(page) = delta.page()? {
+                let unwanted = |label: &&String| {
+                    let id = table_id(label);
+                    !this.tables.contains_key(&id) && page.iter().any(|(table, _)| *table == id)
+                };
+                this.check_exclusions(&theirs, this.head.skipped.iter().filter(unwanted))?;
+                for (table, records) in this.by_table(page) {
+                    // The sender saves the rows of an older epoch when it rebuilds the table.
+                    if theirs.epoch(&table.label()) >= this.head.epoch(&table.label()) {
+                        this.merge_records(&table, records, &mut work)?;
+                    }
+                }
+            }
+            this.settle(&mut work)?;
+            this.constrain(&steps)?;
+            this.head.migrating = None;
+            this.head.vector.join(&theirs.vector);
+            this.head.low_watermark.join(&theirs.low_watermark);
+            this.head.lineage = this
+                .head
+                .lineage
+                .into_iter()
+                .chain(theirs.lineage)
+                .max_by_key(|lineage| lineage.rank());
+            Ok(())
+        })?;
+        self.create_node_local_tables(&delta.header);
+        Ok(())
+    }
+
+    /// A vector must not claim the changes of a table that only one side replicates.
+    fn check_exclusions<'l>(
+        &self,
+        theirs: &Head,
+        mut labels: impl Iterator<Item = &'l String>,
+    ) -> Result<()> {
+        match labels.find(|label| theirs.epoch(label) >= self.head.epoch(label)) {
+            Some(label) => Err(exclusions_differ(label)),
+            None => Ok(()),
+        }
+    }
+
+    fn merge_records(
+        &mut self,
+        table: &Table,
+        records: Vec<(Dot, Record)>,
+        work: &mut Work,
+    ) -> Result<()> {
+        let generated = matches!(table.key_columns()[..], [column] if column.auto);
+        let keys: Vec<_> = records
+            .iter()
+            .map(|(_, record)| record.key.clone())
+            .collect();
+        let records: BTreeMap<_, _> = keys.iter().zip(records).collect();
+        self.edit(table, &keys, work, |record| {
+            let (dot, theirs) = &records[&record.key];
+            record.merge(theirs, generated);
+            (record == theirs).then_some(*dot)
+        })
+    }
+
+    /// Locks rows, lets `change` edit their records, and writes the result to the table and the shadow.
+    /// `change` returns the dot of the result if it has one; otherwise the edit is a local write.
+    pub(super) fn edit(
+        &mut self,
+        table: &Table,
+        keys: &[Key],
+        work: &mut Work,
+        mut change: impl FnMut(&mut Record) -> Option<Dot>,
+    ) -> Result<()> {
+        let edited = self.in_portions(
+            keys,
+            |this, keys| this.lock_pairs(table, keys),
+            |this, pairs| {
+                let mut edits = Vec::new();
+                for pair in &pairs {
+                    let mut shadow = Shadow {
+                        staged: false,
+                        ..pair.shadow.clone()
+                    };
+                    let dot = change(&mut shadow.record);
+                    if shadow.record != pair.shadow.record {
+                        shadow.dot = dot.unwrap_or_else(|| this.dot());
+                    } else if !pair.shadow.staged {
+                        continue;
+                    }
+                    if this.head.lineage.is_none()
+                        && pair.row.is_some()
+                        && !shadow.record.matches(pair.row.as_ref())
+                    {
+                        return Err(Error::new(
+                            Code::DifferentRows,
+                            "a row changed while the database was joining",
+                        ));
+                    }
+                    edits.push((pair, shadow));
+                }
+                this.write(table, edits, work)
+            },
+        );
+        edited.map_err(|error| error.table(&table.label()))
+    }
+
+    /// Locks rows, and first captures any local change that would otherwise be overwritten.
+    pub(super) fn lock_pairs(&mut self, table: &Table, keys: &[Key]) -> Result<Vec<Pair>> {
+        let pairs = self.pairs(table, keys)?;
+        if self.head.lineage.is_none() || pairs.iter().all(Pair::agrees) {
+            return Ok(pairs);
+        }
+        self.drain()?;
+        let again = self.pairs(table, keys)?;
+        // An absent row cannot be locked.
+        if pairs
+            .iter()
+            .zip(&again)
+            .any(|(first, second)| first.row != second.row)
+        {
+            return Err(Error::new(
+                Code::Busy,
+                "a row was inserted while it was being applied",
+            ));
+        }
+        self.audit_pairs(
+            table,
+            again.into_iter().filter(|pair| !pair.agrees()).collect(),
+            Trust::Replace,
+        )?;
+        let last = self.pairs(table, keys)?;
+        Ok(pairs
+            .into_iter()
+            .zip(last)
+            .map(|(first, last)| Pair {
+                row: first.row,
+                ..last
+            })
+            .collect())
+    }
+
+    /// Rows that violate a constraint are staged: a later row of the delta may make room for them.
+    fn write(
+        &mut self,
+        table: &Table,
+        mut edits: Vec<(&Pair, Shadow)>,
+        work: &mut Work,
+    ) -> Result<()> {
+        let (mut deletes, mut updates, mut inserts) = (Vec::new(), Vec::new(), Vec::new());
+        for (number, (pair, shadow)) in edits.iter().enumerate() {
+            match (&pair.row, shadow.record.visible()) {
+                (Some(_), None) => deletes.push(pair.key()),
+                (None, Some(wanted)) => inserts.push((number, wanted.row())),
+                (Some(row), Some(wanted)) if !shadow.record.matches(Some(row)) => {
+                    updates.push((
+                        number,
+                        row.clone().into_iter().chain(wanted.row()).collect(),
+                    ));
+                }
+                _ => {}
+            }
+        }
+        self.delete_rows(table, Some(deletes))?;
+        let mut rejected = self.put_rows(table, updates, true)?;
+        self.delete_rows(
+            table,
+            Some(
+                rejected
+                    .keys()
+                    .map(|number| edits[*number].0.key())
+                    .collect(),
+            ),
+        )?;
+        rejected.extend(self.put_rows(table, inserts, false)?);
+        for (number, violation) in rejected {
+            edits[number].1.staged = true;
+            work.stage(table, edits[number].0.key())?;
+            work.violation = Some(violation);
+        }
+        for column in table.stored().filter(|column| column.auto) {
+            let new = edits
+                .iter()
+                .filter(|(pair, _)| pair.row.is_none())
+                .map(|(_, shadow)| &shadow.record);
+            let ids = new.filter_map(|record| {
+                match table.key.iter().position(|name| *name == column.name) {
+                    Some(at) => record.key.get(at),
+                    None => record.instances.first()?.value(column.id),
+                }
+            });
+            if let Some(id) = ids.map(Value::number).max()
+                && let Some(ddl) = self.db.advance_ids(table, column, id)?
+            {
+                let inserted = |(_, shadow): &(_, Shadow)| {
+                    shadow
+                        .record
+                        .visible()
+                        .is_some_and(|row| row.value(column.id) == Some(&id.into()))
+                };
+                let known = self
+                    .uninserted
+                    .get(&table.id())
+                    .map_or(0, |(known, _)| *known);
+                if id > known && !edits.iter().any(inserted) {
+                    self.uninserted.insert(table.id(), (id, ddl));
+                }
+            }
+        }
+        let changes: Vec<_> = edits
+            .into_iter()
+            .map(|(pair, shadow)| (&pair.shadow.record, shadow))
+            .collect();
+        self.note_references(table, &changes, work)?;
+        self.store(table, &changes)
+    }
+}
+
+pub(super) fn exclusions_differ(label: &str) -> Error {
+    let error =
+        Error::new(Code::SchemaConflict, "it is replicated on some nodes only").table(label);
+    error.next("give all nodes the same [database] exclude")
+}

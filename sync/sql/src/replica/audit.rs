@@ -1,0 +1,260 @@
+//! Compares tables with the shadow: to backfill it, in the background, and for `verify`.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use super::capture::Change;
+use super::rows::Pair;
+use super::{Replica, now_micros};
+use crate::engine::Mode;
+use crate::error::{Code, Error, Result};
+use crate::schema::{Table, table_id};
+use crate::spool::PAGE_ROWS;
+use crate::value::Key;
+
+const SCAN_ROWS: usize = 100;
+/// The differences that are reported for one table.
+const DIFFERENCES_MAX: usize = 20;
+
+/// Which differences are captured as writes. Any other is drift.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Trust {
+    /// The table is new.
+    All,
+    /// Only the values of new columns.
+    NewColumns,
+    /// Also rows that SQLite's REPLACE may have deleted.
+    Replace,
+}
+
+/// A position in one table: first among the shadow's keys, then among the table's.
+#[derive(Default)]
+struct Cursor {
+    in_table: bool,
+    after: Option<Key>,
+}
+
+/// The background scan, which takes tables in turn.
+#[derive(Default)]
+pub(super) struct Scan {
+    turn: usize,
+    cursors: BTreeMap<u64, Cursor>,
+}
+
+/// A full comparison in progress.
+#[derive(Default)]
+pub(crate) struct Audit {
+    table: u64,
+    cursor: Cursor,
+    pub(crate) differences: Vec<Difference>,
+    pub(crate) done: bool,
+}
+
+/// Something that differs on one node.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Difference {
+    /// The node.
+    pub node: String,
+    /// The table.
+    pub table: String,
+    /// The row's key by column, or null if it concerns the whole table.
+    pub key: serde_json::Value,
+    /// What differs.
+    pub detail: String,
+}
+
+impl Difference {
+    pub(crate) fn new(node: &str, table: &str, detail: impl Into<String>) -> Self {
+        Self {
+            node: node.to_owned(),
+            table: table.to_owned(),
+            key: serde_json::Value::Null,
+            detail: detail.into(),
+        }
+    }
+}
+
+pub(super) fn drift(label: &str) -> Error {
+    Error::new(
+        Code::Drift,
+        "rows changed without firing triggers, as after a TRUNCATE or a restored dump",
+    )
+    .table(label)
+}
+
+impl Replica {
+    /// Scans a page of one table after another, for about `budget`.
+    pub(crate) fn scan(&mut self, budget: Duration) -> Result<()> {
+        let mode = if self.has_changes()? {
+            Mode::Capture
+        } else {
+            Mode::Read
+        };
+        let tables: Vec<_> = self.tables.values().cloned().collect();
+        self.transaction(mode, |this| {
+            this.drain()?;
+            let deadline = Instant::now() + budget;
+            for _ in tables.iter().take_while(|_| Instant::now() < deadline) {
+                this.scan.turn = (this.scan.turn + 1) % tables.len();
+                let table = &tables[this.scan.turn];
+                let mut cursor = this.scan.cursors.remove(&table.id()).unwrap_or_default();
+                if this.next_page(table, &mut cursor, SCAN_ROWS, |this, pairs| {
+                    this.audit_pairs(table, pairs, Trust::Replace)
+                })? {
+                    this.scan.cursors.insert(table.id(), cursor);
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Compares a whole table. The outbox must have been drained in this snapshot.
+    pub(super) fn backfill(&mut self, table: &Table, trust: Trust) -> Result<()> {
+        self.scan.cursors.remove(&table.id());
+        let mut cursor = Cursor::default();
+        while self.next_page(table, &mut cursor, PAGE_ROWS, |this, pairs| {
+            this.audit_pairs(table, pairs, trust)
+        })? {}
+        Ok(())
+    }
+
+    pub(super) fn audit_pairs(
+        &mut self,
+        table: &Table,
+        mut pairs: Vec<Pair>,
+        trust: Trust,
+    ) -> Result<()> {
+        if trust != Trust::All {
+            let drifted: Vec<_> = pairs
+                .iter()
+                .filter(|pair| pair.drift(table).is_some())
+                .collect();
+            if !drifted.is_empty() {
+                self.check_fingerprint()?;
+                let replaced = trust == Trust::Replace && !self.replaceable(table).is_empty();
+                if !replaced || drifted.iter().any(|pair| pair.row.is_some()) {
+                    return Err(drift(&table.label()));
+                }
+            }
+            // What still differs is only printed differently.
+            for pair in pairs.iter_mut().filter(|pair| !pair.agrees()) {
+                if let Some((row, instance)) = pair.row.as_mut().zip(pair.shadow.record.visible()) {
+                    row.extend(instance.row());
+                }
+            }
+        }
+        let change = Change::at(now_micros());
+        self.capture_pairs(table, &pairs, &|_| change)
+    }
+
+    /// Continues a full comparison for about `budget`, and changes nothing. It works while paused.
+    pub(crate) fn audit(&mut self, audit: &mut Audit, budget: Duration) -> Result<()> {
+        self.read_catalog()?;
+        for (label, reason) in self.broken_tables() {
+            self.tables.remove(&table_id(&label));
+            audit.note(Difference::new(&self.config.node, &label, reason));
+        }
+        let compared = self
+            .begin(Mode::Capture)
+            .and_then(|()| self.audit_pages(audit, budget));
+        self.rollback()?;
+        compared
+    }
+
+    fn audit_pages(&mut self, audit: &mut Audit, budget: Duration) -> Result<()> {
+        let began = Instant::now();
+        self.drain()?;
+        // A paused replica drains its whole backlog again each time.
+        let budget = budget.max(began.elapsed() * 10);
+        while let Some(table) = self
+            .tables
+            .range(audit.table..)
+            .next()
+            .map(|(_, table)| table.clone())
+        {
+            let mut cursor = std::mem::take(&mut audit.cursor);
+            if table.id() != audit.table {
+                (audit.table, cursor) = (table.id(), Cursor::default());
+            }
+            let more = self.next_page(&table, &mut cursor, PAGE_ROWS, |this, pairs| {
+                for (pair, columns) in pairs
+                    .iter()
+                    .filter_map(|pair| Some((pair, pair.drift(&table)?)))
+                {
+                    let detail = match pair.row {
+                        None => "the row is missing".to_owned(),
+                        Some(_) if columns.is_empty() => "the row exists only here".to_owned(),
+                        Some(_) => format!("differs in {}", columns.join(", ")),
+                    };
+                    audit.note(Difference {
+                        key: table.key_json(pair.key()),
+                        ..Difference::new(&this.config.node, &table.label(), detail)
+                    });
+                }
+                Ok(())
+            })?;
+            if more {
+                audit.cursor = cursor
+            } else {
+                audit.table += 1
+            }
+            if began.elapsed() > budget {
+                return Ok(());
+            }
+        }
+        audit.done = true;
+        Ok(())
+    }
+
+    /// Passes the next pairs to `each`, and returns whether more follow.
+    fn next_page(
+        &mut self,
+        table: &Table,
+        cursor: &mut Cursor,
+        limit: usize,
+        each: impl FnMut(&mut Self, Vec<Pair>) -> Result<()>,
+    ) -> Result<bool> {
+        let named = |error: Error| error.table(&table.label());
+        let mut keys = Vec::new();
+        if cursor.in_table {
+            let mut sql = self.dialect.select(table, &table.key_columns());
+            sql.page(
+                &table.key_columns(),
+                cursor
+                    .after
+                    .as_ref()
+                    .filter(|key| key.len() == table.key.len()),
+                limit,
+            );
+            keys = self.db.query(&sql.text, &sql.params).map_err(named)?;
+        } else {
+            self.records(
+                table.id(),
+                cursor.after.as_ref(),
+                &format!("ORDER BY id LIMIT {limit}"),
+                |record| {
+                    keys.push(record.key);
+                    Ok(())
+                },
+            )?;
+        }
+        self.in_portions(&keys, |this, keys| this.pairs(table, keys), each)
+            .map_err(named)?;
+        cursor.after = keys.get(limit - 1).cloned();
+        Ok(cursor.after.is_some() || !std::mem::replace(&mut cursor.in_table, true))
+    }
+}
+
+impl Audit {
+    fn note(&mut self, difference: Difference) {
+        let known = self
+            .differences
+            .iter()
+            .filter(|known| known.table == difference.table);
+        if known.count() < DIFFERENCES_MAX && !self.differences.contains(&difference) {
+            self.differences.push(difference);
+        }
+    }
+}

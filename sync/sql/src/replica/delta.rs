@@ -1,0 +1,176 @@
+//! Deltas: what one snapshot of a replica holds beyond a version vector.
+//!
+//! A delta is a spool: a JSON header, then one item per record. The delta from the empty vector is
+//! the initial copy and the backup.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use tempfile::SpooledTempFile;
+
+use super::shadow::table_of;
+use super::{Head, read_state};
+use crate::engine::{Dialect, Engine, Mode};
+use crate::error::{Code, Error, Result};
+use crate::record::Record;
+use crate::schema::{Schema, table_id};
+use crate::spool::{Pages, Spool};
+use crate::value::{Value, hash};
+use crate::vector::{Dot, Vector};
+use crate::{Config, codec};
+
+/// The table id, the dot and the encoded record.
+type Item = (u64, Dot, Arc<[u8]>);
+type Page = Vec<(u64, (Dot, Record))>;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Header {
+    pub(super) engine: Dialect,
+    pub(super) head: Head,
+    /// The entries that the requester lacks.
+    pub(super) schema: Schema,
+}
+
+pub(crate) struct Delta {
+    pub(super) header: Header,
+    items: Pages,
+}
+
+/// For each table, a hash of its records and their dots, as of a vector.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Digests {
+    pub(crate) vector: Vector,
+    pub(crate) tables: BTreeMap<String, (u64, Vector)>,
+}
+
+/// Reads the delta from `base`. After an error, the connection must not be used again.
+pub(crate) fn export(
+    db: &mut dyn Engine,
+    config: &Config,
+    base: &Vector,
+) -> Result<SpooledTempFile> {
+    let engine = config.url.dialect;
+    db.batch(engine.begin(Mode::Read))?;
+    let head = Head::read(db, engine)?.0;
+    if head.lineage.is_none() || head.migrating.is_some() {
+        return Err(Error::new(
+            Code::Busy,
+            "the database is being copied or migrated",
+        ));
+    }
+    let mut schema = Schema::new();
+    if !base.covers(&head.schema_dots) {
+        schema = read_state(db, engine, "schema")?.0;
+        schema.retain(|_, entry| !base.contains(entry.dot));
+    }
+    let mut sql = engine.sql(format!(
+        "SELECT id, origin, seq, record FROM {}",
+        engine.own("shadow")
+    ));
+    let origins: Vec<_> = head
+        .vector
+        .dots()
+        .filter(|dot| !base.contains(*dot))
+        .map(|dot| dot.origin)
+        .collect();
+    let mut delta = Spool::new(&config.directory);
+    delta.push(&serde_json::to_vec(&Header {
+        engine,
+        head,
+        schema,
+    })?)?;
+    let mut push = |row: Vec<Value>| {
+        let dot = Dot {
+            origin: row[1].number(),
+            seq: row[2].number(),
+        };
+        delta.push(&(table_of(row[0].bytes()), dot, row[3].bytes()))
+    };
+    if base.total() == 0 {
+        db.stream(&sql.text, &[], &mut push)?;
+    } else {
+        sql.push(" WHERE origin = ")
+            .bind(0)
+            .push(" AND seq > ")
+            .bind(0);
+        for origin in origins {
+            db.stream(
+                &sql.text,
+                &[origin.into(), base.of(origin).into()],
+                &mut push,
+            )?;
+        }
+    }
+    db.batch("COMMIT")?;
+    delta.finish()
+}
+
+impl Delta {
+    pub(crate) fn open(file: SpooledTempFile, engine: Dialect) -> Result<Self> {
+        let mut items = Pages::new(file)?;
+        let json: Vec<u8> = codec::decode(&items.item()?.ok_or_else(codec::corrupt)?)?;
+        let header: Header = serde_json::from_slice(&json)?;
+        header.head.check_format()?;
+        if header.engine != engine {
+            let message = format!(
+                "the rows come from {}, but this node uses {}",
+                header.engine.as_str(),
+                engine.as_str()
+            );
+            return Err(Error::new(Code::Invalid, message)
+                .next("use the same database engine on all nodes"));
+        }
+        if header.schema.iter().any(|(label, entry)| {
+            entry
+                .table
+                .as_ref()
+                .is_some_and(|table| table.label() != *label)
+        }) {
+            return Err(codec::corrupt());
+        }
+        Ok(Self { header, items })
+    }
+
+    pub(super) fn rewind(self) -> Result<Self> {
+        Self::open(self.items.into_file(), self.header.engine)
+    }
+
+    /// The next records, each with its table id.
+    pub(super) fn page(&mut self) -> Result<Option<Page>> {
+        let decode = |(table, dot, record): Item| Ok((table, (dot, codec::decode(&record)?)));
+        self.items
+            .page()?
+            .map(|page| page.into_iter().map(decode).collect())
+            .transpose()
+    }
+
+    /// Summarises a full delta. Tombstones are not hashed, as nodes collect them at different times.
+    pub(crate) fn digests(mut self) -> Result<Digests> {
+        let mut found = BTreeMap::<u64, (u64, Vector)>::new();
+        while let Some(page) = self.page()? {
+            for (table, (dot, record)) in page {
+                let (digest, dots) = found.entry(table).or_default();
+                dots.insert(dot);
+                if !record.instances.is_empty() {
+                    *digest ^= u64::from_be_bytes(hash(&codec::encode(&record.instances)));
+                }
+            }
+        }
+        let mut digests = Digests {
+            vector: self.header.head.vector,
+            ..Digests::default()
+        };
+        for (label, entry) in self
+            .header
+            .schema
+            .into_iter()
+            .filter(|(_, entry)| entry.replicated().is_some())
+        {
+            let mut digest = found.remove(&table_id(&label)).unwrap_or_default();
+            digest.1.insert(entry.dot);
+            digests.tables.insert(label, digest);
+        }
+        Ok(digests)
+    }
+}

@@ -1,0 +1,156 @@
+//! Installing and removing the agent's tables and triggers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Outcome, Replica, now_micros};
+use crate::engine::Dialect;
+use crate::error::{Error, Result};
+use crate::schema::{Local, PREFIX};
+use crate::value::Value;
+use crate::{Config, ID_STRIDE};
+
+/// What the agent would do to a database.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Plan {
+    /// The database, without its password.
+    pub database: String,
+    /// Whether the agent's tables exist.
+    pub installed: bool,
+    /// The tables that can be replicated.
+    pub tables: Vec<String>,
+    /// The privileges that the agent needs.
+    pub grants: Vec<String>,
+    /// The statements of an installation, with the id offset of the first node.
+    pub statements: Vec<String>,
+    /// What stands in the way.
+    pub problems: Vec<Error>,
+}
+
+/// Examines a database and changes nothing. Blocks. Unless this node's agent is `running`, it also
+/// checks that no other agent uses the database.
+///
+/// # Errors
+/// If the database cannot be read.
+pub fn plan(config: Arc<Config>, running: bool) -> Result<Plan> {
+    let (database, shared) = (config.url.to_string(), config.shared);
+    if config.url.dialect == Dialect::Sqlite && !std::fs::exists(&config.url.name)? {
+        let error = Error::new(
+            crate::Code::NotFound,
+            format!("{database} does not exist yet"),
+        );
+        return Err(error.next("check the path; the agent creates the file when it starts"));
+    }
+    let mut replica = Replica::open(config)?;
+    replica.read_catalog()?;
+    let tables: Vec<_> = replica.replicable().cloned().collect();
+    let (mut statements, mut problems) = (replica.db.install(), replica.problems());
+    statements.extend(tables.iter().flat_map(|table| replica.db.triggers(table)));
+    if !shared {
+        match replica
+            .db
+            .stride(&tables.iter().collect::<Vec<_>>(), ID_STRIDE, 1)
+        {
+            Ok(stride) => statements.extend(stride.unwrap_or_default()),
+            Err(error) => problems.push(error),
+        }
+        if !running {
+            problems.extend(replica.claim().err());
+        }
+    }
+    let tables = tables.iter().map(|table| table.label()).collect();
+    Ok(Plan {
+        database,
+        installed: replica.db.is_installed()?,
+        tables,
+        grants: replica.db.grants(),
+        statements,
+        problems,
+    })
+}
+
+/// Removes everything that the agent installed, while the agent is stopped. Blocks.
+///
+/// # Errors
+/// If the database cannot be changed, or an agent is using it.
+pub fn uninstall(config: Arc<Config>) -> Result<Outcome> {
+    config.create_directory()?;
+    let mut replica = Replica::open(config)?;
+    if !replica.config.shared {
+        replica.claim()?;
+    }
+    replica.uninstall()
+}
+
+impl Replica {
+    /// Replaces any earlier installation with empty tables.
+    pub(super) fn install(&mut self) -> Result<()> {
+        self.remove()?;
+        self.ddl(&self.db.install())?;
+        let rows = ["head", "schema"]
+            .map(|name| vec![name.into(), now_micros().into(), Value::blob(b"{}")]);
+        self.db.execute(
+            self.dialect
+                .sql(format!("INSERT INTO {} ", self.dialect.own("state")))
+                .rows(&rows),
+        )?;
+        self.reload()?;
+        self.read_catalog()
+    }
+
+    pub(crate) fn uninstall(&mut self) -> Result<Outcome> {
+        let outcome = self.remove()?;
+        let tables: Vec<_> = self
+            .catalog
+            .tables
+            .values()
+            .map(|local| &local.table)
+            .collect();
+        if !self.config.shared
+            && let Some(statements) = self.db.stride(&tables, 1, 1)?
+        {
+            self.ddl(&statements)?;
+        }
+        Ok(outcome)
+    }
+
+    /// The triggers go first, because the application's writes would fail without the outbox.
+    fn remove(&mut self) -> Result<Outcome> {
+        self.read_catalog()?;
+        let tables: BTreeSet<_> = self.tables.values().map(|table| table.label()).collect();
+        let saved = self.save_tables(&tables, false)?;
+        let triggers = self
+            .catalog
+            .tables
+            .values()
+            .flat_map(|local| self.drop_triggers(local));
+        self.ddl(&triggers.chain(self.dialect.uninstall()).collect::<Vec<_>>())?;
+        self.reload()?;
+        Ok(Outcome { tables, saved })
+    }
+
+    /// Gives a table exactly the capture triggers that it needs.
+    pub(super) fn trigger_statements(&self, local: &Local) -> Vec<String> {
+        let (table, mut statements) = (&local.table, self.drop_triggers(local));
+        if table.skip.is_none() {
+            // A table that was renamed away still has triggers of these names.
+            statements.extend(
+                ["insert", "update", "delete"]
+                    .map(|event| self.dialect.drop_trigger(table, &table.trigger(event))),
+            );
+            statements.extend(self.db.triggers(table));
+        }
+        statements
+    }
+
+    fn drop_triggers(&self, local: &Local) -> Vec<String> {
+        let own = local
+            .triggers
+            .iter()
+            .filter(|(name, _)| name.starts_with(PREFIX));
+        own.map(|(name, _)| self.dialect.drop_trigger(&local.table, name))
+            .collect()
+    }
+}

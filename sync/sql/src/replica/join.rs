@@ -1,0 +1,136 @@
+//! Founding a lineage with the local rows, and joining one from a full delta.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Delta, Lineage, Outcome, Replica, grouped, now_micros};
+use crate::engine::Mode;
+use crate::error::{Code, Error, Result};
+use crate::schema::Table;
+
+impl Replica {
+    /// The number of rows and tables. The largest database founds the cluster.
+    pub(crate) fn size(&mut self) -> Result<(u64, usize)> {
+        self.read_catalog()?;
+        let tables: Vec<_> = self.replicable().cloned().collect();
+        Ok((
+            tables
+                .iter()
+                .map(|table| self.count_rows(table))
+                .sum::<Result<_>>()?,
+            tables.len(),
+        ))
+    }
+
+    pub(crate) fn found(&mut self, priority: u64) -> Result<Outcome> {
+        self.install()?;
+        self.publish(&BTreeSet::new())?;
+        let rows = self.db.query(
+            &format!("SELECT seq FROM {} LIMIT 1", self.dialect.own("shadow")),
+            &[],
+        )?;
+        let now = now_micros();
+        self.transaction(Mode::Capture, |this| {
+            this.head.lineage = Some(Lineage {
+                id: (now, this.origin),
+                priority,
+                populated: (!rows.is_empty()).then_some(now),
+            });
+            Ok(Outcome {
+                tables: this.replicable().map(Table::label).collect(),
+                saved: None,
+            })
+        })
+    }
+
+    /// Copies the cluster's schema and rows. Local rows that the cluster does not have block this,
+    /// and nothing is changed, unless `adopt` allows saving and deleting them.
+    pub(crate) fn join(&mut self, mut delta: Delta, adopt: bool) -> Result<Outcome> {
+        self.read_catalog()?;
+        let tables = self.foreign_tables(&mut delta)?;
+        if let Some(label) = tables.first().filter(|_| !adopt) {
+            return Err(Error::new(
+                Code::DifferentRows,
+                "it has rows that differ from the cluster's, so the database was left untouched",
+            )
+            .table(label));
+        }
+        let saved = self.save_tables(&tables, true)?;
+        self.install()?;
+        self.transaction(Mode::Apply, |this| {
+            for table in tables
+                .iter()
+                .filter_map(|label| this.local(label))
+                .cloned()
+                .collect::<Vec<_>>()
+            {
+                match delta.header.schema.contains_key(&table.label()) {
+                    true => this.delete_rows(&table, None)?,
+                    false => this.drop_table(&table)?,
+                }
+            }
+            this.read_catalog()
+        })?;
+        // The cluster may know dots of this origin that this delta lacks.
+        self.origin += 1;
+        self.merge_delta(delta.rewind()?)?;
+        Ok(Outcome { tables, saved })
+    }
+
+    /// The tables that have a row which the delta does not have.
+    fn foreign_tables(&mut self, delta: &mut Delta) -> Result<BTreeSet<String>> {
+        let (mut foreign, mut unmatched) = (BTreeSet::new(), BTreeMap::new());
+        for (label, local) in self.catalog.tables.clone() {
+            let (table, theirs) = (
+                local.table,
+                delta
+                    .header
+                    .schema
+                    .get(&label)
+                    .and_then(|entry| entry.replicated()),
+            );
+            if self.excludes(&label) || (table.skip.is_some() && theirs.is_none()) {
+                continue;
+            }
+            let fits = table.skip.is_none()
+                && theirs.is_some_and(|theirs| table.obstacle(theirs).is_none());
+            match self.count_rows(&table)? {
+                0 => {}
+                count if fits => drop(unmatched.insert(table.id(), (table, count))),
+                _ => drop(foreign.insert(label)),
+            }
+        }
+        while !unmatched.is_empty()
+            && let Some(page) = delta.page()?
+        {
+            for (id, records) in grouped(page) {
+                let Some((table, count)) = unmatched.get_mut(&id) else {
+                    continue;
+                };
+                let count_equal = |this: &mut Self, records: &[(_, crate::record::Record)]| {
+                    let keys: Vec<_> = records
+                        .iter()
+                        .map(|(_, record)| record.key.clone())
+                        .collect();
+                    let rows = this.rows(table, &keys)?;
+                    Ok(records
+                        .iter()
+                        .filter(|(_, record)| {
+                            record.visible().is_some() && record.matches(rows.get(&record.key))
+                        })
+                        .count())
+                };
+                self.in_portions(&records, count_equal, |_, equal| {
+                    *count = count.saturating_sub(equal as u64);
+                    Ok(())
+                })?;
+            }
+        }
+        foreign.extend(
+            unmatched
+                .values()
+                .filter(|(_, count)| *count > 0)
+                .map(|(table, _)| table.label()),
+        );
+        Ok(foreign)
+    }
+}

@@ -1,0 +1,421 @@
+//! One database as a replica: its persistent state and its transactions.
+//!
+//! The invariant: a row equals the visible instance of its shadow record, unless the outbox
+//! explains the difference. Any other difference is drift, which pauses the replica.
+
+mod apply;
+mod audit;
+mod capture;
+mod conflicts;
+mod delta;
+mod inspect;
+mod install;
+mod join;
+mod migrate;
+mod resolve;
+mod restore;
+mod rows;
+mod shadow;
+mod upkeep;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) use audit::Audit;
+pub use audit::Difference;
+pub(crate) use delta::{Delta, Digests, export};
+pub use install::{Plan, plan, uninstall};
+pub use resolve::{Conflict, Conflicts, Resolution};
+
+use crate::Config;
+use crate::engine::{self, Dialect, Engine, Mode, Sql};
+use crate::error::{Code, Error, Result};
+use crate::record::Stamp;
+use crate::schema::{Catalog, Epoch, Schema, Table};
+use crate::spool::{Pages, Spool};
+use crate::value::Value;
+use crate::vector::{Dot, Vector};
+
+/// The version of the agent's tables and of deltas.
+const FORMAT: u32 = 1;
+
+pub(crate) struct Replica {
+    db: Box<dyn Engine>,
+    dialect: Dialect,
+    config: Arc<Config>,
+    /// New for each connection, so that a restored or cloned database never reuses a dot.
+    pub(crate) origin: u64,
+    pub(crate) head: Head,
+    /// The head as stored, and a counter that reveals writes by anyone else.
+    stored: (Head, u64),
+    schema: Schema,
+    /// The replicated tables by id.
+    tables: BTreeMap<u64, Arc<Table>>,
+    pub(crate) catalog: Catalog,
+    fingerprint: String,
+    /// Whether the schema has been reconciled with `catalog`.
+    inspected: bool,
+    /// The open transaction, and its dot once it has made a change.
+    mode: Option<Mode>,
+    dot: Option<Dot>,
+    scan: audit::Scan,
+    /// By table, the highest id that arrived already withheld or deleted, and the DDL that skips it.
+    uninserted: BTreeMap<u64, (u64, String)>,
+    /// Outbox entries deleted since the last VACUUM.
+    drained: u64,
+    /// The number of keys with withheld rows, unless it has changed since it was counted.
+    conflict_count: Option<u64>,
+}
+
+/// The state that commits with every transaction.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Head {
+    format: u32,
+    /// `None` until the database has founded or joined a cluster.
+    pub(crate) lineage: Option<Lineage>,
+    pub(crate) vector: Vector,
+    /// Tombstones up to here may be missing, and up to `collected` this replica has deleted its own.
+    low_watermark: Vector,
+    collected: Vector,
+    /// The next low watermark, and when it was the vector.
+    checkpoint: (u64, Vector),
+    /// A summary of the schema: its dots, its epochs above zero, and the tables not replicated.
+    schema_dots: Vector,
+    epochs: BTreeMap<String, Epoch>,
+    skipped: BTreeSet<String>,
+    /// The vector of a delta whose schema change MySQL has committed in part.
+    pub(crate) migrating: Option<Vector>,
+    drifted: BTreeSet<String>,
+}
+
+/// Identifies a history. Databases of different lineages never merge: the lower rank must rejoin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Lineage {
+    /// The time and origin of the founding.
+    pub(crate) id: (u64, u64),
+    /// Raised by `adopt --as-source`.
+    pub(crate) priority: u64,
+    /// When it received its first row.
+    pub(crate) populated: Option<u64>,
+}
+
+/// What an operation changed.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Outcome {
+    /// The tables affected.
+    pub tables: BTreeSet<String>,
+    /// The file that holds the rows that were replaced.
+    pub saved: Option<std::path::PathBuf>,
+}
+
+impl Lineage {
+    pub(crate) fn rank(&self) -> impl Ord + use<> {
+        (self.priority, self.populated.map(Reverse), Reverse(self.id))
+    }
+}
+
+impl Head {
+    fn read(db: &mut dyn Engine, dialect: Dialect) -> Result<(Self, u64)> {
+        let (head, revision) = read_state::<Self>(db, dialect, "head")?;
+        head.check_format()?;
+        Ok((head, revision))
+    }
+
+    fn check_format(&self) -> Result<()> {
+        if self.format > FORMAT {
+            let message = format!(
+                "the replication data has format {}, from a newer agent",
+                self.format
+            );
+            return Err(Error::new(Code::Invalid, message).next("upgrade this agent"));
+        }
+        Ok(())
+    }
+
+    fn epoch(&self, table: &str) -> Epoch {
+        self.epochs.get(table).copied().unwrap_or_default()
+    }
+}
+
+impl Replica {
+    /// Connects and reads the state. Changes nothing.
+    pub(crate) fn open(config: Arc<Config>) -> Result<Self> {
+        let random =
+            getrandom::u64().map_err(|error| Error::new(Code::Other, error.to_string()))?;
+        let mut replica = Self {
+            db: engine::connect(&config.url)?,
+            dialect: config.url.dialect,
+            config,
+            origin: random >> 11,
+            head: Head::default(),
+            stored: Default::default(),
+            schema: Schema::new(),
+            tables: BTreeMap::new(),
+            catalog: Catalog::default(),
+            fingerprint: String::new(),
+            inspected: false,
+            mode: None,
+            dot: None,
+            scan: audit::Scan::default(),
+            uninserted: BTreeMap::new(),
+            drained: 0,
+            conflict_count: None,
+        };
+        replica.reload()?;
+        Ok(replica)
+    }
+
+    /// Makes sure that no other agent replicates this database, and that this one may apply.
+    pub(crate) fn claim(&mut self) -> Result<()> {
+        if !self.db.lock()? {
+            let message = format!(
+                "another running agent uses the same database, {}",
+                self.config.url
+            );
+            return Err(Error::new(Code::SameDatabase, message));
+        }
+        self.read_catalog()?;
+        self.transaction(Mode::Apply, |_| Ok(()))
+    }
+
+    /// Whether the outbox has entries. Fails if the database is no longer the one that was opened.
+    fn has_changes(&mut self) -> Result<bool> {
+        let (outbox, state) = (self.dialect.own("outbox"), self.dialect.own("state"));
+        let sql = format!(
+            "SELECT revision, (SELECT event FROM {outbox} LIMIT 1) FROM {state} WHERE name = 'head'"
+        );
+        match self.db.query(&sql, &[]).map(|rows| rows.concat()) {
+            Ok(row) if row.first() == Some(&self.stored.1.into()) => Ok(row[1] != Value::Null),
+            Err(error) if error.code != Code::Other => Err(error),
+            _ => Err(replaced()),
+        }
+    }
+
+    fn reload(&mut self) -> Result<()> {
+        (self.stored, self.schema) = Default::default();
+        if self.db.is_installed()? {
+            self.stored = Head::read(&mut *self.db, self.dialect)?;
+            self.schema = read_state(&mut *self.db, self.dialect, "schema")?.0;
+        }
+        self.head = self.stored.0.clone();
+        (self.inspected, self.conflict_count) = (false, None);
+        self.index_tables();
+        Ok(())
+    }
+
+    fn index_tables(&mut self) {
+        let tables = self.schema.values().filter_map(|entry| entry.replicated());
+        self.tables = tables
+            .map(|table| (table.id(), Arc::new(table.clone())))
+            .collect();
+    }
+
+    /// Runs `work` in a transaction. After a failure, the state is again what the database holds.
+    fn transaction<T>(
+        &mut self,
+        mode: Mode,
+        work: impl FnOnce(&mut Self) -> Result<T>,
+    ) -> Result<T> {
+        let result = self.begin(mode).and_then(|()| work(self));
+        let error = match result.and_then(|value| self.commit().map(|()| value)) {
+            Ok(value) => return Ok(value),
+            Err(error) if error.code == Code::Connection => return Err(error),
+            Err(error) => error,
+        };
+        if self.rollback().is_err() {
+            return Err(Error {
+                code: Code::Connection,
+                ..error
+            });
+        }
+        if let (Code::Drift, Some(table)) = (error.code, &error.table) {
+            self.head.drifted.insert(table.clone());
+            self.save_head()?;
+        }
+        Err(error)
+    }
+
+    fn begin(&mut self, mode: Mode) -> Result<()> {
+        (self.mode, self.dot) = (Some(mode), None);
+        self.db.batch(self.dialect.begin(mode))
+    }
+
+    fn commit(&mut self) -> Result<()> {
+        let before = self.stored.clone();
+        self.save_head()?;
+        self.mode = None;
+        self.db
+            .batch("COMMIT")
+            .inspect_err(|_| self.stored = before)
+    }
+
+    fn rollback(&mut self) -> Result<()> {
+        self.mode = None;
+        // SQLite may have rolled back by itself. A broken connection fails in `reload`.
+        let _ = self.db.batch("ROLLBACK");
+        let revision = self.stored.1;
+        if self.reload().is_ok() && self.stored.1 == revision {
+            Ok(())
+        } else {
+            Err(replaced())
+        }
+    }
+
+    fn save_head(&mut self) -> Result<()> {
+        if self.head == self.stored.0 {
+            return Ok(());
+        }
+        self.head.format = FORMAT;
+        let mut sql = self.dialect.sql(format!(
+            "UPDATE {} SET revision = revision + 1, content = ",
+            self.dialect.own("state")
+        ));
+        sql.bind(Value::blob(&serde_json::to_vec(&self.head)?));
+        if self.db.execute(
+            sql.push(" WHERE name = 'head' AND revision = ")
+                .bind(self.stored.1),
+        )? != 1
+        {
+            return Err(replaced());
+        }
+        self.stored = (self.head.clone(), self.stored.1 + 1);
+        Ok(())
+    }
+
+    fn save_schema(&mut self) -> Result<()> {
+        self.head.skipped.clear();
+        for (label, entry) in &self.schema {
+            self.head.schema_dots.insert(entry.dot);
+            if entry.epoch != Epoch::default() {
+                self.head.epochs.insert(label.clone(), entry.epoch);
+            }
+            if entry.table.is_some() && entry.replicated().is_none() {
+                self.head.skipped.insert(label.clone());
+            }
+        }
+        self.index_tables();
+        let mut sql = self.dialect.sql(format!(
+            "UPDATE {} SET content = ",
+            self.dialect.own("state")
+        ));
+        sql.bind(Value::blob(&serde_json::to_vec(&self.schema)?));
+        self.db
+            .execute(sql.push(" WHERE name = 'schema'"))
+            .map(drop)
+    }
+
+    /// Runs DDL, with the installation credentials where no transaction ties it to this connection.
+    /// MySQL has no transactional DDL, so there the open transaction commits and a new one begins.
+    fn ddl(&mut self, statements: &[String]) -> Result<()> {
+        if statements.is_empty() {
+            return Ok(());
+        }
+        if let Some(mode) = self.mode.filter(|_| self.dialect == Dialect::Mysql) {
+            self.commit()?;
+            self.ddl(statements)?;
+            return self.begin(mode);
+        }
+        let url = self
+            .config
+            .install_url
+            .as_ref()
+            .filter(|_| self.mode.is_none());
+        let mut installer = url.map(engine::connect).transpose()?;
+        let db = installer.as_mut().unwrap_or(&mut self.db);
+        statements
+            .iter()
+            .try_for_each(|statement| db.batch(statement))
+    }
+
+    /// The dot of the open transaction.
+    fn dot(&mut self) -> Dot {
+        let next = Dot {
+            origin: self.origin,
+            seq: self.head.vector.of(self.origin) + 1,
+        };
+        let dot = *self.dot.get_or_insert(next);
+        self.head.vector.insert(dot);
+        dot
+    }
+
+    fn stamp(&self, micros: u64) -> Stamp {
+        Stamp {
+            micros,
+            origin: self.origin,
+        }
+    }
+
+    fn spool(&self) -> Spool {
+        Spool::new(&self.config.directory)
+    }
+
+    /// The result of a query of any size.
+    fn spooled(&mut self, sql: &Sql) -> Result<Pages> {
+        let mut rows = self.spool();
+        self.db
+            .stream(&sql.text, &sql.params, &mut |row| rows.push(&row))?;
+        rows.pages()
+    }
+
+    /// The tables that refer to `parent`, each with the index of the foreign key.
+    fn children(&self, parent: &Table) -> Vec<(Arc<Table>, usize)> {
+        let label = parent.label();
+        let keys = self
+            .tables
+            .values()
+            .flat_map(|child| (0..child.foreign_keys.len()).map(move |index| (child, index)));
+        keys.filter(|(child, index)| child.foreign_keys[*index].parent == label)
+            .map(|(child, index)| (child.clone(), index))
+            .collect()
+    }
+
+    /// Groups items by table, leaving out those of tables that are not replicated.
+    fn by_table<T>(&self, items: Vec<(u64, T)>) -> Vec<(Arc<Table>, Vec<T>)> {
+        let groups = grouped(items).into_iter();
+        groups
+            .filter_map(|(id, items)| Some((self.tables.get(&id)?.clone(), items)))
+            .collect()
+    }
+}
+
+fn grouped<K: Ord, T>(items: impl IntoIterator<Item = (K, T)>) -> BTreeMap<K, Vec<T>> {
+    let mut groups = BTreeMap::<K, Vec<T>>::new();
+    for (key, item) in items {
+        groups.entry(key).or_default().push(item);
+    }
+    groups
+}
+
+fn read_state<T: Default + serde::de::DeserializeOwned>(
+    db: &mut dyn Engine,
+    dialect: Dialect,
+    name: &str,
+) -> Result<(T, u64)> {
+    let sql = format!(
+        "SELECT content, revision FROM {} WHERE name = '{name}'",
+        dialect.own("state")
+    );
+    match db.query(&sql, &[])?.first() {
+        Some(row) => Ok((serde_json::from_slice(row[0].bytes())?, row[1].number())),
+        None => Ok(Default::default()),
+    }
+}
+
+fn replaced() -> Error {
+    Error::new(
+        Code::Connection,
+        "the database was wiped, replaced, or written by another agent",
+    )
+}
+
+fn now_micros() -> u64 {
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,351 @@
+//! Reading and writing the application's rows, in pages of bounded size.
+
+use std::collections::BTreeMap;
+use std::io::{BufWriter, Seek, Write};
+use std::ops::Range;
+use std::path::PathBuf;
+
+use serde_json::json;
+
+use super::shadow::{Shadow, record_id};
+use super::{Replica, grouped};
+use crate::engine::{Dialect, Mode, Sql, joined};
+use crate::error::{Code, Error, Result};
+use crate::record::Record;
+use crate::schema::{Kind, Table};
+use crate::spool::PAGE_BYTES;
+use crate::value::{Key, Row, Value};
+use crate::vector::Dot;
+
+/// A statement is closed at this many parameters, well below every engine's limit.
+const PARAMS_MAX: usize = 4000;
+
+/// What the table and the shadow hold under one key.
+pub(super) struct Pair {
+    pub(super) row: Option<Row>,
+    pub(super) shadow: Shadow,
+}
+
+impl Pair {
+    pub(super) fn key(&self) -> &Key {
+        &self.shadow.record.key
+    }
+
+    pub(super) fn agrees(&self) -> bool {
+        if self.shadow.staged {
+            self.row.is_none()
+        } else {
+            self.shadow.record.matches(self.row.as_ref())
+        }
+    }
+
+    /// The columns that differ, or `None` if the row agrees. An empty list is a missing or extra row.
+    pub(super) fn drift(&self, table: &Table) -> Option<Vec<String>> {
+        if self.agrees() {
+            return None;
+        }
+        let (Some(row), Some(instance)) = (&self.row, self.shadow.record.visible()) else {
+            return Some(Vec::new());
+        };
+        // MySQL's binary JSON may print a number differently after parsing its own output.
+        let digitless = |value: Option<&Value>| {
+            value.map(|value| value.text().replace(|c: char| c.is_ascii_digit(), ""))
+        };
+        let differing = instance
+            .differences(row)
+            .filter_map(|id| table.stored().find(|column| column.id == id));
+        let names: Vec<_> = differing
+            .filter(|column| {
+                column.kind != Kind::Json
+                    || digitless(row.get(&column.id)) != digitless(instance.value(column.id))
+            })
+            .map(|column| column.name.clone())
+            .collect();
+        (!names.is_empty()).then_some(names)
+    }
+}
+
+/// Splits rows into statements of bounded size.
+pub(super) fn chunks(rows: &[Vec<Value>]) -> Vec<Range<usize>> {
+    let (mut chunks, mut start, mut size) = (Vec::new(), 0, 0);
+    for (index, row) in rows.iter().enumerate() {
+        let bytes: usize = row.iter().map(|value| value.bytes().len()).sum();
+        if index > start && (size + bytes > PAGE_BYTES || (index - start) * row.len() >= PARAMS_MAX)
+        {
+            chunks.push(start..index);
+            (start, size) = (index, 0);
+        }
+        size += bytes;
+    }
+    chunks.extend((start < rows.len()).then_some(start..rows.len()));
+    chunks
+}
+
+pub(super) fn row_json(table: &Table, row: &Row) -> serde_json::Value {
+    table
+        .stored()
+        .filter_map(|column| Some((column.name.clone(), row.get(&column.id)?.json())))
+        .collect()
+}
+
+impl Replica {
+    /// Passes what `read` finds for `items` to `each`, in smaller portions where it is too large.
+    pub(super) fn in_portions<I, T>(
+        &mut self,
+        mut items: &[I],
+        read: impl Fn(&mut Self, &[I]) -> Result<T>,
+        mut each: impl FnMut(&mut Self, T) -> Result<()>,
+    ) -> Result<()> {
+        let mut size = items.len();
+        while !items.is_empty() {
+            let (portion, rest) = items.split_at(size.min(items.len()));
+            match read(self, portion) {
+                Err(error) if error.code == Code::TooLarge && size > 1 => size = size.div_ceil(4),
+                found => {
+                    each(self, found?)?;
+                    items = rest;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The rows with exactly these keys; a collation may find others. An apply locks them.
+    pub(super) fn rows(&mut self, table: &Table, keys: &[Key]) -> Result<BTreeMap<Key, Row>> {
+        let (columns, key_columns): (Vec<_>, _) = (table.stored().collect(), table.key_columns());
+        if keys.iter().any(|key| key.len() != key_columns.len()) {
+            return Err(crate::codec::corrupt());
+        }
+        let mut sql = self.dialect.select(table, &columns);
+        sql.any_of(&key_columns, keys);
+        // SQLite allows NULL in a primary key.
+        if keys.iter().any(|key| key.contains(&Value::Null)) {
+            sql.push(&joined(&key_columns, "", |column| {
+                format!(" OR {} IS NULL", self.dialect.quote(&column.name))
+            }));
+        }
+        if self.mode == Some(Mode::Apply) {
+            sql.push(self.dialect.for_update());
+        }
+        let keyed = |values: Vec<Value>| {
+            let row: Row = columns.iter().map(|column| column.id).zip(values).collect();
+            let key: Key = key_columns
+                .iter()
+                .map(|column| row[&column.id].clone())
+                .collect();
+            if key.contains(&Value::Null) {
+                return Err(Error::new(Code::Unsupported, "a row has a NULL key")
+                    .next("give the row a key, or delete it"));
+            }
+            Ok((key, row))
+        };
+        self.db
+            .query(&sql.text, &sql.params)?
+            .into_iter()
+            .map(keyed)
+            .collect()
+    }
+
+    /// One pair for each of these distinct keys.
+    pub(super) fn pairs(&mut self, table: &Table, keys: &[Key]) -> Result<Vec<Pair>> {
+        let (mut rows, id) = (self.rows(table, keys)?, table.id());
+        let mut shadows = self.shadows(keys.iter().map(|key| record_id(id, key)))?;
+        let unknown = |key: &Key| Shadow {
+            dot: Dot::default(),
+            record: Record::new(key.clone()),
+            staged: false,
+        };
+        let pair = |key| Pair {
+            row: rows.remove(key),
+            shadow: shadows.remove(key).unwrap_or_else(|| unknown(key)),
+        };
+        Ok(keys.iter().map(pair).collect())
+    }
+
+    pub(super) fn count_rows(&mut self, table: &Table) -> Result<u64> {
+        let count = self.db.scalar(
+            &format!("SELECT COUNT(*) FROM {}", self.dialect.table(table)),
+            &[],
+        );
+        Ok(count.map_err(|error| error.table(&table.label()))?.number())
+    }
+
+    /// Deletes the rows with these keys, or all of them.
+    pub(super) fn delete_rows(&mut self, table: &Table, keys: Option<Vec<&Key>>) -> Result<()> {
+        let mut sql = self
+            .dialect
+            .sql(format!("DELETE FROM {}", self.dialect.table(table)));
+        match keys {
+            Some(keys) if keys.is_empty() => return Ok(()),
+            Some(keys) => drop(sql.push(" WHERE ").any_of(&table.key_columns(), keys)),
+            None => {}
+        }
+        self.check_triggers(&table.label())?;
+        self.db.execute(&sql).map(drop)
+    }
+
+    /// Writes numbered rows, and returns the numbers of those whose statement violated a constraint.
+    /// With `exist`, the rows are locked, so MySQL's upsert cannot hit another row through a second key.
+    pub(super) fn put_rows(
+        &mut self,
+        table: &Table,
+        rows: Vec<(usize, Row)>,
+        exist: bool,
+    ) -> Result<BTreeMap<usize, Error>> {
+        let dialect = self.dialect;
+        let mut rejected = BTreeMap::new();
+        let shape = |row: &Row| -> Vec<bool> {
+            table
+                .stored()
+                .map(|column| row.contains_key(&column.id))
+                .collect()
+        };
+        for rows in grouped(rows.into_iter().map(|row| (shape(&row.1), row))).into_values() {
+            self.check_triggers(&table.label())?;
+            let columns: Vec<_> = table
+                .stored()
+                .filter(|column| rows[0].1.contains_key(&column.id))
+                .collect();
+            let values: Vec<Vec<_>> = rows
+                .iter()
+                .map(|(_, row)| {
+                    columns
+                        .iter()
+                        .map(|column| row[&column.id].clone())
+                        .collect()
+                })
+                .collect();
+            let target = format!(
+                "INTO {} ({})",
+                dialect.table(table),
+                dialect.names(&columns)
+            );
+            for chunk in chunks(&values) {
+                let mut sql = dialect.sql(match dialect {
+                    Dialect::Mysql => format!("INSERT {target} "),
+                    Dialect::Postgres => format!("INSERT {target} OVERRIDING SYSTEM VALUE "),
+                    Dialect::Sqlite => format!("INSERT OR ABORT {target} "),
+                });
+                sql.rows(&values[chunk.clone()]);
+                if exist {
+                    let assignable = columns
+                        .iter()
+                        .filter(|column| !column.definition.ends_with("ALWAYS AS IDENTITY"));
+                    let names: Vec<_> = assignable
+                        .map(|column| dialect.quote(&column.name))
+                        .collect();
+                    sql.push(&dialect.upsert(&dialect.names(&table.key_columns()), &names));
+                }
+                if let Some(error) = self.attempt(&sql)? {
+                    rejected.extend(
+                        rows[chunk]
+                            .iter()
+                            .map(|(number, _)| (*number, error.clone())),
+                    );
+                }
+            }
+        }
+        Ok(rejected)
+    }
+
+    /// Runs a statement. A constraint violation is returned and leaves the transaction usable.
+    fn attempt(&mut self, sql: &Sql) -> Result<Option<Error>> {
+        let savepoint = self.dialect == Dialect::Postgres;
+        if savepoint {
+            self.db.batch("SAVEPOINT attempt")?;
+        }
+        let violation = match self.db.execute(sql) {
+            Err(error) if error.code != Code::Constraint => return Err(error),
+            result => result.err(),
+        };
+        if savepoint {
+            self.db.batch(if violation.is_some() {
+                "ROLLBACK TO attempt; RELEASE attempt"
+            } else {
+                "RELEASE attempt"
+            })?;
+        }
+        Ok(violation)
+    }
+
+    pub(super) fn check_triggers(&self, label: &str) -> Result<()> {
+        match self
+            .catalog
+            .tables
+            .get(label)
+            .and_then(|local| self.db.unguarded_trigger(local))
+        {
+            Some(name) => Err(Error::new(
+                Code::Trigger,
+                format!("trigger {name} would fire again for replicated rows"),
+            )
+            .table(label)),
+            None => Ok(()),
+        }
+    }
+
+    /// Saves the triggers, the withheld rows and optionally all rows of tables to a private JSON Lines file.
+    /// The file is named after its content, so a retry does not add another.
+    pub(super) fn save_tables<'l>(
+        &mut self,
+        labels: impl IntoIterator<Item = &'l String>,
+        with_rows: bool,
+    ) -> Result<Option<PathBuf>> {
+        let mut file = BufWriter::new(tempfile::NamedTempFile::new_in(&self.config.directory)?);
+        let mut hasher = blake3::Hasher::new();
+        for label in labels {
+            let mut line = |field: &str, value: serde_json::Value| -> Result<()> {
+                let line = format!("{}\n", json!({ "table": label, field: value }));
+                hasher.update(line.as_bytes());
+                Ok(file.write_all(line.as_bytes())?)
+            };
+            if let Some(local) = self.catalog.tables.get(label).filter(|_| with_rows) {
+                local
+                    .app_triggers()
+                    .try_for_each(|(_, sql)| line("trigger", json!(sql)))?;
+                let columns: Vec<_> = local.table.stored().collect();
+                let sql = self.dialect.select(&local.table, &columns).text + "1=1";
+                self.db.stream(&sql, &[], &mut |values| {
+                    line(
+                        "row",
+                        columns
+                            .iter()
+                            .zip(values)
+                            .map(|(column, value)| (&column.name, value.json()))
+                            .collect(),
+                    )
+                })?;
+            }
+            if let Some(table) = self
+                .schema
+                .get(label)
+                .and_then(|entry| entry.replicated())
+                .cloned()
+            {
+                self.records(table.id(), None, "", |record| {
+                    let mut withheld = record
+                        .instances
+                        .iter()
+                        .filter(|instance| instance.withheld.is_some());
+                    withheld.try_for_each(|instance| {
+                        line("withheld", row_json(&table, &instance.row()))
+                    })
+                })?;
+            }
+        }
+        if file.stream_position()? == 0 {
+            return Ok(None);
+        }
+        let file = file.into_inner().map_err(|error| error.into_error())?;
+        let path = self
+            .config
+            .directory
+            .join(format!("rows-{}.jsonl", &hasher.finalize().to_hex()[..16]));
+        file.persist(&path)
+            .map_err(|error| error.error)?
+            .sync_all()?;
+        std::fs::File::open(&self.config.directory)?.sync_all()?;
+        tracing::info!(file = %path.display(), "saved rows before replacing them");
+        Ok(Some(path))
+    }
+}

@@ -1,0 +1,130 @@
+//! Periodic work: the id stride and garbage collection.
+
+use super::shadow::TOMBSTONE;
+use super::{Replica, now_micros};
+use crate::ID_STRIDE;
+use crate::engine::{Dialect, Mode};
+use crate::error::{Code, Error, Result};
+use crate::vector::Vector;
+
+/// The ids that a new writer leaves unused, per unit of its offset.
+const ID_GAP: u64 = 1000;
+/// Every poll scans PostgreSQL's dead outbox entries, and autovacuum comes once a minute at best.
+const VACUUM_AFTER: u64 = 2000;
+
+impl Replica {
+    /// Sets the id stride. Returns whether it is in force, and what the operator should know.
+    pub(crate) fn keep_ids_apart(&mut self, offset: Option<u32>) -> Result<(bool, Option<Error>)> {
+        let problem = |cause: &str| {
+            Error::new(
+                Code::Ids,
+                format!("generated ids may collide with other nodes': {cause}"),
+            )
+        };
+        let Some(offset) = offset else {
+            return Ok((
+                false,
+                Some(
+                    problem(&format!("this node has none of the {ID_STRIDE} id offsets"))
+                        .next("remove unused nodes"),
+                ),
+            ));
+        };
+        let tables: Vec<_> = self.tables.values().map(|table| &**table).collect();
+        let Some(statements) = self.db.stride(&tables, ID_STRIDE, offset)? else {
+            let (cause, next) = match self.dialect {
+                Dialect::Mysql => (
+                    "something else changes auto_increment_offset",
+                    "run one database server per node",
+                ),
+                Dialect::Postgres => (
+                    "a sequence has its own increment",
+                    "keep a majority of nodes up; writes are refused without one",
+                ),
+                Dialect::Sqlite if self.config.writes_anywhere => (
+                    "SQLite has no id stride",
+                    "set [database] writes = \"preferred\"",
+                ),
+                Dialect::Sqlite => return Ok((false, None)),
+            };
+            return Ok((false, Some(problem(cause).next(next))));
+        };
+        match self.ddl(&statements) {
+            Err(error) if error.code == Code::Privilege => {
+                return Ok((false, Some(problem(&error.message).next(error.next))));
+            }
+            other => other?,
+        }
+        let stale = (self.db.unstrided_connections()? > 0).then(|| {
+            problem("some connections were opened before the id stride was set").next(format!(
+                "restart the application, and put auto_increment_increment={ID_STRIDE} and auto_increment_offset={offset} in this server's my.cnf"
+            ))
+        });
+        Ok((true, stale))
+    }
+
+    /// A token may still carry the id of a row that never reached this table.
+    pub(crate) fn avoid_withheld_ids(&mut self) -> Result<()> {
+        for (table, (id, ddl)) in self.uninserted.clone() {
+            if let Some(table) = self.tables.get(&table)
+                && self.db.last_id(table)? < id
+            {
+                self.ddl(&[ddl])?;
+            }
+            self.uninserted.remove(&table);
+        }
+        Ok(())
+    }
+
+    /// Jumps over the ids that a failed writer may have used for commits that have not arrived.
+    pub(crate) fn skip_ids(&mut self, offset: u32) -> Result<()> {
+        for table in self.tables.clone().values() {
+            for column in table.stored().filter(|column| column.auto) {
+                let statements = self
+                    .db
+                    .skip_ids(table, column, ID_GAP * u64::from(offset))?;
+                self.ddl(&statements)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the tombstones that are old enough and causally stable. `others` has the vector of
+    /// every other node, or is `None` if one is unknown.
+    pub(crate) fn collect_garbage(&mut self, others: Option<Vec<Vector>>) -> Result<()> {
+        if self.dialect == Dialect::Postgres && self.drained >= VACUUM_AFTER {
+            // Truncation takes a lock that blocks the application, so it is kept for large backlogs.
+            let truncate = std::mem::take(&mut self.drained) > 10 * VACUUM_AFTER;
+            self.db.batch(&format!(
+                "VACUUM (SKIP_LOCKED, TRUNCATE {truncate}) {}",
+                self.dialect.own("outbox")
+            ))?;
+        }
+        let (since, checkpoint) = self.head.checkpoint.clone();
+        let stable = |other: &Vector| other.covers(&checkpoint) && self.head.vector.covers(other);
+        let old =
+            u128::from(now_micros().saturating_sub(since)) >= self.config.tombstone_age.as_micros();
+        if !old || !others.is_some_and(|others| others.iter().all(stable)) {
+            return Ok(());
+        }
+        self.transaction(Mode::Capture, |this| {
+            for dot in checkpoint
+                .dots()
+                .filter(|dot| !this.head.collected.contains(*dot))
+            {
+                let mut sql = this.dialect.sql(format!(
+                    "DELETE FROM {} WHERE state = {TOMBSTONE} AND origin = ",
+                    this.dialect.own("shadow")
+                ));
+                sql.bind(dot.origin)
+                    .push(" AND seq > ")
+                    .bind(this.head.collected.of(dot.origin));
+                this.db.execute(sql.push(" AND seq <= ").bind(dot.seq))?;
+            }
+            this.head.low_watermark.join(&checkpoint);
+            this.head.collected = checkpoint;
+            this.head.checkpoint = (now_micros(), this.head.vector.clone());
+            Ok(())
+        })
+    }
+}

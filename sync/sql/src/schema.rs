@@ -1,0 +1,324 @@
+//! The structure of tables, and which changes to it other nodes can follow.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::value::{Key, hash};
+use crate::vector::Dot;
+
+/// Starts the name of everything that the agent creates in a database.
+pub(crate) const PREFIX: &str = "_basic_agent";
+
+/// The replicated schema, by table label.
+pub(crate) type Schema = BTreeMap<String, Entry>;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    pub(crate) epoch: Epoch,
+    pub(crate) dot: Dot,
+    /// As this node's catalog shows it; `None` once dropped.
+    pub(crate) table: Option<Table>,
+    /// The last known [`Local::storage`].
+    pub(crate) storage: String,
+}
+
+/// A table of a higher epoch replaces the table on other nodes, rows included.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Epoch(u64, u64);
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Table {
+    /// The PostgreSQL schema, unless it is `public`.
+    pub(crate) namespace: Option<String>,
+    pub(crate) name: String,
+    pub(crate) columns: Vec<Column>,
+    /// The primary key, or else a unique key without nullable columns.
+    pub(crate) key: Vec<String>,
+    pub(crate) parts: Vec<Part>,
+    pub(crate) uniques: Vec<Unique>,
+    pub(crate) foreign_keys: Vec<ForeignKey>,
+    pub(crate) options: String,
+    /// PostgreSQL: the owner if it is not the agent's user, `(role, privilege)` pairs and extensions.
+    pub(crate) owner: Option<String>,
+    pub(crate) grants: Vec<(String, String)>,
+    pub(crate) extensions: Vec<String>,
+    /// Why the rows are not replicated.
+    pub(crate) skip: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Column {
+    /// A hash of the name.
+    pub(crate) id: u32,
+    pub(crate) name: String,
+    pub(crate) kind: Kind,
+    pub(crate) data_type: String,
+    /// What follows the name in CREATE TABLE. On PostgreSQL, without the default and NOT NULL.
+    pub(crate) definition: String,
+    pub(crate) nullable: bool,
+    pub(crate) default: Option<String>,
+    /// The database computes it, so it is neither read nor written.
+    pub(crate) computed: bool,
+    /// The database generates ids for it.
+    pub(crate) auto: bool,
+    /// PostgreSQL: the schema and name of its sequence, and of its enum type with the labels.
+    pub(crate) sequence: Option<(String, String)>,
+    pub(crate) labels: Option<(String, String, Vec<String>)>,
+}
+
+/// How a column is read and written without loss.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Kind {
+    Int,
+    Real,
+    #[default]
+    Text,
+    Blob,
+    /// The rest are MySQL's. This one is cast to text: dates, UUIDs and addresses.
+    Printed,
+    Timestamp,
+    Decimal,
+    Bit,
+    Enum,
+    Json,
+}
+
+/// An index or a constraint.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Part {
+    pub(crate) name: String,
+    pub(crate) kind: PartKind,
+    pub(crate) definition: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum PartKind {
+    Index,
+    UniqueIndex,
+    Constraint,
+    ForeignKey,
+}
+
+/// A unique key as SQL expressions. Only those from the local catalog are ever executed.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Unique {
+    pub(crate) terms: Vec<String>,
+    pub(crate) predicate: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ForeignKey {
+    pub(crate) columns: Vec<String>,
+    pub(crate) parent: String,
+    pub(crate) parent_columns: Vec<String>,
+    /// Its cascades change rows without firing triggers, as on MySQL.
+    #[serde(default)]
+    pub(crate) silent: bool,
+}
+
+/// What the local database contains.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Catalog {
+    pub(crate) tables: BTreeMap<String, Local>,
+    /// Views, routines, triggers and sequences, which are not replicated.
+    pub(crate) objects: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+pub(crate) struct Local {
+    pub(crate) table: Table,
+    /// Changes when the table is truncated or rewritten.
+    pub(crate) storage: String,
+    /// The agent's and the application's triggers: name and CREATE statement.
+    pub(crate) triggers: Vec<(String, String)>,
+}
+
+pub(crate) fn table_id(label: &str) -> u64 {
+    u64::from_be_bytes(hash(label.as_bytes())) >> 16
+}
+
+impl Epoch {
+    /// Of two concurrent successors, the earlier wins.
+    pub(crate) fn next(self, micros: u64) -> Self {
+        Self(self.0.saturating_add(1), u64::MAX - micros)
+    }
+}
+
+impl Entry {
+    pub(crate) fn replicated(&self) -> Option<&Table> {
+        self.table.as_ref().filter(|table| table.skip.is_none())
+    }
+}
+
+impl Catalog {
+    pub(crate) fn insert(&mut self, mut local: Local) {
+        let table = &mut local.table;
+        let mut ids = BTreeSet::new();
+        for column in &mut table.columns {
+            column.id = u32::from_be_bytes(hash(column.name.as_bytes()));
+            if !ids.insert(column.id) {
+                table.skip = Some(format!(
+                    "the name of column {} has the same hash as another",
+                    column.name
+                ));
+            }
+        }
+        if table.key.is_empty() || table.key_columns().len() != table.key.len() {
+            let reason = "it has no primary key and no unique key of stored NOT NULL columns";
+            table.skip.get_or_insert_with(|| reason.to_owned());
+        }
+        self.objects.extend(
+            local
+                .app_triggers()
+                .map(|(name, _)| format!("trigger {name}")),
+        );
+        self.tables.insert(local.table.label(), local);
+    }
+}
+
+impl Local {
+    pub(crate) fn app_triggers(&self) -> impl Iterator<Item = &(String, String)> {
+        self.triggers
+            .iter()
+            .filter(|(name, _)| !name.starts_with(PREFIX))
+    }
+
+    pub(crate) fn is_captured(&self) -> bool {
+        let exists = |event| {
+            self.triggers
+                .iter()
+                .any(|(name, _)| *name == self.table.trigger(event))
+        };
+        ["insert", "update", "delete"].into_iter().all(exists)
+    }
+}
+
+impl Table {
+    /// The name that users see and exclude.
+    pub(crate) fn label(&self) -> String {
+        match &self.namespace {
+            Some(namespace) => format!("{namespace}.{}", self.name),
+            None => self.name.clone(),
+        }
+    }
+
+    pub(crate) fn id(&self) -> u64 {
+        table_id(&self.label())
+    }
+
+    pub(crate) fn trigger(&self, event: &str) -> String {
+        format!("{PREFIX}_{:012x}_{event}", self.id())
+    }
+
+    pub(crate) fn column(&self, name: &str) -> Option<&Column> {
+        self.columns.iter().find(|column| column.name == name)
+    }
+
+    pub(crate) fn stored(&self) -> impl Iterator<Item = &Column> {
+        self.columns.iter().filter(|column| !column.computed)
+    }
+
+    /// Finds a stored column the way that a definition names it, which may be in another case.
+    pub(crate) fn resolve(&self, name: &str) -> Option<&Column> {
+        let similar = || {
+            self.stored()
+                .find(|column| column.name.eq_ignore_ascii_case(name))
+        };
+        self.column(name)
+            .or_else(similar)
+            .filter(|column| !column.computed)
+    }
+
+    /// The stored columns with these names, or none if any is missing.
+    pub(crate) fn named(&self, names: &[String]) -> Vec<&Column> {
+        let columns: Option<_> = names.iter().map(|name| self.resolve(name)).collect();
+        columns.unwrap_or_default()
+    }
+
+    pub(crate) fn key_columns(&self) -> Vec<&Column> {
+        self.named(&self.key)
+    }
+
+    /// Uses these unique columns as the key, unless there is one already or they allow NULL.
+    pub(crate) fn offer_key(&mut self, names: Vec<String>) {
+        let columns = self.named(&names);
+        if self.key.is_empty()
+            && !columns.is_empty()
+            && columns.iter().all(|column| !column.nullable)
+        {
+            self.key = names;
+        }
+    }
+
+    pub(crate) fn key_json(&self, key: &Key) -> serde_json::Value {
+        self.key
+            .iter()
+            .cloned()
+            .zip(key.iter().map(|value| value.json()))
+            .collect()
+    }
+
+    pub(crate) fn cascades_updates(&self) -> bool {
+        self.parts
+            .iter()
+            .any(|part| part.definition.contains("ON UPDATE CASCADE"))
+    }
+
+    /// Compares by name, because engines may reword a definition that they are given.
+    pub(crate) fn has_part(&self, part: &Part) -> bool {
+        self.parts
+            .iter()
+            .any(|own| own.name == part.name && own.kind == part.kind)
+    }
+
+    /// Why this table cannot become `next` by additions, new defaults and dropped plain indexes.
+    pub(crate) fn obstacle(&self, next: &Self) -> Option<String> {
+        for old in &self.columns {
+            let name = &old.name;
+            match next.column(name) {
+                None => return Some(format!("column {name} was dropped or renamed")),
+                Some(new) if (&new.data_type, new.computed) != (&old.data_type, old.computed) => {
+                    return Some(format!(
+                        "column {name} changed from {} to {}",
+                        old.data_type, new.data_type
+                    ));
+                }
+                Some(_) => {}
+            }
+        }
+        if self.key != next.key {
+            return Some("its key changed".to_owned());
+        }
+        let lost = self
+            .parts
+            .iter()
+            .find(|part| part.kind != PartKind::Index && !next.has_part(part));
+        lost.map(|part| format!("constraint {} was dropped or renamed", part.name))
+    }
+
+    /// Adds what a concurrent change has added. With `prefer_other`, its defaults win too.
+    pub(crate) fn union(&mut self, other: &Self, prefer_other: bool) {
+        for column in &other.columns {
+            match self.columns.iter_mut().find(|own| own.name == column.name) {
+                None => self.columns.push(column.clone()),
+                Some(own) => {
+                    let differs =
+                        (own.nullable, &own.default) != (column.nullable, &column.default);
+                    if prefer_other && differs && own.data_type == column.data_type {
+                        own.clone_from(column);
+                    }
+                }
+            }
+        }
+        for part in &other.parts {
+            if !self.has_part(part) {
+                self.parts.push(part.clone());
+            }
+        }
+    }
+}
