@@ -25,6 +25,8 @@ pub(super) const FRAME_HEAD_BYTES: usize = 9;
 pub(super) const CONTENT_MAX: usize = 4 * 1024 * 1024;
 /// Largest body: what cannot be compressed grows a little, and a seal is 16 bytes.
 pub(super) const BODY_MAX: usize = CONTENT_MAX + 64 * 1024;
+/// Starts the zstd skippable frame that wraps a chunk of the attachment. Its length follows.
+pub(super) const ATTACHMENT: [u8; 4] = 0x184D_2A50_u32.to_le_bytes();
 pub(super) type Checksum = [u8; CHECKSUM_BYTES];
 
 /// What a frame holds.
@@ -162,11 +164,29 @@ impl Frame {
         &self.packed
     }
 
+    /// The chunk of the backup's attachment that this frame carries, if any.
+    ///
+    /// # Errors
+    /// [`BackupError::Content`].
+    pub fn attachment(&self) -> Result<Option<Vec<u8>>, BackupError> {
+        let chunk = self.packed.get(8..).filter(|_| self.is_attachment());
+        chunk.map(|chunk| self.unpack(chunk)).transpose()
+    }
+
+    /// Whether this frame carries a chunk of the attachment.
+    pub fn is_attachment(&self) -> bool {
+        self.packed.starts_with(&ATTACHMENT)
+    }
+
     /// The content.
     pub(super) fn content(&self) -> Result<Vec<u8>, BackupError> {
+        self.unpack(&self.packed)
+    }
+
+    fn unpack(&self, packed: &[u8]) -> Result<Vec<u8>, BackupError> {
         let number = self.number;
         // What a frame says of its size is not believed: it is unpacked into so much and no more.
-        zstd::bulk::decompress(&self.packed, CONTENT_MAX).map_err(|error| BackupError::Content {
+        zstd::bulk::decompress(packed, CONTENT_MAX).map_err(|error| BackupError::Content {
             frame: number,
             detail: format!("it cannot be unpacked into {CONTENT_MAX} bytes: {error}"),
         })

@@ -57,6 +57,10 @@
 //! then those of the claim, then one end, and nothing after it. Writes of one origin ascend, as
 //! long as no later pass brings more of them.
 //!
+//! An **attachment** carries the rows of the application's database. It is split over frames of kind
+//! 2 that follow the manifest. The body of each is a zstd skippable frame (RFC 8878, 3.1.2) around
+//! one compressed chunk, so a reader that does not know attachments sees a frame without writes.
+//!
 //! **Sealing** is STREAM (Hoang, Reyhanitabar, Rogaway, Vizár: "Online Authenticated-Encryption
 //! and its Nonce-Reuse Misuse-Resistance", 2015): the nonce of a frame is the prefix (19), its
 //! number (4) and 1 for the end, else 0 (1); associated data are the header's checksum and the

@@ -3,8 +3,8 @@
 use bytes::{Bytes, BytesMut};
 
 use super::frame::{
-    CHECKSUM_BYTES, Chain, HEAD_BYTES, HEADER_BYTES, Kind, MAGIC, PREFIX_AT, PREFIX_BYTES, VERSION,
-    frame_head,
+    ATTACHMENT, CHECKSUM_BYTES, Chain, HEAD_BYTES, HEADER_BYTES, Kind, MAGIC, PREFIX_AT,
+    PREFIX_BYTES, VERSION, frame_head,
 };
 use super::key::CHECK_BYTES;
 use super::{BackupError, BackupKey};
@@ -72,6 +72,16 @@ impl Sealer {
         bytes.extend_from_slice(&checksum);
         self.chain.advance(checksum)?;
         Ok(bytes.freeze())
+    }
+
+    /// The bytes of the next frame, with a chunk of the attachment.
+    pub(super) fn attachment(&mut self, chunk: &[u8]) -> Result<Bytes, BackupError> {
+        let packed = zstd::bulk::compress(chunk, LEVEL).map_err(|_| BackupError::TooLong)?;
+        let length = u32::try_from(packed.len()).map_err(|_| BackupError::TooLong)?;
+        self.frame(
+            Kind::Writes,
+            &[&ATTACHMENT[..], &length.to_le_bytes(), &packed].concat(),
+        )
     }
 
     /// The bytes of the next frame, with a content of at most 4 MiB.

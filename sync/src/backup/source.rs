@@ -1,6 +1,7 @@
 //! Making a backup of a store that goes on being written.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::io::{self, Read};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -144,6 +145,25 @@ impl Backup {
             }
             self.read(now_ms)?;
         }
+    }
+
+    /// Adds the next chunk of an attachment, and returns the next bytes of the backup, or `None` at the
+    /// attachment's end. All of it must be added before the first [`Backup::next_bytes`].
+    ///
+    /// # Errors
+    /// If the attachment cannot be read.
+    pub fn attach(&mut self, attachment: &mut impl Read) -> io::Result<Option<Bytes>> {
+        let mut chunk = Vec::new();
+        if attachment
+            .take(CONTENT_BYTES as u64)
+            .read_to_end(&mut chunk)?
+            == 0
+        {
+            return Ok(None);
+        }
+        self.ready
+            .push_back(self.sealer.attachment(&chunk).map_err(io::Error::other)?);
+        Ok(self.ready.pop_front())
     }
 
     /// Reads so many writes at once, so that a few make many portions.
