@@ -19,6 +19,7 @@ use std::time::{Duration, Instant, SystemTime};
 use basic_balancer::probe::{Probe, ProbeHandle};
 use basic_balancer::{Balancer, Proxy, RunningProxy, ServerTls, Target};
 use basic_membership::{AnnouncedState, Cluster, Identity};
+use basic_sql::Database;
 use basic_sync::net::Handle;
 use basic_sync::storage::JournaledStorage;
 use tokio::net::TcpListener;
@@ -42,7 +43,7 @@ use crate::wiring::clock::ClockGuard;
 use crate::wiring::relay::Relay;
 use crate::wiring::scrub::Scrub;
 use crate::wiring::targets::Targets;
-use crate::wiring::{health, namesake, peers, readiness, routing, settings};
+use crate::wiring::{database, health, namesake, peers, readiness, routing, settings};
 
 /// Memory for pages of the store.
 const STORE_CACHE_BYTES: usize = 32 * 1024 * 1024;
@@ -203,6 +204,7 @@ struct Agent {
     cluster: Cluster,
     replica: Handle,
     records: Records,
+    database: Option<Database>,
     events: Events,
     proxy: RunningProxy,
     probe: ProbeHandle,
@@ -246,6 +248,12 @@ impl Agent {
         let incoming_gossip = routes.serve(Protocol::Gossip, INCOMING_WAITING);
         let incoming_app = routes.serve(Protocol::App, INCOMING_APP_WAITING);
         let incoming_join = routes.serve(Protocol::Join, INCOMING_WAITING);
+        let database = database::settings(&config, node.as_str()).map(|settings| {
+            (
+                settings,
+                routes.serve(Protocol::Database, INCOMING_APP_WAITING),
+            )
+        });
         let peer_statistics = Arc::new(peer_port::Statistics::default());
 
         let replication_connector = Arc::new(peers::ReplicationConnector::new(connector.clone()));
@@ -350,9 +358,21 @@ impl Agent {
             "probes of servers without an agent",
             servers::prober::run(registry.clone(), cluster.clone(), settings::pace(&config)),
         );
+        let (database, replicating) = database
+            .map(|(settings, incoming)| {
+                database::open(
+                    settings,
+                    connector.clone(),
+                    incoming,
+                    cluster.clone(),
+                    replica.clone(),
+                    records.clone(),
+                )
+            })
+            .unzip();
         tasks.spawn(
             "endpoints",
-            routing::feed_balancer(
+            routing::feed_serving(
                 cluster.clone(),
                 registry.clone(),
                 balancer.clone(),
@@ -363,6 +383,7 @@ impl Agent {
                     connector,
                     tokio::runtime::Handle::current(),
                 ),
+                database.clone(),
             ),
         );
         tasks.spawn(
@@ -377,7 +398,12 @@ impl Agent {
         );
         // Before there is anybody to send requests to, clients wait in the kernel's queue.
         readiness::discover(&config, advertised, &cluster, &replica).await;
-        let proxy = proxy.run()?;
+        if let Some(replicating) = replicating {
+            tasks.spawn("database", replicating);
+        }
+        let proxy = database::gate(proxy, database.as_ref(), &config)
+            .await
+            .run()?;
 
         let operations = Operations::new(
             cluster.clone(),
@@ -395,7 +421,7 @@ impl Agent {
         let (sync_tasks, carrying_out) =
             SyncTasks::open(&config, cluster.clone(), replica.clone(), records.clone())?;
         tasks.spawn("sync tasks", carrying_out);
-        let api_state = Api::new(api::Parts {
+        let parts = api::Parts {
             config: config.clone(),
             cluster: cluster.clone(),
             replica: replica.clone(),
@@ -416,7 +442,8 @@ impl Agent {
             stop,
             began,
             transfers: api::transfers(),
-        });
+        };
+        let api_state = Api::with_database(parts, database.clone());
         tasks.spawn(API_TASK, api::serve(api, api_state, closed));
         info!(%node, cluster = %config.node.cluster, peer = %advertised, api = %api_address, proxy = %proxy.local_addr(), "started");
         Ok(Self {
@@ -424,6 +451,7 @@ impl Agent {
             cluster,
             replica,
             records,
+            database,
             events,
             proxy,
             probe,
@@ -438,10 +466,14 @@ impl Agent {
     fn activation(&self) -> impl Future<Output = ()> + use<> {
         let cluster = self.cluster.clone();
         let replica = self.replica.clone();
+        let database = self.database.clone();
         let began = self.began;
         async move {
             announce(&cluster, AnnouncedState::CatchingUp).await;
             readiness::caught_up(&cluster, &replica).await;
+            if let Some(database) = database {
+                database.started().await;
+            }
             announce(&cluster, AnnouncedState::Active).await;
             info!(took_ms = began.elapsed().as_millis(), "ready");
         }
@@ -474,6 +506,9 @@ impl Agent {
                 requests = drained.cut,
                 "requests were cut off: they took too long to end"
             );
+        }
+        if let Some(database) = &self.database {
+            database.flush().await;
         }
         self.replica.end_writes();
         if !self.replica.flush(FLUSH_MAX).await {

@@ -36,6 +36,7 @@ use tracing::{error, info, warn};
 
 use super::Api;
 use super::data;
+use super::database::Admin;
 use super::extract::Params;
 use super::members::rfc3339;
 use super::operations::{BODY_MAX, actor, decode, words_of};
@@ -138,8 +139,13 @@ struct Restored {
 pub(super) async fn backup(
     State(api): State<Api>,
     Params(query): Params<BackupQuery>,
+    Extension(client): Extension<ClientAddress>,
 ) -> Result<Response, Problem> {
     let permit = transfer(&api.transfers)?;
+    let mut rows = None;
+    if api.database().is_some() && query.collections.is_none() {
+        rows = Some(Admin::new(&api, client)?.database.backup().await?);
+    }
     let about = About {
         cluster: api.config.node.cluster.to_string(),
         node: api.cluster.identity().id.to_string(),
@@ -160,7 +166,7 @@ pub(super) async fn backup(
             "attachment; filename=\"basic-agent.backup\"",
         ),
     ];
-    Ok((headers, Body::from_stream(pieces(backup, permit))).into_response())
+    Ok((headers, Body::from_stream(pieces(backup, rows, permit))).into_response())
 }
 
 fn collections(text: &str) -> Result<BTreeSet<Collection>, Problem> {
@@ -172,7 +178,7 @@ fn collections(text: &str) -> Result<BTreeSet<Collection>, Problem> {
 }
 
 /// One of the places there are.
-fn transfer(transfers: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, Problem> {
+pub(super) fn transfer(transfers: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, Problem> {
     transfers.clone().try_acquire_owned().map_err(|_| {
         let detail = format!("{TRANSFERS_MAX} backups or restores are under way on this node");
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)
@@ -183,25 +189,29 @@ fn transfer(transfers: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, Problem>
 /// The backup as it is asked for. One that fails is cut off, which its reader cannot take for its end.
 fn pieces(
     backup: Backup,
+    rows: Option<impl io::Read + Send + 'static>,
     permit: OwnedSemaphorePermit,
 ) -> impl Stream<Item = Result<Bytes, io::Error>> {
-    stream::unfold(Some((backup, permit)), |state| async {
-        let (mut backup, permit) = state?;
+    stream::unfold(Some((backup, rows, permit)), |state| async {
+        let (mut backup, mut rows, permit) = state?;
         let read = tokio::task::spawn_blocking(move || {
-            let bytes = backup.next_bytes(now_ms());
-            (bytes, backup)
+            let bytes = match rows.as_mut().map(|rows| backup.attach(rows)) {
+                None | Some(Ok(None)) => backup.next_bytes(now_ms()).map_err(broken_off),
+                Some(attached) => attached,
+            };
+            (bytes, backup, rows)
         });
-        let (bytes, backup) = match read.await {
+        let (bytes, backup, rows) = match read.await {
             Ok(read) => read,
             Err(panicked) => return Some((Err(io::Error::other(panicked)), None)),
         };
         match bytes {
-            Ok(Some(bytes)) => Some((Ok(bytes), Some((backup, permit)))),
+            Ok(Some(bytes)) => Some((Ok(bytes), Some((backup, rows, permit)))),
             Ok(None) => {
                 info!(writes = backup.totals().writes, "a backup was taken");
                 None
             }
-            Err(failed) => Some((Err(broken_off(failed)), None)),
+            Err(failed) => Some((Err(failed), None)),
         }
     })
 }

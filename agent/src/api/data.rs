@@ -423,7 +423,7 @@ pub(super) fn writable(collection: &str) -> Result<(), Problem> {
         Some(System::Proxy) => "change the strategy by `basic-agent strategy NAME`",
         Some(System::Keys) => "change keys by `basic-agent keys rotate|retire`",
         Some(System::Tasks | System::TaskData) => "give the agent a task by POST /v1/sync/tasks",
-        Some(System::Audit | System::Probes | System::Probers) => {
+        Some(System::Audit | System::Probes | System::Probers | System::Database) => {
             "there is no need to: the agents write it themselves"
         }
         None => "choose a name that does not begin with \"agent.\"",

@@ -10,6 +10,7 @@ mod author;
 mod backup;
 mod batch;
 mod data;
+mod database;
 mod events;
 mod exported;
 mod extract;
@@ -45,6 +46,7 @@ use basic_balancer::Balancer;
 use basic_balancer::metrics::ProxyMetrics;
 use basic_balancer::probe::AppHealth;
 use basic_membership::Cluster;
+use basic_sql::Database;
 use basic_sync::net::Handle;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
@@ -120,13 +122,26 @@ pub struct Api(Arc<Shared>);
 struct Shared {
     parts: Parts,
     watches: room::Watches,
+    database: Option<Database>,
 }
 
 impl Api {
     /// Around the parts of a running agent.
     pub fn new(parts: Parts) -> Self {
+        Self::with_database(parts, None)
+    }
+
+    pub(crate) fn with_database(parts: Parts, database: Option<Database>) -> Self {
         let watches = room::Watches::new(parts.config.api.watches_max.into());
-        Self(Arc::new(Shared { parts, watches }))
+        Self(Arc::new(Shared {
+            parts,
+            watches,
+            database,
+        }))
+    }
+
+    fn database(&self) -> Option<&Database> {
+        self.0.database.as_ref()
     }
 
     fn watches(&self) -> &room::Watches {
@@ -201,6 +216,7 @@ fn routes(api: Api) -> Router {
             get(verify::progress).post(verify::verify),
         )
         .route("/v1/sync/repair", post(verify::repair))
+        .merge(database::routes())
         .fallback(problem::no_such_path)
         .method_not_allowed_fallback(problem::no_such_method)
         .with_state(api)

@@ -11,7 +11,7 @@ use serde::Serialize;
 pub(super) struct Problem {
     #[serde(rename = "type")]
     kind: &'static str,
-    title: String,
+    title: &'static str,
     status: u16,
     detail: String,
     /// What to do now, where the status does not say it.
@@ -20,6 +20,9 @@ pub(super) struct Problem {
     /// Which of several operations is refused, counted from 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     operation: Option<usize>,
+    /// A stable name for programs.
+    #[serde(rename = "code", skip_serializing_if = "Option::is_none")]
+    name: Option<Box<str>>,
     #[serde(skip)]
     code: StatusCode,
 }
@@ -27,7 +30,7 @@ pub(super) struct Problem {
 impl Problem {
     /// With this status, and a `detail` that says what to do about it.
     pub(super) fn new(code: StatusCode, detail: impl Into<String>) -> Self {
-        let title = code.canonical_reason().unwrap_or("Error").to_owned();
+        let title = code.canonical_reason().unwrap_or("Error");
         Self {
             kind: "about:blank",
             title,
@@ -35,7 +38,15 @@ impl Problem {
             detail: detail.into(),
             next: None,
             operation: None,
+            name: None,
             code,
+        }
+    }
+
+    pub(super) fn with_code(self, code: impl ToString) -> Self {
+        Self {
+            name: Some(code.to_string().into()),
+            ..self
         }
     }
 

@@ -34,6 +34,7 @@ struct Status {
     /// `total`, and how many are in each state.
     members: BTreeMap<&'static str, usize>,
     app: App,
+    database: basic_sql::Report,
     proxy: Proxy,
     sync: Sync,
     process: Process,
@@ -113,6 +114,10 @@ pub(super) async fn alive() -> Response {
 /// `GET /readyz`: the node has caught up and takes traffic.
 pub(super) async fn ready(State(api): State<Api>) -> Result<Response, Problem> {
     match api.cluster.metadata().announced {
+        AnnouncedState::Active if !database_is_ready(&api) => Err(Problem::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "this node's database is not ready; see `basic-agent database status`",
+        )),
         AnnouncedState::Active => {
             Ok(Json(serde_json::json!({ "status": "ready" })).into_response())
         }
@@ -129,6 +134,10 @@ pub(super) async fn ready(State(api): State<Api>) -> Result<Response, Problem> {
 /// `GET /v1/status`.
 pub(super) async fn status(State(api): State<Api>) -> Response {
     Json(describe(&api)).into_response()
+}
+
+fn database_is_ready(api: &Api) -> bool {
+    api.database().is_none_or(basic_sql::Database::is_ready)
 }
 
 fn describe(api: &Api) -> Status {
@@ -154,6 +163,7 @@ fn describe(api: &Api) -> Status {
     let files = OpenFiles::of_this_process();
     let journal = api.events.journal().status();
     let hooks = api.events.hooks().status();
+    let database = super::database::report(api);
     let findings = findings::all(&findings::Facts {
         config: &api.config,
         own_id: &api.cluster.identity().id,
@@ -182,6 +192,7 @@ fn describe(api: &Api) -> Status {
         files,
         journal: &journal,
         hooks: &hooks,
+        database: Some(&database),
         uptime: api.began.elapsed(),
         now: SystemTime::now(),
     });
@@ -204,7 +215,7 @@ fn describe(api: &Api) -> Status {
         cluster: api.config.node.cluster.to_string(),
         own_id: api.cluster.identity().id.to_string(),
         state: announced.as_str(),
-        ready: announced == AnnouncedState::Active,
+        ready: announced == AnnouncedState::Active && database_is_ready(api),
         version: env!("CARGO_PKG_VERSION"),
         uptime_seconds: api.began.elapsed().as_secs_f64(),
         members: counts,
@@ -218,10 +229,12 @@ fn describe(api: &Api) -> Status {
             reason: health.last_error.clone().filter(|_| !health.is_healthy()),
             latency_ms: health.latency.map(|latency| latency.as_secs_f64() * 1e3),
         },
+        database,
         proxy: Proxy::new(api, &endpoints),
         sync: Sync {
             caught_up: announced == AnnouncedState::Active
-                && replica.peers.iter().all(|peer| peer.behind == 0),
+                && replica.peers.iter().all(|peer| peer.behind == 0)
+                && links.iter().all(|link| link.incompatibility().is_none()),
             origin: replica.origin.to_string(),
             written: replica.written,
             digest: hex(&replica.digest.to_bytes()),

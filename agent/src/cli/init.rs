@@ -13,6 +13,7 @@ use super::setup::{self, NewNode, SetupError};
 use super::token::token_of;
 use crate::config::{FlagValue, PeerSecret, SecretError, write_secret};
 use crate::keys::KeyFile;
+use crate::wiring::database;
 
 /// Flags of `init` and `join` that `run` does not have.
 #[derive(Debug, Args)]
@@ -68,12 +69,16 @@ impl Init {
         let token = token_of(config, secret)?.expose();
         let run = setup::run_command(&node.file);
         let join = format!("basic-agent join {token} --advertise ITS_ADDRESS:9400");
+        let database = database::settings(config, identity.id.as_str())
+            .map(|settings| settings.topology())
+            .unwrap_or_default();
         if self.setup.json {
             let answer = json!({
                 "config": node.file,
                 "node": identity.id.as_str(),
                 "cluster": config.node.cluster.as_str(),
                 "data_dir": config.node.data_dir,
+                "database": database,
                 "token": token,
                 "next": [run, join],
             });
@@ -85,6 +90,7 @@ impl Init {
             config.node.cluster,
             node.file.display()
         ));
+        output.remark(format_args!("database: {database}"));
         output.remark(format_args!(
             "start it here:\n  {run}\nlet another node join, there (the token is a secret):\n  {join}"
         ));

@@ -12,6 +12,7 @@ mod batch;
 mod completions;
 mod config;
 mod data;
+mod database;
 mod doctor;
 mod error;
 mod events;
@@ -91,11 +92,13 @@ enum Command {
     Doctor(doctor::Doctor),
     /// List the members of the cluster, or some of them.
     Members(members::Members),
+    /// Inspect and operate the replication of the app's SQL database.
+    Database(database::Database),
     /// Read, write and watch the documents that are replicated to every node.
     Data(data::Data),
     /// Show how far the copies of the data are apart, compare them, and mend what differs.
     Sync(sync::Sync),
-    /// Copy all documents into a file, as they are at one moment, while everything runs.
+    /// Copy all documents and database rows into a file, as they are at one moment, while everything runs.
     Backup(backup::Backup),
     /// Bring back what a backup holds, into a cluster that runs or into a new one.
     ///
@@ -166,6 +169,7 @@ impl Cli {
                 block_on(keys.execute(&client, output))
             }
             Command::Config(command) => command.execute(environment, output),
+            Command::Database(database) => database.execute(environment, output),
             Command::Doctor(doctor) => doctor.execute(environment, output),
             Command::Completions(completions) => completions.execute(output),
             Command::Status(status) => {

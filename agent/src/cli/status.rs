@@ -59,6 +59,13 @@ fn describe(status: &client::Status, now: SystemTime, output: &Output) -> String
     for (name, sentence) in [
         ("members", Some(members(status))),
         ("app", app(status, now)),
+        (
+            "database",
+            status
+                .database
+                .as_ref()
+                .map(|report| shown(&report.to_string()).to_string()),
+        ),
         ("proxy", proxy(status)),
         ("replication", replication(status)),
         ("gossip", gossip(status)),

@@ -73,6 +73,10 @@ impl DatabaseUrl {
     pub fn expose(&self) -> &str {
         &self.0
     }
+
+    pub(crate) fn parsed(&self) -> basic_sql::DatabaseUrl {
+        self.0.parse().expect("checked when the setting was read")
+    }
 }
 
 impl fmt::Display for DatabaseUrl {
@@ -93,7 +97,7 @@ impl Setting for DatabaseUrl {
     const EXPECTED: &'static str = "a database URL such as \"mysql://agent@127.0.0.1:3306/app\"";
 
     fn from_text(text: &str) -> Result<Self, ValueError> {
-        if text.trim().is_empty() || text.contains(char::is_control) {
+        if text.parse::<basic_sql::DatabaseUrl>().is_err() || text.contains(char::is_control) {
             return Err(ValueError::malformed::<Self>(&redact(text)));
         }
         Ok(Self(text.to_owned()))

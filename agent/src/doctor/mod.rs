@@ -20,6 +20,7 @@ mod certificate;
 mod clocks;
 mod configuration;
 mod data_dir;
+mod database;
 mod disk;
 mod fetch;
 mod holder;
@@ -122,14 +123,15 @@ pub async fn examine(sources: &Sources) -> Report {
     ));
     // First the ports alone: the check of the advertised address binds one of them again.
     let ports = limited("ports", ports::examine(&subject)).await;
-    let (data, disk, app, seeds, advertised) = tokio::join!(
+    let (data, disk, app, database, seeds, advertised) = tokio::join!(
         limited("data directory", data_dir::examine(&subject, &identity)),
         limited("disk", disk::examine(&subject)),
         limited("app", app::examine(&subject)),
+        limited("database", database::examine(&subject)),
         limited("seeds", seeds::examine(&subject)),
         limited("advertised address", advertised::examine(&subject)),
     );
-    let rest = [ports, data, disk, app, seeds, advertised];
+    let rest = [ports, data, disk, app, database, seeds, advertised];
     checks.extend(rest.into_iter().flatten());
     checks.push(clocks::examine(&subject));
     checks.push(limits::examine(&subject));

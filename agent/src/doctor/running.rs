@@ -44,6 +44,7 @@ pub(super) struct Running {
     pub(super) uptime_seconds: f64,
     pub(super) process: Process,
     pub(super) app: App,
+    pub(super) database: basic_sql::Report,
     pub(super) gossip: Gossip,
     pub(super) findings: Vec<Finding>,
     /// From another answer than the rest.

@@ -206,7 +206,7 @@ impl Reception {
             .ok_or(Refusal::NoCommonProtocol)?;
         let (places, places_max) = match protocol {
             Protocol::App => (&self.app_places, self.limits.app_connections_max),
-            Protocol::Sync | Protocol::Gossip | Protocol::Join => {
+            Protocol::Sync | Protocol::Gossip | Protocol::Join | Protocol::Database => {
                 (&self.places, self.limits.connections_max)
             }
         };

@@ -15,15 +15,18 @@ pub enum Protocol {
     App,
     /// What a node asks that is to join: whether its id is free.
     Join,
+    /// Replication of the app's database. Only an agent with `[database]` offers it.
+    Database,
 }
 
 impl Protocol {
     /// Every protocol, in the order in which a listener prefers them.
-    pub const ALL: [Protocol; 4] = [
+    pub const ALL: [Protocol; 5] = [
         Protocol::Sync,
         Protocol::Gossip,
         Protocol::App,
         Protocol::Join,
+        Protocol::Database,
     ];
 
     /// The ALPN protocol name.
@@ -34,6 +37,7 @@ impl Protocol {
             // Not `h2`: its streams lead to the app, and are no requests.
             Protocol::App => "basic-app/2",
             Protocol::Join => "basic-join/1",
+            Protocol::Database => "basic-sql/1",
         }
     }
 
@@ -41,7 +45,9 @@ impl Protocol {
     /// an app, and another node can answer it meanwhile.
     pub(crate) fn unheard_max(self) -> Duration {
         match self {
-            Protocol::Sync | Protocol::Gossip | Protocol::Join => Duration::from_secs(25),
+            Protocol::Sync | Protocol::Gossip | Protocol::Join | Protocol::Database => {
+                Duration::from_secs(25)
+            }
             Protocol::App => Duration::from_secs(5),
         }
     }

@@ -59,6 +59,7 @@ impl Signals {
             tasks,
             task_data,
             proxy,
+            database,
         ] = &self.0;
         match system {
             System::Members => members,
@@ -69,6 +70,7 @@ impl Signals {
             System::Tasks => tasks,
             System::TaskData => task_data,
             System::Proxy => proxy,
+            System::Database => database,
         }
     }
 

@@ -59,6 +59,8 @@ pub enum System {
     TaskData,
     /// What operators have decided about all proxies.
     Proxy,
+    /// The database's preferred writer and the nodes' id offsets. No rows.
+    Database,
 }
 
 /// A record could not be read or written.
@@ -105,7 +107,7 @@ pub struct Records {
 
 impl System {
     /// All of them.
-    pub const ALL: [System; 8] = [
+    pub const ALL: [System; 9] = [
         Self::Members,
         Self::Audit,
         Self::Keys,
@@ -114,6 +116,7 @@ impl System {
         Self::Tasks,
         Self::TaskData,
         Self::Proxy,
+        Self::Database,
     ];
 
     /// The name of the collection.
@@ -127,6 +130,7 @@ impl System {
             Self::Tasks => "agent.tasks",
             Self::TaskData => "agent.task-data",
             Self::Proxy => "agent.proxy",
+            Self::Database => "agent.database",
         }
     }
 
@@ -144,7 +148,8 @@ impl System {
             | Self::Probes
             | Self::Probers
             | Self::Tasks
-            | Self::TaskData => true,
+            | Self::TaskData
+            | Self::Database => true,
             Self::Audit | Self::Proxy => false,
         }
     }

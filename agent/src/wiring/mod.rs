@@ -8,6 +8,7 @@
 //!   how many connections go that way inside one.
 //! - [`clock`]: a node whose clock is ahead of the others' takes no writes.
 //! - `encrypted`: the way to an app that speaks TLS; `translated`: to one that speaks HTTP/2 alone.
+//! - `database`: members, streams and the proxy's write gate for database replication.
 //! - [`health`]: what the probe of the app finds becomes metadata.
 //! - [`namesake`]: whether the id by which a node is to join is that of another that lives.
 //! - [`readiness`]: when a node that starts has caught up with the others.
@@ -19,6 +20,7 @@
 
 mod behind;
 pub mod clock;
+pub(crate) mod database;
 mod encrypted;
 pub mod health;
 pub mod namesake;

@@ -14,9 +14,11 @@ use std::time::{Duration, Instant};
 
 use basic_balancer::{Admission, Balancer, Endpoint, EndpointId, Refusal};
 use basic_membership::{AnnouncedState, Cluster, Member, MemberState, Members};
+use basic_sql::Database;
 use basic_sync::model::PeerId;
 use basic_sync::net::{Handle, Peer};
 
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use self::returns::Returns;
@@ -35,8 +37,23 @@ pub async fn feed_balancer(
     registry: Registry,
     balancer: Balancer,
     replica: Handle,
-    mut targets: Targets,
+    targets: Targets,
 ) {
+    feed_serving(cluster, registry, balancer, replica, targets, None).await;
+}
+
+/// Like [`feed_balancer`], and refuses the nodes whose database is not current.
+pub(crate) async fn feed_serving(
+    cluster: Cluster,
+    registry: Registry,
+    balancer: Balancer,
+    replica: Handle,
+    mut targets: Targets,
+    database: Option<Database>,
+) {
+    let mut serving = database
+        .as_ref()
+        .map_or_else(|| watch::channel(None).1, Database::serving);
     let mut changes = cluster.watch();
     let replicated = replica.status();
     let mut returns = Returns::default();
@@ -67,6 +84,15 @@ pub async fn feed_balancer(
             &registry,
             &mut targets,
         ));
+        if let Some(serving) = &*serving.borrow_and_update() {
+            for endpoint in &mut endpoints {
+                if !serving.contains(endpoint.id.as_str())
+                    && endpoint.admission != Admission::Refusing(Refusal::Administrative)
+                {
+                    endpoint.admission = Admission::Refusing(Refusal::CatchingUp);
+                }
+            }
+        }
         balancer.set_endpoints(endpoints);
         targets.forget_all_but(&members, &known);
         tokio::select! {
@@ -75,6 +101,7 @@ pub async fn feed_balancer(
                 std::future::pending::<()>().await;
             },
             Ok(()) = registered.changed() => {}
+            Ok(()) = serving.changed() => {}
             () = targets.resolved() => {}
             () = sleep(LOOK), if returns.is_waiting() => {}
         }

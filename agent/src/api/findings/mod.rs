@@ -7,6 +7,7 @@
 
 mod apps;
 mod clocks;
+mod database;
 mod disk;
 mod identity;
 mod keys;
@@ -82,6 +83,8 @@ pub(super) enum Code {
     AppUnreachable,
     /// A member has no address that requests may go to.
     NoEndpoint,
+    /// A node's SQL database has a problem.
+    Database,
     /// Data does not reach a member.
     ReplicationBroken,
     /// Nodes hold different data.
@@ -198,6 +201,7 @@ pub(super) struct Facts<'a> {
     pub(super) files: OpenFiles,
     pub(super) journal: &'a JournalStatus,
     pub(super) hooks: &'a [HookStatus],
+    pub(super) database: Option<&'a basic_sql::Report>,
     pub(super) uptime: Duration,
     pub(super) now: SystemTime,
 }
@@ -211,6 +215,7 @@ pub(super) fn all(facts: &Facts<'_>) -> Vec<Finding> {
         .chain(network::findings(facts))
         .chain(settled::findings(facts))
         .chain(clocks::findings(facts))
+        .chain(facts.database.into_iter().flat_map(database::findings))
         .chain(disk::findings(facts))
         .chain(own::findings(facts))
         .chain(keys::findings(facts))

@@ -150,6 +150,7 @@ impl Scene {
             files: self.files,
             journal: &self.journal,
             hooks: &self.hooks,
+            database: None,
             uptime: self.uptime,
             now: now(),
         })

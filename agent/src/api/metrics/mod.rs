@@ -12,6 +12,7 @@
 
 mod accept;
 mod author;
+mod database;
 mod events;
 mod gossip;
 mod node;
@@ -66,6 +67,9 @@ fn gathered(api: &Api) -> Registry {
     own.register_collector(Box::new(tasks::Tasks::of(api)));
     own.register_collector(Box::new(proxy::Proxy::of(api)));
     own.register_collector(Box::new(events::Events::of(api)));
+    if let Some(configured) = api.database() {
+        own.register_collector(Box::new(database::Database(configured.report())));
+    }
     all
 }
 

@@ -13,6 +13,7 @@ mod key;
 mod operation;
 mod restore;
 mod rollback;
+mod rows;
 mod sides;
 mod source;
 mod survey;

@@ -41,11 +41,11 @@ pub(in crate::cli) struct Restore {
     /// Merge: bring back what was lost, and write over nothing that is newer. This is what is done unless told otherwise.
     #[arg(long, conflicts_with = "as_new")]
     merge: bool,
-    /// Go back: write every document as the backup has it, over what is there now. What was deleted since comes back;
+    /// Go back: write every document and database row as the backup has it, over what is there now. What was deleted since comes back;
     /// what was made since stays.
     #[arg(long)]
     as_new: bool,
-    /// With --as-new: delete what was made since, in the collections that the backup has.
+    /// With --as-new: delete what was made since, in the collections and tables that the backup has.
     // What conflicts with --as-new would make clap forget that it is needed.
     #[arg(long, requires = "as_new", conflicts_with = "merge")]
     delete_newer: bool,
@@ -88,7 +88,9 @@ impl Restore {
                 by: self.by.or_else(user),
                 why: self.why,
             };
-            return rollback::execute(source, delete_newer, &words, client, json, output).await;
+            let again = Source::open(&self.file, key.as_ref())?;
+            return rollback::execute([source, again], delete_newer, &words, client, json, output)
+                .await;
         }
         let checked = source.survey(key.is_some(), |_, source| {
             output.progress("checked", source.position(), Some(source.length()));
@@ -96,6 +98,9 @@ impl Restore {
         });
         output.end_progress();
         let survey = checked?;
+        if survey.database {
+            output.remark("the backup's database rows are not merged; --as-new restores them");
+        }
         let sent = self.send(key.as_ref(), client, output).await;
         output.end_progress();
         self.print(&sent?, &survey, output)

@@ -50,6 +50,8 @@ struct Done {
     /// Made since, and not deleted.
     kept: u64,
     refused: Vec<String>,
+    /// The database tables restored, if the backup has a database.
+    tables: Option<usize>,
 }
 
 struct Rollback<'c> {
@@ -60,9 +62,9 @@ struct Rollback<'c> {
     done: Done,
 }
 
-/// Reads the file, then writes what differs.
+/// Reads the file, then writes what differs. Database rows are sent from a second reading.
 pub(super) async fn execute(
-    source: Source,
+    [source, again]: [Source; 2],
     delete_newer: bool,
     words: &Words,
     client: &Client,
@@ -83,12 +85,22 @@ pub(super) async fn execute(
         }
     });
     output.end_progress();
+    let survey = unpacked?;
     let Manifest {
         cluster,
         node,
         began_ms,
         ..
-    } = unpacked?.manifest;
+    } = survey.manifest;
+    let mut done = Done::default();
+    if survey.database {
+        done.tables = Some(
+            super::rows::restore(again, delete_newer, words, client)
+                .await?
+                .tables
+                .len(),
+        );
+    }
     let begun = json!({
         "restore": "begun",
         "cluster": cluster,
@@ -102,7 +114,7 @@ pub(super) async fn execute(
         delete_newer,
         batch: Vec::new(),
         batch_bytes: 0,
-        done: Done::default(),
+        done,
     };
     let outcome = rollback.collections(&scratch, &at, output).await;
     let ended = json!({
@@ -327,13 +339,20 @@ impl Done {
             same,
             kept,
             refused,
+            tables,
         } = self;
         if json {
-            let body = json!({
+            let mut body = json!({
                 "written": written, "deleted": deleted, "same": same, "kept": kept, "refused": refused,
             });
+            if let Some(tables) = tables {
+                body["tables"] = json!(tables);
+            }
             output.document(body.to_string().as_bytes())?;
         } else {
+            if let Some(tables) = tables {
+                output.text(&format!("{tables} database tables restored\n"))?;
+            }
             output.text(&format!(
                 "{written} documents set back, {deleted} made since deleted, {same} were as they should be, {kept} made since kept\n"
             ))?;

@@ -25,6 +25,8 @@ pub(super) struct Survey {
     pub(super) frames: u64,
     pub(super) file_bytes: u64,
     pub(super) encrypted: bool,
+    /// It holds the rows of a database.
+    pub(super) database: bool,
     collections: BTreeMap<String, u64>,
 }
 
@@ -40,6 +42,7 @@ impl Survey {
     /// Takes note of a piece.
     pub(super) fn note(&mut self, piece: &Piece) {
         self.frames += 1;
+        self.database |= piece.frame.is_attachment();
         match &piece.item {
             Item::Manifest(manifest) => self.manifest = manifest.clone(),
             Item::End(totals) => self.totals = *totals,
@@ -65,8 +68,13 @@ impl Survey {
             writes, deletions, ..
         } = self.totals;
         let seal = if self.encrypted { ", encrypted" } else { "" };
+        let rows = if self.database {
+            " and the database"
+        } else {
+            ""
+        };
         format!(
-            "{}: {writes} writes ({deletions} deletions) of cluster {} as of {}, read from {}; {}{seal}",
+            "{}: {writes} writes ({deletions} deletions){rows} of cluster {} as of {}, read from {}; {}{seal}",
             Printable::plain(file),
             Printable::plain(&self.manifest.cluster),
             moment(self.totals.ended_ms),
@@ -92,6 +100,7 @@ impl Survey {
             "frames": self.frames,
             "passes": self.totals.passes,
             "encrypted": self.encrypted,
+            "database": self.database,
             "collections": self.collections,
         })
         .to_string()

@@ -73,6 +73,7 @@ pub(in crate::cli) struct App {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(in crate::cli) struct Status {
+    pub(in crate::cli) database: Option<basic_sql::Report>,
     pub(in crate::cli) cluster: Option<String>,
     #[serde(rename = "self")]
     pub(in crate::cli) own_id: Option<String>,

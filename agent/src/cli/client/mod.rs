@@ -254,7 +254,8 @@ impl Client {
         // The connection does the reading and writing, and ends with the response. Its error, if it has one, comes out
         // of the response too.
         tokio::spawn(connection);
-        let asks = request.method() == Method::GET;
+        // A caller that has raised the timeout expects a slow response.
+        let asks = request.method() == Method::GET && self.answer_timeout <= ANSWER_TIMEOUT;
         let responded = async { sender.send_request(request).await.map_err(broken) };
         let response = if asks {
             let waited = QUESTION_TIMEOUT.min(self.answer_timeout);

@@ -1,0 +1,39 @@
+//! The problems that the nodes' databases report.
+
+use basic_sql::{Error, NodeReport, Report};
+
+use super::{Code, Finding, Severity};
+
+pub(super) fn findings(report: &Report) -> impl Iterator<Item = Finding> {
+    report.nodes.iter().flat_map(|node| {
+        node.problems
+            .iter()
+            .map(move |problem| finding(node, problem))
+    })
+}
+
+fn finding(node: &NodeReport, problem: &Error) -> Finding {
+    let severity = if problem.is_warning() {
+        Severity::Warning
+    } else {
+        Severity::Error
+    };
+    let rotation = if node.serving { "in" } else { "out of" };
+    Finding {
+        node: Some(node.node.clone()),
+        cause: problem.message.clone(),
+        evidence: format!(
+            "its state is {}, and its app is {rotation} rotation",
+            node.state
+        ),
+        next: problem.next.clone(),
+        ..Finding::new(
+            severity,
+            Code::Database,
+            format!(
+                "the database of {} needs attention ({})",
+                node.node, problem.code
+            ),
+        )
+    }
+}
