@@ -154,7 +154,7 @@ impl Database {
                             .push(Difference::new(node, table, detail));
                     }
                     _ if self.view().is_serving(node) => {
-                        drop(result.in_flight.insert(table.clone()))
+                        result.in_flight.insert(table.clone());
                     }
                     _ => result.differences.push(Difference::new(
                         node,

@@ -255,7 +255,10 @@ impl Replica {
     }
 
     fn rollback(&mut self) -> Result<()> {
-        self.mode = None;
+        if self.mode.take() == Some(Mode::Apply) {
+            // The catalog may show DDL that is about to be undone.
+            self.fingerprint.clear();
+        }
         // SQLite may have rolled back by itself. A broken connection fails in `reload`.
         let _ = self.db.batch("ROLLBACK");
         let revision = self.stored.1;
@@ -315,6 +318,8 @@ impl Replica {
         if statements.is_empty() {
             return Ok(());
         }
+        // Within one transaction, PostgreSQL's fingerprint misses a second change to an object.
+        (self.fingerprint, self.inspected) = (String::new(), false);
         if let Some(mode) = self.mode.filter(|_| self.dialect == Dialect::Mysql) {
             self.commit()?;
             self.ddl(statements)?;

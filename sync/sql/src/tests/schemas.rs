@@ -54,8 +54,8 @@ pub(super) fn additions_follow(server: &Server) {
         "ALTER TABLE users ADD code INT DEFAULT 1; UPDATE users SET code = id; CREATE UNIQUE INDEX by_code ON users (code)",
         server.pick(django, django, copy),
         "CREATE INDEX by_user ON posts (user_id, id DESC)",
-        "CREATE TABLE tags (name VARCHAR(30), tag INT, PRIMARY KEY (name, tag), FOREIGN KEY (name) REFERENCES users (name) ON UPDATE CASCADE); INSERT INTO tags VALUES ('ann', 1)",
-        "UPDATE users SET name = 'anne' WHERE id = 1",
+        "CREATE TABLE tags (id BIGINT, tag INT, PRIMARY KEY (id, tag), FOREIGN KEY (id) REFERENCES users (id) ON UPDATE CASCADE); INSERT INTO tags VALUES (1, 1)",
+        "UPDATE users SET id = 8 WHERE id = 1",
         server.pick(
             "ALTER TABLE posts ADD editor BIGINT DEFAULT 2 AFTER id, ADD FOREIGN KEY (editor) REFERENCES users (id) ON DELETE SET NULL; CREATE FULLTEXT INDEX words ON users (name); CREATE INDEX short ON users (name(3))",
             "CREATE SCHEMA more; CREATE TYPE more.size AS ENUM ('s', 'l'); CREATE TABLE more.t (id INT GENERATED ALWAYS AS IDENTITY PRIMARY KEY, size more.size DEFAULT 's'); INSERT INTO more.t DEFAULT VALUES",
@@ -69,7 +69,7 @@ pub(super) fn additions_follow(server: &Server) {
     nodes[2].sql("DELETE FROM users WHERE id = 2");
     converge(&mut nodes);
     assert_eq!(
-        nodes[1].query("SELECT code, age, tag FROM users JOIN tags USING (name)"),
+        nodes[1].query("SELECT code, age, tag FROM users JOIN tags USING (id)"),
         "1,7,1"
     );
 }

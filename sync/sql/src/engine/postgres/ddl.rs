@@ -108,20 +108,25 @@ pub(super) fn alter(from: &Table, to: &Table, phase: Phase, roles: &Roles) -> Op
     for column in &to.columns {
         let (name, old) = (SQL.quote(&column.name), from.column(&column.name));
         match old {
-            None => statements.push(format!(
-                "ALTER TABLE {table} ADD COLUMN {name} {}",
-                column.definition
-            )),
+            None => {
+                let default = column
+                    .default
+                    .as_ref()
+                    .filter(|_| column.sequence.is_none());
+                let default = default
+                    .map(|value| format!(" DEFAULT {value}"))
+                    .unwrap_or_default();
+                statements.push(format!(
+                    "ALTER TABLE {table} ADD COLUMN {name} {}{default}",
+                    column.definition
+                ));
+            }
             Some(old) if old.definition != column.definition && !column.computed => return None,
             Some(old) if old.nullable == column.nullable => {}
             Some(_) if column.nullable => {
                 statements.push(format!("ALTER TABLE {table} ALTER {name} DROP NOT NULL"))
             }
             Some(_) if phase == Phase::Constrain => {
-                // Rows inserted here while the column was added elsewhere have no value yet.
-                statements.push(format!(
-                    "UPDATE {table} SET {name} = DEFAULT WHERE {name} IS NULL"
-                ));
                 statements.push(format!("ALTER TABLE {table} ALTER {name} SET NOT NULL"));
             }
             Some(_) => {}
