@@ -1,13 +1,14 @@
 """Credentials, and databases that cannot be used."""
 
 import re
+import shutil
 from urllib.parse import quote
 
 import pytest
 
 import engines
 from nodes import ITEMS
-from support import wait
+from support import run, wait
 
 pytestmark = pytest.mark.engines(*engines.SERVERS)
 PASSWORD = "p@ss/w:hunter2"
@@ -109,3 +110,40 @@ def test_database_full(cluster, engine, request):
     victim.db.start()
     cluster.wait_rows("SELECT SUM(LENGTH(content)) FROM uploads", [(12_000_000,)])
     cluster.wait_ready()
+
+
+def test_tls_is_verified(cluster, engine):
+    node, directory = cluster[0], cluster[0].db.directory
+    key, certificate = directory / "tls.key", directory / "tls.pem"
+    options = "-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
+    request = f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=database {options}"
+    run(*request.split(), "-keyout", key, "-out", certificate)
+    shutil.chown(key, directory.stat().st_uid)
+    if engine == "postgres":
+        node.db.start("--ssl=on", f"--ssl-key-file={key}", f"--ssl-cert-file={certificate}")
+    else:
+        node.db.start(f"--ssl-key={key}", f"--ssl-cert={certificate}")
+    node.start_app()
+    node.start(url=f"{node.db.url}?sslmode=verify-full")
+    node.wait_problem("certificate")
+    node.agent.kill()
+    cluster.start(nodes=1, url=f"{node.db.url}?sslrootcert={certificate}")
+
+
+def test_installation_uses_separate_credentials(cluster, engine):
+    node = cluster[0]
+    node.db.sql(*ITEMS)
+    node.start_app()
+    node.db.create_account("secret", privileged=False)
+    if engine == "postgres":
+        node.db.sql(
+            "GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO agent",
+            "GRANT ALL ON ALL SEQUENCES IN SCHEMA public TO agent",
+            "GRANT SET ON PARAMETER session_replication_role TO agent",
+        )
+    else:
+        node.db.sql(f"GRANT SELECT, INSERT, UPDATE, DELETE, TRIGGER ON app.* TO {node.db.account}")
+    node.settings["database"].update(url=node.db.url_as("agent:secret"), install_url=node.db.url)
+    cluster.start(nodes=2)
+    cluster[1].add_item("plum")
+    cluster.wait_items(cluster[:2], apple=1, pear=2, plum=0)

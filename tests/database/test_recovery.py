@@ -62,6 +62,9 @@ def test_different_rows_wait_for_adopt(cluster, as_source):
     cluster.wait_items(cluster[:2], apple=1, pear=2)
     if as_source:
         different.cli("database adopt --as-source")
+        for node in cluster[:2]:
+            node.wait_state("blocked")
+            node.cli("database adopt")
         cluster.wait_items(apple=1, quince=2)
     else:
         different.cli("database adopt")

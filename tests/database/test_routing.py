@@ -1,5 +1,8 @@
 """The preferred writer, held responses and rotation."""
 
+import os
+import signal
+from pathlib import Path
 from uuid import uuid4
 
 import pytest
@@ -93,3 +96,47 @@ def test_app_without_its_agent_leaves_rotation(cluster):
     healthy.register("ann").expect(200)
     for node in [writer, healthy] * 3:
         node.login("ann").expect(200)
+
+
+@pytest.mark.engines("mariadb", "mysql")
+def test_a_writer_that_leaves_loses_no_request(cluster):
+    cluster.start()
+    old, other, _ = cluster.roles()
+
+    def visit():
+        name = uuid4().hex
+        other.register(name).expect(200)
+        other.login(name).expect(200)
+
+    with repeating(visit, visit) as progress:
+        old.cli("leave")
+        progress()
+    assert other.status()["writer"] != old.name
+
+
+@pytest.mark.engines("mariadb", "mysql")
+def test_a_frozen_database_fails_over(cluster):
+    cluster.start()
+    old, other, _ = cluster.roles()
+    pid = int(Path(old.db.column("SELECT @@pid_file")[0]).read_text())
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        wait(lambda: other.replica(old)["state"] == "unavailable")
+        assert wait(lambda: other.register("ann").expect(200)).node != old.name
+    finally:
+        os.kill(pid, signal.SIGCONT)
+    cluster.wait_ready()
+    cluster.wait_identical()
+
+
+@pytest.mark.engines("mariadb", "mysql")
+def test_without_the_stride_a_new_writer_skips_ids(cluster):
+    cluster.start(id_stride=False)
+    old, other, _ = cluster.roles()
+    for name in ("ann", "bob"):
+        other.register(name).expect(200)
+    old.kill()
+    cluster.roles()
+    wait(lambda: other.register("cy").expect(200))
+    first, second, third = other.db.column("SELECT id FROM users ORDER BY id")
+    assert second == first + 1 and third > second + 1000

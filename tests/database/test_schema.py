@@ -56,3 +56,11 @@ def test_table_without_a_key_is_reported_until_excluded(cluster):
     node.agent.kill()
     cluster.start(nodes=1, exclude=["log_*"])
     assert node.replica()["problems"] == []
+
+
+def test_a_held_response_covers_a_new_table(cluster):
+    cluster.start()
+    writer, other, _ = cluster.roles()
+    writer.db.sql(*ITEMS)
+    assert "Basic-Replication" not in other.register("ann").expect(200).headers
+    assert other.db.column("SELECT COUNT(*) FROM items") == [2]

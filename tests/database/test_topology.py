@@ -52,3 +52,32 @@ def test_two_urls_of_one_database_are_detected(cluster):
     first.add_item("plum")
     cluster.wait_ready([first])
     cluster.wait_items([first], apple=1, pear=2, plum=0)
+
+
+@pytest.mark.one_engine
+def test_replication_starts_once_every_member_has_a_database(cluster):
+    cluster[2].db.sql(*ITEMS)
+    settings = [node.settings.pop("database") for node in cluster]
+    for node in cluster:
+        node.start()
+    wait(lambda: all(len(node.rotation()) == 3 for node in cluster))
+    for node, database in zip(cluster, settings, strict=True):
+        assert "items" not in str(cluster[0].db.schema())
+        node.agent.kill()
+        node.settings["database"] = database
+        node.start()
+        wait(lambda node=node: node.get("/readyz").expect(200))
+    cluster.wait_items(apple=1, pear=2)
+    for path in ("/v1/data", "/v1/data/agent.database", "/v1/status", "/metrics"):
+        assert "apple" not in cluster[0].get(path).expect(200).text
+    assert "basic_agent_database_tables 2" in cluster[0].get("/metrics").text
+
+
+@pytest.mark.engines("mariadb", "mysql")
+def test_plan_and_uninstall_work_without_an_agent(cluster):
+    node = cluster[0]
+    cluster.start(*ITEMS, nodes=1)
+    node.agent.kill()
+    assert "GRANT" in node.cli("database plan")
+    wait(node.cli, "database uninstall")
+    assert "not installed" in node.cli("database plan")

@@ -32,6 +32,7 @@ mod vector;
 
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 pub use cluster::{
@@ -62,6 +63,8 @@ pub struct Config {
     pub writes_anywhere: bool,
     /// Refuse writes without a majority even where generated ids are kept apart.
     pub require_majority: bool,
+    /// Keep generated ids apart. Without it, writes need a majority.
+    pub id_stride: bool,
     /// How long a response is held for the other nodes.
     pub apply_wait: Duration,
     /// How long a tombstone is kept at least.
@@ -86,4 +89,8 @@ impl Config {
             .mode(0o700)
             .create(&self.directory)
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

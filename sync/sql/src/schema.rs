@@ -19,6 +19,8 @@ pub(crate) struct Entry {
     pub(crate) dot: Dot,
     /// As this node's catalog shows it; `None` once dropped.
     pub(crate) table: Option<Table>,
+    /// The counter of its generated key when the entry was made.
+    pub(crate) last_id: u64,
     /// The last known [`Local::storage`].
     pub(crate) storage: String,
 }
@@ -67,6 +69,8 @@ pub(crate) struct Column {
     /// PostgreSQL: the schema and name of its sequence, and of its enum type with the labels.
     pub(crate) sequence: Option<(String, String)>,
     pub(crate) labels: Option<(String, String, Vec<String>)>,
+    /// The sequence's own increment, on which an application that allocates blocks of ids relies.
+    pub(crate) increment: Option<i64>,
 }
 
 /// How a column is read and written without loss.
@@ -109,6 +113,7 @@ pub(crate) enum PartKind {
 pub(crate) struct Unique {
     pub(crate) terms: Vec<String>,
     pub(crate) predicate: Option<String>,
+    pub(crate) deferrable: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -242,6 +247,12 @@ impl Table {
 
     pub(crate) fn key_columns(&self) -> Vec<&Column> {
         self.named(&self.key)
+    }
+
+    pub(crate) fn generated_key(&self) -> Option<&Column> {
+        self.key_columns()
+            .pop()
+            .filter(|column| column.auto && self.key.len() == 1)
     }
 
     /// Uses these unique columns as the key, unless there is one already or they allow NULL.

@@ -49,7 +49,7 @@ impl Collector for Database {
         )?;
         sheet.gauge(
             "database_conflicts",
-            "Keys with withheld rows.",
+            "Rows that are withheld.",
             report.conflicts,
         )?;
         sheet.counter(

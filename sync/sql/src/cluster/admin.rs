@@ -117,6 +117,25 @@ impl Database {
                 .extend(self.call::<Outcome>(&node, Request::Revert).await?.tables);
         }
         self.call::<bool>(source, Request::Flush).await?;
+        for report in self
+            .report()
+            .nodes
+            .into_iter()
+            .filter(|report| report.state == State::Unavailable)
+        {
+            let concerned = |problem: &Error| {
+                problem
+                    .table
+                    .as_ref()
+                    .is_some_and(|table| outcome.tables.contains(table))
+            };
+            if let Some(problem) = report.problems.into_iter().find(concerned) {
+                return Err(Error {
+                    message: format!("accepted, but {} cannot follow yet: {problem}", report.node),
+                    ..problem
+                });
+            }
+        }
         Ok(outcome)
     }
 
@@ -329,9 +348,14 @@ fn describe(replica: &mut Replica) -> Result<BTreeSet<(String, String)>> {
     for (label, local) in &replica.catalog.tables {
         let columns = local.table.columns.iter().map(|column| {
             format!(
-                "column {} {}{}",
+                "column {} {}{}{}",
                 column.name,
                 column.data_type,
+                column
+                    .labels
+                    .as_ref()
+                    .map(|(_, _, labels)| format!(" {labels:?}"))
+                    .unwrap_or_default(),
                 if column.nullable { "" } else { " NOT NULL" }
             )
         });

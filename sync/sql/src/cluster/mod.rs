@@ -15,7 +15,7 @@ mod writer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
@@ -33,10 +33,11 @@ pub use view::{Member, Membership, Remembered, State};
 
 use self::view::{Status, View};
 use self::worker::{Job, Worker};
-use crate::Config;
 use crate::engine::{self, Engine};
 use crate::error::{Code, Error, Result};
+use crate::replica::Recent;
 use crate::vector::Vector;
+use crate::{Config, lock};
 
 /// Operator commands that may wait for the worker.
 const JOBS_MAX: usize = 16;
@@ -75,6 +76,7 @@ struct Shared {
     pending_responses: AtomicU64,
     queued_writes: Semaphore,
     links: Mutex<BTreeMap<String, Arc<peers::Link>>>,
+    recent: Arc<Mutex<Recent>>,
     readers: Mutex<Vec<Box<dyn Engine>>>,
     reader_slots: Arc<Semaphore>,
 }
@@ -101,6 +103,7 @@ impl Database {
             pending_responses: AtomicU64::new(0),
             queued_writes: Semaphore::new(hold::QUEUED_WRITES_MAX),
             links: Mutex::default(),
+            recent: Arc::default(),
             readers: Mutex::default(),
             reader_slots: Arc::new(Semaphore::new(READERS_MAX)),
         }));
@@ -191,6 +194,9 @@ impl Database {
 
     /// Reads a delta on a connection of its own, so that the worker goes on meanwhile.
     async fn export(&self, base: Vector) -> Result<SpooledTempFile> {
+        if let Some(delta) = lock(&self.0.recent).export(&self.0.config, &base)? {
+            return Ok(delta);
+        }
         let (shared, slot) = (
             self.0.clone(),
             self.0.reader_slots.clone().acquire_owned().await,
@@ -274,10 +280,6 @@ fn publish<T: Clone + PartialEq>(channel: &watch::Sender<T>, value: &T) {
     if *channel.borrow() != *value {
         channel.send_replace(value.clone());
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn blocking<T: Send + 'static>(

@@ -25,7 +25,7 @@ pub struct Report {
     pub writer: Option<String>,
     /// The number of tables that are captured.
     pub tables: usize,
-    /// The number of keys with withheld rows.
+    /// The number of withheld rows.
     pub conflicts: u64,
     /// Responses that this proxy has released before they were replicated.
     pub pending_responses: u64,
@@ -198,7 +198,7 @@ impl View {
             if status.conflicts > 0 {
                 report.problems.push(Error::new(
                     Code::Conflicts,
-                    format!("conflicts: {} keys have withheld rows", status.conflicts),
+                    format!("rows withheld as conflicts: {}", status.conflicts),
                 ));
             }
         }

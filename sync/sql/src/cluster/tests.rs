@@ -193,3 +193,15 @@ fn a_wiped_database_waits_for_nodes_that_have_left() {
         .for_each(|member| member.left = true);
     assert_eq!(wiped.course(), Course::Wait("b".to_owned()));
 }
+
+#[test]
+fn a_paused_writer_serves_alone_and_keeps_its_role_over_a_restart() {
+    let mut world = World::running();
+    world.views[0].own.state = State::Paused;
+    assert_eq!(world.run(), "aaa");
+    assert!(!world.views[1].is_serving("b"));
+    world.isolated = Some(0);
+    assert_eq!(world.run(), "a..");
+    world.now += Duration::from_secs(60);
+    assert_eq!(world.run(), "abb");
+}

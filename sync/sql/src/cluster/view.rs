@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::writer::{Claim, Election};
 use crate::Config;
+use crate::engine::Dialect;
 use crate::error::Error;
 use crate::replica::Lineage;
 use crate::vector::Vector;
@@ -95,6 +96,8 @@ pub(super) struct Status {
     /// It is the writer and has completed the handover.
     pub(super) open: bool,
     pub(super) needs_majority: bool,
+    /// SQLite only: its proxy has a write request in flight.
+    pub(super) writing: bool,
     /// Former writers at which its proxy still has requests.
     pub(super) writing_to: BTreeSet<String>,
     /// Nodes that lack a write whose response it has released.
@@ -177,6 +180,8 @@ impl View {
         if self.config.shared {
             return;
         }
+        self.own.writing = self.config.url.dialect == Dialect::Sqlite
+            && self.in_flight.values().any(|count| *count > 0);
         self.elect(now);
         if self
             .uncaptured

@@ -22,6 +22,8 @@ use crate::vector::Vector;
 const POLL_ACTIVE: Duration = Duration::from_millis(2);
 const POLL_IDLE: Duration = Duration::from_millis(20);
 const ACTIVE_PERIOD: Duration = Duration::from_secs(1);
+const QUIET: Duration = Duration::from_millis(100);
+const YIELD_MAX: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long a lock conflict or a silent peer is normal, before it is reported.
 const GRACE: Duration = Duration::from_secs(3);
@@ -48,6 +50,7 @@ pub(super) struct Worker {
     /// It is of the right lineage, but too old to catch up by deltas.
     outdated: bool,
     started: Instant,
+    last_change: Instant,
     active_until: Instant,
     inspection: Periodic,
     upkeep: Periodic,
@@ -90,8 +93,9 @@ impl Worker {
             blocked: None,
             outdated: false,
             started: Instant::now(),
+            last_change: Instant::now(),
             active_until: Instant::now(),
-            inspection: Periodic::every(Duration::from_millis(250)),
+            inspection: Periodic::every(Duration::from_millis(500)),
             upkeep: Periodic::every(Duration::from_secs(1)),
         }
     }
@@ -142,6 +146,9 @@ impl Worker {
         let mut replica = Replica::open(config.clone())?;
         if !config.shared {
             replica.claim()?;
+            replica.remove_remnants()?;
+            *lock(&self.database.0.recent) = Default::default();
+            replica.recent = self.database.0.recent.clone();
         }
         (self.size, self.blocked, self.upkeep.due) = (None, None, Instant::now());
         Ok(self.replica.insert(replica))
@@ -276,7 +283,20 @@ impl Worker {
         result
     }
 
+    /// Any commit makes SQLite refuse the first write of a deferred transaction that has already
+    /// read. So the writer leaves the database alone until a request in flight asks for a capture.
+    fn yields_to_request(&self) -> bool {
+        let view = self.database.view();
+        let requested = self.database.0.capture_requests.load(SeqCst) > view.captured;
+        let writing =
+            view.own.open && view.own.is_ready() && view.nodes().any(|(_, status)| status.writing);
+        writing && !requested && self.inspection.due.elapsed() < YIELD_MAX
+    }
+
     fn replicate(&mut self) -> Result<()> {
+        if self.yields_to_request() {
+            return Ok(());
+        }
         if self.replica()?.head.migrating.is_some() {
             self.pull()?;
         }
@@ -311,17 +331,33 @@ impl Worker {
     }
 
     fn capture(&mut self) -> Result<()> {
+        let ticket = self.database.0.capture_requests.load(SeqCst);
+        let requested = ticket > self.database.view().captured;
+        let changed = self.replica()?.has_changes()?;
+        if changed {
+            // Writes that start on their own are often those of a migration.
+            if !requested && self.last_change.elapsed() > QUIET {
+                self.inspection.due = Instant::now();
+            }
+            self.last_change = Instant::now();
+            self.active_until = if requested {
+                self.last_change
+            } else {
+                self.last_change + ACTIVE_PERIOD
+            };
+        }
         if let Some(began) = self.inspection.start() {
             self.replica()?.inspect()?;
             self.inspection.finish(began);
         }
-        let ticket = self.database.0.capture_requests.load(SeqCst);
-        let requested = ticket > self.database.view().captured;
-        if self.replica()?.capture()? && !requested {
-            self.active_until = Instant::now() + ACTIVE_PERIOD;
+        if changed {
+            self.replica()?.capture()?;
         }
         self.publish();
         if requested {
+            // The peers apply meanwhile.
+            self.replica()?.inspect_quickly()?;
+            self.publish();
             self.database.update(|view| view.captured = ticket);
         }
         Ok(())

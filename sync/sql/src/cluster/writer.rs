@@ -16,6 +16,8 @@ use crate::vector::Vector;
 
 /// How long a writer may be absent, to reconnect for instance, before another takes over.
 const FAILOVER_DELAY: Duration = Duration::from_millis(400);
+/// A paused writer has writes that no other node has, so it gets time for a restart.
+const PAUSED_FAILOVER_DELAY: Duration = Duration::from_secs(60);
 /// How long a handover waits for slow requests and for catching up.
 pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -37,6 +39,8 @@ pub(super) struct Election {
     /// The former writer may hold commits that have not arrived.
     pub(super) after_failure: bool,
     peers: usize,
+    /// The writer was paused when it was last in office.
+    paused: bool,
 }
 
 pub(super) struct Handover {
@@ -168,11 +172,18 @@ impl View {
             ),
         };
         if in_office {
+            self.election.paused = self
+                .status(writer)
+                .map_or(self.election.paused, |status| status.state == State::Paused);
             self.election.vacant_since = None;
             return false;
         }
-        let due =
-            steps_down || now >= *self.election.vacant_since.get_or_insert(now) + FAILOVER_DELAY;
+        let delay = if self.election.paused {
+            PAUSED_FAILOVER_DELAY
+        } else {
+            FAILOVER_DELAY
+        };
+        let due = steps_down || now >= *self.election.vacant_since.get_or_insert(now) + delay;
         // If the writer is gone, even a drained or unhealthy node is better than none.
         let eligible = self
             .nodes()

@@ -162,6 +162,27 @@ impl Dialect {
         }
     }
 
+    /// Deletes outbox entries. Given a list, MySQL may scan the table and so wait for the
+    /// application's uncommitted entries; the join makes it look up each id.
+    pub(crate) fn delete_entries(self, ids: impl ExactSizeIterator<Item = Value>) -> Sql {
+        let (mut sql, outbox) = (self.sql("DELETE "), self.own("outbox"));
+        match self {
+            Self::Mysql if ids.len() > 1 => {
+                sql.push("o FROM ").list(ids, " UNION ALL ", |sql, id| {
+                    sql.push("SELECT CAST(").bind(id).push(" AS SIGNED) id")
+                });
+                sql.push(&format!(
+                    " ids STRAIGHT_JOIN {outbox} o FORCE INDEX (PRIMARY) ON o.id = ids.id"
+                ))
+            }
+            Self::Postgres => sql
+                .push(&format!("FROM {outbox} WHERE ctid IN "))
+                .values(ids),
+            _ => sql.push(&format!("FROM {outbox} WHERE id IN ")).values(ids),
+        };
+        sql
+    }
+
     pub(crate) fn drop_trigger(self, table: &Table, name: &str) -> String {
         let drop = format!("DROP TRIGGER IF EXISTS {}", self.quote(name));
         match self {

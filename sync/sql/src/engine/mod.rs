@@ -54,9 +54,14 @@ pub(crate) trait Engine: Send {
     fn stream(&mut self, sql: &str, params: &[Value], sink: Sink<'_>) -> Result<u64>;
     /// Takes a lock that only one connection to this database can hold, until it closes.
     fn lock(&mut self) -> Result<bool>;
+    /// Whether all four of the agent's tables exist.
     fn is_installed(&mut self) -> Result<bool>;
     /// Changes whenever the catalog does, and is cheaper to read. Fails on a read-only database.
     fn fingerprint(&mut self) -> Result<String>;
+    /// A quick test for a recent change to a table, where even the fingerprint is slow.
+    fn may_have_run_ddl(&mut self) -> Result<bool> {
+        Ok(true)
+    }
     fn catalog(&mut self) -> Result<Catalog>;
 
     /// The privileges that the agent needs.
@@ -91,12 +96,8 @@ pub(crate) trait Engine: Send {
     /// Makes ids generated from now on exceed `id`. Returns the DDL that this needs in addition if
     /// `id` was never inserted here.
     fn advance_ids(&mut self, table: &Table, column: &Column, id: u64) -> Result<Option<String>>;
-    /// The last id used, on an engine whose DDL could move the counter backwards.
-    fn last_id(&mut self, _table: &Table) -> Result<u64> {
-        Ok(0)
-    }
-    /// Leaves the next `gap` ids unused, directly or by the statements returned.
-    fn skip_ids(&mut self, table: &Table, column: &Column, gap: u64) -> Result<Vec<String>>;
+    /// The value of the column's counter, or zero.
+    fn last_id(&mut self, table: &Table, column: &Column) -> Result<u64>;
 
     /// Collects a result. Fails with [`Code::TooLarge`] if the caller should ask for fewer rows.
     fn query(&mut self, sql: &str, params: &[Value]) -> Result<Vec<Vec<Value>>> {

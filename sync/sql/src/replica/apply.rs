@@ -112,7 +112,7 @@ impl Replica {
         records: Vec<(Dot, Record)>,
         work: &mut Work,
     ) -> Result<()> {
-        let generated = matches!(table.key_columns()[..], [column] if column.auto);
+        let generated = table.generated_key().is_some();
         let keys: Vec<_> = records
             .iter()
             .map(|(_, record)| record.key.clone())
@@ -252,7 +252,7 @@ impl Replica {
                 }
             });
             if let Some(id) = ids.map(Value::number).max()
-                && let Some(ddl) = self.db.advance_ids(table, column, id)?
+                && self.db.advance_ids(table, column, id)?.is_some()
             {
                 let inserted = |(_, shadow): &(_, Shadow)| {
                     shadow
@@ -260,12 +260,9 @@ impl Replica {
                         .visible()
                         .is_some_and(|row| row.value(column.id) == Some(&id.into()))
                 };
-                let known = self
-                    .uninserted
-                    .get(&table.id())
-                    .map_or(0, |(known, _)| *known);
+                let known = self.uninserted.get(&table.id()).copied().unwrap_or(0);
                 if id > known && !edits.iter().any(inserted) {
-                    self.uninserted.insert(table.id(), (id, ddl));
+                    self.uninserted.insert(table.id(), id);
                 }
             }
         }

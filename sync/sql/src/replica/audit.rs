@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::capture::Change;
 use super::rows::Pair;
 use super::{Replica, now_micros};
-use crate::engine::Mode;
+use crate::engine::{Dialect, Mode};
 use crate::error::{Code, Error, Result};
 use crate::schema::{Table, table_id};
 use crate::spool::PAGE_ROWS;
@@ -23,6 +23,8 @@ const DIFFERENCES_MAX: usize = 20;
 pub(super) enum Trust {
     /// The table is new.
     All,
+    /// A migration has copied the table, and may have written to it before the triggers were back.
+    Present,
     /// Only the values of new columns.
     NewColumns,
     /// Also rows that SQLite's REPLACE may have deleted.
@@ -87,13 +89,14 @@ pub(super) fn drift(label: &str) -> Error {
 impl Replica {
     /// Scans a page of one table after another, for about `budget`.
     pub(crate) fn scan(&mut self, budget: Duration) -> Result<()> {
-        let mode = if self.has_changes()? {
-            Mode::Capture
-        } else {
-            Mode::Read
-        };
+        self.inspect_if_stale()?;
+        // On SQLite, a drain here could disturb a request.
+        let idle_only = self.dialect == Dialect::Sqlite;
         let tables: Vec<_> = self.tables.values().cloned().collect();
-        self.transaction(mode, |this| {
+        self.transaction(Mode::Read, |this| {
+            if idle_only && this.has_changes()? {
+                return Ok(());
+            }
             this.drain()?;
             let deadline = Instant::now() + budget;
             for _ in tables.iter().take_while(|_| Instant::now() < deadline) {
@@ -126,7 +129,12 @@ impl Replica {
         mut pairs: Vec<Pair>,
         trust: Trust,
     ) -> Result<()> {
-        if trust != Trust::All {
+        if trust != Trust::All
+            && (trust != Trust::Present
+                || pairs
+                    .iter()
+                    .any(|pair| pair.row.is_none() && !pair.agrees()))
+        {
             let drifted: Vec<_> = pairs
                 .iter()
                 .filter(|pair| pair.drift(table).is_some())

@@ -34,34 +34,19 @@ impl Change {
 }
 
 impl Replica {
-    /// Captures every committed change, and returns whether there was any.
-    pub(crate) fn capture(&mut self) -> Result<bool> {
-        if !self.inspected {
-            self.inspect()?;
-        }
-        let changed = self.has_changes()?;
-        if changed {
-            self.transaction(Mode::Capture, Self::drain)?;
-        }
-        Ok(changed)
+    /// Captures every committed change.
+    pub(crate) fn capture(&mut self) -> Result<()> {
+        self.inspect_if_stale()?;
+        self.transaction(Mode::Capture, Self::drain)
     }
 
     pub(super) fn drain(&mut self) -> Result<()> {
         let outbox = self.dialect.own("outbox");
         // Newest first, so that a row is dated by its latest change.
-        let (id, order, delete) = match self.dialect {
-            // A table scan would wait for the application's uncommitted entries.
-            Dialect::Mysql => (
-                "id",
-                "id",
-                format!("DELETE o FROM {outbox} o FORCE INDEX (PRIMARY) WHERE id IN "),
-            ),
-            Dialect::Postgres => (
-                "ctid::text",
-                "micros",
-                format!("DELETE FROM {outbox} WHERE ctid IN "),
-            ),
-            Dialect::Sqlite => ("id", "id", format!("DELETE FROM {outbox} WHERE id IN ")),
+        let (id, order) = if self.dialect == Dialect::Postgres {
+            ("ctid::text", "micros")
+        } else {
+            ("id", "id")
         };
         let mut entries = self.spool();
         let sql =
@@ -87,9 +72,9 @@ impl Replica {
                 suspicious |= self.capture_keys(&table, &changes)?;
             }
             self.db.execute(
-                self.dialect
-                    .sql(&delete)
-                    .values(page.iter().map(|entry| entry[0].clone())),
+                &self
+                    .dialect
+                    .delete_entries(page.iter().map(|entry| entry[0].clone())),
             )?;
         }
         if suspicious {

@@ -53,7 +53,13 @@ pub(crate) fn export(
     let engine = config.url.dialect;
     db.batch(engine.begin(Mode::Read))?;
     let head = Head::read(db, engine)?.0;
-    if head.lineage.is_none() || head.migrating.is_some() {
+    // A peer that has the whole migration may still pull, and so withhold a row that blocks it.
+    if head.lineage.is_none()
+        || head
+            .migrating
+            .as_ref()
+            .is_some_and(|vector| !base.covers(vector))
+    {
         return Err(Error::new(
             Code::Busy,
             "the database is being copied or migrated",
@@ -74,12 +80,7 @@ pub(crate) fn export(
         .filter(|dot| !base.contains(*dot))
         .map(|dot| dot.origin)
         .collect();
-    let mut delta = Spool::new(&config.directory);
-    delta.push(&serde_json::to_vec(&Header {
-        engine,
-        head,
-        schema,
-    })?)?;
+    let mut delta = Header::start(config, head, schema)?;
     let mut push = |row: Vec<Value>| {
         let dot = Dot {
             origin: row[1].number(),
@@ -104,6 +105,19 @@ pub(crate) fn export(
     }
     db.batch("COMMIT")?;
     delta.finish()
+}
+
+impl Header {
+    /// A delta without records yet.
+    pub(super) fn start(config: &Config, head: Head, schema: Schema) -> Result<Spool> {
+        let mut delta = Spool::new(&config.directory);
+        delta.push(&serde_json::to_vec(&Self {
+            engine: config.url.dialect,
+            head,
+            schema,
+        })?)?;
+        Ok(delta)
+    }
 }
 
 impl Delta {

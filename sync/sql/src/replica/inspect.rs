@@ -30,6 +30,23 @@ impl Replica {
         self.publish(&BTreeSet::new())
     }
 
+    pub(super) fn inspect_if_stale(&mut self) -> Result<()> {
+        if self.inspected {
+            Ok(())
+        } else {
+            self.inspect()
+        }
+    }
+
+    /// Inspects if that may be necessary: a request can create a table and write to it.
+    pub(crate) fn inspect_quickly(&mut self) -> Result<()> {
+        if self.db.may_have_run_ddl()? {
+            self.inspect()
+        } else {
+            Ok(())
+        }
+    }
+
     /// Makes this database's version of every changed table the cluster's.
     pub(crate) fn accept(&mut self) -> Result<Outcome> {
         let tables = self.changed_tables()?;
@@ -221,6 +238,9 @@ impl Replica {
         for (label, old, mut new, continued) in changes {
             if (&old.table, old.epoch) != (&new.table, new.epoch) {
                 new.dot = self.dot();
+                new.last_id = new
+                    .replicated()
+                    .map_or(Ok(0), |table| self.last_id(table))?;
             }
             match (continued, new.replicated()) {
                 (Some(before), Some(table)) => {
@@ -228,7 +248,17 @@ impl Replica {
                     if old.storage != new.storage
                         || before.stored().count() != table.stored().count()
                     {
-                        backfills.push((table.clone(), Trust::NewColumns));
+                        let copied = self.dialect == Dialect::Sqlite
+                            && old.storage != new.storage
+                            && before != *table;
+                        backfills.push((
+                            table.clone(),
+                            if copied {
+                                Trust::Present
+                            } else {
+                                Trust::NewColumns
+                            },
+                        ));
                     }
                 }
                 (_, table) => {

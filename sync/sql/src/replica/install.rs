@@ -49,9 +49,14 @@ pub fn plan(config: Arc<Config>, running: bool) -> Result<Plan> {
     let (mut statements, mut problems) = (replica.db.install(), replica.problems());
     statements.extend(tables.iter().flat_map(|table| replica.db.triggers(table)));
     if !shared {
+        let step = if replica.config.id_stride {
+            ID_STRIDE
+        } else {
+            1
+        };
         match replica
             .db
-            .stride(&tables.iter().collect::<Vec<_>>(), ID_STRIDE, 1)
+            .stride(&tables.iter().collect::<Vec<_>>(), step, 1)
         {
             Ok(stride) => statements.extend(stride.unwrap_or_default()),
             Err(error) => problems.push(error),
@@ -100,18 +105,20 @@ impl Replica {
         self.read_catalog()
     }
 
+    /// Removes an installation that has lost a table, so that the application can write again.
+    /// The database then joins like any other.
+    pub(crate) fn remove_remnants(&mut self) -> Result<()> {
+        if self.db.is_installed()? || !self.catalog.tables.values().any(Local::is_captured) {
+            return Ok(());
+        }
+        tracing::warn!("one of the agent's tables was dropped; the database must join again");
+        self.remove().map(drop)
+    }
+
     pub(crate) fn uninstall(&mut self) -> Result<Outcome> {
         let outcome = self.remove()?;
-        let tables: Vec<_> = self
-            .catalog
-            .tables
-            .values()
-            .map(|local| &local.table)
-            .collect();
-        if !self.config.shared
-            && let Some(statements) = self.db.stride(&tables, 1, 1)?
-        {
-            self.ddl(&statements)?;
+        if !self.config.shared {
+            self.remove_stride()?;
         }
         Ok(outcome)
     }

@@ -24,6 +24,8 @@ pub(super) struct Step {
     /// `None` if the target combines concurrent changes, and so is a local write.
     pub(super) dot: Option<Dot>,
     pub(super) rows: Rows,
+    /// Ids up to this one have been used.
+    pub(super) last_id: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,6 +52,7 @@ impl Replica {
                 epoch: theirs.epoch,
                 dot: Some(theirs.dot),
                 rows: Rows::Replace,
+                last_id: theirs.last_id,
             };
             match (&mut step.target, local) {
                 (None, _) if !newer => continue,
@@ -217,6 +220,7 @@ impl Replica {
                         epoch,
                         dot,
                         rows: Rows::Keep,
+                        last_id: 0,
                     });
                 }
             }
@@ -259,6 +263,7 @@ impl Replica {
         if step.rows == Rows::Keep {
             step.rows = Rows::Refill;
         }
+        step.last_id = step.last_id.max(self.last_id(table)?);
         self.drop_table(table)?;
         Ok(create)
     }
@@ -291,12 +296,16 @@ impl Replica {
             if let Some((old, local)) = old.zip(local.as_ref()) {
                 self.relink(&old, &local.table)?;
             }
+            if let Some(local) = &local {
+                self.reserve_ids(&local.table, step.last_id)?;
+            }
             let (table, storage) = local.map(|local| (local.table, local.storage)).unzip();
             let dot = step.dot.unwrap_or_else(|| self.dot());
             self.schema.insert(
                 step.label.clone(),
                 Entry {
                     epoch: step.epoch,
+                    last_id: step.last_id,
                     dot,
                     table,
                     storage: storage.unwrap_or_default(),
@@ -329,6 +338,9 @@ impl Replica {
             .into_iter()
             .filter(|table| self.local(&table.label()).is_none())
             .collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
         for table in &missing {
             self.validate(table)?;
             self.ddl(&self.db.prerequisites(table))?;
@@ -343,17 +355,24 @@ impl Replica {
         })
     }
 
-    /// The application needs its excluded tables on every node. A failure must not stop replication.
+    /// The application needs its unreplicated tables on every node. A failure must not stop replication.
     pub(super) fn create_node_local_tables(&mut self, header: &Header) {
         for table in header
             .schema
             .values()
             .filter_map(|entry| entry.table.as_ref())
         {
-            if self.excludes(&table.label())
+            // A copy must not turn out replicable, as that of a partitioned table would.
+            let stays_local = table.key.is_empty()
+                || table.options.contains("ENGINE=MyISAM")
+                || table
+                    .skip
+                    .as_ref()
+                    .is_some_and(|reason| reason.contains(" type "));
+            if (stays_local || self.excludes(&table.label()))
                 && let Err(error) = self.create_tables([table])
             {
-                tracing::warn!(%error, "could not create an excluded table; create it on this node");
+                tracing::warn!(%error, "could not create an unreplicated table; create it on this node");
             }
         }
     }

@@ -12,6 +12,7 @@ mod inspect;
 mod install;
 mod join;
 mod migrate;
+mod recent;
 mod resolve;
 mod restore;
 mod rows;
@@ -20,7 +21,7 @@ mod upkeep;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
@@ -29,9 +30,9 @@ pub(crate) use audit::Audit;
 pub use audit::Difference;
 pub(crate) use delta::{Delta, Digests, export};
 pub use install::{Plan, plan, uninstall};
+pub(crate) use recent::Recent;
 pub use resolve::{Conflict, Conflicts, Resolution};
 
-use crate::Config;
 use crate::engine::{self, Dialect, Engine, Mode, Sql};
 use crate::error::{Code, Error, Result};
 use crate::record::Stamp;
@@ -39,6 +40,7 @@ use crate::schema::{Catalog, Epoch, Schema, Table};
 use crate::spool::{Pages, Spool};
 use crate::value::Value;
 use crate::vector::{Dot, Vector};
+use crate::{Config, lock};
 
 /// The version of the agent's tables and of deltas.
 const FORMAT: u32 = 1;
@@ -62,12 +64,14 @@ pub(crate) struct Replica {
     /// The open transaction, and its dot once it has made a change.
     mode: Option<Mode>,
     dot: Option<Dot>,
+    written: recent::Written,
+    pub(crate) recent: Arc<Mutex<Recent>>,
     scan: audit::Scan,
-    /// By table, the highest id that arrived already withheld or deleted, and the DDL that skips it.
-    uninserted: BTreeMap<u64, (u64, String)>,
+    /// By table, the highest id that arrived already withheld or deleted.
+    uninserted: BTreeMap<u64, u64>,
     /// Outbox entries deleted since the last VACUUM.
     drained: u64,
-    /// The number of keys with withheld rows, unless it has changed since it was counted.
+    /// The number of withheld rows, unless it has changed since it was counted.
     conflict_count: Option<u64>,
 }
 
@@ -164,6 +168,8 @@ impl Replica {
             scan: audit::Scan::default(),
             uninserted: BTreeMap::new(),
             drained: 0,
+            written: Default::default(),
+            recent: Arc::default(),
             conflict_count: None,
         };
         replica.reload()?;
@@ -184,7 +190,7 @@ impl Replica {
     }
 
     /// Whether the outbox has entries. Fails if the database is no longer the one that was opened.
-    fn has_changes(&mut self) -> Result<bool> {
+    pub(crate) fn has_changes(&mut self) -> Result<bool> {
         let (outbox, state) = (self.dialect.own("outbox"), self.dialect.own("state"));
         let sql = format!(
             "SELECT revision, (SELECT event FROM {outbox} LIMIT 1) FROM {state} WHERE name = 'head'"
@@ -203,6 +209,7 @@ impl Replica {
             self.schema = read_state(&mut *self.db, self.dialect, "schema")?.0;
         }
         self.head = self.stored.0.clone();
+        *lock(&self.recent) = Recent::default();
         (self.inspected, self.conflict_count) = (false, None);
         self.index_tables();
         Ok(())
@@ -241,7 +248,7 @@ impl Replica {
     }
 
     fn begin(&mut self, mode: Mode) -> Result<()> {
-        (self.mode, self.dot) = (Some(mode), None);
+        (self.mode, self.dot, self.written) = (Some(mode), None, Default::default());
         self.db.batch(self.dialect.begin(mode))
     }
 
@@ -251,7 +258,9 @@ impl Replica {
         self.mode = None;
         self.db
             .batch("COMMIT")
-            .inspect_err(|_| self.stored = before)
+            .inspect_err(|_| self.stored = before.clone())?;
+        lock(&self.recent).commit(before.0, std::mem::take(&mut self.written), &self.head);
+        Ok(())
     }
 
     fn rollback(&mut self) -> Result<()> {

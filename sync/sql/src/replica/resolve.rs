@@ -99,6 +99,18 @@ impl Replica {
         Ok(page)
     }
 
+    pub(crate) fn count_conflicts(&mut self) -> Result<u64> {
+        if let Some(count) = self.conflict_count {
+            return Ok(count);
+        }
+        let (mut count, mut next) = (0, Some(String::new()));
+        while let Some(after) = next {
+            let page = self.conflicts(&after)?;
+            (count, next) = (count + page.items.len() as u64, page.next);
+        }
+        Ok(*self.conflict_count.insert(count))
+    }
+
     pub(crate) fn conflict(&mut self, id: &str) -> Result<Conflict> {
         let (conflict, table, _, instance) = self.find_conflict(id)?;
         Ok(Conflict {

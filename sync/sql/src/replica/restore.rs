@@ -117,6 +117,7 @@ impl Replica {
             epoch: entry.epoch,
             dot: Some(entry.dot),
             rows: Rows::Refill,
+            last_id: entry.last_id,
         };
         let mut steps: Vec<_> = self
             .schema

@@ -236,7 +236,7 @@ impl Replica {
                         .collect();
                     sql.push(&dialect.upsert(&dialect.names(&table.key_columns()), &names));
                 }
-                if let Some(error) = self.attempt(&sql)? {
+                if let Some(error) = self.attempt(table, &sql, &rows[chunk.clone()])? {
                     rejected.extend(
                         rows[chunk]
                             .iter()
@@ -249,12 +249,32 @@ impl Replica {
     }
 
     /// Runs a statement. A constraint violation is returned and leaves the transaction usable.
-    fn attempt(&mut self, sql: &Sql) -> Result<Option<Error>> {
+    fn attempt(
+        &mut self,
+        table: &Table,
+        sql: &Sql,
+        rows: &[(usize, Row)],
+    ) -> Result<Option<Error>> {
         let savepoint = self.dialect == Dialect::Postgres;
         if savepoint {
             self.db.batch("SAVEPOINT attempt")?;
         }
-        let violation = match self.db.execute(sql) {
+        let mut result = self.db.execute(sql);
+        // An application without strict mode can store values that strict mode refuses, such as an empty enum.
+        if self.dialect == Dialect::Mysql
+            && result.as_ref().is_err_and(|error| {
+                ["Data truncated", "Truncated"]
+                    .iter()
+                    .any(|start| error.message.starts_with(start))
+            })
+        {
+            self.db.batch(
+                "SET @strict = @@sql_mode, sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES'",
+            )?;
+            result = self.db.execute(sql);
+            self.db.batch("SET sql_mode = @strict")?;
+        }
+        let violation = match result.and_then(|_| self.check_deferrable(table, rows)) {
             Err(error) if error.code != Code::Constraint => return Err(error),
             result => result.err(),
         };
@@ -266,6 +286,37 @@ impl Replica {
             })?;
         }
         Ok(violation)
+    }
+
+    /// PostgreSQL's replica role does not enforce deferrable unique keys.
+    fn check_deferrable(&mut self, table: &Table, rows: &[(usize, Row)]) -> Result<()> {
+        for unique in table.uniques.iter().filter(|unique| unique.deferrable) {
+            let columns = table.key_columns();
+            let keys: Vec<Key> = rows
+                .iter()
+                .map(|(_, row)| {
+                    columns
+                        .iter()
+                        .filter_map(|column| row.get(&column.id).cloned())
+                        .collect()
+                })
+                .collect();
+            let equal = joined(&unique.terms, " AND ", |name| {
+                format!("o.{name} = t.{name}")
+            });
+            let mut sql = self.dialect.select(table, &columns);
+            sql.any_of(&columns, &keys).push(&format!(
+                " AND EXISTS (SELECT FROM {} o WHERE o.ctid <> t.ctid AND {equal})",
+                self.dialect.table(table)
+            ));
+            if !self.db.query(&sql.text, &sql.params)?.is_empty() {
+                return Err(Error::new(
+                    Code::Constraint,
+                    format!("duplicate value in {}", unique.terms.join(", ")),
+                ));
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn check_triggers(&self, label: &str) -> Result<()> {

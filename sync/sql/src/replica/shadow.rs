@@ -167,6 +167,7 @@ impl Replica {
                 LIVE
             };
             let encoded = Value::Blob(codec::encode(record).into());
+            self.written.add(&id, *dot, &encoded);
             rows.push(vec![
                 Value::blob(&id),
                 dot.origin.into(),
@@ -181,7 +182,7 @@ impl Replica {
             let link = |topic: &Topic| Value::blob(&[&topic[..], &id].concat());
             added.extend(after.difference(&before).map(link));
             removed.extend(before.difference(&after).map(link));
-            if before.contains(&CONFLICTS) != after.contains(&CONFLICTS) {
+            if before.contains(&CONFLICTS) || after.contains(&CONFLICTS) {
                 self.conflict_count = None;
             }
             if let Some(lineage) = &mut self.head.lineage {
@@ -246,20 +247,6 @@ impl Replica {
             .iter()
             .map(|row| row[0].bytes()[topic.len()..].to_vec())
             .collect())
-    }
-
-    pub(crate) fn count_conflicts(&mut self) -> Result<u64> {
-        if let Some(count) = self.conflict_count {
-            return Ok(count);
-        }
-        let mut sql = self.dialect.sql(format!(
-            "SELECT COUNT(*) FROM {} WHERE ",
-            self.dialect.own("links")
-        ));
-        range(&mut sql, "link", &CONFLICTS, &[]);
-        Ok(*self
-            .conflict_count
-            .insert(self.db.scalar(&sql.text, &sql.params)?.number()))
     }
 
     /// Streams the records of a table that follow a key. `clauses` completes the WHERE clause.

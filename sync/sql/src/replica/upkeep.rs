@@ -5,6 +5,7 @@ use super::{Replica, now_micros};
 use crate::ID_STRIDE;
 use crate::engine::{Dialect, Mode};
 use crate::error::{Code, Error, Result};
+use crate::schema::{Column, Table};
 use crate::vector::Vector;
 
 /// The ids that a new writer leaves unused, per unit of its offset.
@@ -15,6 +16,9 @@ const VACUUM_AFTER: u64 = 2000;
 impl Replica {
     /// Sets the id stride. Returns whether it is in force, and what the operator should know.
     pub(crate) fn keep_ids_apart(&mut self, offset: Option<u32>) -> Result<(bool, Option<Error>)> {
+        if !self.config.id_stride {
+            return self.remove_stride().map(|()| (false, None));
+        }
         let problem = |cause: &str| {
             Error::new(
                 Code::Ids,
@@ -37,15 +41,11 @@ impl Replica {
                     "something else changes auto_increment_offset",
                     "run one database server per node",
                 ),
-                Dialect::Postgres => (
-                    "a sequence has its own increment",
-                    "keep a majority of nodes up; writes are refused without one",
-                ),
-                Dialect::Sqlite if self.config.writes_anywhere => (
+                _ if self.config.writes_anywhere => (
                     "SQLite has no id stride",
                     "set [database] writes = \"preferred\"",
                 ),
-                Dialect::Sqlite => return Ok((false, None)),
+                _ => return Ok((false, None)),
             };
             return Ok((false, Some(problem(cause).next(next))));
         };
@@ -55,6 +55,23 @@ impl Replica {
             }
             other => other?,
         }
+        let mut columns = self.tables.values().flat_map(|table| &table.columns);
+        if columns.any(|column| column.increment.is_some()) {
+            return Ok((false, None));
+        }
+        if let Some(name) = self
+            .catalog
+            .objects
+            .iter()
+            .find(|name| name.starts_with("sequence "))
+        {
+            let next =
+                "make it the default of its column, or give it a range of its own on each node";
+            return Ok((
+                false,
+                Some(problem(&format!("{name} belongs to no column")).next(next)),
+            ));
+        }
         let stale = (self.db.unstrided_connections()? > 0).then(|| {
             problem("some connections were opened before the id stride was set").next(format!(
                 "restart the application, and put auto_increment_increment={ID_STRIDE} and auto_increment_offset={offset} in this server's my.cnf"
@@ -63,28 +80,58 @@ impl Replica {
         Ok((true, stale))
     }
 
-    /// A token may still carry the id of a row that never reached this table.
-    pub(crate) fn avoid_withheld_ids(&mut self) -> Result<()> {
-        for (table, (id, ddl)) in self.uninserted.clone() {
-            if let Some(table) = self.tables.get(&table)
-                && self.db.last_id(table)? < id
-            {
-                self.ddl(&[ddl])?;
+    pub(super) fn remove_stride(&mut self) -> Result<()> {
+        let tables: Vec<_> = self
+            .catalog
+            .tables
+            .values()
+            .map(|local| &local.table)
+            .collect();
+        let statements = self.db.stride(&tables, 1, 1)?;
+        self.ddl(&statements.unwrap_or_default())
+    }
+
+    /// The counter of a table's generated key, or zero.
+    pub(super) fn last_id(&mut self, table: &Table) -> Result<u64> {
+        table
+            .generated_key()
+            .map_or(Ok(0), |column| self.db.last_id(table, column))
+    }
+
+    /// Keeps ids up to `id` from being generated. A token may carry one whose row is gone.
+    pub(super) fn reserve_ids(&mut self, table: &Table, id: u64) -> Result<()> {
+        match table.generated_key() {
+            Some(column) if self.db.last_id(table, column)? < id => {
+                let statement = self.db.advance_ids(table, column, id)?;
+                self.ddl(statement.as_slice())
             }
-            self.uninserted.remove(&table);
+            _ => Ok(()),
         }
+    }
+
+    pub(crate) fn avoid_withheld_ids(&mut self) -> Result<()> {
+        for (table, ids) in self.by_table(self.uninserted.clone().into_iter().collect()) {
+            self.reserve_ids(&table, ids[0])?;
+        }
+        self.uninserted.clear();
         Ok(())
     }
 
     /// Jumps over the ids that a failed writer may have used for commits that have not arrived.
     pub(crate) fn skip_ids(&mut self, offset: u32) -> Result<()> {
-        for table in self.tables.clone().values() {
-            for column in table.stored().filter(|column| column.auto) {
-                let statements = self
-                    .db
-                    .skip_ids(table, column, ID_GAP * u64::from(offset))?;
-                self.ddl(&statements)?;
-            }
+        let is_wide = |column: &Column| {
+            !["tiny", "small"]
+                .iter()
+                .any(|size| column.data_type.starts_with(size))
+        };
+        for table in self
+            .tables
+            .clone()
+            .values()
+            .filter(|table| table.generated_key().is_some_and(is_wide))
+        {
+            let last = self.last_id(table)?;
+            self.reserve_ids(table, last.saturating_add(ID_GAP * u64::from(offset)))?;
         }
         Ok(())
     }

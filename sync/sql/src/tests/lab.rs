@@ -44,6 +44,7 @@ pub(crate) fn config(url: &str, directory: &Path) -> Config {
         exclude: vec!["cache_*".to_owned()],
         writes_anywhere: false,
         require_majority: false,
+        id_stride: true,
         apply_wait: Duration::from_secs(1),
         tombstone_age: Duration::ZERO,
         directory: directory.to_owned(),
@@ -242,14 +243,17 @@ impl Node {
     }
 
     pub(super) fn export(&mut self, base: &Vector) -> tempfile::SpooledTempFile {
-        export(&mut *self.reader, &self.config, base).unwrap()
+        let recent = crate::lock(&self.replica.recent)
+            .export(&self.config, base)
+            .unwrap();
+        recent.unwrap_or_else(|| export(&mut *self.reader, &self.config, base).unwrap())
     }
 
     pub(super) fn delta(&mut self, base: &Vector) -> Delta {
         Delta::open(self.export(base), self.config.url.dialect).unwrap()
     }
 
-    pub(super) fn capture(&mut self) -> Result<bool> {
+    pub(super) fn capture(&mut self) -> Result<()> {
         self.replica.inspect().and_then(|()| self.replica.capture())
     }
 
@@ -286,6 +290,7 @@ impl Node {
                         c.nullable,
                         &c.default,
                         c.auto,
+                        c.increment,
                         &c.labels
                     )
                 )

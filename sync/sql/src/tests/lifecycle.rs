@@ -151,3 +151,16 @@ pub(super) fn uninstall_leaves_the_schema_as_it_was(server: &Server) {
     assert_eq!(format!("{:?}", node.replica.catalog), before);
     assert!(!crate::plan(node.config.clone(), false).unwrap().installed);
 }
+
+pub(super) fn a_dropped_outbox_is_replaced(server: &Server) {
+    let mut nodes = server.cluster(BLOG);
+    nodes[1].sql(&format!("DROP TABLE {}", server.dialect.own("outbox")));
+    assert_eq!(nodes[1].capture().unwrap_err().code, Code::Connection);
+    nodes[1].restart();
+    nodes[1].replica.claim().unwrap();
+    nodes[1].replica.remove_remnants().unwrap();
+    super::lab::app(&nodes[1].config)("UPDATE users SET low = 0").unwrap();
+    let copy = nodes[0].delta(&Vector::default());
+    nodes[1].replica.join(copy, false).unwrap();
+    converge(&mut nodes);
+}

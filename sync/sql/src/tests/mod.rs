@@ -33,6 +33,8 @@ fn suite(dialect: Dialect) {
         schemas::additions_follow,
         schemas::concurrent_additions_merge,
         schemas::destructive_changes_pause_until_accepted,
+        schemas::copies_and_rebuilds_never_reuse_an_id,
+        schemas::a_new_unique_key_withholds_a_concurrent_duplicate,
         schemas::the_apps_triggers_fire_once,
         schemas::excluded_tables_stay_local,
         conflicts::columns_merge_and_deletes_win,
@@ -44,6 +46,7 @@ fn suite(dialect: Dialect) {
         lifecycle::drift_pauses_and_is_repaired,
         lifecycle::a_backup_restores_as_new_writes,
         lifecycle::collected_tombstones_block_an_outdated_replica,
+        lifecycle::a_dropped_outbox_is_replaced,
         lifecycle::uninstall_leaves_the_schema_as_it_was,
         simulation::random_sql_with_partitions_converges,
     ];

@@ -158,6 +158,14 @@ fn a_fragment_cannot_leave_its_place_or_call_unknown_functions() {
 
 #[test]
 fn parsers_keep_their_properties_on_near_valid_input() {
+    for entry in std::fs::read_dir(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../tests/fuzz/corpus/sql"
+    ))
+    .unwrap()
+    {
+        fuzzing::parsers(&std::fs::read(entry.unwrap().path()).unwrap());
+    }
     let pieces: Vec<_> =
         "(|)|[|]|'|\"|`|\\|,| |a|lower|梁|--|/*|/*!|*/|\n|@|:|/|%|mysql://|dbname=|i31|\u{1}|\0"
             .split('|')

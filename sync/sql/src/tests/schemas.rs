@@ -49,7 +49,7 @@ pub(super) fn additions_follow(server: &Server) {
     let mut nodes = server.cluster(BLOG);
     let django = "ALTER TABLE users ADD age INT NOT NULL DEFAULT 7; ALTER TABLE users ALTER age DROP DEFAULT";
     let copy = "PRAGMA foreign_keys = OFF; CREATE TABLE new (id AUTO, name VARCHAR(30) UNIQUE, low INT DEFAULT 0, high INT DEFAULT 9, code INT, age INT NOT NULL, CHECK (low <= high));
-        INSERT INTO new SELECT *, 7 FROM users; DROP TABLE users; ALTER TABLE new RENAME TO users; CREATE UNIQUE INDEX by_code ON users (code); PRAGMA foreign_keys = ON";
+        INSERT INTO new SELECT *, 7 FROM users; DROP TABLE users; ALTER TABLE new RENAME TO users; UPDATE users SET low = 1; CREATE UNIQUE INDEX by_code ON users (code); PRAGMA foreign_keys = ON";
     for migration in [
         "ALTER TABLE users ADD code INT DEFAULT 1; UPDATE users SET code = id; CREATE UNIQUE INDEX by_code ON users (code)",
         server.pick(django, django, copy),
@@ -61,7 +61,7 @@ pub(super) fn additions_follow(server: &Server) {
             "CREATE SCHEMA more; CREATE TYPE more.size AS ENUM ('s', 'l'); CREATE TABLE more.t (id INT GENERATED ALWAYS AS IDENTITY PRIMARY KEY, size more.size DEFAULT 's'); INSERT INTO more.t DEFAULT VALUES",
             "ALTER TABLE posts ADD note TEXT",
         ),
-        server.pick("DROP INDEX short ON users", "ALTER TYPE more.size ADD VALUE 'm' BEFORE 'l'; UPDATE more.t SET size = 'l'; DROP INDEX by_user", "DROP INDEX by_user"),
+        server.pick("DROP INDEX short ON users; ALTER TABLE posts ADD e ENUM('a'); UPDATE IGNORE posts SET e = 'invalid'", "ALTER SEQUENCE posts_id_seq INCREMENT BY 50; ALTER TYPE more.size ADD VALUE 'm' BEFORE 'l'; UPDATE more.t SET size = 'l'; DROP INDEX by_user", "DROP INDEX by_user"),
     ] {
         nodes[0].sql(migration);
         converge(&mut nodes);
@@ -189,4 +189,36 @@ pub(super) fn excluded_tables_stay_local(server: &Server) {
             "table posts: it is replicated on some nodes only"
         );
     }
+}
+
+pub(super) fn copies_and_rebuilds_never_reuse_an_id(server: &Server) {
+    let mut nodes = server.cluster(&format!("{BLOG}; DELETE FROM users WHERE id = 2"));
+    nodes[2].sql("INSERT INTO users (name) VALUES ('cy'); DELETE FROM users WHERE id = 3");
+    nodes[0].sql("ALTER TABLE users RENAME COLUMN name TO login");
+    nodes[0].replica.accept().unwrap();
+    converge(&mut nodes);
+    nodes[2].sql("INSERT INTO users (login) VALUES ('di')");
+    assert_eq!(nodes[2].query("SELECT id FROM users ORDER BY 1"), "1 4");
+}
+
+pub(super) fn a_new_unique_key_withholds_a_concurrent_duplicate(server: &Server) {
+    let mut nodes = server.cluster(BLOG);
+    let index = "CREATE UNIQUE INDEX one ON posts (user_id)";
+    nodes[0].sql(server.pick(
+        index,
+        "ALTER TABLE posts ADD UNIQUE (user_id) DEFERRABLE",
+        index,
+    ));
+    nodes[1].sql("INSERT INTO posts VALUES (9, 1)");
+    nodes[..2].iter_mut().for_each(|node| drop(node.capture()));
+    let error = pull(&mut nodes, 1, 0).unwrap_err();
+    assert!(
+        error.code == Code::Constraint && !error.message.contains("'1'"),
+        "{error}"
+    );
+    nodes[1].restart();
+    pull(&mut nodes, 0, 1).unwrap();
+    pull(&mut nodes, 1, 0).unwrap();
+    converge(&mut nodes);
+    assert_eq!(nodes[2].withheld(), ["posts 9 unique"]);
 }

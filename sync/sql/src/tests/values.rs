@@ -207,7 +207,9 @@ pub(super) fn unsupported_tables_are_named(server: &Server) {
         problems.contains(&format!("table odd: not replicated: {cause}")),
         "{problems}"
     );
-    nodes[0].sql("DROP TABLE keyless; CREATE TABLE keyless (a INT PRIMARY KEY); INSERT INTO keyless VALUES (2)");
+    assert_eq!(nodes[2].query("SELECT COUNT(*) FROM keyless"), "0");
+    nodes[0].sql(
+        "DROP TABLE keyless; CREATE TABLE keyless (a INT PRIMARY KEY); INSERT INTO keyless VALUES (2)");
     converge(&mut nodes);
     assert_eq!(nodes[2].query("SELECT a FROM keyless"), "2");
 }
@@ -216,7 +218,7 @@ pub(super) fn an_open_transaction_is_neither_seen_nor_lost(server: &Server) {
     let mut nodes = server.cluster("CREATE TABLE t (id AUTO, n INT)");
     let mut slow = app(&nodes[0].config);
     slow("BEGIN; INSERT INTO t VALUES (1, 1)").unwrap();
-    assert!(!nodes[0].capture().unwrap());
+    assert!(!nodes[0].replica.has_changes().unwrap());
     // SQLite has one writer at a time.
     if server.dialect != Dialect::Sqlite {
         nodes[0].sql("INSERT INTO t VALUES (2, 2), (3, 3), (4, 4)");

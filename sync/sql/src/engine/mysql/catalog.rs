@@ -228,7 +228,7 @@ fn add_part(table: &mut Table, item: &str) {
         };
         table.uniques.push(Unique {
             terms: terms.iter().map(term).collect(),
-            predicate: None,
+            ..Unique::default()
         });
         PartKind::UniqueIndex
     } else if has("key") {

@@ -1,5 +1,7 @@
 //! Connections, values and errors of the MySQL driver.
 
+use std::time::Instant;
+
 use mysql_async::prelude::{Protocol, Queryable};
 use mysql_async::{Conn, OptsBuilder, QueryResult, SslOpts, Value as Wire};
 
@@ -42,6 +44,7 @@ impl Mysql {
             mariadb: false,
             grants: Vec::new(),
             stride: None,
+            ddl: (0, Instant::now()),
         };
         db.batch(SESSION)?;
         db.mariadb = db
@@ -151,14 +154,24 @@ impl From<mysql_async::Error> for Error {
             _ if error.message.contains("max_allowed_packet") => Code::TooLarge,
             _ => Code::Other,
         };
-        // These messages quote the offending value before they name the key or column.
-        let subject = error
-            .message
-            .rfind("' for key ")
-            .or_else(|| error.message.rfind("' for column "));
-        let message = match subject {
-            Some(at) => format!("duplicate or invalid value{}", &error.message[at + 1..]),
-            None => error.message,
+        // Other messages may quote a row's value, which comes before the name of its key or column.
+        let text = &error.message;
+        let names_only = !matches!(error.code, 1062 | 1586)
+            && (code != Code::Other || error.state.starts_with("42"));
+        let subject = text
+            .rfind(" for key '")
+            .or_else(|| text.rfind(" for column '"))
+            .or_else(|| text.rfind("' for column `"));
+        let message = match text
+            .find('\'')
+            .filter(|quote| !names_only && subject.is_none_or(|at| *quote < at))
+        {
+            Some(quote) => format!(
+                "{}(hidden){}",
+                &text[..quote],
+                &text[subject.unwrap_or(text.len())..]
+            ),
+            None => text.clone(),
         };
         Self::new(code, format!("{message} (error {})", error.code))
     }

@@ -3,6 +3,8 @@
 mod catalog;
 mod driver;
 
+use std::time::{Duration, Instant};
+
 use mysql_async::Conn;
 
 use super::{Blocking, Dialect, Engine, Event, Phase, Sink, joined};
@@ -21,6 +23,8 @@ pub(super) struct Mysql {
     grants: Vec<String>,
     /// The offset that this connection has found or set, and the last connection id before it was set.
     stride: Option<(u32, u64)>,
+    /// The number of DDL statements that the server has started, and when it last changed.
+    ddl: (u64, Instant),
 }
 
 impl Engine for Mysql {
@@ -41,13 +45,28 @@ impl Engine for Mysql {
     }
 
     fn is_installed(&mut self) -> Result<bool> {
-        Ok(!self
-            .query("SHOW TABLES LIKE '_basic_agent_state'", &[])?
-            .is_empty())
+        Ok(self
+            .query(r"SHOW TABLES LIKE '\_basic\_agent\_%'", &[])?
+            .len()
+            >= 4)
     }
 
     fn fingerprint(&mut self) -> Result<String> {
         catalog::fingerprint(self)
+    }
+
+    fn may_have_run_ddl(&mut self) -> Result<bool> {
+        let counters = self.query(r"SHOW GLOBAL STATUS LIKE 'Com\_%\_table'", &[])?;
+        let count = counters
+            .iter()
+            .filter(|row| !row[0].text().contains("show"))
+            .map(|row| row[1].number())
+            .sum();
+        if count != self.ddl.0 {
+            self.ddl = (count, Instant::now());
+        }
+        // A statement is counted when it starts.
+        Ok(self.ddl.1.elapsed() < Duration::from_secs(1))
     }
 
     fn catalog(&mut self) -> Result<Catalog> {
@@ -215,18 +234,7 @@ impl Engine for Mysql {
         )))
     }
 
-    fn skip_ids(&mut self, table: &Table, column: &Column, gap: u64) -> Result<Vec<String>> {
-        if ["tinyint", "smallint"]
-            .iter()
-            .any(|small| column.data_type.starts_with(small))
-        {
-            return Ok(Vec::new());
-        }
-        let id = self.last_id(table)?.saturating_add(gap);
-        Ok(Vec::from_iter(self.advance_ids(table, column, id)?))
-    }
-
-    fn last_id(&mut self, table: &Table) -> Result<u64> {
+    fn last_id(&mut self, table: &Table, _: &Column) -> Result<u64> {
         // `information_schema` caches the counter.
         let create = self
             .query(&format!("SHOW CREATE TABLE {}", SQL.table(table)), &[])?

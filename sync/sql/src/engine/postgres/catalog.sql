@@ -1,4 +1,4 @@
--- One JSON document per table, in the shape of schema::Local.
+-- One JSON document per table, in the shape of schema::Local. $1 is the id stride.
 SELECT json_build_object(
   'storage', c.relfilenode::text,
   'triggers', ARRAY(
@@ -29,6 +29,7 @@ SELECT json_build_object(
     'uniques', ARRAY(
       SELECT json_build_object(
         'terms', ARRAY(SELECT pg_get_indexdef(indexrelid, k, false) FROM generate_series(1, indnkeyatts) k),
+        'deferrable', NOT indimmediate,
         'predicate', pg_get_expr(indpred, c.oid))
       FROM pg_index WHERE indrelid = c.oid AND indisunique AND indisvalid ORDER BY indexrelid::regclass::text),
     'foreign_keys', ARRAY(
@@ -71,6 +72,7 @@ CROSS JOIN LATERAL (
       'computed', attgenerated <> '',
       'auto', sequence.name IS NOT NULL,
       'sequence', sequence.name,
+      'increment', (SELECT seqincrement FROM pg_sequence WHERE seqrelid = sequence.oid AND seqincrement NOT IN (1, $1::int8)),
       'labels', CASE WHEN e.typtype = 'e' THEN json_build_array(
         (SELECT nspname FROM pg_namespace WHERE oid = e.typnamespace), e.typname,
         ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = e.oid ORDER BY enumsortorder)) END
@@ -88,7 +90,8 @@ CROSS JOIN LATERAL (
   JOIN pg_type b ON b.oid = CASE e.typtype WHEN 'd' THEN e.typbasetype ELSE e.oid END
   LEFT JOIN pg_attrdef d ON adrelid = c.oid AND adnum = attnum
   LEFT JOIN LATERAL (
-    SELECT json_build_array(nspname, relname) AS name FROM pg_class s JOIN pg_namespace sn ON sn.oid = s.relnamespace
+    SELECT s.oid, json_build_array(nspname, relname) AS name
+    FROM pg_class s JOIN pg_namespace sn ON sn.oid = s.relnamespace
     WHERE s.relkind = 'S' AND s.oid = ANY (ARRAY(
       SELECT refobjid FROM pg_depend WHERE classid = 'pg_attrdef'::regclass AND objid = d.oid
       UNION SELECT objid FROM pg_depend

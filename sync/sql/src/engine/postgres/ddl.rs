@@ -9,7 +9,7 @@ use crate::schema::{Column, Kind, Part, PartKind, Table};
 type Roles = BTreeSet<String>;
 
 /// The extensions that are installed on a peer's word.
-const EXTENSIONS: [&str; 9] = [
+const EXTENSIONS: [&str; 10] = [
     "btree_gin",
     "btree_gist",
     "citext",
@@ -19,6 +19,7 @@ const EXTENSIONS: [&str; 9] = [
     "pgcrypto",
     "unaccent",
     "uuid-ossp",
+    "vector",
 ];
 const PRIVILEGES: [&str; 7] = [
     "SELECT",
@@ -130,6 +131,13 @@ pub(super) fn alter(from: &Table, to: &Table, phase: Phase, roles: &Roles) -> Op
                 statements.push(format!("ALTER TABLE {table} ALTER {name} SET NOT NULL"));
             }
             Some(_) => {}
+        }
+        if let Some((old, increment)) = old.zip(column.increment)
+            && old.increment != column.increment
+        {
+            statements.extend(
+                sequence(old).map(|name| format!("ALTER SEQUENCE {name} INCREMENT BY {increment}")),
+            );
         }
         if phase == Phase::Expand
             && old.and_then(|old| old.default.as_ref()) != column.default.as_ref()

@@ -189,9 +189,14 @@ impl From<tokio_postgres::Error> for Error {
         let mut parts = error
             .message()
             .split(|c| c == '"' && state.starts_with("22"));
-        Self::new(
+        let error = Self::new(
             code,
             format!("{} (SQLSTATE {state})", parts.next().unwrap_or_default()),
-        )
+        );
+        match state {
+            "42704" | "42883" => error.next("create that type, collation or function on this node"),
+            "2BP01" | "42703" => error.next("drop the table's views and own triggers on this node, and create them again afterwards"),
+            _ => error,
+        }
     }
 }

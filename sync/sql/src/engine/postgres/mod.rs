@@ -32,7 +32,7 @@ const FINGERPRINT: &str = "WITH own AS (SELECT oid, xmin FROM pg_class WHERE oid
     (SELECT sum(i.xmin::text::int8 + indisvalid::int) FROM pg_index i JOIN own ON own.oid = indexrelid), \
     (SELECT sum(c.xmin::text::int8) FROM pg_constraint c JOIN own ON own.oid = conrelid), \
     (SELECT sum(xmin::text::int8) FROM pg_trigger), (SELECT sum(xmin::text::int8) FROM pg_enum), \
-    (SELECT count(*) FROM pg_proc WHERE oid >= 16384))";
+    (SELECT sum(seqincrement) FROM pg_sequence), (SELECT count(*) FROM pg_proc WHERE oid >= 16384))";
 const OBJECTS: &str = "SELECT label FROM (\
     SELECT oid, relnamespace, CASE relkind WHEN 'S' THEN 'sequence ' ELSE 'view ' END || oid::regclass::text \
     FROM pg_class WHERE oid >= 16384 AND relkind IN ('v', 'm', 'S') AND relpersistence <> 't' \
@@ -68,7 +68,13 @@ impl Engine for Postgres {
     }
 
     fn is_installed(&mut self) -> Result<bool> {
-        Ok(self.scalar("SELECT to_regclass('_basic_agent.state')::text", &[])? != Value::Null)
+        Ok(self
+            .query(
+                "SELECT 1 FROM pg_tables WHERE schemaname = '_basic_agent'",
+                &[],
+            )?
+            .len()
+            >= 4)
     }
 
     fn fingerprint(&mut self) -> Result<String> {
@@ -82,7 +88,10 @@ impl Engine for Postgres {
         // The types of their parameters may have changed.
         self.statements.clear();
         let mut catalog = Catalog::default();
-        for row in self.query(include_str!("catalog.sql"), &[])? {
+        for row in self.query(
+            include_str!("catalog.sql"),
+            &[u64::from(crate::ID_STRIDE).into()],
+        )? {
             catalog.insert(serde_json::from_slice(row[0].bytes())?);
         }
         catalog.objects.extend(self.texts(OBJECTS, &[])?);
@@ -186,19 +195,18 @@ impl Engine for Postgres {
     fn stride(&mut self, tables: &[&Table], step: u32, offset: u32) -> Result<Option<Vec<String>>> {
         let mut statements = Vec::new();
         let columns = tables.iter().flat_map(|table| &table.columns);
-        for name in columns.filter_map(ddl::sequence).collect::<BTreeSet<_>>() {
+        for name in columns
+            .filter(|column| column.increment.is_none())
+            .filter_map(ddl::sequence)
+            .collect::<BTreeSet<_>>()
+        {
             let literal = ddl::literal(&name);
             let check = format!(
                 "SELECT seqincrement, ((last_value - {offset}) % {step} = 0)::int FROM {name}, pg_sequence WHERE seqrelid = {literal}::regclass"
             );
             let found = self.query(&check, &[])?.concat();
             let increment = found[0].number();
-            // An application that allocates blocks of ids relies on its own increment.
-            if increment != 1 && increment != u64::from(crate::ID_STRIDE) {
-                if step > 1 {
-                    return Ok(None);
-                }
-            } else if increment != u64::from(step) || found[1].number() == 0 {
+            if increment != u64::from(step) || found[1].number() == 0 {
                 // One transaction, in which ALTER SEQUENCE blocks nextval().
                 statements.push(format!(
                     "ALTER SEQUENCE {name} INCREMENT BY {step}; \
@@ -225,18 +233,16 @@ impl Engine for Postgres {
         self.query(&sql, &[id.into()]).map(|_| None)
     }
 
-    fn skip_ids(&mut self, _: &Table, column: &Column, gap: u64) -> Result<Vec<String>> {
-        let skip = |name: String| {
-            format!(
-                "SELECT count(nextval({})) FROM generate_series(1, {gap})",
-                ddl::literal(&name)
-            )
+    fn last_id(&mut self, _: &Table, column: &Column) -> Result<u64> {
+        let Some(name) = ddl::sequence(column) else {
+            return Ok(0);
         };
-        Ok(ddl::sequence(column)
-            .filter(|_| column.data_type != "smallint")
-            .map(skip)
-            .into_iter()
-            .collect())
+        Ok(self
+            .scalar(
+                &format!("SELECT last_value - (NOT is_called)::int FROM {name}"),
+                &[],
+            )?
+            .number())
     }
 }
 

@@ -139,6 +139,7 @@ fn indexes(db: &mut Sqlite, table: &mut Table) -> Result<()> {
             table.uniques.push(Unique {
                 terms: columns.iter().enumerate().map(term).collect(),
                 predicate,
+                deferrable: false,
             });
         }
     }

@@ -53,12 +53,8 @@ impl Engine for Sqlite {
     }
 
     fn is_installed(&mut self) -> Result<bool> {
-        Ok(!self
-            .query(
-                "SELECT 1 FROM sqlite_master WHERE name = '_basic_agent_state'",
-                &[],
-            )?
-            .is_empty())
+        let sql = "SELECT 1 FROM sqlite_master WHERE type = 'table' AND name GLOB '_basic_agent_*'";
+        Ok(self.query(sql, &[])?.len() >= 4)
     }
 
     fn fingerprint(&mut self) -> Result<String> {
@@ -203,15 +199,16 @@ impl Engine for Sqlite {
         Ok(None)
     }
 
-    fn skip_ids(&mut self, table: &Table, column: &Column, gap: u64) -> Result<Vec<String>> {
-        if has_counter(column) {
-            let last = self.scalar(
+    fn last_id(&mut self, table: &Table, column: &Column) -> Result<u64> {
+        if !has_counter(column) {
+            return Ok(0);
+        }
+        Ok(self
+            .scalar(
                 "SELECT seq FROM sqlite_sequence WHERE name = ?",
                 &[table.name.as_str().into()],
-            )?;
-            self.advance_ids(table, column, last.number() + gap)?;
-        }
-        Ok(Vec::new())
+            )?
+            .number())
     }
 }
 
