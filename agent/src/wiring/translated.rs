@@ -2,16 +2,22 @@
 //!
 //! Requests of all but gRPC pass the proxies as HTTP/1.1. Here each connection of theirs to the app becomes
 //! one by HTTP/2: hyper reads what comes, asks the app on a stream of its own, and writes the answer. In: the way
-//! to the app. Out: a way on which HTTP/1.1 is spoken. Both connections end together, so that a proxy keeps none
-//! whose other half is gone. The proxies of other nodes come through this agent, as to any app that they do not
-//! reach by themselves. What can fail is connecting; what the app breaks off breaks off here, too.
+//! to the app. Out: a way on which HTTP/1.1 is spoken. When the app ends its connection, as with GOAWAY, another is
+//! opened and a request that it did not process is sent again. If that fails, the HTTP/1.1 side closes too, so that no
+//! proxy keeps a connection to a dead app. The proxies of other nodes come through this agent.
 
+mod replay;
+
+use std::error::Error as _;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use basic_balancer::{Connect, Connecting, HttpVersion, Stream, Target, Way};
+use h2::Reason;
 use http::header::HOST;
-use http::uri::{Authority, PathAndQuery, Scheme};
+use http::uri::{Authority, PathAndQuery};
 use http::{Request, Response, Uri, Version};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{self, SendRequest};
@@ -19,9 +25,17 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::duplex;
+use tokio::sync::{Mutex, Notify};
+use tokio::time::timeout;
+
+use replay::Replay;
 
 /// Bytes that wait between the proxy and the translation, in each direction.
 const WAITING_MAX: usize = 16 * 1024;
+/// How long replacing a connection may take.
+const RECONNECT_MAX: Duration = Duration::from_secs(5);
+/// How often an unprocessed request is sent again.
+const RESENDS_MAX: usize = 3;
 
 /// The app, by HTTP/2.
 struct Translated(Target);
@@ -37,7 +51,7 @@ impl Connect for Translated {
         Box::pin(async move {
             let stream = self.0.connect(HttpVersion::Http2).await?;
             match version {
-                HttpVersion::Http1 => translated(stream).await,
+                HttpVersion::Http1 => translated(self.0.clone(), stream).await,
                 HttpVersion::Http2 => Ok(stream),
             }
         })
@@ -45,44 +59,130 @@ impl Connect for Translated {
 }
 
 /// HTTP/1.1 over a connection to an app that speaks HTTP/2.
-async fn translated(app: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
-    let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(app));
-    let (sender, connection) = handshake.await.map_err(io::Error::other)?;
+async fn translated(app: Target, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
+    let ended = Arc::new(Notify::new());
+    let link = Mutex::new(Link::open(stream, Arc::clone(&ended)).await?);
+    let upstream = Arc::new(Upstream { app, link, ended });
     let (near, far) = duplex(WAITING_MAX);
     tokio::spawn(async move {
-        let answer = service_fn(|request| ask(sender.clone(), request));
+        let answer = service_fn(|request| Arc::clone(&upstream).ask(request));
         let serving = http1::Builder::new()
             .half_close(true)
             .auto_date_header(false)
             .serve_connection(TokioIo::new(far), answer);
-        // How either ends, the other learns from its own.
+        let mut serving = pin!(serving);
         tokio::select! {
-            _ = connection => {}
-            _ = serving => {}
+            _ = serving.as_mut() => return,
+            () = upstream.keep_connected() => {}
         }
+        // A response may still be on its way. The proxy sees any error as a broken connection.
+        serving.as_mut().graceful_shutdown();
+        let _ = serving.await;
     });
     Ok(Box::new(near))
 }
 
-async fn ask(
-    mut app: SendRequest<Incoming>,
-    mut request: Request<Incoming>,
-) -> Result<Response<Incoming>, hyper::Error> {
-    let host = request.headers_mut().remove(HOST);
-    let host = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
-    let mut uri = request.uri().clone().into_parts();
-    uri.scheme = Some(Scheme::HTTP);
-    uri.authority = uri.authority.or(host);
-    uri.path_and_query
-        .get_or_insert(PathAndQuery::from_static("/"));
-    // Without a host there is none to name, and the app says what it makes of that.
-    if let Ok(uri) = Uri::from_parts(uri) {
-        *request.uri_mut() = uri;
+/// One HTTP/2 connection.
+struct Link {
+    sender: SendRequest<Replay>,
+    used: bool,
+}
+
+impl Link {
+    async fn open(stream: Box<dyn Stream>, ended: Arc<Notify>) -> io::Result<Self> {
+        let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
+        let (sender, connection) = handshake.await.map_err(io::Error::other)?;
+        tokio::spawn(async move {
+            // Its requests get the error.
+            let _ = connection.await;
+            ended.notify_one();
+        });
+        Ok(Self {
+            sender,
+            used: false,
+        })
     }
-    *request.version_mut() = Version::HTTP_2;
-    let mut response = app.send_request(request).await?;
-    *response.version_mut() = Version::HTTP_11;
-    Ok(response)
+}
+
+/// The successive HTTP/2 connections behind one HTTP/1.1 connection.
+struct Upstream {
+    app: Target,
+    link: Mutex<Link>,
+    ended: Arc<Notify>,
+}
+
+impl Upstream {
+    async fn reconnect(&self, link: &mut Link) -> io::Result<()> {
+        let stream = timeout(RECONNECT_MAX, self.app.connect(HttpVersion::Http2)).await??;
+        *link = Link::open(stream, Arc::clone(&self.ended)).await?;
+        Ok(())
+    }
+
+    /// Returns when the app is gone or has closed an unused connection.
+    async fn keep_connected(&self) {
+        loop {
+            self.ended.notified().await;
+            let mut link = self.link.lock().await;
+            if link.sender.is_closed() && (!link.used || self.reconnect(&mut link).await.is_err()) {
+                return;
+            }
+        }
+    }
+
+    async fn ask(
+        self: Arc<Self>,
+        mut request: Request<Incoming>,
+    ) -> io::Result<Response<Incoming>> {
+        let host = request.headers_mut().remove(HOST);
+        let host = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
+        let mut uri = request.uri().clone().into_parts();
+        uri.scheme = Some(self.app.scheme());
+        uri.authority = uri.authority.or(host);
+        uri.path_and_query
+            .get_or_insert(PathAndQuery::from_static("/"));
+        // Without a host there is none to name, and the app says what it makes of that.
+        if let Ok(uri) = Uri::from_parts(uri) {
+            *request.uri_mut() = uri;
+        }
+        *request.version_mut() = Version::HTTP_2;
+        let (head, body) = request.into_parts();
+        let mut body = Replay::new(body);
+        let mut link = self.link.lock().await;
+        let mut resends = 0;
+        loop {
+            link.used = true;
+            let request = Request::from_parts(head.clone(), body.clone());
+            let mut failure = match link.sender.try_send_request(request).await {
+                Ok(mut response) => {
+                    *response.version_mut() = Version::HTTP_11;
+                    return Ok(response);
+                }
+                Err(failure) => failure,
+            };
+            let unsent = failure.take_message().is_some();
+            let error = failure.into_error();
+            if !((unsent || is_unprocessed(&error)) && resends < RESENDS_MAX && body.rewind()) {
+                return Err(io::Error::other(error));
+            }
+            resends += 1;
+            self.reconnect(&mut link).await?;
+        }
+    }
+}
+
+/// Whether the app guarantees that it did not process the request (RFC 9113, section 8.7).
+fn is_unprocessed(error: &hyper::Error) -> bool {
+    let cause = error
+        .source()
+        .and_then(|cause| cause.downcast_ref::<h2::Error>());
+    cause.is_some_and(|cause| {
+        let expected = if cause.is_go_away() {
+            Reason::NO_ERROR
+        } else {
+            Reason::REFUSED_STREAM
+        };
+        cause.is_remote() && cause.reason() == Some(expected)
+    })
 }
 
 #[cfg(test)]

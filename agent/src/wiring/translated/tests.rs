@@ -81,3 +81,59 @@ async fn an_app_that_does_not_accept_is_not_connected_to() {
     let target = target(address.into());
     assert!(target.connect(HttpVersion::Http1).await.is_err());
 }
+
+#[tokio::test]
+async fn posts_run_once_despite_goaway_and_refused_streams() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let target = target(listener.local_addr().unwrap().into());
+    tokio::spawn(async move {
+        let mut served = 0;
+        for number in 0..100 {
+            let (stream, _) = listener.accept().await.unwrap();
+            stream.set_nodelay(true).unwrap();
+            let mut connection = h2::server::handshake(stream).await.unwrap();
+            let (request, mut respond) = connection.accept().await.unwrap().unwrap();
+            connection.graceful_shutdown();
+            tokio::spawn(async move {
+                while let Some(Ok((_, mut late))) = connection.accept().await {
+                    late.send_reset(Reason::REFUSED_STREAM);
+                }
+            });
+            let mut body = request.into_body();
+            assert_eq!(body.data().await.unwrap().unwrap(), "abc");
+            if number % 3 == 0 {
+                respond.send_reset(Reason::REFUSED_STREAM);
+                continue;
+            }
+            served += 1;
+            let head = Response::builder()
+                .header("content-length", 4)
+                .body(())
+                .unwrap();
+            let mut sending = respond.send_response(head, false).unwrap();
+            sending
+                .send_data(format!("#{served:03}").into(), true)
+                .unwrap();
+        }
+    });
+    let mut stream = target.connect(HttpVersion::Http1).await.unwrap();
+    for number in 1..=20 {
+        let post = b"POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 3\r\n\r\nabc";
+        stream.write_all(post).await.unwrap();
+        read_until(&mut stream, &format!("#{number:03}")).await;
+    }
+}
+
+#[tokio::test]
+async fn the_scheme_is_https_for_a_tls_app() {
+    let way = Way::new("https://app", Arc::new(Translated(app(1).await.into())));
+    let mut stream = target(Target::Via(way))
+        .connect(HttpVersion::Http1)
+        .await
+        .unwrap();
+    stream
+        .write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
+        .await
+        .unwrap();
+    read_until(&mut stream, "GET https://a/ HTTP/2.0 0").await;
+}
