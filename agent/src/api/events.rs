@@ -160,11 +160,35 @@ fn moment(text: &str, now: SystemTime) -> Result<SystemTime, Problem> {
     if let Ok(back) = crate::durations::parse_duration(text) {
         return Ok(now.checked_sub(back).unwrap_or(SystemTime::UNIX_EPOCH));
     }
-    humantime::parse_rfc3339_weak(text).map_err(|_| {
+    timestamp(text).ok_or_else(|| {
         Problem::bad_request(
             "since takes a duration such as 10m, or a moment such as 2026-01-31T12:00:00Z",
         )
     })
+}
+
+/// RFC 3339; UTC if there is no offset. A `+` that was not escaped in the query arrives as a space.
+fn timestamp(text: &str) -> Option<SystemTime> {
+    const SECONDS_END: usize = "2026-01-31T12:00:00".len();
+    let text = text.to_ascii_uppercase();
+    let zone = text
+        .get(SECONDS_END..)?
+        .trim_start_matches(|c: char| c == '.' || c.is_ascii_digit());
+    let local = humantime::parse_rfc3339_weak(text.strip_suffix(zone)?).ok()?;
+    if matches!(zone, "" | "Z") {
+        return Some(local);
+    }
+    let digits = zone.strip_prefix(['+', ' ', '-'])?.replacen(':', "", 1);
+    let number: u64 = digits.parse().ok().filter(|_| digits.len() == 4)?;
+    let (hours @ ..24, minutes @ ..60) = (number / 100, number % 100) else {
+        return None;
+    };
+    let offset = Duration::from_secs(hours * 3600 + minutes * 60);
+    if zone.starts_with('-') {
+        local.checked_add(offset)
+    } else {
+        local.checked_sub(offset)
+    }
 }
 
 fn limit(text: Option<&str>) -> Result<usize, Problem> {
@@ -317,5 +341,23 @@ mod tests {
             "application/json, text/event-stream;q=0.5"
         )));
         assert!(!takes_stream(&headers("application/json")));
+    }
+
+    #[test]
+    fn since_honours_the_offset() {
+        let at = |time| timestamp(&format!("2026-01-31T{time}"));
+        let noon = humantime::parse_rfc3339("2026-01-31T12:00:00Z").unwrap();
+        for time in [
+            "12:00:00",
+            "12:00:00z",
+            "20:00:00+08:00",
+            "20:00:00.000 08:00",
+            "08:30:00-0330",
+        ] {
+            assert_eq!(at(time), Some(noon), "{time}");
+        }
+        for time in ["12:00:00+24:00", "12:00:00.1+8", "12:00:00Zx"] {
+            assert_eq!(at(time), None, "{time}");
+        }
     }
 }

@@ -135,6 +135,7 @@ impl Lane {
                 let retried = |error: &WebhookError| {
                     let mut counters = self.counters();
                     counters.retried += 1;
+                    counters.last_failed = Some(SystemTime::now());
                     counters.last_error = Some(chain(error));
                 };
                 webhook.deliver(&payload, retried).await?;

@@ -1,18 +1,20 @@
 //! A webhook: a POST of each event's JSON.
 //!
 //! It has been told if it answers with a status from 200 to 299 within [`TIME_LIMIT`]. No answer, a 5xx, 408, 425 or
-//! 429 may pass, and it is tried again after each of [`PAUSES`], five times in all over about a minute; any other
-//! status is its last word. Redirects are not followed. `https` trusts what the system trusts.
+//! 429 may pass, and it is tried again after each of [`PAUSES`], or later if `Retry-After` says so, for about a
+//! day; any other status is its last word. Redirects are not followed. `https` trusts what the system trusts.
 //!
 //! Its URL may hold a token, so no error and no log line has more of it than host and port.
 
+mod proxy;
+
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use http::header::{CONNECTION, CONTENT_TYPE, HOST, USER_AGENT};
-use http::{HeaderName, Request, StatusCode};
+use http::header::{CONNECTION, CONTENT_TYPE, HOST, RETRY_AFTER, USER_AGENT};
+use http::{HeaderName, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -26,10 +28,15 @@ use tokio_rustls::TlsConnector;
 use super::payload::Payload;
 use crate::config::WebhookUrl;
 use crate::system_roots::{NoRoots, system_roots};
+use proxy::Proxy;
 
 /// How long one try may take.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
-/// Pauses between tries.
+/// The pauses for one event add up to this before it is given up.
+const RETRY_FOR: Duration = Duration::from_secs(24 * 3600);
+/// The longest `Retry-After` that is honoured.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
+/// Pauses between tries; the last one repeats.
 const PAUSES: [Duration; 4] = [
     Duration::from_secs(1),
     Duration::from_secs(4),
@@ -45,6 +52,8 @@ pub(super) struct Webhook {
     tls: Option<(TlsConnector, ServerName<'static>)>,
     pauses: [Duration; PAUSES.len()],
     time_limit: Duration,
+    retry_for: Duration,
+    proxy: Option<Proxy>,
 }
 
 /// Why a webhook cannot be called by https.
@@ -80,7 +89,11 @@ pub(super) enum WebhookError {
     #[error("{target} did not answer within {}", humantime::format_duration(*.limit))]
     TimedOut { target: String, limit: Duration },
     #[error("{target} answered {status}")]
-    Refused { target: String, status: StatusCode },
+    Refused {
+        target: String,
+        status: StatusCode,
+        retry_after: Option<Duration>,
+    },
 }
 
 impl WebhookError {
@@ -133,6 +146,8 @@ impl Webhook {
             tls,
             pauses: PAUSES,
             time_limit: TIME_LIMIT,
+            retry_for: RETRY_FOR,
+            proxy: Proxy::of(url, |name| std::env::var(name).ok()),
         })
     }
 
@@ -150,29 +165,50 @@ impl Webhook {
         payload: &Payload,
         retrying: impl Fn(&WebhookError),
     ) -> Result<(), WebhookError> {
-        for pause in self.pauses {
-            match self.attempt(payload).await {
-                Err(error) if error.is_passing() => retrying(&error),
+        let [.., longest] = self.pauses;
+        let mut pauses = self.pauses.into_iter();
+        let mut waited = Duration::ZERO;
+        loop {
+            let error = match self.attempt(payload).await {
+                Err(error) if error.is_passing() && waited < self.retry_for => error,
                 done => return done,
+            };
+            retrying(&error);
+            let mut pause = pauses.next().unwrap_or(longest);
+            if let WebhookError::Refused {
+                retry_after: Some(asked),
+                ..
+            } = error
+            {
+                pause = pause.max(asked);
             }
             sleep(pause).await;
+            waited += pause;
         }
-        self.attempt(payload).await
     }
 
     async fn attempt(&self, payload: &Payload) -> Result<(), WebhookError> {
         let limit = self.time_limit;
         let answered = timeout(limit, self.exchange(payload)).await;
         let target = self.target();
-        let status = answered.map_err(|_| WebhookError::TimedOut { target, limit })??;
+        let response = answered.map_err(|_| WebhookError::TimedOut { target, limit })??;
+        let status = response.status();
         if status.is_success() {
             return Ok(());
         }
         let target = self.target();
-        Err(WebhookError::Refused { target, status })
+        let retry_after = response
+            .headers()
+            .get(RETRY_AFTER)
+            .and_then(|value| retry_after(value.to_str().ok()?, SystemTime::now()));
+        Err(WebhookError::Refused {
+            target,
+            status,
+            retry_after,
+        })
     }
 
-    async fn exchange(&self, payload: &Payload) -> Result<StatusCode, WebhookError> {
+    async fn exchange(&self, payload: &Payload) -> Result<Response<()>, WebhookError> {
         let request = Request::post(self.url.path_and_query())
             .header(HOST, self.url.authority())
             .header(CONTENT_TYPE, "application/json")
@@ -184,12 +220,14 @@ impl Webhook {
             .header(CONNECTION, "close")
             .body(Full::new(Bytes::from(payload.body.clone())))?;
         let address = self.url.host_port();
-        let stream = TcpStream::connect((address.host(), address.port()))
-            .await
-            .map_err(|source| WebhookError::Connect {
-                target: self.target(),
-                source,
-            })?;
+        let stream = match &self.proxy {
+            Some(proxy) => proxy.connect(address).await,
+            None => TcpStream::connect((address.host(), address.port())).await,
+        };
+        let stream = stream.map_err(|source| WebhookError::Connect {
+            target: self.target(),
+            source,
+        })?;
         match &self.tls {
             None => self.post(stream, request).await,
             Some((connector, name)) => {
@@ -207,7 +245,7 @@ impl Webhook {
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin,
         request: Request<Full<Bytes>>,
-    ) -> Result<StatusCode, WebhookError> {
+    ) -> Result<Response<()>, WebhookError> {
         let broken = |source| WebhookError::Broken {
             target: self.target(),
             source,
@@ -217,11 +255,25 @@ impl Webhook {
             .map_err(broken)?;
         let mut answer = std::pin::pin!(sender.send_request(request));
         tokio::select! {
-            answer = &mut answer => Ok(answer.map_err(broken)?.status()),
+            answer = &mut answer => Ok(answer.map_err(broken)?.map(drop)),
             // The connection does the reading and writing, and may end first; what it was told is in the answer.
-            _ = connection => Ok(answer.await.map_err(broken)?.status()),
+            _ = connection => Ok(answer.await.map_err(broken)?.map(drop)),
         }
     }
+}
+
+/// Seconds, or a date such as `Sun, 06 Nov 1994 08:49:37 GMT` (RFC 9110, section 10.2.3).
+fn retry_after(text: &str, now: SystemTime) -> Option<Duration> {
+    let wait = match text.split(' ').collect::<Vec<_>>()[..] {
+        [seconds] => Duration::from_secs(seconds.parse().ok()?),
+        [_, day, month, year, time, "GMT"] => {
+            let month = "JanFebMarAprMayJunJulAugSepOctNovDec".find(month)? / 3 + 1;
+            let date = humantime::parse_rfc3339(&format!("{year}-{month:02}-{day}T{time}Z"));
+            date.ok()?.duration_since(now).ok()?
+        }
+        _ => return None,
+    };
+    Some(wait.min(RETRY_AFTER_MAX))
 }
 
 #[cfg(test)]

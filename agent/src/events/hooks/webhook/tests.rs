@@ -45,7 +45,12 @@ async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, status: u16) ->
         assert!(count > 0, "the request broke off");
         request.extend_from_slice(&buffer[..count]);
     }
-    let head = format!("HTTP/1.1 {status} Told\r\ncontent-length: 0\r\n\r\n");
+    let wait = if status == 425 {
+        "retry-after: 1\r\n"
+    } else {
+        ""
+    };
+    let head = format!("HTTP/1.1 {status} Told\r\n{wait}content-length: 0\r\n\r\n");
     stream.write_all(head.as_bytes()).await.unwrap();
     stream.shutdown().await.unwrap();
     String::from_utf8(request).unwrap()
@@ -65,6 +70,7 @@ fn url(text: &str) -> WebhookUrl {
 fn quick(webhook: Webhook) -> Webhook {
     Webhook {
         pauses: [Duration::from_millis(1); PAUSES.len()],
+        retry_for: Duration::from_millis(9),
         ..webhook
     }
 }
@@ -112,12 +118,12 @@ async fn a_receiver_that_is_busy_twice_is_told_at_the_third_try() {
 }
 
 #[tokio::test]
-async fn five_tries_are_made_and_no_more() {
+async fn the_last_pause_repeats_until_the_retry_time_is_used_up() {
     let (port, requests) = listener(&[503], None).await;
     let webhook = quick(Webhook::new(&url(&format!("http://127.0.0.1:{port}"))).unwrap());
     let error = webhook.deliver(&payload(), |_| {}).await.unwrap_err();
     assert!(error.to_string().contains("503"), "{error}");
-    assert_eq!(requests.lock().unwrap().len(), 5);
+    assert_eq!(requests.lock().unwrap().len(), 10);
 }
 
 #[tokio::test]
@@ -166,4 +172,55 @@ async fn https_is_spoken_with_those_whom_the_system_trusts_and_nobody_else() {
     let webhook = Webhook::with_roots(&url, Some(roots)).unwrap();
     webhook.deliver(&payload(), |_| {}).await.unwrap();
     assert_eq!(requests.lock().unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn retry_after_lengthens_the_pause() {
+    let (port, requests) = listener(&[425], None).await;
+    let webhook = quick(Webhook::new(&url(&format!("http://127.0.0.1:{port}"))).unwrap());
+    webhook.deliver(&payload(), |_| {}).await.unwrap_err();
+    assert_eq!(
+        requests.lock().unwrap().len(),
+        2,
+        "one pause uses up the retry time"
+    );
+    let now = humantime::parse_rfc3339("1994-11-06T08:49:00Z").unwrap();
+    assert_eq!(
+        retry_after("Sun, 06 Nov 1994 08:49:37 GMT", now),
+        Some(Duration::from_secs(37))
+    );
+    assert_eq!(retry_after("999999", now), Some(RETRY_AFTER_MAX));
+}
+
+#[tokio::test]
+async fn https_proxy_is_used_unless_no_proxy_covers_the_host() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let url = url("https://hooks.corp.test/x");
+    let proxy = |exempt: &str| {
+        Proxy::of(&url, |name| match name {
+            "HTTPS_PROXY" => Some(format!("http://u:p%40@{address}")),
+            "no_proxy" => Some(exempt.to_owned()),
+            _ => None,
+        })
+    };
+    for exempt in ["*", "a, .Corp.test", "hooks.corp.test:443"] {
+        assert!(proxy(exempt).is_none(), "{exempt}");
+    }
+    let proxy = proxy("orp.test").unwrap();
+    let serve = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            head.push(stream.read_u8().await.unwrap().into());
+        }
+        stream.write_all(b"HTTP/1.1 200 OK\r\n\r\nx").await.unwrap();
+        head
+    };
+    let (tunnel, head) = tokio::join!(proxy.connect(url.host_port()), serve);
+    assert!(
+        head.starts_with("CONNECT hooks.corp.test:443 ") && head.contains("Basic dTpwQA=="),
+        "{head}"
+    );
+    assert_eq!(tunnel.unwrap().read_u8().await.unwrap(), b'x');
 }
