@@ -170,6 +170,12 @@ struct Scene {
 impl Scene {
     async fn start(arguments: &Arguments, workspace: &Workspace) -> anyhow::Result<Scene> {
         let cluster = Cluster::up("bench-failover", NODES).await?;
+        // Without this, reads in flight at a stopped server wait for it.
+        let file = cluster.node(1).config_file();
+        let route = "\n[routes.\"/count\"]\nretry_stalled = true\n";
+        std::fs::write(&file, std::fs::read_to_string(&file)? + route)?;
+        cluster.command(&["kill", "1"]).await?;
+        cluster.command(&["restart", "1"]).await?;
         for number in NEWCOMERS {
             cluster.command(&["leave", &number.to_string()]).await?;
         }
