@@ -14,6 +14,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use basic_balancer::probe::{Probe, ProbeHandle};
@@ -51,8 +52,8 @@ const STORE_CACHE_BYTES: usize = 32 * 1024 * 1024;
 const INCOMING_WAITING: usize = 16;
 /// The same for connections to the app, of which many come at once when a load begins.
 const INCOMING_APP_WAITING: usize = 256;
-/// How long requests in flight may take to end when the agent stops.
-const DRAIN_MAX: Duration = Duration::from_secs(10);
+/// How long the API stays up after requests were cut off, so that `leave`, which polls it, can report them.
+const CUT_NOTICE: Duration = Duration::from_secs(1);
 /// How long peers may take to store this node's last writes when it stops.
 const FLUSH_MAX: Duration = Duration::from_secs(3);
 /// How long the announcement that this node drains travels before it leaves: gossip
@@ -208,6 +209,7 @@ struct Agent {
     events: Events,
     proxy: RunningProxy,
     probe: ProbeHandle,
+    requests_cut: Arc<AtomicBool>,
     tasks: Tasks,
     /// Told to finish what is under way: requests for the app from other nodes' proxies.
     draining: watch::Sender<bool>,
@@ -301,7 +303,9 @@ impl Agent {
         let relay = Relay::new(app.clone(), config.proxy.connect_timeout, is_draining);
         tasks.spawn(RELAY_TASK, relay.serve(incoming_app));
         let origin = replica.status().borrow().origin;
-        let announced_app = settings::announced_app(&config.app, &app, advertised);
+        let direct = settings::direct(&config.app).await;
+        let announced_app =
+            settings::announced_app(&config.app, direct.as_ref().unwrap_or(&app), advertised);
         let cluster = Cluster::join(
             settings::membership(&config, identity, advertised)?,
             keys.keyring.clone(),
@@ -391,7 +395,11 @@ impl Agent {
             routing::feed_replication(cluster.clone(), replica.clone()),
         );
 
-        let probe = Probe::spawn(settings::probe(&config, app));
+        let probe = Probe::spawn_with(settings::probe(&config, app), config.app.probe_options());
+        tasks.spawn(
+            "write health",
+            health::announce_writes(cluster.clone(), replica.clone()),
+        );
         tasks.spawn(
             "app health",
             health::announce(cluster.clone(), probe.watch()),
@@ -444,6 +452,7 @@ impl Agent {
             transfers: api::transfers(),
         };
         let api_state = Api::with_database(parts, database.clone());
+        let requests_cut = Arc::clone(api_state.requests_cut());
         tasks.spawn(API_TASK, api::serve(api, api_state, closed));
         info!(%node, cluster = %config.node.cluster, peer = %advertised, api = %api_address, proxy = %proxy.local_addr(), "started");
         Ok(Self {
@@ -455,6 +464,7 @@ impl Agent {
             events,
             proxy,
             probe,
+            requests_cut,
             tasks,
             draining,
             closing,
@@ -494,9 +504,10 @@ impl Agent {
             sleep(self.config.gossip.interval * DRAIN_ROUNDS).await;
         }
         self.draining.send_replace(true);
+        let limit = self.config.shutdown_timeout();
         let (drained, relayed) = tokio::join!(
-            self.proxy.shutdown(DRAIN_MAX),
-            timeout(DRAIN_MAX, self.tasks.until_ended(RELAY_TASK)),
+            self.proxy.shutdown(limit),
+            timeout(limit, self.tasks.until_ended(RELAY_TASK)),
         );
         if relayed.is_err() {
             warn!("requests of other nodes were cut off: they took too long to end");
@@ -506,6 +517,10 @@ impl Agent {
                 requests = drained.cut,
                 "requests were cut off: they took too long to end"
             );
+        }
+        if relayed.is_err() || drained.cut > 0 {
+            self.requests_cut.store(true, Ordering::Relaxed);
+            sleep(CUT_NOTICE).await;
         }
         if let Some(database) = &self.database {
             database.flush().await;

@@ -55,7 +55,9 @@ impl FromStr for Preference {
     type Err = UnknownPreference;
 
     fn from_str(name: &str) -> Result<Self, Self::Err> {
-        let found = Preference::ALL.iter().find(|known| known.name() == name);
+        let found = Preference::ALL
+            .iter()
+            .find(|known| known.name().eq_ignore_ascii_case(name));
         found
             .copied()
             .ok_or_else(|| UnknownPreference(name.to_owned()))

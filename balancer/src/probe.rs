@@ -10,12 +10,13 @@
 mod call;
 mod tally;
 
+use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use http::header::{ACCEPT, CONNECTION, HOST, HeaderValue, USER_AGENT};
 use http::uri::PathAndQuery;
-use http::{Request, StatusCode, Uri};
+use http::{HeaderMap, Request, StatusCode, Uri};
 use http_body_util::Empty;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -56,6 +57,30 @@ impl ProbeConfig {
             healthy_threshold: 1,
             unhealthy_threshold: 2,
         }
+    }
+}
+
+/// What a check sends and accepts.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ProbeOptions {
+    /// Send no request: an app that accepts the connection is healthy.
+    pub connect_only: bool,
+    /// Headers of an HTTP check. They replace the default ones of the same name, including `Host`.
+    pub headers: HeaderMap,
+    /// Healthy statuses. Empty means 2xx and 3xx.
+    pub statuses: Vec<RangeInclusive<u16>>,
+}
+
+impl ProbeOptions {
+    /// Whether this status counts as healthy.
+    pub fn accepts(&self, status: StatusCode) -> bool {
+        if self.statuses.is_empty() {
+            return status.is_success() || status.is_redirection();
+        }
+        self.statuses
+            .iter()
+            .any(|range| range.contains(&status.as_u16()))
     }
 }
 
@@ -117,9 +142,14 @@ pub struct Probe;
 impl Probe {
     /// Begins to check. Must be called on a tokio runtime.
     pub fn spawn(config: ProbeConfig) -> ProbeHandle {
+        Self::spawn_with(config, ProbeOptions::default())
+    }
+
+    /// Like [`Probe::spawn`], with options.
+    pub fn spawn_with(config: ProbeConfig, options: ProbeOptions) -> ProbeHandle {
         let tally = Tally::new(config.healthy_threshold, config.unhealthy_threshold);
         let (publisher, health) = watch::channel(tally.health(SystemTime::now()));
-        let task = tokio::spawn(probe(config, tally, publisher));
+        let task = tokio::spawn(probe(config, options, tally, publisher));
         ProbeHandle { health, task }
     }
 }
@@ -151,10 +181,15 @@ impl Drop for ProbeHandle {
     }
 }
 
-async fn probe(config: ProbeConfig, mut tally: Tally, publisher: watch::Sender<AppHealth>) {
+async fn probe(
+    config: ProbeConfig,
+    options: ProbeOptions,
+    mut tally: Tally,
+    publisher: watch::Sender<AppHealth>,
+) {
     loop {
         let began = Instant::now();
-        let result = match timeout(config.timeout, check(&config)).await {
+        let result = match timeout(config.timeout, check(&config, &options)).await {
             Ok(Ok(())) => Ok(began.elapsed()),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err(CheckError::TimedOut(config.timeout).to_string()),
@@ -179,7 +214,7 @@ async fn probe(config: ProbeConfig, mut tally: Tally, publisher: watch::Sender<A
     }
 }
 
-async fn check(config: &ProbeConfig) -> Result<(), CheckError> {
+async fn check(config: &ProbeConfig, options: &ProbeOptions) -> Result<(), CheckError> {
     let target = &config.target;
     let is_call = config.path.path() == call::METHOD;
     let version = if is_call {
@@ -194,6 +229,9 @@ async fn check(config: &ProbeConfig) -> Result<(), CheckError> {
             target: target.clone(),
             source,
         })?;
+    if options.connect_only {
+        return Ok(());
+    }
     if is_call {
         return Ok(call::check(stream, target.scheme()).await?);
     }
@@ -207,6 +245,7 @@ async fn check(config: &ProbeConfig) -> Result<(), CheckError> {
     headers.insert(ACCEPT, HeaderValue::from_static("*/*"));
     headers.insert(CONNECTION, HeaderValue::from_static("close"));
     headers.insert(USER_AGENT, HeaderValue::from_static("basic-agent-probe"));
+    headers.extend(options.headers.clone());
     let response = sender.send_request(request);
     let response = tokio::select! {
         response = response => response?,
@@ -215,7 +254,7 @@ async fn check(config: &ProbeConfig) -> Result<(), CheckError> {
         ended = drive(connection) => match ended {},
     };
     let status = response.status();
-    if status.is_success() || status.is_redirection() {
+    if options.accepts(status) {
         Ok(())
     } else {
         Err(CheckError::Status(status))

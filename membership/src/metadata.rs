@@ -127,6 +127,9 @@ pub struct Metadata {
     pub replica: Option<String>,
     /// It finds its clock ahead of those of most others.
     pub clock_ahead: bool,
+    /// It cannot store writes at present. Always false for agents too old to announce it.
+    #[serde(default)]
+    pub writes_refused: bool,
     /// When the node was last joined to the cluster on purpose; set by
     /// [`Cluster::join`](crate::Cluster::join) from the identity.
     pub joined: JoinMark,
@@ -153,6 +156,7 @@ impl Metadata {
             labels: BTreeMap::new(),
             replica: None,
             clock_ahead: false,
+            writes_refused: false,
             joined: JoinMark::default(),
             keys: Vec::new(),
         }

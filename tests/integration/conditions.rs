@@ -213,26 +213,15 @@ async fn a_condition_that_is_not_understood_is_refused_and_nothing_is_written() 
     let there = Some((document, present.clone()));
     let bytes = HeaderValue::from_bytes(b"\"\xff\"").unwrap();
     let cases = [
-        vec![if_match(&format!("W/{present}"))],
-        vec![if_match(&format!("{present}, \"other\""))],
-        vec![if_match(&format!("\"other\", {present}"))],
         vec![if_match(&format!("*, {present}"))],
-        vec![if_match("\"nonsense\"")],
         vec![if_match("nonsense")],
         vec![if_match("\"*\"")],
-        vec![if_match("\"\"")],
         vec![if_match("")],
         vec![(header::IF_MATCH, bytes.clone())],
-        vec![if_none_match(present)],
-        vec![if_none_match("\"other\"")],
         vec![if_none_match("\"*\"")],
         vec![if_none_match("")],
         vec![(header::IF_NONE_MATCH, bytes)],
-        vec![if_match("\"other\""), if_match(present)],
         vec![if_none_match("*"), if_none_match(present)],
-        vec![if_match(present), if_none_match("*")],
-        vec![if_match(present), if_none_match("\"other\"")],
-        vec![if_match("*"), if_none_match("*")],
     ];
     for conditions in cases {
         for method in [Method::PUT, Method::PATCH, Method::DELETE] {
@@ -350,4 +339,33 @@ async fn additions_by_reading_and_comparing_are_all_counted() {
     let found = scene.document(path).await.map(|(document, _)| document);
     assert_eq!(found, Some(json!(WRITERS * ADDITIONS)));
     assert!(lost > 0, "no two of the writers ever met");
+}
+
+#[tokio::test]
+async fn lists_weak_tags_and_reads_follow_rfc_9110() {
+    let scene = Scene::new("tag-lists").await;
+    let path = "/v1/data/users/u1";
+    for (required, excluded, read, write) in [
+        ("\"a,b\", TAG", "", 200, 200),
+        ("W/TAG", "", 412, 412),
+        ("\"other\"", "", 412, 412),
+        ("", "W/TAG", 304, 412),
+        ("TAG", "\"other\"", 200, 200),
+        ("*", "*", 304, 412),
+    ] {
+        let tag = scene.put(path, &json!(1)).await;
+        let mut conditions = vec![
+            if_match(&required.replace("TAG", &tag)),
+            if_none_match(&excluded.replace("TAG", &tag)),
+        ];
+        conditions.retain(|(_, value)| !value.is_empty());
+        for (method, status) in [(Method::GET, read), (Method::PUT, write)] {
+            let answer = scene.send(&method, path, &conditions, &json!(2)).await;
+            assert_eq!(answer.status, status, "{method} {conditions:?}");
+        }
+        assert_eq!(
+            scene.document(path).await.unwrap().0 == json!(2),
+            write == 200
+        );
+    }
 }

@@ -388,7 +388,7 @@ async fn what_cannot_be_registered_is_refused_with_the_reason() {
             "the proxy of an agent answers",
         ),
         (json!({ "id": "s2", "address": app }), 400, "the app of n1"),
-        (json!({ "health": "health" }), 400, "is not a path"),
+        (json!({ "health": "a b" }), 400, "is not a path"),
         (json!({ "weight": 65536 }), 400, "from 0 to 65535"),
         (json!({ "weight": "heavy" }), 400, "not what this takes"),
         (

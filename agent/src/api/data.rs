@@ -21,6 +21,7 @@ use serde_json::value::RawValue;
 use tokio::time::timeout;
 
 use super::Api;
+use super::conditions::Preconditions;
 use super::extract::{Named, Params};
 use super::history;
 use super::problem::Problem;
@@ -139,6 +140,9 @@ fn document(
     let entry = entry.map_err(|error| Problem::internal(&error))?;
     let found = entry.and_then(|entry| Some((entry.value?, entry.revision)));
     let (value, revision) = found.ok_or_else(|| not_found(key))?;
+    if !Preconditions::of_read(asked)?.hold(Some(revision)) {
+        return Err(condition_failed(Some(revision)));
+    }
     let tag = etag(&revision);
     if is_known(asked, &tag) {
         return Ok((StatusCode::NOT_MODIFIED, [tag]).into_response());
@@ -290,11 +294,27 @@ async fn write(
 ) -> Result<Response, Problem> {
     writable(&collection)?;
     let key = key(&collection, &name)?;
-    let condition = condition(headers)?;
+    let preconditions = Preconditions::of_write(headers)?;
     let ttl = ttl(query.ttl.as_deref())?;
     let body = match body {
         Some(body) => collect(body, VALUE_BYTES_MAX).await?,
         None => Bytes::new(),
+    };
+    let mut wait = Wait::of(query.acks.as_deref(), query.timeout.as_deref())?;
+    let condition = match preconditions.simple() {
+        Some(condition) => condition,
+        // Evaluate them here, and let the store check that the document has not changed since.
+        None => {
+            let (mut session, left) = Session::enter(api, headers, wait.limit).await?;
+            wait.limit = left;
+            let entry = api.replica.entry_noting(&key, session.seen());
+            let entry = entry.map_err(|error| Problem::internal(&error))?;
+            let current = entry.and_then(|entry| entry.value.and(Some(entry.revision)));
+            if !preconditions.hold(current) {
+                return Ok(session.leave(api, Err(condition_failed(current))));
+            }
+            current.map_or(Condition::Absent, Condition::Is)
+        }
     };
     let operation = Operation {
         key,
@@ -302,7 +322,6 @@ async fn write(
         condition,
         ttl,
     };
-    let wait = Wait::of(query.acks.as_deref(), query.timeout.as_deref())?;
     carry_out(
         api,
         headers,
@@ -462,36 +481,6 @@ fn is_known(headers: &HeaderMap, (_, tag): &(HeaderName, String)) -> bool {
         .flat_map(|line| line.split(','))
         .map(str::trim);
     known.any(|known| known == "*" || known.strip_prefix("W/").unwrap_or(known) == tag)
-}
-
-/// `If-Match` and `If-None-Match` of a write (RFC 9110, section 13.1), each with one tag.
-fn condition(headers: &HeaderMap) -> Result<Condition, Problem> {
-    let text = |name: HeaderName| -> Result<Option<&str>, Problem> {
-        let mut lines = headers.get_all(&name).iter();
-        let value = lines.next().map(|value| value.to_str().map(str::trim));
-        if lines.next().is_some() {
-            let detail = format!("{name} is there more than once; give one tag");
-            return Err(Problem::bad_request(detail));
-        }
-        value
-            .transpose()
-            .map_err(|_| Problem::bad_request(format!("{name} must be ASCII")))
-    };
-    match (text(header::IF_MATCH)?, text(header::IF_NONE_MATCH)?) {
-        (None, None) => Ok(Condition::Always),
-        (Some("*"), None) => Ok(Condition::Exists),
-        (None, Some("*")) => Ok(Condition::Absent),
-        (Some(tag), None) => match tag.trim_matches('"').parse() {
-            Ok(version) => Ok(Condition::Is(version)),
-            Err(error) => Err(Problem::bad_request(format!("If-Match: {error}"))),
-        },
-        (None, Some(_)) => Err(Problem::bad_request(
-            "If-None-Match takes only * on a write",
-        )),
-        (Some(_), Some(_)) => Err(Problem::bad_request(
-            "give If-Match or If-None-Match, not both",
-        )),
-    }
 }
 
 fn acks(text: Option<&str>) -> Result<AckTarget, Problem> {

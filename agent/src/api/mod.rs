@@ -9,6 +9,7 @@
 mod author;
 mod backup;
 mod batch;
+mod conditions;
 mod data;
 mod database;
 mod events;
@@ -38,6 +39,7 @@ mod watch;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use axum::Router;
@@ -122,6 +124,7 @@ pub struct Api(Arc<Shared>);
 struct Shared {
     parts: Parts,
     watches: room::Watches,
+    requests_cut: Arc<AtomicBool>,
     database: Option<Database>,
 }
 
@@ -136,8 +139,14 @@ impl Api {
         Self(Arc::new(Shared {
             parts,
             watches,
+            requests_cut: Arc::default(),
             database,
         }))
+    }
+
+    /// Set when the shutdown timeout has cut off requests.
+    pub(crate) fn requests_cut(&self) -> &Arc<AtomicBool> {
+        &self.0.requests_cut
     }
 
     fn database(&self) -> Option<&Database> {

@@ -113,7 +113,8 @@ pub(super) async fn remove(
     if id == api.cluster.identity().id.as_str() {
         api.operations.record_leave(&actor).await;
         api.stop.send_replace(true);
-        let body = json!({ "id": id, "state": "leaving" });
+        let limit = super::vitals::millis(api.config.shutdown_timeout());
+        let body = json!({ "id": id, "state": "leaving", "shutdown_timeout_ms": limit });
         return Ok((StatusCode::ACCEPTED, Json(body)).into_response());
     }
     carry_out(&api, &id, Action::Remove, &actor, query.force).await

@@ -1,6 +1,7 @@
 //! Status: alive, ready, and the whole in one document.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::{Instant, SystemTime};
 
 use axum::Json;
@@ -29,6 +30,8 @@ struct Status {
     own_id: String,
     state: &'static str,
     ready: bool,
+    /// The agent is stopping and has cut off requests.
+    requests_cut: bool,
     version: &'static str,
     uptime_seconds: f64,
     /// `total`, and how many are in each state.
@@ -216,6 +219,7 @@ fn describe(api: &Api) -> Status {
         own_id: api.cluster.identity().id.to_string(),
         state: announced.as_str(),
         ready: announced == AnnouncedState::Active && database_is_ready(api),
+        requests_cut: api.requests_cut().load(Ordering::Relaxed),
         version: env!("CARGO_PKG_VERSION"),
         uptime_seconds: api.began.elapsed().as_secs_f64(),
         members: counts,

@@ -41,7 +41,17 @@ impl Doctor {
         environment: Environment,
         output: &mut Output,
     ) -> Result<(), CliError> {
-        let sources = self.settings.sources(environment);
+        let mut sources = self.settings.sources(environment);
+        let file = sources
+            .file
+            .clone()
+            .or_else(|| sources.environment.config_file());
+        if let Some((pid, flags)) = super::running::flags(file.as_deref()) {
+            output.remark(format_args!(
+                "using the flags of the running agent (pid {pid})"
+            ));
+            sources.flags.splice(..0, flags);
+        }
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::CliError;
@@ -14,6 +14,9 @@ use super::output::Output;
 
 /// Time between two looks at whether the agent is gone.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long an agent may take to stop once its requests have ended.
+const STOP_MAX: Duration = Duration::from_secs(60);
 
 /// Flags of `leave`.
 #[derive(Debug, Args)]
@@ -26,9 +29,9 @@ pub(super) struct Leave {
     /// Who decides, for the record [default: $USER or $LOGNAME]
     #[arg(long, value_name = "NAME")]
     by: Option<String>,
-    /// How long to wait for requests in flight and for the agent to stop.
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = crate::durations::parse_duration)]
-    pub(super) timeout: Duration,
+    /// How long to wait for requests in flight and for the agent to stop [default: its shutdown_timeout plus 60s]
+    #[arg(long, value_name = "DURATION", value_parser = crate::durations::parse_duration)]
+    pub(super) timeout: Option<Duration>,
     /// Print JSON.
     #[arg(long)]
     pub(super) json: bool,
@@ -47,35 +50,51 @@ impl Leave {
         let target = Target::new("/v1/members").segment(&node);
         let by = self.by.clone().or_else(user);
         let words = json!({ "why": self.why, "by": by }).to_string();
-        match client.delete_with(target, words.into()).await {
+        let answer: Value = match client.delete_with(target, words.into()).await {
+            Ok(answer) => answer.json().unwrap_or_default(),
             // An agent may be gone before its answer is complete; whether it is, shows next.
-            Ok(_) | Err(ClientError::Broken { .. }) => {}
+            Err(ClientError::Broken { .. }) => Value::Null,
             Err(error) => return Err(error.into()),
-        }
+        };
+        let shutdown = Duration::from_millis(answer["shutdown_timeout_ms"].as_u64().unwrap_or(0));
+        let limit = self.timeout.unwrap_or(shutdown + STOP_MAX);
         output.remark(format_args!("{node} was asked to leave"));
-        self.wait_until_gone(client, &node, output).await?;
+        let cut = Self::wait_until_gone(client, &node, limit, output).await?;
         if self.json {
-            output.document(json!({ "id": node, "left": true }).to_string().as_bytes())
+            let mut result = json!({ "id": node, "left": true });
+            if cut {
+                result["requests_cut"] = true.into();
+            }
+            output.document(result.to_string().as_bytes())?;
         } else {
             output.text(&format!(
                 "{node} has left the cluster; its agent has stopped\n"
-            ))
+            ))?;
         }
+        if cut {
+            output.remark(format_args!("requests still in flight were cut off; raise [proxy] shutdown_timeout to wait longer"));
+            return Err(CliError::Attention);
+        }
+        Ok(())
     }
 
+    /// Returns whether the agent cut off requests.
     async fn wait_until_gone(
-        &self,
         client: &Client,
         node: &str,
+        limit: Duration,
         output: &mut Output,
-    ) -> Result<(), CliError> {
+    ) -> Result<bool, CliError> {
         let started = Instant::now();
         let mut last_state = None;
-        while started.elapsed() < self.timeout {
+        let mut cut = false;
+        while started.elapsed() < limit {
             match client.get(Target::new("/v1/status")).await {
-                Err(ClientError::Unreachable { .. }) => return Ok(()),
+                Err(ClientError::Unreachable { .. }) => return Ok(cut),
                 Ok(answer) => {
-                    let state = answer.json::<Status>().unwrap_or_default().state;
+                    let status = answer.json::<Status>().unwrap_or_default();
+                    cut |= status.requests_cut;
+                    let state = status.state;
                     // Its last state is what the result says.
                     let is_news = state != last_state && state.as_deref() != Some("left");
                     if state.is_some() && is_news {
@@ -94,7 +113,7 @@ impl Leave {
         }
         Err(CliError::StillThere {
             node: node.to_owned(),
-            waited: self.timeout,
+            waited: limit,
         })
     }
 }

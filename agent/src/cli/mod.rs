@@ -30,6 +30,7 @@ mod output;
 mod proxy;
 mod register;
 mod run;
+mod running;
 mod settings;
 mod setup;
 mod status;

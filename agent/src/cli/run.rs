@@ -20,7 +20,7 @@ const RUNTIME_CLOSE_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 pub(super) struct Run {
     #[command(flatten)]
-    settings: SettingsArgs,
+    pub(super) settings: SettingsArgs,
 }
 
 impl Run {

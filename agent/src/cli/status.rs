@@ -189,8 +189,12 @@ fn describe_endpoint(endpoint: &Endpoint) -> String {
     } else {
         ""
     };
+    let errors = endpoint
+        .errors
+        .filter(|count| *count > 0)
+        .map_or_else(String::new, |count| format!(" ({count} answered 5xx)"));
     format!(
-        "{} at {}: {}{ejected}, {} requests, {} failures, {} in flight",
+        "{} at {}: {}{ejected}, {} requests{errors}, {} failures, {} in flight",
         shown(endpoint.id.as_deref().unwrap_or("-")),
         shown(endpoint.target.as_deref().unwrap_or("-")),
         shown(endpoint.admission.as_deref().unwrap_or("unknown")),

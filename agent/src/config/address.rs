@@ -114,7 +114,26 @@ pub(super) trait Listed: Setting {
     const MAX: usize;
 }
 
-impl Listed for HostPort {
+/// Another agent's peer address. The port defaults to 9400.
+#[derive(Debug, Clone, PartialEq, PartialOrd)]
+pub(super) struct Seed(pub(super) HostPort);
+
+impl Setting for Seed {
+    const EXPECTED: &'static str = HostPort::EXPECTED;
+
+    fn from_text(text: &str) -> Result<Self, ValueError> {
+        // An IPv6 address needs its brackets: `::1:9400` could be read both ways.
+        let seed = HostPort::parse(text).or_else(|| HostPort::parse(&format!("{text}:9400")));
+        seed.map(Self)
+            .ok_or_else(|| ValueError::malformed::<Self>(text))
+    }
+
+    fn to_text(&self) -> String {
+        self.0.to_string()
+    }
+}
+
+impl Listed for Seed {
     const EXPECTED: &'static str =
         "an array of host:port such as [\"10.0.0.2:9400\", \"basic.example.org:9400\"]";
     const MAX: usize = SEEDS_MAX;
@@ -150,7 +169,7 @@ impl<T: Listed> Setting for Vec<T> {
             .map(str::trim)
             .filter(|item| !item.is_empty())
             .collect();
-        listed(texts.into_iter())
+        listed(texts.into_iter().map(T::from_text))
     }
 
     fn to_text(&self) -> String {
@@ -159,17 +178,23 @@ impl<T: Listed> Setting for Vec<T> {
     }
 
     fn from_toml(value: &Value) -> Result<Self, ValueError> {
+        if let Some(text) = value.as_str() {
+            return Self::from_text(text);
+        }
         let array = value
             .as_array()
             .ok_or_else(|| ValueError::wrong_type::<Self>(value))?;
-        let texts: Vec<_> = array
-            .iter()
-            .map(|item| {
-                item.as_str()
-                    .ok_or_else(|| ValueError::wrong_type::<T>(item))
-            })
-            .collect::<Result<_, _>>()?;
-        listed(texts.into_iter())
+        listed(
+            array
+                .iter()
+                .map(T::from_toml)
+                .collect::<Vec<_>>()
+                .into_iter(),
+        )
+    }
+
+    fn to_redacted_toml(&self) -> Value {
+        Value::from(self.iter().map(T::to_redacted_toml).collect::<Array>())
     }
 
     fn to_toml(&self) -> Value {
@@ -333,6 +358,14 @@ impl Setting for AppUrl {
     const EXPECTED: &'static str = "a URL such as \"http://127.0.0.1:8080\", \"https://127.0.0.1:8443\" or \"unix:/run/app.sock\"";
 
     fn from_text(text: &str) -> Result<Self, ValueError> {
+        let local = text
+            .strip_prefix(':')
+            .map(|port| format!("127.0.0.1:{port}"));
+        if let Some(host) =
+            HostPort::parse(local.as_deref().unwrap_or(text)).filter(|host| host.host != "unix")
+        {
+            return Ok(Self::Http(HttpUrl(host)));
+        }
         let Some(path) = text.strip_prefix("unix:") else {
             let encrypted = host_port_of(text, &Scheme::HTTPS, ":443").map(Self::Https);
             let url = match encrypted {
@@ -383,13 +416,21 @@ impl Setting for HealthPath {
     const EXPECTED: &'static str = "a path such as \"/health\"";
 
     fn from_text(text: &str) -> Result<Self, ValueError> {
-        let valid = text.starts_with('/')
-            && !text.contains('#')
-            && text
+        // With a colon it may be a URL or an address.
+        let is_relative = text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
+            && !text.contains(':');
+        let path = if is_relative {
+            format!("/{text}")
+        } else {
+            text.to_owned()
+        };
+        let valid = path.starts_with('/')
+            && !path.contains(|c: char| c == '#' || c.is_whitespace())
+            && path
                 .parse::<PathAndQuery>()
-                .is_ok_and(|path| path.as_str() == text);
+                .is_ok_and(|parsed| parsed.as_str() == path);
         if valid {
-            Ok(Self(text.to_owned()))
+            Ok(Self(path))
         } else {
             Err(ValueError::malformed::<Self>(text))
         }
@@ -400,16 +441,16 @@ impl Setting for HealthPath {
     }
 }
 
-fn listed<'a, T: Listed>(
-    texts: impl ExactSizeIterator<Item = &'a str>,
+fn listed<T: Listed>(
+    items: impl ExactSizeIterator<Item = Result<T, ValueError>>,
 ) -> Result<Vec<T>, ValueError> {
-    if texts.len() > T::MAX {
+    if items.len() > T::MAX {
         return Err(ValueError::TooMany {
-            count: texts.len(),
+            count: items.len(),
             max: T::MAX,
         });
     }
-    texts.map(T::from_text).collect()
+    items.collect()
 }
 
 /// Letters, digits, hyphens and underscores in labels of 1 to 63, as resolvers take them. A name of digits and dots
@@ -565,7 +606,7 @@ mod tests {
                 Ok(good)
             );
         }
-        for bad in ["", "health", "http://a/", "/a b", "/a#b", "/a\r\nX: y"] {
+        for bad in ["", "a:80/health", "http://a/", "/a b", "/a#b", "/a\r\nX: y"] {
             assert!(
                 HealthPath::from_text(bad).is_err(),
                 "{bad:?} was taken for a path"

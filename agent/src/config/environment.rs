@@ -56,12 +56,23 @@ impl Environment {
         self.variables.get(PEER_SECRET).map(OsString::as_os_str)
     }
 
+    /// Also covers Services called `basic-agent-NAME`. They are recognized by their `_SERVICE_HOST` variable, so that a
+    /// mistaken `BASIC_AGENT_PROXY_PORT` is still reported elsewhere.
+    fn is_service_link(&self, variable: &str) -> bool {
+        let mut services = self
+            .variables
+            .keys()
+            .filter_map(|name| name.strip_suffix("SERVICE_HOST"))
+            .chain([PREFIX]);
+        services.any(|service| is_link_of(service, variable))
+    }
+
     /// The variables that set keys.
     pub(super) fn read(&self) -> Layer {
         let mut layer = Layer::default();
         for (variable, value) in &self.variables {
             if [PEER_SECRET, CONFIG, API, JOIN_TOKEN].contains(&variable.as_str())
-                || is_service_link(variable)
+                || self.is_service_link(variable)
             {
                 continue;
             }
@@ -112,11 +123,11 @@ impl fmt::Debug for Environment {
     }
 }
 
-/// Whether Kubernetes made this variable for a Service called `basic-agent`: `BASIC_AGENT_SERVICE_HOST`,
+/// Whether Kubernetes made this variable for the Service with this prefix: `BASIC_AGENT_SERVICE_HOST`,
 /// `BASIC_AGENT_PORT_9401_TCP_ADDR` and so on. Nobody wrote it, so nobody can be asked to take it away. No table is
 /// called `service` or `port`.
-fn is_service_link(variable: &str) -> bool {
-    let Some(rest) = variable.strip_prefix(PREFIX) else {
+fn is_link_of(service: &str, variable: &str) -> bool {
+    let Some(rest) = variable.strip_prefix(service) else {
         return false;
     };
     let is_port = |rest: &str| {

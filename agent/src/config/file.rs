@@ -101,12 +101,19 @@ fn parse(path: &Path, bytes: &[u8], layer: &mut Layer) {
             }
         }
         Err(error) => {
-            let origin = places.origin(error.span().map_or(0, |span| span.start));
+            let offset = error.span().map_or(0, |span| span.start);
+            let origin = places.origin(offset);
+            let number = text.bytes().take(offset).filter(|b| *b == b'\n').count();
+            let line = text
+                .trim_start_matches('\u{feff}')
+                .lines()
+                .nth(number)
+                .unwrap_or_default();
             layer.refuse(
                 origin,
                 None,
                 Fault::Syntax {
-                    message: error.message().to_owned(),
+                    message: format!("{}{}", error.message(), value::space_hint(line)),
                 },
             );
         }

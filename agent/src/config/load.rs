@@ -162,7 +162,11 @@ impl Reader {
             peer: PeerConfig {
                 listen: self.required(&schema::PEER_LISTEN),
                 advertise: self.optional(&schema::PEER_ADVERTISE),
-                seeds: self.required(&schema::PEER_SEEDS),
+                seeds: self
+                    .required(&schema::PEER_SEEDS)
+                    .into_iter()
+                    .map(|seed| seed.0)
+                    .collect(),
                 secret_file: self.optional(&schema::PEER_SECRET_FILE),
                 tls_cert: self.optional(&schema::PEER_TLS_CERT),
                 tls_key: self.optional(&schema::PEER_TLS_KEY),
@@ -180,6 +184,10 @@ impl Reader {
                 health: self.required(&schema::APP_HEALTH),
                 weight: self.required(&schema::APP_WEIGHT),
                 advertise: self.optional(&schema::APP_ADVERTISE),
+                probe: self.required(&schema::APP_PROBE),
+                probe_host: self.optional(&schema::APP_PROBE_HOST),
+                probe_headers: self.required(&schema::APP_PROBE_HEADERS),
+                probe_statuses: self.required(&schema::APP_PROBE_STATUSES),
                 probe_interval: self.required(&schema::APP_PROBE_INTERVAL),
                 probe_timeout: self.required(&schema::APP_PROBE_TIMEOUT),
                 probes_up: self.required(&schema::APP_PROBES_UP),
@@ -220,6 +228,7 @@ impl Reader {
                 response_timeout: self.required(&schema::PROXY_RESPONSE_TIMEOUT),
                 body_timeout: self.required(&schema::PROXY_BODY_TIMEOUT),
                 app_idle_timeout: self.required(&schema::PROXY_APP_IDLE_TIMEOUT),
+                shutdown_timeout: self.optional(&schema::PROXY_SHUTDOWN_TIMEOUT),
                 retry_body_max: self.required(&schema::PROXY_RETRY_BODY_MAX),
                 access_log: self.optional(&schema::PROXY_ACCESS_LOG),
                 access_log_format: self.required(&schema::PROXY_ACCESS_LOG_FORMAT),

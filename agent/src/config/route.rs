@@ -11,7 +11,7 @@ use super::value::{Choice, Setting, ValueError};
 /// # Errors
 /// What a path looks like.
 pub(crate) fn check_path(path: &str) -> Result<(), Fault> {
-    if path.contains('?') {
+    if !path.starts_with('/') || path.contains('?') {
         return Err(ValueError::malformed::<HealthPath>(path).into());
     }
     HealthPath::from_text(path)?;

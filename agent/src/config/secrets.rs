@@ -102,7 +102,7 @@ pub enum SecretError {
     },
     /// Everyone on the host can read the file.
     #[error(
-        "the peer secret's file {} can be read by every user of this host (mode {mode:04o}); run `chmod 600 {0}`, and make a new secret if others may have seen it", .path.display()
+        "the peer secret's file {} can be read by every user of this host (mode {mode:04o}); run `chmod 600 {0}`, and make a new secret if others may have seen it. For a Kubernetes Secret volume, set `defaultMode: 0440` and the pod's `fsGroup` instead", .path.display()
     )]
     FileExposed {
         /// The file.

@@ -17,6 +17,7 @@ use super::database::DatabaseConfig;
 use super::hook::{CommandLine, EventKinds, HooksOn, WebhookUrl};
 use super::log_filter::LogFilter;
 use super::name::{ClusterName, NodeName};
+use super::probe::{ProbeHeader, ProbeHost, ProbeMode, StatusRange};
 use super::value::Choice;
 
 /// Every setting of one agent.
@@ -49,6 +50,18 @@ pub struct Config {
     pub collections: BTreeMap<String, CollectionSettings>,
     /// The paths whose requests are carried by rules of their own.
     pub routes: BTreeMap<String, RouteSettings>,
+}
+
+impl Config {
+    /// How long a stopping agent waits for requests in flight.
+    pub(crate) fn shutdown_timeout(&self) -> Duration {
+        let routes = self
+            .routes
+            .values()
+            .filter_map(|route| route.response_timeout);
+        let longest = routes.fold(self.proxy.response_timeout, Duration::max);
+        self.proxy.shutdown_timeout.unwrap_or(longest)
+    }
 }
 
 /// Who this node is.
@@ -129,6 +142,14 @@ pub struct AppConfig {
     /// Where other nodes go straight to it. Without it they go to the address of the URL if that is this node's for
     /// them too, and else through this agent.
     pub advertise: Option<HostPort>,
+    /// How the server is probed: http requests the health path, tcp only connects.
+    pub probe: ProbeMode,
+    /// Host header of HTTP probes; by default the host of the url.
+    pub probe_host: Option<ProbeHost>,
+    /// Extra headers of HTTP probes, each written as Name: value.
+    pub probe_headers: Vec<ProbeHeader>,
+    /// Statuses, or ranges of them, that count as healthy.
+    pub probe_statuses: Vec<StatusRange>,
     /// Time between two probes.
     pub probe_interval: Duration,
     /// Time after which a probe without an answer has failed.
@@ -191,6 +212,8 @@ pub struct ProxyConfig {
     pub body_timeout: Duration,
     /// How long a connection to an app may have been idle and still carry a request that cannot be repeated.
     pub app_idle_timeout: Duration,
+    /// How long a stopping agent waits for requests; by default the longest response timeout.
+    pub shutdown_timeout: Option<Duration>,
     /// How much of a request body is kept so that the request can be sent again; 0 keeps none.
     pub retry_body_max: ByteSize,
     /// A file with one line for each request.
@@ -240,6 +263,10 @@ impl Choice for Strategy {
         ("ip-hash", Self::IpHash),
         ("latency", Self::Latency),
     ];
+
+    fn canonical(text: &str) -> Option<&'static str> {
+        text.parse().ok().map(basic_balancer::Strategy::name)
+    }
 }
 
 impl ProxyConfig {

@@ -59,6 +59,11 @@ pub(super) trait Choice: Copy + PartialOrd + Send + Sync + 'static {
     const EXPECTED: &'static str;
     /// The values with their names.
     const CHOICES: &'static [(&'static str, Self)];
+
+    /// The name in `CHOICES` that an alias stands for.
+    fn canonical(_text: &str) -> Option<&'static str> {
+        None
+    }
 }
 
 /// Why a value cannot be used. The configuration is refused; nothing has been changed or started.
@@ -73,7 +78,7 @@ pub enum ValueError {
         found: &'static str,
     },
     /// The type is right, and the text means nothing.
-    #[error("{} is not {expected}", Printable::quoted(.value))]
+    #[error("{} is not {expected}{}", Printable::quoted(.value), space_hint(.value))]
     Malformed {
         /// What was found.
         value: String,
@@ -91,7 +96,7 @@ pub enum ValueError {
         max: String,
     },
     /// Not one of the named values.
-    #[error("{} is not {expected}{hint}", Printable::quoted(.value))]
+    #[error("{} is not {expected}{hint}{}", Printable::quoted(.value), space_hint(.value))]
     NotAChoice {
         /// What was found.
         value: String,
@@ -117,7 +122,7 @@ pub enum ValueError {
         max: usize,
     },
     /// No URL of host and port.
-    #[error("{} {fault}", Printable::quoted(.value))]
+    #[error("{} {fault}{}", Printable::quoted(.value), space_hint(.value))]
     Url {
         /// What was found.
         value: String,
@@ -142,6 +147,23 @@ impl ValueError {
     }
 }
 
+/// Names a character in `text` that looks like a space or like nothing, as pasted text often has. Empty if there is none.
+pub(super) fn space_hint(text: &str) -> String {
+    let hint = text.chars().find_map(|c| {
+        let name = match c {
+            '\u{a0}' | '\u{2007}' | '\u{202f}' => "no-break space",
+            '\u{3000}' => "full-width space",
+            '\u{200b}' | '\u{2060}' | '\u{feff}' => "zero-width space",
+            _ => return None,
+        };
+        Some(format!(
+            "; it contains a {name} (U+{:04X}): delete it or type a plain space",
+            u32::from(c)
+        ))
+    });
+    hint.unwrap_or_default()
+}
+
 /// What kind of TOML value this is, with its article.
 pub(super) fn type_name(value: &Value) -> &'static str {
     match value {
@@ -160,8 +182,11 @@ impl Setting for bool {
     const FLAG_SHAPE: FlagShape = FlagShape::Switch;
 
     fn from_text(text: &str) -> Result<Self, ValueError> {
-        text.parse()
-            .map_err(|_| ValueError::malformed::<Self>(text))
+        match text.to_ascii_lowercase().as_str() {
+            "true" | "yes" | "on" | "1" => Ok(true),
+            "false" | "no" | "off" | "0" => Ok(false),
+            _ => Err(ValueError::malformed::<Self>(text)),
+        }
     }
 
     fn to_text(&self) -> String {
@@ -169,6 +194,9 @@ impl Setting for bool {
     }
 
     fn from_toml(value: &Value) -> Result<Self, ValueError> {
+        if let Some(text) = value.as_str() {
+            return Self::from_text(text);
+        }
         value
             .as_bool()
             .ok_or_else(|| ValueError::wrong_type::<Self>(value))
@@ -192,6 +220,9 @@ impl Setting for u16 {
     }
 
     fn from_toml(value: &Value) -> Result<Self, ValueError> {
+        if let Some(text) = value.as_str() {
+            return Self::from_text(text);
+        }
         let integer = value
             .as_integer()
             .ok_or_else(|| ValueError::wrong_type::<Self>(value))?;
@@ -222,6 +253,7 @@ impl Setting for f64 {
 
     fn from_toml(value: &Value) -> Result<Self, ValueError> {
         match value {
+            Value::String(text) => Self::from_text(text.value()),
             Value::Float(float) => Ok(*float.value()),
             // Through text, because an integer of TOML has more digits than a float holds: it is rounded, as a float
             // with as many digits would be.
@@ -279,7 +311,13 @@ impl Setting for SocketAddr {
         "an address and port such as \"127.0.0.1:9400\" or \"[::1]:9400\"";
 
     fn from_text(text: &str) -> Result<Self, ValueError> {
-        text.parse()
+        let address = match text.to_ascii_lowercase().split_once(':') {
+            Some(("localhost", port)) => format!("127.0.0.1:{port}"),
+            Some(("" | "*", port)) => format!("0.0.0.0:{port}"),
+            _ => text.to_owned(),
+        };
+        address
+            .parse()
             .map_err(|_| ValueError::malformed::<Self>(text))
     }
 
@@ -308,7 +346,10 @@ impl<T: Choice> Setting for T {
     const EXPECTED: &'static str = <T as Choice>::EXPECTED;
 
     fn from_text(text: &str) -> Result<Self, ValueError> {
-        let found = T::CHOICES.iter().find(|(name, _)| *name == text);
+        let wanted = T::canonical(text).unwrap_or(text).replace('_', "-");
+        let found = T::CHOICES
+            .iter()
+            .find(|(name, _)| name.eq_ignore_ascii_case(&wanted));
         found
             .map(|(_, value)| *value)
             .ok_or_else(|| ValueError::NotAChoice {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use basic_balancer::Target;
+use basic_balancer::{HttpVersion, Target};
 use http::StatusCode;
 
 use super::fetch::{self, Answer, GetError};
@@ -49,12 +49,26 @@ pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
 }
 
 async fn examine_at(name: &str, target: Target, url: &AppUrl, app: &AppConfig) -> Check {
+    let options = app.probe_options();
+    if options.connect_only {
+        return match target.connect(HttpVersion::Http1).await {
+            Ok(_) => Check::ok(name, format!("{url} accepts connections")),
+            Err(source) => unanswered(
+                name,
+                &url.to_string(),
+                &GetError::Connect {
+                    address: target,
+                    source,
+                },
+            ),
+        };
+    }
     let path = app.health.as_str();
     let host = url
         .host_port()
         .map_or_else(|| target.host(), ToString::to_string);
     let began = Instant::now();
-    let asked = fetch::get(&target, &host, path, ANSWER_MAX).await;
+    let asked = fetch::get_with(&target, &host, path, options.headers.clone(), ANSWER_MAX).await;
     let took = began.elapsed();
     let is_agent = match &asked {
         // Its health path may be none of ours, so it is asked for something that only agents have.
@@ -74,7 +88,18 @@ async fn examine_at(name: &str, target: Target, url: &AppUrl, app: &AppConfig) -
             ),
             "set [app] url to the server that this agent stands beside",
         ),
-        (Ok(answer), None) => judge(name, &url, &answer, took),
+        (Ok(answer), None) => {
+            let fact = format!("{url} answers {}", answer.status);
+            match (options.accepts(answer.status), answer.status.as_u16()) {
+                (true, 400..) if answer.header(BASIC_NODE).is_none() => {
+                    Check::ok(name, format!("{fact}, which [app] probe_statuses accepts"))
+                }
+                (false, ..400) => {
+                    Check::failure(name, fact, "add that status to [app] probe_statuses")
+                }
+                _ => judge(name, &url, &answer, took),
+            }
+        }
         (Err(error), None) => unanswered(name, &url, &error),
     };
     let Target::Tcp(address) = target else {
@@ -148,7 +173,13 @@ fn judge(name: &str, url: &str, answer: &Answer, took: Duration) -> Check {
             ),
             match status {
                 StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                    "set [app] health to a path that needs no login, or correct [app] url"
+                    "set [app] health to a path that needs no login, send credentials with [app] probe_headers, or correct [app] url"
+                }
+                StatusCode::BAD_REQUEST
+                | StatusCode::NOT_FOUND
+                | StatusCode::MISDIRECTED_REQUEST => {
+                    "correct [app] health or [app] url. If the server checks the Host header, set [app] probe_host; \
+                     if it has no health path, set [app] probe_statuses or probe = \"tcp\""
                 }
                 _ => "correct [app] health or [app] url, or stop what has taken the server's port",
             },

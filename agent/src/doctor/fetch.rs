@@ -68,16 +68,33 @@ pub(super) async fn get(
     path: &str,
     limit: Duration,
 ) -> Result<Answer, GetError> {
-    let asked = timeout(limit, ask(address, host, path)).await;
+    get_with(address, host, path, HeaderMap::new(), limit).await
+}
+
+/// Like [`get`], with headers that replace the default ones.
+pub(super) async fn get_with(
+    address: &Target,
+    host: &str,
+    path: &str,
+    headers: HeaderMap,
+    limit: Duration,
+) -> Result<Answer, GetError> {
+    let asked = timeout(limit, ask(address, host, path, headers)).await;
     asked.unwrap_or(Err(GetError::TimedOut(limit)))
 }
 
-async fn ask(address: &Target, host: &str, path: &str) -> Result<Answer, GetError> {
-    let request = Request::get(path)
+async fn ask(
+    address: &Target,
+    host: &str,
+    path: &str,
+    headers: HeaderMap,
+) -> Result<Answer, GetError> {
+    let mut request = Request::get(path)
         .header(HOST, host)
         .header(CONNECTION, "close")
         .header(USER_AGENT, "basic-agent-doctor")
         .body(Empty::<Bytes>::new())?;
+    request.headers_mut().extend(headers);
     let connected = address.connect(HttpVersion::Http1).await;
     let stream = connected.map_err(|source| {
         let address = address.clone();

@@ -70,7 +70,7 @@ pub enum CertificateFileError {
     /// Everyone on the host can read the private key.
     #[error(
         "{path} holds a private key and can be read by every user of this host (mode {mode:04o}); \
-         run `chmod 600 {path}`, and make a new key if others may have seen it"
+         run `chmod 600 {path}`, and make a new key if others may have seen it. For a Kubernetes Secret volume, set `defaultMode: 0440` and the pod's `fsGroup` instead"
     )]
     KeyExposed {
         /// The file.

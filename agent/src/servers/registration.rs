@@ -106,7 +106,7 @@ mod tests {
                 ..good.clone()
             },
             Record {
-                health: "health".into(),
+                health: "a b".into(),
                 ..good.clone()
             },
             Record {

@@ -316,11 +316,7 @@ mod tests {
             ("host", json!("a"), "the field \"port\" is missing"),
             ("port", json!(80), "the field \"host\" is missing"),
             ("port", json!("80"), "invalid type: string"),
-            (
-                "health",
-                json!("health"),
-                "\"health\": \"health\" is not a path",
-            ),
+            ("health", json!("a b"), "\"health\": \"a b\" is not a path"),
             (
                 "weight",
                 json!(65536),

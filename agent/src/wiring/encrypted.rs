@@ -13,7 +13,6 @@
 //! to. A connection that ends without the farewell of TLS is told as broken, so that an answer cut short is not taken for a whole one.
 
 use std::io;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,9 +25,9 @@ use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, InvalidDnsNameError, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use super::resolving::Addresses;
 use crate::config::HostPort;
 use crate::peer_port::configure;
 use crate::system_roots::{NoRoots, system_roots};
@@ -66,29 +65,32 @@ pub enum EncryptedAppError {
 
 /// The app beside this agent, by TLS.
 struct EncryptedApp {
-    address: SocketAddr,
+    addresses: Arc<Addresses>,
+    /// Its certificate is not verified, which is safe only on loopback.
+    unverified: bool,
     name: ServerName<'static>,
     http1: TlsConnector,
     http2: TlsConnector,
 }
 
-/// The way to the app that is called `host` and was found at `address`.
+/// The way to the app that is called `host` and was found at `addresses`.
 ///
 /// # Errors
 /// [`EncryptedAppError`].
 pub(super) fn target(
     host: &HostPort,
-    address: SocketAddr,
+    addresses: Arc<Addresses>,
     tls_ca: Option<&Path>,
 ) -> Result<Target, EncryptedAppError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()?;
     let by = match tls_ca {
-        None if address.ip().is_loopback() => Some(By::Host),
+        None if addresses.is_loopback() => Some(By::Host),
         None => None,
         Some(file) => Some(listed(file, &provider)?),
     };
+    let unverified = matches!(by, Some(By::Host));
     let builder = match by {
         None => builder.with_root_certificates(system_roots()?),
         Some(by) => builder
@@ -102,7 +104,8 @@ pub(super) fn target(
         TlsConnector::from(Arc::new(config))
     };
     let app = EncryptedApp {
-        address,
+        addresses,
+        unverified,
         name: ServerName::try_from(host.host().to_owned())?,
         http1: speaking(HttpVersion::Http1),
         http2: speaking(HttpVersion::Http2),
@@ -132,7 +135,12 @@ fn listed(file: &Path, provider: &Arc<CryptoProvider>) -> Result<By, EncryptedAp
 impl Connect for EncryptedApp {
     fn connect(&self, version: HttpVersion) -> Connecting<'_> {
         Box::pin(async move {
-            let stream = TcpStream::connect(self.address).await?;
+            let stream = self.addresses.open().await?;
+            if self.unverified && !stream.peer_addr()?.ip().is_loopback() {
+                return Err(io::Error::other(
+                    "the app has moved to another host; set [app] tls_ca",
+                ));
+            }
             configure(&stream, UNREAD_MAX)?;
             let connector = match version {
                 HttpVersion::Http1 => &self.http1,
@@ -140,7 +148,7 @@ impl Connect for EncryptedApp {
             };
             let shaken = connector.connect(self.name.clone(), stream).await;
             let stream = shaken.map_err(|error| {
-                let said = format!("the app does not agree on TLS: {error}");
+                let said = explain(&error);
                 io::Error::new(error.kind(), said)
             })?;
             let agreed = stream.get_ref().1.alpn_protocol();
@@ -150,6 +158,15 @@ impl Connect for EncryptedApp {
             Ok(Box::new(stream) as Box<dyn Stream>)
         })
     }
+}
+
+fn explain(error: &io::Error) -> String {
+    // rustls has no variant for this and passes on the name of webpki's.
+    if error.to_string().contains("UnsupportedCertVersion") {
+        return "the app's certificate is X.509 v1; reissue it as v3, with a subjectAltName"
+            .to_owned();
+    }
+    format!("the app does not agree on TLS: {error}")
 }
 
 /// Who is believed to be the app. That it holds the key of what it shows is checked in any case.

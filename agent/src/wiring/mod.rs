@@ -27,6 +27,7 @@ pub mod namesake;
 pub mod peers;
 pub mod readiness;
 pub mod relay;
+mod resolving;
 pub mod routing;
 pub mod scrub;
 mod servers;

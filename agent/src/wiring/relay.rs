@@ -94,7 +94,8 @@ impl Relay {
         let mut stopping = self.stopping.clone();
         let mut streams = JoinSet::new();
         loop {
-            if *stopping.borrow_and_update() {
+            let is_stopping = *stopping.borrow_and_update();
+            if is_stopping {
                 connection.graceful_shutdown();
             }
             tokio::select! {
@@ -105,6 +106,8 @@ impl Relay {
                     Some(Err(_)) | None => return,
                 },
                 Some(_) = streams.join_next() => {}
+                // A frozen peer never confirms the shutdown.
+                () = sleep(GREETING_MAX), if is_stopping && streams.is_empty() => return,
                 Ok(()) = stopping.changed() => {}
             }
         }

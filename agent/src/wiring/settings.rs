@@ -1,17 +1,18 @@
 //! The agent's configuration in the words of the crates that it configures.
 
-use std::io;
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use basic_balancer::probe::ProbeConfig;
-use basic_balancer::{AffinityKeys, RouteConfig, Target};
+use basic_balancer::{AffinityKeys, RouteConfig, Target, Way};
 use basic_membership::{Identity, Metadata};
 use basic_sync::protocol::Policy;
 use basic_sync::storage::history::Keep;
 use http::uri::PathAndQuery;
 
+use super::resolving::{Addresses, look_up};
 use super::targets::is_on_host_of;
 use super::{clock, encrypted, health, translated};
 use crate::config::{
@@ -198,11 +199,19 @@ pub fn pace(config: &Config) -> Pace {
 /// [`RunError::ResolveApp`], [`RunError::EncryptedApp`].
 pub async fn app(config: &Config) -> Result<Target, RunError> {
     let app = match &config.app.url {
-        AppUrl::Http(url) => resolve(url.host_port()).await?.into(),
+        AppUrl::Http(url) => {
+            let host = url.host_port();
+            match host.socket_address() {
+                Some(address) => address.into(),
+                None => Target::Via(
+                    Way::new(host.to_string(), resolve(host).await?).with_host(host.to_string()),
+                ),
+            }
+        }
         AppUrl::Https(host) => {
-            let address = resolve(host).await?;
+            let addresses = resolve(host).await?;
             let tls_ca = config.app.tls_ca.as_deref();
-            encrypted::target(host, address, tls_ca)?
+            encrypted::target(host, addresses, tls_ca)?
         }
         AppUrl::Unix(file) => Target::Unix(file.as_path().into()),
     };
@@ -212,24 +221,26 @@ pub async fn app(config: &Config) -> Result<Target, RunError> {
     })
 }
 
-async fn resolve(host: &HostPort) -> Result<SocketAddr, RunError> {
-    if let Some(address) = host.socket_address() {
-        return Ok(address);
+/// The address of a plain HTTP/1.1 app that has exactly one, which other nodes may use directly.
+pub(crate) async fn direct(app: &AppConfig) -> Option<Target> {
+    let AppUrl::Http(url) = &app.url else {
+        return None;
+    };
+    match look_up(url.host_port()).await.ok()?[..] {
+        [address] if !app.http2 => Some(address.into()),
+        _ => None,
     }
-    let error = |source| RunError::ResolveApp {
+}
+
+async fn resolve(host: &HostPort) -> Result<Arc<Addresses>, RunError> {
+    if let Some(address) = host.socket_address() {
+        return Ok(Addresses::fixed(vec![address]));
+    }
+    let found = look_up(host).await.map_err(|source| RunError::ResolveApp {
         host: host.host().to_owned(),
         source,
-    };
-    let found = tokio::net::lookup_host((host.host(), host.port()))
-        .await
-        .map_err(error)?;
-    // IPv4 first where a name has both, as most servers listen there.
-    let mut found: Vec<SocketAddr> = found.collect();
-    found.sort_by_key(SocketAddr::is_ipv6);
-    found
-        .first()
-        .copied()
-        .ok_or_else(|| error(io::ErrorKind::NotFound.into()))
+    })?;
+    Ok(Addresses::following(host.clone(), found))
 }
 
 fn bytes(size: bytesize::ByteSize) -> usize {

@@ -13,6 +13,7 @@
 //! | `clock` | `ahead`, or empty |
 //! | `joined` | a decimal number |
 //! | `keys` | ids of keys, each of eight hexadecimal digits, by single spaces |
+//! | `writes` | `refused`, or empty; older agents omit it |
 //! | `format` | `1` |
 //!
 //! Every key is always there, and none is ever deleted: an absent fact is an
@@ -45,6 +46,7 @@ const REPLICA: &str = "replica";
 const CLOCK: &str = "clock";
 const JOINED: &str = "joined";
 const KEYS: &str = "keys";
+const WRITES: &str = "writes";
 const FORMAT: &str = "format";
 
 const FORMAT_VERSION: &str = "1";
@@ -88,6 +90,15 @@ pub(crate) fn encode(metadata: &Metadata) -> Result<Vec<(&'static str, String)>,
         (CLOCK, encode_clock(metadata.clock_ahead).to_owned()),
         (JOINED, metadata.joined.to_string()),
         (KEYS, encode_keys(&metadata.keys)),
+        (
+            WRITES,
+            if metadata.writes_refused {
+                "refused"
+            } else {
+                ""
+            }
+            .to_owned(),
+        ),
         (FORMAT, FORMAT_VERSION.to_owned()),
     ];
     let len: usize = encoded
@@ -136,6 +147,7 @@ pub(crate) fn decode<'a>(
         labels: decode_labels(field(LABELS)?).ok_or(DecodeError { key: LABELS })?,
         replica: optional(field(REPLICA)?),
         clock_ahead: decode_clock(field(CLOCK)?).ok_or(DecodeError { key: CLOCK })?,
+        writes_refused: value(WRITES) == Some("refused"),
         joined: decode_number(field(JOINED)?)
             .map(JoinMark)
             .ok_or(DecodeError { key: JOINED })?,
@@ -315,7 +327,7 @@ mod tests {
             weight in any::<u32>(),
             labels in prop::collection::btree_map("[a-z\"\\\\]{1,10}", "[^\\p{Cc}]{0,10}", 0..8),
             replica in prop::option::of("[^\\p{Cc}]{1,20}"),
-            clock_ahead in any::<bool>(),
+            (clock_ahead, writes_refused) in any::<(bool, bool)>(),
             joined in 0..=JoinMark::MAX.0,
             keys in prop::collection::vec(any::<[u8; 4]>(), 0..=KEYS_MAX),
         ) -> Metadata {
@@ -323,7 +335,7 @@ mod tests {
             Metadata {
                 announced, protocol, api,
                 app: AppInfo { address, healthy, since_ms, reason },
-                weight, labels, replica, clock_ahead,
+                weight, labels, replica, clock_ahead, writes_refused,
                 joined: JoinMark(joined),
                 keys: keys.into_iter().map(KeyId).collect(),
             }
@@ -340,7 +352,7 @@ mod tests {
         #[test]
         fn a_prefix_of_the_keys_is_not_yet_a_member(
             metadata in valid_metadata(),
-            kept in 0usize..12,
+            kept in 0usize..13,
         ) {
             let mut encoded = encode(&metadata).unwrap();
             encoded.truncate(kept);
@@ -399,12 +411,16 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_format_has_arrived_must_have_every_key() {
+    fn a_node_whose_format_has_arrived_must_have_every_required_key() {
         let whole = encode(&Metadata::new(1)).unwrap();
         for (key, _) in whole.iter().filter(|(key, _)| *key != FORMAT) {
             let mut map = to_map(whole.clone());
             map.remove(*key);
-            assert_eq!(decode(lookup(&map)), Err(DecodeError { key }));
+            let expected = match *key {
+                WRITES => Ok(Some(Metadata::new(1))),
+                key => Err(DecodeError { key }),
+            };
+            assert_eq!(decode(lookup(&map)), expected);
         }
     }
 
@@ -456,6 +472,7 @@ mod tests {
             labels: labels_of(LABELS_LEN_MAX),
             replica: Some("r".repeat(REPLICA_LEN_MAX)),
             clock_ahead: true,
+            writes_refused: true,
             joined: JoinMark::MAX,
             keys: vec![KeyId([0xFF; 4]); KEYS_MAX],
         };

@@ -17,7 +17,7 @@ const UNREACHABLE_AFTER: u32 = 3;
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     let members = facts.members.iter();
     let of_member = |member| {
-        let unhealthy = unhealthy_elsewhere(member);
+        let unhealthy = unhealthy_elsewhere(facts, member);
         let without = without_endpoint(facts, member);
         let finding = unhealthy.or(without).or_else(|| unreachable(facts, member));
         finding.map(|finding| finding.about(&member.id))
@@ -49,7 +49,10 @@ fn own(facts: &Facts<'_>) -> Option<Finding> {
     } else {
         Finding::error(
             Code::AppUnhealthy,
-            "the app beside this agent is not healthy; requests go to the other nodes",
+            format!(
+                "the app beside this agent is not healthy; {}",
+                consequence(facts, "requests go to the other nodes")
+            ),
         )
         .cause(error)
         .evidence(format!(
@@ -63,7 +66,17 @@ fn own(facts: &Facts<'_>) -> Option<Finding> {
     Some(finding.about(facts.own_id).since(facts.health.since))
 }
 
-fn unhealthy_elsewhere(member: &Member) -> Option<Finding> {
+/// With no healthy server left, the proxy uses the unhealthy ones.
+fn consequence(facts: &Facts<'_>, usual: &'static str) -> &'static str {
+    let mut endpoints = facts.endpoints.iter().map(|known| &known.endpoint);
+    if endpoints.any(|endpoint| endpoint.admission == Admission::Accepting && endpoint.weight > 0) {
+        usual
+    } else {
+        "no healthy app is available, so unhealthy ones still get requests"
+    }
+}
+
+fn unhealthy_elsewhere(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
     let app = &member.metadata.app;
     let counts = takes_requests(member) && !member.is_self && !app.healthy;
     if !counts {
@@ -73,8 +86,9 @@ fn unhealthy_elsewhere(member: &Member) -> Option<Finding> {
     let finding = Finding::warning(
         Code::AppUnhealthy,
         format!(
-            "the app of {} is not healthy; it takes no requests",
-            member.id
+            "the app of {} is not healthy; {}",
+            member.id,
+            consequence(facts, "it takes no requests")
         ),
     )
     .cause(reason.unwrap_or_else(|| "its agent says so".into()))
@@ -237,5 +251,20 @@ mod tests {
         known.failing = 100;
         known.endpoint.admission = Admission::Draining;
         assert_eq!(scene.findings(), [], "it is not offered requests anyway");
+    }
+
+    #[test]
+    fn unhealthy_apps_are_said_to_serve_when_no_other_can() {
+        let mut scene = own_app("cannot connect");
+        assert!(scene.only(Code::AppUnhealthy).fact.ends_with("other nodes"));
+        for known in &mut scene.endpoints {
+            known.endpoint.admission = Admission::Draining;
+        }
+        assert!(
+            scene
+                .only(Code::AppUnhealthy)
+                .fact
+                .ends_with("still get requests")
+        );
     }
 }

@@ -16,6 +16,7 @@ mod network;
 mod own;
 mod servers;
 mod settled;
+mod writes;
 
 #[cfg(test)]
 mod scene;
@@ -85,6 +86,8 @@ pub(super) enum Code {
     NoEndpoint,
     /// A node's SQL database has a problem.
     Database,
+    /// Another member refuses writes.
+    WritesRefused,
     /// Data does not reach a member.
     ReplicationBroken,
     /// Nodes hold different data.
@@ -217,6 +220,7 @@ pub(super) fn all(facts: &Facts<'_>) -> Vec<Finding> {
         .chain(clocks::findings(facts))
         .chain(facts.database.into_iter().flat_map(database::findings))
         .chain(disk::findings(facts))
+        .chain(writes::findings(facts))
         .chain(own::findings(facts))
         .chain(keys::findings(facts))
         .collect();

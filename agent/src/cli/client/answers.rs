@@ -79,6 +79,7 @@ pub(in crate::cli) struct Status {
     pub(in crate::cli) own_id: Option<String>,
     pub(in crate::cli) state: Option<String>,
     pub(in crate::cli) ready: Option<bool>,
+    pub(in crate::cli) requests_cut: bool,
     pub(in crate::cli) version: Option<String>,
     pub(in crate::cli) uptime_seconds: Option<f64>,
     /// How many members are in which state, `total` among them.

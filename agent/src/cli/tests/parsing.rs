@@ -147,7 +147,7 @@ fn check_tells_all_problems_and_ends_with_code_2() {
         format!(
             "error: the configuration has 2 problems:\n  \
              {file}:2:1: [peer] advertize: unknown key; did you mean \"advertise\"?\n  \
-             {file}:4:1: [gossip] phi: expected a number such as 8.0, found a string"
+             {file}:4:1: [gossip] phi: \"x\" is not a number such as 8.0"
         )
     );
 }

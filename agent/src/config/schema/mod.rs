@@ -18,11 +18,12 @@ use basic_balancer::HashKey;
 use bytesize::ByteSize;
 use ipnet::IpNet;
 
-use crate::config::address::{AppUrl, HealthPath, HostPort};
+use crate::config::address::{AppUrl, HealthPath, HostPort, Seed};
 use crate::config::family::FAMILIES;
 use crate::config::hook::{CommandLine, EventKinds, HooksOn, WebhookUrl};
 use crate::config::log_filter::LogFilter;
 use crate::config::name::{ClusterName, NodeName};
+use crate::config::probe::{ProbeHeader, ProbeHost, ProbeMode, StatusRange};
 use crate::config::settings::{AccessLogFormat, Affinity, LogFormat, Preference, Strategy};
 use crate::config::value::{Raw, Setting, ValueError};
 
@@ -113,6 +114,10 @@ pub(crate) static KEYS: &[&dyn AnyKey] = &[
     &APP_HEALTH,
     &APP_WEIGHT,
     &APP_ADVERTISE,
+    &APP_PROBE,
+    &APP_PROBE_HOST,
+    &APP_PROBE_HEADERS,
+    &APP_PROBE_STATUSES,
     &APP_PROBE_INTERVAL,
     &APP_PROBE_TIMEOUT,
     &APP_PROBES_UP,
@@ -147,6 +152,7 @@ pub(crate) static KEYS: &[&dyn AnyKey] = &[
     &PROXY_RESPONSE_TIMEOUT,
     &PROXY_BODY_TIMEOUT,
     &PROXY_APP_IDLE_TIMEOUT,
+    &PROXY_SHUTDOWN_TIMEOUT,
     &PROXY_RETRY_BODY_MAX,
     &PROXY_ACCESS_LOG,
     &PROXY_ACCESS_LOG_FORMAT,
@@ -228,7 +234,7 @@ pub(super) static PEER_ADVERTISE: Key<SocketAddr> = Key::new(
 )
 .with_flag("--advertise");
 
-pub(super) static PEER_SEEDS: Key<Vec<HostPort>> = Key::new(
+pub(super) static PEER_SEEDS: Key<Vec<Seed>> = Key::new(
     KeyId { table: "peer", name: "seeds" },
     Initial::Default(""),
     "Peer ports of other agents, any one of which leads to the whole cluster; host:port, names are resolved again and again.",
@@ -364,6 +370,44 @@ pub(super) static APP_ADVERTISE: Key<HostPort> = Key::new(
     "host:port at which other nodes go straight to the server; without one, that of the url, or through this agent where that is this host's alone.",
 )
 .with_flag("--app-advertise");
+
+pub(super) static APP_PROBE: Key<ProbeMode> = Key::new(
+    KeyId {
+        table: "app",
+        name: "probe",
+    },
+    Initial::Default("http"),
+    "How the server is probed: http requests the health path, tcp only connects.",
+);
+
+pub(super) static APP_PROBE_HOST: Key<ProbeHost> = Key::new(
+    KeyId {
+        table: "app",
+        name: "probe_host",
+    },
+    Initial::Unset {
+        example: "example.org",
+    },
+    "Host header of HTTP probes; by default the host of the url.",
+);
+
+pub(super) static APP_PROBE_HEADERS: Key<Vec<ProbeHeader>> = Key::new(
+    KeyId {
+        table: "app",
+        name: "probe_headers",
+    },
+    Initial::Default(""),
+    "Extra headers of HTTP probes, each written as Name: value.",
+);
+
+pub(super) static APP_PROBE_STATUSES: Key<Vec<StatusRange>> = Key::new(
+    KeyId {
+        table: "app",
+        name: "probe_statuses",
+    },
+    Initial::Default("200-399"),
+    "Statuses, or ranges of them, that count as healthy.",
+);
 
 pub(super) static APP_PROBE_INTERVAL: Key<Duration> = Key::new(
     KeyId {
@@ -620,6 +664,16 @@ pub(super) static PROXY_APP_IDLE_TIMEOUT: Key<Duration> = Key::new(
      Keep it below the app's keep-alive timeout; 0s opens a new connection for each such request.",
 )
 .within(Duration::ZERO, Duration::from_secs(3600));
+
+pub(super) static PROXY_SHUTDOWN_TIMEOUT: Key<Duration> = Key::new(
+    KeyId {
+        table: "proxy",
+        name: "shutdown_timeout",
+    },
+    Initial::Unset { example: "60s" },
+    "How long a stopping agent waits for requests; by default the longest response timeout.",
+)
+.within(Duration::from_secs(1), Duration::from_secs(24 * 3600));
 
 pub(super) static PROXY_RETRY_BODY_MAX: Key<ByteSize> = Key::new(
     KeyId {

@@ -41,6 +41,14 @@ fn a_password_is_never_shown_but_is_kept_in_a_written_file() {
         ("sqlite:a@b.db", "sqlite:a@b.db"),
     ] {
         let given = Given::nothing().flag("--set", &format!("database.url={url}"));
+        if url.parse::<basic_sql::DatabaseUrl>().is_err() {
+            let problems = given.problems().concat();
+            assert!(
+                problems.contains(shown) && !problems.contains("XYZ"),
+                "{problems}"
+            );
+            continue;
+        }
         let loaded = given.load().unwrap();
         assert_eq!(loaded.to_json(false)["database"]["url"], shown);
         let all = format!("{loaded:?} {:?} {}", given.sources, loaded.to_toml(true));

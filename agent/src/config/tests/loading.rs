@@ -39,6 +39,10 @@ tls_ca = "app-ca.pem"
 http2 = false
 probe_interval = "2s"
 probe_timeout = "500ms"
+probe = "tcp"
+probe_host = "app.test"
+probe_headers = []
+probe_statuses = ["2xx", 401]
 probes_up = 3
 probes_down = 4
 [database]
@@ -55,6 +59,7 @@ listen = "127.0.0.1:6"
 watches_max = 5
 [proxy]
 app_idle_timeout = "3s"
+shutdown_timeout = "9s"
 listen = "0.0.0.0:7"
 strategy = "latency"
 prefer = "zone"

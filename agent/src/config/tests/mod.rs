@@ -7,6 +7,7 @@ mod loading;
 mod refusals;
 mod routes;
 mod secrets;
+mod spellings;
 
 use std::ffi::OsString;
 use std::fs;

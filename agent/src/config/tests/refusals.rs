@@ -109,24 +109,24 @@ fn a_value_of_another_type_is_refused() {
             "[peer] listen: expected an address and port such as \"127.0.0.1:9400\" or \"[::1]:9400\", found an integer",
         ),
         (
-            "[peer]\nseeds = \"a:1\"",
-            "[peer] seeds: expected an array of host:port such as [\"10.0.0.2:9400\", \"basic.example.org:9400\"], found a string",
+            "[peer]\nseeds = 1",
+            "[peer] seeds: expected an array of host:port such as [\"10.0.0.2:9400\", \"basic.example.org:9400\"], found an integer",
         ),
         (
             "[peer]\nseeds = [1]",
             "[peer] seeds: expected host:port such as \"10.0.0.2:9400\" or \"basic.example.org:9400\", found an integer",
         ),
         (
-            "[peer]\ninsecure = \"true\"",
-            "[peer] insecure: expected true or false, found a string",
+            "[peer]\ninsecure = []",
+            "[peer] insecure: expected true or false, found an array",
         ),
         (
             "[gossip]\ninterval = 200",
             "[gossip] interval: expected a duration such as \"200ms\" or \"1m 30s\", found an integer",
         ),
         (
-            "[gossip]\nphi = \"8\"",
-            "[gossip] phi: expected a number such as 8.0, found a string",
+            "[gossip]\nphi = []",
+            "[gossip] phi: expected a number such as 8.0, found an array",
         ),
         (
             "[app]\nweight = 1.5",
@@ -188,10 +188,10 @@ fn a_value_that_means_nothing_is_refused() {
             "\"localhost\" is not an address and port such as \"127.0.0.1:9400\" or \"[::1]:9400\"",
         ),
         (
-            "peer.seeds=a:1,b",
-            "\"b\" is not host:port such as \"10.0.0.2:9400\" or \"basic.example.org:9400\"",
+            "peer.seeds=a:1,b:x",
+            "\"b:x\" is not host:port such as \"10.0.0.2:9400\" or \"basic.example.org:9400\"",
         ),
-        ("peer.insecure=yes", "\"yes\" is not true or false"),
+        ("peer.insecure=maybe", "\"maybe\" is not true or false"),
         (
             "gossip.interval=200 parsecs",
             "\"200 parsecs\" is not a duration such as \"200ms\" or \"1m 30s\"",
@@ -207,8 +207,8 @@ fn a_value_that_means_nothing_is_refused() {
             "\"http://a/b\" has a path, but only host and port are wanted; leave it out",
         ),
         (
-            "app.health=health",
-            "\"health\" is not a path such as \"/health\"",
+            "app.health=a b",
+            "\"a b\" is not a path such as \"/health\"",
         ),
         (
             "app.advertise=10.0.0.1",

@@ -174,7 +174,7 @@ fn a_file_that_everyone_can_read_is_refused() {
     assert_eq!(
         given.secret().unwrap_err().to_string(),
         format!(
-            "the peer secret's file {path} can be read by every user of this host (mode 0644); run `chmod 600 {path}`, and make a new secret if others may have seen it"
+            "the peer secret's file {path} can be read by every user of this host (mode 0644); run `chmod 600 {path}`, and make a new secret if others may have seen it. For a Kubernetes Secret volume, set `defaultMode: 0440` and the pod's `fsGroup` instead"
         )
     );
 }

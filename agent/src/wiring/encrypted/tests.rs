@@ -1,4 +1,5 @@
 use std::fs;
+use std::net::SocketAddr;
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedKey, IsCa, KeyPair};
 use rustls::ServerConfig;
@@ -52,7 +53,7 @@ async fn app(made: &CertifiedKey<KeyPair>, versions: &[HttpVersion]) -> SocketAd
 
 async fn hear(host: &str, address: SocketAddr, tls_ca: Option<&Path>) -> io::Result<String> {
     let host = format!("{host}:{}", address.port()).parse().unwrap();
-    let target = target(&host, address, tls_ca).unwrap();
+    let target = target(&host, Addresses::fixed(vec![address]), tls_ca).unwrap();
     hear_in(HttpVersion::Http1, &target).await
 }
 
@@ -67,7 +68,14 @@ async fn hear_in(version: HttpVersion, target: &Target) -> io::Result<String> {
 async fn the_handshake_says_what_will_be_spoken_and_an_app_may_not_speak_it() {
     let both = [HttpVersion::Http2, HttpVersion::Http1];
     let made = certificate("jobs.example");
-    let at = |address| target(&"127.0.0.1:1".parse().unwrap(), address, None).unwrap();
+    let at = |address| {
+        target(
+            &"127.0.0.1:1".parse().unwrap(),
+            Addresses::fixed(vec![address]),
+            None,
+        )
+        .unwrap()
+    };
     let speaks_both = at(app(&made, &both).await);
     for version in both {
         let heard = hear_in(version, &speaks_both).await.unwrap();
@@ -114,10 +122,24 @@ fn a_file_without_a_certificate_is_refused_with_its_name() {
     let file = directory.path().join("ca.pem");
     let target = || {
         let host = "127.0.0.1:1".parse().unwrap();
-        target(&host, "127.0.0.1:1".parse().unwrap(), Some(&file)).unwrap_err()
+        target(&host, Addresses::fixed(Vec::new()), Some(&file)).unwrap_err()
     };
     let said = target().to_string();
     assert!(said.contains("ca.pem"), "{said}");
     fs::write(&file, "nothing").unwrap();
     assert!(matches!(target(), EncryptedAppError::File { .. }));
+}
+
+#[test]
+fn a_version_1_certificate_is_named() {
+    let mut der = authority("localhost").cert.der().to_vec();
+    let version = der
+        .windows(5)
+        .position(|field| field == [0xa0, 3, 2, 1, 2])
+        .unwrap();
+    der[version + 4] = 0;
+    let error = ParsedCertificate::try_from(&CertificateDer::from(der))
+        .err()
+        .unwrap();
+    assert!(explain(&io::Error::other(error)).contains("X.509 v1"));
 }
