@@ -1,13 +1,15 @@
 //! The proxy between clients and servers that nobody here wrote.
 //!
-//! Each test is a script in Python with a server and its clients in it; this suite starts a proxy before
+//! Most tests are a script in Python with a server and its clients in it; this suite starts a proxy before
 //! the server. Packages come from `scripts/test`, which installs them below the target directory. Where
 //! they are missing a test says `skipped` with the reason; where the variable `CI` is set it fails instead.
 
 #![forbid(unsafe_code)]
 
+mod servers;
+
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -39,8 +41,8 @@ async fn h2load_is_answered_and_slowhttptest_keeps_nobody_from_being_served() {
     run("programs.py").await;
 }
 
-/// Runs a script with a proxy before its server. It must end with 0.
-async fn run(script: &str) {
+/// The directory of the Python packages, if they are installed.
+fn packages() -> Option<PathBuf> {
     // Beside `debug` or `release`, where `scripts/test` puts it.
     let build = directory_of_this_build().unwrap();
     let packages = build.with_file_name("tools").join("python");
@@ -48,8 +50,14 @@ async fn run(script: &str) {
         let why = format!("the Python packages are not in {}", packages.display());
         assert!(std::env::var_os("CI").is_none(), "{why}");
         eprintln!("skipped: {why}: scripts/test installs them");
-        return;
+        return None;
     }
+    Some(packages)
+}
+
+/// Runs a script with a proxy before its server. It must end with 0.
+async fn run(script: &str) {
+    let Some(packages) = packages() else { return };
     let mut python = Command::new("python3")
         .arg(
             Path::new(&repository())
