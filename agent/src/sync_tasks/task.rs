@@ -10,6 +10,7 @@
 //! it. (Numbers that each node's database counts out for itself collide; such data should bring its `uuid` as `id`.)
 //! If that key is a Go zero value, a `uuid` or else a `TYPE_id` that is set takes its place.
 
+use basic_sync::model::document::canonical_json;
 use basic_sync::model::{Collection, InvalidName, Key};
 use bytes::Bytes;
 use serde::Deserialize;
@@ -141,9 +142,8 @@ impl Task {
         let value: Value = serde_json::from_str(&data).map_err(TaskError::Unreadable)?;
         let collection = Collection::new(collection_of(&data_type))?;
         let document = Key::new(collection, &key_in(&value, &data_type)?)?;
-        let fingerprint = fingerprint(&serde_json::json!([
-            source, targets, data_type, priority, timestamp, value
-        ]));
+        let envelope = serde_json::json!([source, targets, data_type, priority, timestamp]);
+        let fingerprint = fingerprint(&envelope, &data).map_err(TaskError::Unreadable)?;
         Ok(Self {
             id,
             source,
@@ -218,13 +218,12 @@ fn is_go_zero(id: &Value) -> bool {
         )
 }
 
-fn fingerprint(said: &Value) -> String {
-    let mut said = said.clone();
-    // Objects are ordered by themselves, unless some crate of the build asks serde_json to keep their order.
-    said.sort_all_objects();
-    blake3::hash(said.to_string().as_bytes())
-        .to_hex()
-        .to_string()
+/// The hash of the list `envelope` with `data` as its last item.
+fn fingerprint(envelope: &Value, data: &str) -> serde_json::Result<String> {
+    let mut list = envelope.to_string();
+    list.pop();
+    let list = format!("{list},{}]", canonical_json(data)?);
+    Ok(blake3::hash(list.as_bytes()).to_hex().to_string())
 }
 
 #[cfg(test)]

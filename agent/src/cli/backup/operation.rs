@@ -1,7 +1,8 @@
 //! Operations of a rollback, and other ways to do one that was refused.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
-use serde_json::json;
 use serde_json::value::RawValue;
 
 /// Elements that a set takes at once.
@@ -42,7 +43,7 @@ pub(super) fn attempts(operation: &Operation) -> Vec<Vec<Vec<Operation>>> {
             ..operation.clone()
         };
         let rest = rest.chunks(ELEMENTS_MAX);
-        let added = rest.map(|part| change("patch", raw(&json!({ "add": part }))));
+        let added = rest.map(|part| change("patch", raw(&BTreeMap::from([("add", part)]))));
         let parts = std::iter::once(first).chain(added);
         ways.push(parts.map(|part| vec![part]).collect());
     }
@@ -80,11 +81,11 @@ mod tests {
         let delete = r#"{"op":"delete","collection":"sets","key":"s"}"#;
         assert_eq!(text(&ways[1]), format!("[[{delete},{over}]]"));
 
-        let elements: Vec<usize> = (0..ELEMENTS_MAX * 2 + 1).collect();
-        let ways = attempts(&put(&json!(elements).to_string()));
+        let elements: Vec<u128> = (10_u128.pow(20)..).take(ELEMENTS_MAX * 2 + 1).collect();
+        let ways = attempts(&put(&serde_json::to_string(&elements).unwrap()));
         let parts: Vec<&str> = ways[2].iter().map(|batch| batch[0].op).collect();
         assert_eq!(parts, ["put", "patch", "patch"]);
-        let last = r#"[{"op":"patch","collection":"sets","key":"s","value":{"add":[8192]}}]"#;
+        let last = r#"[{"op":"patch","collection":"sets","key":"s","value":{"add":[100000000000000008192]}}]"#;
         assert_eq!(serde_json::to_string(&ways[2][2]).unwrap(), last);
     }
 

@@ -303,7 +303,9 @@ impl Rollback<'_> {
 }
 
 async fn write(client: &Client, operations: &[Operation]) -> Result<(), ClientError> {
-    let body = json!({ "operations": operations }).to_string();
+    // `json!` would round the numbers of the documents.
+    let operations = serde_json::to_string(operations).map_err(ClientError::Unintelligible)?;
+    let body = format!(r#"{{"operations":{operations}}}"#);
     let answer = client.post(Target::new("/v1/data:batch"), body.into());
     answer.await.map(drop)
 }

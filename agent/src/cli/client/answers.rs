@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
+use basic_sync::model::document::compact_json;
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -289,13 +290,24 @@ pub(in crate::cli) struct DataPage {
     pub(in crate::cli) next: Option<String>,
 }
 
+/// A document that prints on one line, with its numbers as they were written.
+#[derive(Debug, Default, Deserialize)]
+pub(in crate::cli) struct DocumentText(Box<RawValue>);
+
+impl std::fmt::Display for DocumentText {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let text = self.0.get();
+        f.write_str(compact_json(text).as_deref().unwrap_or(text))
+    }
+}
+
 /// One document of a page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(in crate::cli) struct DataItem {
     pub(in crate::cli) key: String,
     pub(in crate::cli) version: Option<String>,
-    pub(in crate::cli) value: Value,
+    pub(in crate::cli) value: DocumentText,
 }
 
 /// Answer of `GET /v1/data/{collection}/{key}/history`.
@@ -317,7 +329,7 @@ pub(in crate::cli) struct HistoryVersion {
     pub(in crate::cli) op: String,
     /// `expired`: it was not a client that deleted it.
     pub(in crate::cli) reason: Option<String>,
-    pub(in crate::cli) value: Option<Value>,
+    pub(in crate::cli) value: Option<DocumentText>,
 }
 
 /// One event of `GET /v1/watch`.
@@ -330,7 +342,7 @@ pub(in crate::cli) struct Change {
     pub(in crate::cli) op: String,
     /// `expired`: it was not a client that deleted it.
     pub(in crate::cli) reason: Option<String>,
-    pub(in crate::cli) value: Option<Value>,
+    pub(in crate::cli) value: Option<DocumentText>,
 }
 
 /// Answer of `GET /v1/events`.

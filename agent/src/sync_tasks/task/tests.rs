@@ -209,19 +209,46 @@ fn a_new_id_is_a_uuid_of_version_7() {
     assert!(is_id(&id));
 }
 
+#[test]
+fn the_fingerprint_is_stable_and_sees_every_digit() {
+    let of = |n| {
+        task(&format!(
+            r#"{{"data_type":"user","data":{{"n":{n},"id":1}}}}"#
+        ))
+        .fingerprint
+    };
+    let stored = blake3::hash(br#"[null,[],"user",0,null,{"id":1,"n":1.5}]"#);
+    assert_eq!(of("1.50"), stored.to_hex().as_str());
+    assert_ne!(of("100000000000000000000"), of("100000000000000000001"));
+}
+
 proptest! {
     #[test]
-    fn any_bytes_are_a_task_or_are_refused_without_a_panic(body: Vec<u8>) {
-        let _ = Task::from_json(&body);
+    fn a_task_with_a_changed_byte_is_refused_or_keeps_its_data(
+        at in 0..GOLDEN.len(), byte in prop_oneof![4 => b' '..=b'~', 1 => any::<u8>()],
+    ) {
+        let mut body = GOLDEN.as_bytes().to_vec();
+        body[at] = byte;
+        if let Ok(task) = Task::from_json(&body) {
+            prop_assert!(body.windows(task.data.len()).any(|part| part == &task.data[..]));
+        }
     }
 
     #[test]
-    fn any_values_are_a_task_or_are_refused_without_a_panic(
-        id in ".{0,300}", kind in "[a-z.A-Z]{0,70}", key in ".{0,600}", priority: i64, moment in ".{0,40}",
+    fn a_valid_task_is_accepted_and_one_odd_member_causes_no_panic(
+        id in "[!-~]{1,40}", kind in "[a-z]{1,20}", key in "[a-z梁]{1,40}", priority in 0..10,
+        moment in "20[0-9]{2}-0[1-9]-1[0-9]T1[0-9]:[0-5][0-9]:00(\\.[0-9]{1,9})?(Z|[+-]0[0-9]:30)",
+        member in prop::sample::select(vec!["/task_id", "/data_type", "/data/id", "/priority", "/timestamp"]),
+        odd in prop_oneof![".{0,600}".prop_map(Value::from), any::<i64>().prop_map(Value::from)],
     ) {
-        let body = json!({
+        let mut body = json!({
             "task_id": id, "data_type": kind, "data": {"id": key}, "priority": priority, "timestamp": moment,
         });
-        let _ = Task::from_json(body.to_string().as_bytes());
+        let valid = task(&body.to_string());
+        prop_assert_eq!(valid.document.name(), key);
+        *body.pointer_mut(member).unwrap() = odd;
+        if let Ok(task) = Task::from_json(body.to_string().as_bytes()) {
+            prop_assert_eq!(task.data, body["data"].to_string());
+        }
     }
 }

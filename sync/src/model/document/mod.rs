@@ -28,6 +28,7 @@ use thiserror::Error;
 
 pub use again::Again;
 pub use collect::Collected;
+pub use json::normal::{canonical_json, compact_json};
 pub use part::{Amount, FIELD_BYTES_MAX, InvalidWrite, Part, PartWrite, Tag, Write};
 pub use plan::{Action, Context, ELEMENTS_MAX, Merge, ParseMergeError, PlanError, plan};
 pub use revision::{ParseRevisionError, Revision};

@@ -2,8 +2,9 @@
 //!
 //! What a client wrote is kept as it was written: numbers keep their digits and
 //! objects their order. So objects are opened one level at a time ([`Members`]),
-//! and a tree is built only to compare two values or to order one.
+//! and values are compared by their [`normal`] forms.
 
+pub(super) mod normal;
 #[cfg(test)]
 mod tests;
 
@@ -215,9 +216,9 @@ pub(super) fn merge_patch(target: Option<&str>, patch: &str) -> String {
     members.to_text()
 }
 
-/// Whether two texts are the same JSON value, however they are written.
+/// Whether two texts are the same JSON value, with numbers compared digit by digit.
 pub(super) fn same(a: &str, b: &str) -> bool {
-    let read = |text| serde_json::from_str::<Value>(text);
+    let read = normal::compact_json;
     a == b || matches!((read(a), read(b)), (Ok(a), Ok(b)) if a == b)
 }
 

@@ -1,5 +1,6 @@
 use proptest::prelude::*;
 
+use super::normal::canonical_json;
 use super::*;
 
 #[test]
@@ -82,15 +83,37 @@ proptest! {
         digits in "-?[1-9][0-9]{0,30}(\\.[0-9]{1,30})?(e-?[0-9]{1,2})?",
     ) {
         let text = format!("[{digits},{}]", Value::from(float));
-        let once = canonical(serde_json::from_str(&text).unwrap());
-        prop_assert_eq!(&canonical(serde_json::from_slice(&once).unwrap()), &once);
+        let once = canonical_json(&text).unwrap();
+        prop_assert_eq!(&canonical_json(&once).unwrap(), &once);
+        let read = |text| serde_json::from_str::<Vec<f64>>(text).unwrap();
+        prop_assert_eq!(read(&once), read(&text));
+        let stored = serde_json::from_str::<Value>(&text).unwrap().to_string();
+        prop_assert_eq!(canonical_json(&stored).unwrap(), stored);
     }
 }
 
 #[test]
 fn the_order_of_names_does_not_matter_to_what_is_canonical() {
     let text = r#"{ "b": [ {"d": 1, "c": 2} ], "a": "\u0041" }"#;
-    let canonical = canonical(serde_json::from_str(text).unwrap());
+    let canonical = canonical_json(text).unwrap();
     assert_eq!(canonical, r#"{"a":"A","b":[{"c":2,"d":1}]}"#);
     assert!(same(text, r#"{"a":"A","b":[{"c":2,"d":1}]}"#));
+}
+
+#[test]
+fn numbers_are_never_rounded() {
+    for (text, canonical) in [
+        ("100000000000000000001", "100000000000000000001"),
+        ("1.000000000000000000010E+21", "1000000000000000000010"),
+        ("-0.0100000000000000000010", "-0.010000000000000000001"),
+        ("1234567890.123456789", "1234567890.123456789"),
+        ("1e-400", "1e-400"),
+        ("1e-99999999999999999999", "1e-99999999999999999999"),
+        ("1.50", "1.5"),
+        ("1e2", "100.0"),
+    ] {
+        assert_eq!(canonical_json(text).unwrap(), canonical);
+    }
+    assert!(!same("[100000000000000000000]", "[100000000000000000001]"));
+    assert!(!same("1.5", "1.50"));
 }
