@@ -406,14 +406,15 @@ mod tests {
         }
     }
 
+    fn seal(body: &[u8]) -> String {
+        let length = u16::try_from(body.len() + CHECKSUM_BYTES).unwrap();
+        let mut bytes = [&length.to_be_bytes(), body].concat();
+        bytes.extend(checksum(&bytes));
+        format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
+    }
+
     #[test]
     fn content_that_cannot_be_used_is_refused_though_its_checksum_is_right() {
-        let seal = |body: &[u8]| {
-            let length = u16::try_from(body.len() + CHECKSUM_BYTES).unwrap();
-            let mut bytes = [&length.to_be_bytes(), body].concat();
-            bytes.extend(checksum(&bytes));
-            format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
-        };
         for body in [
             &b""[..],
             b"\x01c\x00\x00\x20",
@@ -430,6 +431,23 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn changed_content_with_a_right_checksum_is_refused_or_round_trips(
+            at: prop::sample::Index, removed in 0..2_usize, added in prop::collection::vec(any::<u8>(), 0..2),
+        ) {
+            let mut body = b"\x04shop\x01\x09node:7946\x00\x200123456789abcdefghijklmnopqrstuv".to_vec();
+            prop_assert!(seal(&body).parse::<JoinToken>().is_ok());
+            let at = at.index(body.len());
+            body.splice(at..at + removed, added);
+            match seal(&body).parse::<JoinToken>() {
+                Ok(token) => {
+                    let text = token.expose();
+                    prop_assert_eq!(text.parse::<JoinToken>().unwrap().expose(), text);
+                }
+                Err(error) => prop_assert!(matches!(error, TokenError::Content { .. }), "{error:?}"),
+            }
+        }
+
         #[test]
         fn no_text_panics(text in "(ba1\\.)?[A-Za-z0-9_.-]{0,80}") {
             let _ = text.parse::<JoinToken>();
