@@ -39,10 +39,11 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
-use tokio::task::{spawn_blocking, yield_now};
+use tokio::task::yield_now;
 use tokio::time::{timeout, timeout_at};
 use tracing::{debug, error, info, warn};
 
+use super::background::Background;
 use super::disk::Disk;
 use super::hub::EndHub;
 use super::lag::OriginLacks;
@@ -141,6 +142,7 @@ pub(super) struct Driver {
 
 /// What the loop carries from turn to turn.
 struct Turn {
+    background: Background,
     replies: HashMap<RequestId, Reply<WriteReceipt>>,
     mending: HashMap<RequestId, MendReply>,
     taken_replies: HashMap<RequestId, Reply<TakenIn>>,
@@ -179,6 +181,7 @@ impl Driver {
     /// Runs until told to stop. Blocks the thread it is called on.
     pub(super) async fn run(mut self) {
         let mut turn = Turn {
+            background: Background::default(),
             replies: HashMap::new(),
             mending: HashMap::new(),
             taken_replies: HashMap::new(),
@@ -384,25 +387,26 @@ impl Driver {
         let has_work = self.replica.takes_over() || self.replica.serves_snapshot();
         if has_work && disk.within(|| self.storage.is_staged()) {
             let storage = self.storage.clone();
-            let settling = spawn_blocking(move || storage.settle());
+            let thread = thread::Builder::new().name("settle".to_owned());
+            let settling = turn.background.run(thread, move || storage.settle());
             let settled = disk.while_awaiting(async {
                 loop {
                     // What was said goes out first: pushes, and then what was read.
                     yield_now().await;
                     let serves = self.replica.serves_snapshot();
-                    if serves && !settling.is_finished() {
+                    if serves && settling.is_empty() {
                         thread::yield_now();
                     }
-                    if !serves || settling.is_finished() {
+                    if !serves || !settling.is_empty() {
                         break settling.await;
                     }
                     self.serve(turn);
                     turn.served = true;
                 }
             });
-            match settled.await {
+            match settled.await.map_err(|_| StoreError::NotRun)? {
                 Ok(settled) => settled?,
-                Err(panicked) => resume_unwind(panicked.into_panic()),
+                Err(panicked) => resume_unwind(panicked),
             }
             // Not by way of the store: a checkpoint may have its journal now, and sync.
             return Ok(self.replica.drain(now));

@@ -31,6 +31,7 @@
 //! Reads go on meanwhile, and so do the peers: what they send waits with them.
 
 mod arrival;
+mod background;
 mod disk;
 mod driver;
 mod handle;
