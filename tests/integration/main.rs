@@ -19,6 +19,7 @@ mod documents;
 mod events;
 mod explain;
 mod failover;
+mod fidelity;
 mod footprint;
 mod history;
 mod hostile_peer;

@@ -191,6 +191,7 @@ pub fn start(
         disk: disk.clone(),
         began,
     };
+    runtime.spawn(verifier.clone().heal(storage.clone(), links.clone()));
     let connections = runtime.handle().clone();
     std::thread::Builder::new()
         .name("replication".to_owned())

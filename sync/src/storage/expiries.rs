@@ -132,8 +132,8 @@ pub fn expire(
     storing: Storing,
 ) -> Result<Option<EntryRecord>, StoreError> {
     let record = writer.get(Table::Entries, &due.key)?;
-    let record = record.map(|record| records::decode_entry(&record));
-    let record = record.transpose()?;
+    // A corrupt document is indexed again when it is repaired.
+    let record = record.and_then(|record| records::decode_entry(&record).ok());
     let Some(record) = record.filter(|record| record.expires_at() == Some(due.at_ms)) else {
         writer.remove(Table::Expiries, &row(due.at_ms, &due.key))?;
         return Ok(None);

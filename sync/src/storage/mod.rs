@@ -259,6 +259,12 @@ pub trait Storage: Send + Sync {
     /// Says whether a snapshot is taken over: much comes at once that nobody reads yet. All is
     /// as durable as ever, but a full disk may be found out only by [`Storage::settle`].
     fn set_filling(&self, _fills: bool) {}
+
+    /// Keys of [`Table::Entries`] that failed their checksum since the last call. Their rows
+    /// read as records that cannot be decoded.
+    fn take_corrupt_keys(&self) -> Vec<Vec<u8>> {
+        Vec::new()
+    }
 }
 
 /// How a transaction ends.

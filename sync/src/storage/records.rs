@@ -22,6 +22,7 @@
 //! | expiries | u64, key of `entries` | nothing: the document expires at so many milliseconds since 1970, which watchers have not been told |
 //! | history | see `history.rs` | older versions of documents, where they are asked for |
 //! | vector | origin 24 | pairs of u64, first and last of each range of sequence numbers |
+//! | checksums | see `redb/checksums.rs` | optional; rebuilt when missing or out of date |
 //!
 //! An entry is the clock u64, origin 24 and seq u64 of its greatest version, its feed
 //! position u64, a kind u8, and by kind:

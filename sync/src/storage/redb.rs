@@ -22,11 +22,12 @@ use redb::{
     TableDefinition, TableError,
 };
 
+use self::checksums::{CHECKSUMS, Checked, Corrupt};
 use self::gap::Gap;
 use self::runs::Runs;
 use super::journal::{Base, Snapshot};
 use super::records::{self, FORMAT, FORMAT_UNRELEASED};
-use super::{Finish, OpenError, Reader, RowChange, Storage, StoreError, Table, Visit, Writer};
+use super::{Finish, OpenError, Reader, Storage, StoreError, Table, Visit, Writer};
 
 /// File name of the store within the data directory.
 const FILE: &str = "store.redb";
@@ -64,6 +65,7 @@ pub struct RedbStorage {
     cache_bytes: usize,
     /// A snapshot is taken over.
     fills: Arc<AtomicBool>,
+    corrupt: Corrupt,
 }
 
 impl RedbStorage {
@@ -88,9 +90,7 @@ impl RedbStorage {
             }),
             Ok(_) => {
                 let storage = Self::open_file(path, cache_bytes)?;
-                if storage.check_format()? < FORMAT {
-                    storage.upgrade()?;
-                }
+                storage.upgrade(storage.check_format()?)?;
                 if !had_store {
                     // The process ended between the last two steps of `create`.
                     create_marker(directory, &marker).map_err(|source| OpenError::Io {
@@ -143,6 +143,7 @@ impl RedbStorage {
             Ok(Ok(database)) => Ok(Self {
                 database: RwLock::new(database.into()),
                 failed: Arc::default(),
+                corrupt: Arc::default(),
                 path,
                 cache_bytes,
                 fills,
@@ -179,6 +180,7 @@ impl RedbStorage {
         let storage = Self {
             database: RwLock::new(database.into()),
             failed: Arc::default(),
+            corrupt: Arc::default(),
             path: unfinished.clone(),
             cache_bytes,
             fills,
@@ -200,10 +202,23 @@ impl RedbStorage {
         })
     }
 
-    fn upgrade(&self) -> Result<(), OpenError> {
-        let upgraded = self
-            .database()
-            .and_then(|database| upgrade::upgrade(&database));
+    /// Brings a file that an older agent wrote last up to date, once its pages are verified.
+    fn upgrade(&self, format: u32) -> Result<(), OpenError> {
+        let mut database = self
+            .database
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        if format == FORMAT && unbroken(|| checksums::are_current(&database)).unwrap_or(false) {
+            return Ok(());
+        }
+        let checked = database.check_integrity();
+        checked.map_err(|error| open_error(self.path.clone(), error))?;
+        let upgraded = unbroken(|| {
+            if format < FORMAT {
+                upgrade::upgrade(&database)?;
+            }
+            checksums::rebuild(&database)
+        });
         upgraded.map_err(|source| OpenError::Store {
             path: self.path.clone(),
             source,
@@ -332,7 +347,7 @@ impl Storage for RedbStorage {
         work: &mut dyn FnMut(&dyn Reader) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let database = self.database()?;
-        self.note(unbroken(|| read(&database, work)))
+        self.note(unbroken(|| work(&open_tables(&database, &self.corrupt)?)))
     }
 
     fn write(
@@ -340,7 +355,12 @@ impl Storage for RedbStorage {
         work: &mut dyn FnMut(&mut dyn Writer) -> Result<Finish, StoreError>,
     ) -> Result<(), StoreError> {
         let database = self.database()?;
-        self.note(unbroken(|| write(&database, work)))
+        self.note(unbroken(|| write(&database, &self.corrupt, work)))
+    }
+
+    fn take_corrupt_keys(&self) -> Vec<Vec<u8>> {
+        let mut corrupt = self.corrupt.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::take(&mut *corrupt).into_iter().collect()
     }
 
     fn set_filling(&self, fills: bool) {
@@ -378,23 +398,16 @@ fn builder(cache_bytes: usize) -> Builder {
     builder
 }
 
-fn read(
-    database: &Database,
-    work: &mut dyn FnMut(&dyn Reader) -> Result<(), StoreError>,
-) -> Result<(), StoreError> {
-    work(&open_tables(database)?)
-}
+type ReadTables = Checked<redb::ReadOnlyTable<&'static [u8], &'static [u8]>>;
 
-type ReadTables = Tables<redb::ReadOnlyTable<&'static [u8], &'static [u8]>>;
-
-fn open_tables(database: &Database) -> Result<ReadTables, StoreError> {
+fn open_tables(database: &Database, corrupt: &Corrupt) -> Result<ReadTables, StoreError> {
     let transaction = database.begin_read().map_err(database_error)?;
     let open = |table| {
         transaction
             .open_table(definition(table))
             .map_err(table_error)
     };
-    Ok(Tables {
+    let rows = Tables {
         meta: open(Table::Meta)?,
         entries: open(Table::Entries)?,
         dots: open(Table::Dots)?,
@@ -403,12 +416,20 @@ fn open_tables(database: &Database) -> Result<ReadTables, StoreError> {
         past: open(Table::Past)?,
         expiries: open(Table::Expiries)?,
         history: open(Table::History)?,
+    };
+    Ok(Checked {
+        rows,
+        sums: transaction.open_table(CHECKSUMS).map_err(table_error)?,
+        corrupt: corrupt.clone(),
     })
 }
 
 impl Base for RedbStorage {
     fn snapshot(&self) -> Result<Snapshot, StoreError> {
-        let tables = self.note(self.database().and_then(|database| open_tables(&database)))?;
+        let tables = self.note(
+            self.database()
+                .and_then(|database| open_tables(&database, &self.corrupt)),
+        )?;
         Ok(Arc::new(Pinned {
             tables,
             failed: self.failed.clone(),
@@ -464,6 +485,7 @@ impl Reader for Pinned {
 
 fn write(
     database: &Database,
+    corrupt: &Corrupt,
     work: &mut dyn FnMut(&mut dyn Writer) -> Result<Finish, StoreError>,
 ) -> Result<(), StoreError> {
     let mut transaction = database.begin_write().map_err(database_error)?;
@@ -477,7 +499,7 @@ fn write(
                 .open_table(definition(table))
                 .map_err(table_error)
         };
-        let mut tables = Tables {
+        let rows = Tables {
             meta: open(Table::Meta)?,
             entries: open(Table::Entries)?,
             dots: open(Table::Dots)?,
@@ -486,6 +508,11 @@ fn write(
             past: open(Table::Past)?,
             expiries: open(Table::Expiries)?,
             history: open(Table::History)?,
+        };
+        let mut tables = Checked {
+            rows,
+            sums: transaction.open_table(CHECKSUMS).map_err(table_error)?,
+            corrupt: corrupt.clone(),
         };
         work(&mut tables)?
     };
@@ -572,30 +599,6 @@ impl<T: ReadableTable<&'static [u8], &'static [u8]>> Reader for Tables<T> {
     }
 }
 
-impl Writer for Tables<redb::Table<'_, &'static [u8], &'static [u8]>> {
-    fn insert(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
-        self.of_mut(table)
-            .insert(key, value)
-            .map(drop)
-            .map_err(storage_error)
-    }
-
-    fn remove(&mut self, table: Table, key: &[u8]) -> Result<(), StoreError> {
-        self.of_mut(table)
-            .remove(key)
-            .map(drop)
-            .map_err(storage_error)
-    }
-
-    fn apply<'r>(
-        &mut self,
-        table: Table,
-        changes: &mut dyn Iterator<Item = RowChange<'r>>,
-    ) -> Result<(), StoreError> {
-        ascending::apply(self.of_mut(table), changes)
-    }
-}
-
 fn create_marker(directory: &Path, marker: &Path) -> io::Result<()> {
     fs::File::create(marker)?.sync_all()?;
     fs::File::open(directory)?.sync_all()
@@ -639,6 +642,7 @@ fn database_error(error: impl std::error::Error + Send + Sync + 'static) -> Stor
 }
 
 mod ascending;
+mod checksums;
 mod gap;
 #[cfg(test)]
 pub(super) mod lossy;

@@ -27,13 +27,13 @@ const TRIES: usize = 5;
 const WORK_BYTES: usize = 1024 * 1024;
 
 /// What nodes hold for some keys.
-struct Look {
+pub(super) struct Look {
     /// The nodes, by their places in the report, ascending.
-    nodes: Vec<usize>,
+    pub(super) nodes: Vec<usize>,
     /// The vector of each.
-    vectors: Vec<VersionVector>,
+    pub(super) vectors: Vec<VersionVector>,
     /// Of each key, what each node holds.
-    held: Vec<Vec<Held>>,
+    pub(super) held: Vec<Vec<Held>>,
 }
 
 /// What a look at keys found.
@@ -133,7 +133,7 @@ impl Run {
     }
 
     /// What the nodes hold for the first of these keys: of as many as all have told.
-    async fn look(&mut self, keys: &[Bytes]) -> Look {
+    pub(super) async fn look(&mut self, keys: &[Bytes]) -> Look {
         let mut look = Look {
             nodes: Vec::new(),
             vectors: Vec::new(),
@@ -278,7 +278,7 @@ impl Run {
     }
 
     /// Gives nodes their work; returns the keys of which some was not done.
-    async fn carry_out(&mut self, work: Vec<(usize, Mend)>) -> Vec<Bytes> {
+    pub(super) async fn carry_out(&mut self, work: Vec<(usize, Mend)>) -> Vec<Bytes> {
         let mut open = Vec::new();
         let mut by_node: Vec<Vec<Mend>> = vec![Vec::new(); self.ways.len()];
         for (node, mend) in work {

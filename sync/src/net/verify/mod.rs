@@ -7,6 +7,7 @@
 //!   ([`Lane::Verify`](crate::codec::Lane)), so that neither pushes nor pulls wait for it.
 //! - `walk`: from the first key to the last, a handful of ranges at a time.
 //! - `judge`: keys that differ: look, let the nodes come level, look again; then mend.
+//! - `heal`: replaces this node's corrupt documents in the background.
 //! - `tables`: each node's own tables.
 //! - `report`: what is asked for, and what comes out.
 //!
@@ -16,6 +17,7 @@
 
 mod asked;
 mod desk;
+mod heal;
 mod judge;
 mod report;
 mod tables;

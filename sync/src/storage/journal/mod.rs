@@ -238,6 +238,10 @@ impl Storage for JournaledStorage {
         lock(&self.shared.log).staged.is_some()
     }
 
+    fn take_corrupt_keys(&self) -> Vec<Vec<u8>> {
+        self.shared.base.take_corrupt_keys()
+    }
+
     fn set_filling(&self, fills: bool) {
         self.shared.filling.store(fills, Ordering::Relaxed);
         self.shared.base.set_filling(fills);

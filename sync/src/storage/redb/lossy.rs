@@ -286,6 +286,7 @@ impl RedbStorage {
         let storage = Self {
             database: RwLock::new(database.into()),
             failed: Arc::default(),
+            corrupt: Arc::default(),
             path: path.clone(),
             cache_bytes,
             fills: Arc::default(),

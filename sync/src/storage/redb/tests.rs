@@ -335,3 +335,43 @@ fn what_a_crash_has_left_is_opened_without_reading_all_of_it() {
     fs::copy(&storage.path, &left).unwrap();
     assert!(is_read_whole(&left));
 }
+
+/// Changes the last byte of every occurrence of `text` in a closed store.
+fn corrupt(directory: &Path, text: &[u8]) {
+    let path = RedbStorage::file_in(directory);
+    let mut bytes = fs::read(&path).unwrap();
+    for end in 0..bytes.len() {
+        if bytes[..=end].ends_with(text) {
+            bytes[end] ^= 1;
+        }
+    }
+    fs::write(path, bytes).unwrap();
+}
+
+#[test]
+fn what_an_older_agent_wrote_gets_checksums_unless_it_is_corrupt() {
+    for is_corrupt in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let storage = RedbStorage::open(directory.path(), CACHE).unwrap();
+        let transaction = storage.database().unwrap().begin_write().unwrap();
+        for (table, value) in [(Table::Meta, "1"), (Table::Entries, "needle")] {
+            let mut table = transaction.open_table(definition(table)).unwrap();
+            table.insert(&b"k"[..], value.as_bytes()).unwrap();
+        }
+        transaction.commit().unwrap();
+        drop(storage);
+        if is_corrupt {
+            corrupt(directory.path(), b"needle");
+        }
+        for _ in 0..2 {
+            let opened = RedbStorage::open(directory.path(), CACHE);
+            if is_corrupt {
+                assert!(matches!(opened, Err(OpenError::Damaged { .. })));
+            } else {
+                let row =
+                    super::super::read(&opened.unwrap(), |reader| reader.get(Table::Entries, b"k"));
+                assert_eq!(row.unwrap().unwrap(), b"needle");
+            }
+        }
+    }
+}

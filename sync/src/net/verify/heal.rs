@@ -1,0 +1,115 @@
+//! Replaces documents that failed their checksum with the copies of peers.
+//!
+//! Unlike a repair, this changes only this node, and does not wait for it to catch up: it
+//! cannot apply a write to a corrupt document.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use tokio::time::sleep;
+use tracing::{error, info};
+
+use super::{Repair, Run, Verifier, VerifyOptions};
+use crate::model::VersionVector;
+use crate::net::Peer;
+use crate::net::links::Links;
+use crate::storage::Storage;
+use crate::storage::mending::Mend;
+use crate::verify::message::Content;
+use crate::verify::{Reason, plan};
+
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Time for writes in flight to reach the peers.
+const IN_FLIGHT: Duration = Duration::from_millis(250);
+/// Keys that wait for a copy. Others are reported again when they are next read.
+const PENDING_MAX: usize = 1024;
+
+impl Verifier {
+    /// Runs for as long as the replica's runtime does.
+    pub(in crate::net) async fn heal(self, storage: Arc<dyn Storage>, links: Arc<Links>) {
+        let mut pending = BTreeSet::new();
+        let mut pause = PAUSE_MIN;
+        loop {
+            sleep(pause).await;
+            let found = storage.take_corrupt_keys().into_iter().map(Bytes::from);
+            pending.extend(found.take(PENDING_MAX - pending.len()));
+            if !pending.is_empty() {
+                // In its own task, because reading panics if no thread can be started.
+                let attempt = self.clone().heal_keys(links.peers(), pending.clone());
+                pending = tokio::spawn(attempt).await.unwrap_or(pending);
+            }
+            pause = match pending.first() {
+                None => PAUSE_MIN,
+                Some(key) => {
+                    let first = String::from_utf8_lossy(key);
+                    error!(
+                        count = pending.len(),
+                        ?first,
+                        "corrupt documents are withheld until a peer has an up-to-date copy"
+                    );
+                    PAUSE_MAX.min(pause * 2)
+                }
+            };
+        }
+    }
+
+    /// Returns the keys that are still corrupt.
+    async fn heal_keys(self, peers: Vec<Peer>, mut keys: BTreeSet<Bytes>) -> BTreeSet<Bytes> {
+        let Ok(floor) = self.desk.floor() else {
+            return keys;
+        };
+        let options = VerifyOptions {
+            deep: true,
+            repair: Repair::ApplyPartly,
+            limit: Duration::MAX,
+        };
+        let mut run = self.begin(peers, &options, Instant::now()).await;
+        run.floor = floor;
+        let look = run.look(&[]).await;
+        if look.nodes.first() != Some(&0) {
+            return keys;
+        }
+        sleep(IN_FLIGHT).await;
+        for key in keys.clone() {
+            if run.heal(&key, &look.vectors[0]).await.is_some() {
+                keys.remove(&key);
+            }
+        }
+        if run.report.mended > 0 {
+            // The local indexes and digest still count the unreadable records.
+            run.ways[1..].fill(None);
+            run.check_tables().await;
+        }
+        keys
+    }
+}
+
+impl Run {
+    /// `Some` if the key is readable afterwards. Only peers that have all of `own` count, so
+    /// that an older copy never replaces an acknowledged write.
+    async fn heal(&mut self, key: &Bytes, own: &VersionVector) -> Option<()> {
+        let mut look = self.look(std::slice::from_ref(key)).await;
+        let held = look.held.pop().filter(|_| look.nodes.first() == Some(&0))?;
+        if held[0].content != Content::Damaged {
+            return Some(());
+        }
+        let expected = held[0].digest;
+        let current = held.into_iter().zip(&look.vectors);
+        let current = current.filter_map(|(held, vector)| vector.covers(own).then_some(held));
+        let plan = plan::plan(key, &current.collect::<Vec<_>>(), self.floor);
+        let mend = Mend::Replace {
+            key: key.clone(),
+            expected,
+            document: plan
+                .filter(|plan| plan.reason <= Reason::Majority)?
+                .document,
+        };
+        self.carry_out(vec![(0, mend)]).await.is_empty().then(|| {
+            self.report.mended += 1;
+            info!(key = ?String::from_utf8_lossy(key), "replaced a corrupt document with a peer's copy");
+        })
+    }
+}
