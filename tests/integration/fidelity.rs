@@ -28,6 +28,7 @@ async fn long_numbers_survive_merging_printing_and_restoring() {
     for (collection, exact) in [
         ("users", "0.10000000000000000001"),
         ("profiles", r#"{"n":100000000000000000001}"#),
+        ("sets", "[100000000000000000001]"),
     ] {
         let near = exact.replace("01", "02");
         let file = cluster.node(1).data_directory().join(collection);

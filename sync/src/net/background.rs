@@ -35,3 +35,20 @@ impl Background {
         result
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn work_runs_on_the_caller_only_while_no_thread_starts() {
+        let id = || thread::current().id();
+        let mut background = Background::default();
+        let mut ran_on = |thread| background.run(thread, id).blocking_recv().unwrap().unwrap();
+        let impossible = || thread::Builder::new().stack_size(usize::MAX / 4);
+        assert_eq!(ran_on(impossible()), id());
+        let worker = ran_on(thread::Builder::new());
+        assert_ne!(worker, id());
+        assert_eq!(ran_on(impossible()), worker);
+    }
+}

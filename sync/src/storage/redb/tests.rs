@@ -349,6 +349,24 @@ fn corrupt(directory: &Path, text: &[u8]) {
 }
 
 #[test]
+fn a_corrupt_value_key_or_past_version_is_never_read() {
+    for (text, in_entries) in [("7654321", true), ("needle", true), ("1234567", false)] {
+        let directory = tempfile::tempdir().unwrap();
+        let storage = RedbStorage::open(directory.path(), CACHE).unwrap();
+        put(&storage, 1, "needle", "1234567");
+        put(&storage, 2, "needle", "7654321");
+        drop(storage);
+        corrupt(directory.path(), text.as_bytes());
+        let storage = RedbStorage::open(directory.path(), CACHE).unwrap();
+        let reader = storage.snapshot().unwrap();
+        assert_eq!(state::dump(&*reader).is_err(), in_entries, "{text}");
+        let feed = state::feed_after(&*reader, 0, 10, 1000);
+        assert!(matches!(feed, Err(StoreError::Damaged { .. })), "{text}");
+        assert_eq!(storage.take_corrupt_keys().len(), usize::from(in_entries));
+    }
+}
+
+#[test]
 fn what_an_older_agent_wrote_gets_checksums_unless_it_is_corrupt() {
     for is_corrupt in [false, true] {
         let directory = tempfile::tempdir().unwrap();

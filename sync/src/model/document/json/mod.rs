@@ -12,7 +12,6 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::fmt;
 
-use bytes::Bytes;
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -220,14 +219,6 @@ pub(super) fn merge_patch(target: Option<&str>, patch: &str) -> String {
 pub(super) fn same(a: &str, b: &str) -> bool {
     let read = normal::compact_json;
     a == b || matches!((read(a), read(b)), (Ok(a), Ok(b)) if a == b)
-}
-
-/// The one way to write a value down: names in order, no spaces.
-pub(super) fn canonical(mut value: Value) -> Bytes {
-    // Objects are ordered by themselves, unless some crate of the build asked
-    // serde_json to keep their order.
-    value.sort_all_objects();
-    value.to_string().into()
 }
 
 /// The integer that the text is, if it is one.

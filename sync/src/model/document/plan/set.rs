@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use serde_json::Value;
+use serde_json::value::RawValue;
 
 use super::super::json::{self, Members};
-use super::super::{Document, Kind, Part, PartWrite, Tag};
+use super::super::{Document, Kind, Part, PartWrite, Tag, canonical_json};
 use super::{Context, PlanError, whole, write};
 
 /// How many elements one operation may name.
@@ -149,8 +149,9 @@ fn untag(tag: &Tag) -> PartWrite {
 }
 
 fn parse_list(text: &[u8]) -> Option<BTreeSet<Bytes>> {
-    let list: Vec<Value> = serde_json::from_slice(text).ok()?;
-    Some(list.into_iter().map(json::canonical).collect())
+    let list: Vec<&RawValue> = serde_json::from_slice(text).ok()?;
+    let element = |raw: &RawValue| canonical_json(raw.get()).ok().map(Bytes::from);
+    list.into_iter().map(element).collect()
 }
 
 fn check_count(count: usize) -> Result<(), PlanError> {

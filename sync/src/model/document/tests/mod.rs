@@ -211,8 +211,10 @@ fn expected(merge: Merge, action: &Action, before: &Document, now_ms: u64) -> Op
     let put = matches!(action, Action::Put(_));
     let value = before.value(now_ms);
     let set = |text: &[u8]| -> BTreeSet<Bytes> {
-        let list: Vec<Value> = serde_json::from_slice(text).unwrap();
-        list.into_iter().map(json::canonical).collect()
+        let list: Vec<&serde_json::value::RawValue> = serde_json::from_slice(text).unwrap();
+        list.into_iter()
+            .map(|raw| super::canonical_json(raw.get()).unwrap().into())
+            .collect()
     };
     let as_list = |set: BTreeSet<Bytes>| set.iter().map(|text| read(text)).collect();
     Some(match merge {
@@ -230,13 +232,8 @@ fn expected(merge: Merge, action: &Action, before: &Document, now_ms: u64) -> Op
         }
         Merge::Set if put => Value::Array(as_list(set(body))),
         Merge::Set => {
-            let list = |name: &str| {
-                set(read(body)
-                    .get(name)
-                    .unwrap_or(&Value::Array(vec![]))
-                    .to_string()
-                    .as_bytes())
-            };
+            let members = json::Members::of(body).unwrap();
+            let list = |name: &str| set(members.get(name).unwrap_or("[]").as_bytes());
             let before = set(value.as_deref().unwrap_or(b"[]"));
             let kept: BTreeSet<Bytes> = &(&before | &list("add")) - &list("remove");
             Value::Array(as_list(kept))
