@@ -30,6 +30,8 @@ pub struct DatabaseConfig {
     pub apply_wait: Duration,
     /// Whether a node without a majority refuses writes.
     pub require_majority: bool,
+    /// Whether the nodes' generated ids are kept apart.
+    pub id_stride: bool,
 }
 
 /// Whether each node has its own database.

@@ -202,6 +202,7 @@ impl Reader {
                 writes: self.required(&schema::database::WRITES),
                 apply_wait: self.required(&schema::database::APPLY_WAIT),
                 require_majority: self.required(&schema::database::REQUIRE_MAJORITY),
+                id_stride: self.required(&schema::database::ID_STRIDE),
             },
             api: ApiConfig {
                 listen: self.required(&schema::API_LISTEN),

@@ -39,7 +39,7 @@ pub(crate) fn settings(config: &Config, node: &str) -> Option<basic_sql::Config>
         exclude: database.exclude.clone(),
         writes_anywhere: database.writes == Writes::Anywhere,
         require_majority: database.require_majority,
-        id_stride: true,
+        id_stride: database.id_stride,
         apply_wait: database.apply_wait,
         tombstone_age: config.replication.tombstone_age,
         directory: config.node.data_dir.join("database"),

@@ -67,3 +67,9 @@ pub(in crate::config) static REQUIRE_MAJORITY: Key<bool> = Key::new(
     Initial::Default("false"),
     "Refuse writes with 503 on a node that cannot reach a majority of the cluster.",
 );
+
+pub(in crate::config) static ID_STRIDE: Key<bool> = Key::new(
+    id("id_stride"),
+    Initial::Default("true"),
+    "Generate ids in steps of 16, with an offset per node. Without it, writes need a majority.",
+);

@@ -130,6 +130,7 @@ pub(crate) static KEYS: &[&dyn AnyKey] = &[
     &database::WRITES,
     &database::APPLY_WAIT,
     &database::REQUIRE_MAJORITY,
+    &database::ID_STRIDE,
     &API_LISTEN,
     &API_WATCHES_MAX,
     &PROXY_LISTEN,

@@ -54,6 +54,7 @@ exclude = ["cache_*"]
 writes = "anywhere"
 apply_wait = "2s"
 require_majority = true
+id_stride = false
 [api]
 listen = "127.0.0.1:6"
 watches_max = 5

@@ -81,7 +81,7 @@ impl Body for Replay {
             frame.as_ref().ok().and_then(Frame::data_ref),
         ) {
             (Some(kept), Some(data)) if kept.len() + data.len() <= KEPT_MAX => {
-                kept.extend_from_slice(data)
+                kept.extend_from_slice(data);
             }
             (kept, _) => *kept = None,
         }

@@ -447,7 +447,7 @@ impl Worker {
                 view.election
                     .handover
                     .iter_mut()
-                    .for_each(|handover| handover.prepared = true)
+                    .for_each(|handover| handover.prepared = true);
             });
         }
         let Some(began) = due.filter(|_| self.pull_failures.is_empty()) else {

@@ -204,9 +204,9 @@ impl Replica {
                 Ok(())
             })?;
             if more {
-                audit.cursor = cursor
+                audit.cursor = cursor;
             } else {
-                audit.table += 1
+                audit.table += 1;
             }
             if began.elapsed() > budget {
                 return Ok(());

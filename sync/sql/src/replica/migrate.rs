@@ -59,9 +59,8 @@ impl Replica {
                 (Some(_), _) if self.excludes(label) => return Err(exclusions_differ(label)),
                 // A joining table that does not fit has been checked to be empty.
                 (Some(target), Some(local)) if self.head.lineage.is_none() => {
-                    if local.skip.is_none() && local.obstacle(target).is_none() {
-                        step.rows = Rows::Keep;
-                    }
+                    let fits = local.skip.is_none() && local.obstacle(target).is_none();
+                    step.rows = if fits { Rows::Keep } else { Rows::Replace };
                 }
                 (Some(target), Some(local)) if !newer => {
                     if let Some(own) = own.filter(|own| !header.head.vector.contains(own.dot)) {

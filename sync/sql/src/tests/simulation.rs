@@ -71,7 +71,7 @@ fn run(nodes: &mut [Node], random: &mut StdRng) -> BTreeSet<String> {
                 Some(delta) => nodes[at].replica.apply(delta).unwrap(),
                 None if at == from || [at, from].contains(&isolated) => {}
                 None => {
-                    delayed[at] = Some(nodes[from].delta(&nodes[at].replica.head.vector.clone()))
+                    delayed[at] = Some(nodes[from].delta(&nodes[at].replica.head.vector.clone()));
                 }
             },
             _ => {

@@ -125,7 +125,7 @@ pub(super) fn alter(from: &Table, to: &Table, phase: Phase, roles: &Roles) -> Op
             Some(old) if old.definition != column.definition && !column.computed => return None,
             Some(old) if old.nullable == column.nullable => {}
             Some(_) if column.nullable => {
-                statements.push(format!("ALTER TABLE {table} ALTER {name} DROP NOT NULL"))
+                statements.push(format!("ALTER TABLE {table} ALTER {name} DROP NOT NULL"));
             }
             Some(_) if phase == Phase::Constrain => {
                 statements.push(format!("ALTER TABLE {table} ALTER {name} SET NOT NULL"));
