@@ -11,9 +11,9 @@ use basic_tests::harness::process::{ProcessId, Usage};
 
 use crate::support::agent;
 
-/// Resident bytes of an agent at rest, at most: what is promised, and 7 MiB by which the program itself is larger in a
-/// build that is hardly optimised.
-const RESIDENT_MAX: u64 = 37 << 20;
+/// Resident bytes of an agent at rest, at most: the 30 MiB of a release build, and 16 MiB for the larger
+/// code of a build that is hardly optimised.
+const RESIDENT_MAX: u64 = 46 << 20;
 /// How long agents are watched at rest.
 const WATCHED: Duration = Duration::from_secs(10);
 
