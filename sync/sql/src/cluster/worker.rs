@@ -19,10 +19,14 @@ use crate::value::hash;
 use crate::vector::Vector;
 
 /// The outbox is polled more often while it has had entries that no proxied request announced.
-const POLL_ACTIVE: Duration = Duration::from_millis(2);
+const POLL_ACTIVE: Duration = Duration::from_millis(1);
 const POLL_IDLE: Duration = Duration::from_millis(20);
 const ACTIVE_PERIOD: Duration = Duration::from_secs(1);
+/// A drain of more entries ends that period.
+const STREAM_ENTRIES: u64 = 3;
+/// An unrequested change after this long without one starts with a schema inspection.
 const QUIET: Duration = Duration::from_millis(100);
+/// How long SQLite's writer postpones its work for a request in flight.
 const YIELD_MAX: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long a lock conflict or a silent peer is normal, before it is reported.
@@ -50,6 +54,7 @@ pub(super) struct Worker {
     /// It is of the right lineage, but too old to catch up by deltas.
     outdated: bool,
     started: Instant,
+    polled: Instant,
     last_change: Instant,
     active_until: Instant,
     inspection: Periodic,
@@ -93,6 +98,7 @@ impl Worker {
             blocked: None,
             outdated: false,
             started: Instant::now(),
+            polled: Instant::now(),
             last_change: Instant::now(),
             active_until: Instant::now(),
             inspection: Periodic::every(Duration::from_millis(500)),
@@ -115,11 +121,15 @@ impl Worker {
                 }
                 self.publish();
             }
-            std::thread::park_timeout(if began < self.active_until {
-                POLL_ACTIVE
-            } else {
-                POLL_IDLE
-            });
+            std::thread::park_timeout(self.poll_interval());
+        }
+    }
+
+    fn poll_interval(&self) -> Duration {
+        if Instant::now() < self.active_until {
+            POLL_ACTIVE
+        } else {
+            POLL_IDLE
         }
     }
 
@@ -333,6 +343,15 @@ impl Worker {
     fn capture(&mut self) -> Result<()> {
         let ticket = self.database.0.capture_requests.load(SeqCst);
         let requested = ticket > self.database.view().captured;
+        // Being woken to pull is no reason to poll.
+        if !requested
+            && self.failure.is_none()
+            && self.state == State::Ready
+            && self.polled.elapsed() < self.poll_interval()
+        {
+            return Ok(());
+        }
+        self.polled = Instant::now();
         let changed = self.replica()?.has_changes()?;
         if changed {
             // Writes that start on their own are often those of a migration.
@@ -350,8 +369,9 @@ impl Worker {
             self.replica()?.inspect()?;
             self.inspection.finish(began);
         }
-        if changed {
-            self.replica()?.capture()?;
+        // Under a stream of writes, fewer and larger drains cost the application less.
+        if changed && self.replica()?.capture()? > STREAM_ENTRIES {
+            self.active_until = Instant::now();
         }
         self.publish();
         if requested {

@@ -34,10 +34,12 @@ impl Change {
 }
 
 impl Replica {
-    /// Captures every committed change.
-    pub(crate) fn capture(&mut self) -> Result<()> {
+    /// Captures every committed change, and returns the number of outbox entries.
+    pub(crate) fn capture(&mut self) -> Result<u64> {
         self.inspect_if_stale()?;
-        self.transaction(Mode::Capture, Self::drain)
+        let before = self.drained;
+        self.transaction(Mode::Capture, Self::drain)?;
+        Ok(self.drained - before)
     }
 
     pub(super) fn drain(&mut self) -> Result<()> {

@@ -254,7 +254,9 @@ impl Node {
     }
 
     pub(super) fn capture(&mut self) -> Result<()> {
-        self.replica.inspect().and_then(|()| self.replica.capture())
+        self.replica
+            .inspect()
+            .and_then(|()| self.replica.capture().map(drop))
     }
 
     pub(super) fn restart(&mut self) {

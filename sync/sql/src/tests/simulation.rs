@@ -66,7 +66,7 @@ fn run(nodes: &mut [Node], random: &mut StdRng) -> BTreeSet<String> {
                 .capture()
                 .and_then(|_| nodes[at].replica.scan(Duration::from_secs(60)))
                 .unwrap(),
-            4..20 => nodes[at].replica.capture().unwrap(),
+            4..20 => drop(nodes[at].replica.capture().unwrap()),
             20..45 => match delayed[at].take() {
                 Some(delta) => nodes[at].replica.apply(delta).unwrap(),
                 None if at == from || [at, from].contains(&isolated) => {}
