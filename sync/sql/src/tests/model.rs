@@ -178,3 +178,30 @@ fn parsers_keep_their_properties_on_near_valid_input() {
         fuzzing::parsers(text.as_bytes());
     }
 }
+
+#[test]
+fn mysql_errors_hide_values_and_keep_the_cause() {
+    for (code, message, shown) in [
+        (
+            1062,
+            "Duplicate entry 'it's' for key 'name'",
+            "Duplicate entry (hidden) for key 'name'",
+        ),
+        (
+            1292,
+            "Truncated incorrect INTEGER value: 'x'",
+            "Truncated incorrect INTEGER value: (hidden)",
+        ),
+        (1015, "Can't lock file", "Can't lock file"),
+    ] {
+        let error = mysql_async::ServerError {
+            code,
+            message: message.to_owned(),
+            state: "HY000".to_owned(),
+        };
+        assert_eq!(
+            crate::Error::from(mysql_async::Error::Server(error)).message,
+            format!("{shown} (error {code})")
+        );
+    }
+}

@@ -20,10 +20,12 @@ const ROUTINES: &str =
     "SELECT routine_name FROM information_schema.routines WHERE routine_schema = DATABASE()";
 
 pub(super) fn fingerprint(db: &mut Mysql) -> Result<String> {
-    if !matches!(
-        db.scalar("SELECT @@global.read_only", &[])?.text().as_str(),
-        "0" | "OFF"
-    ) {
+    let flags = db.query("SELECT @@global.read_only, @@global.innodb_read_only", &[])?;
+    if flags
+        .iter()
+        .flatten()
+        .any(|flag| !matches!(flag.text().as_str(), "0" | "OFF"))
+    {
         return Err(Error::new(Code::ReadOnly, "the database is read-only"));
     }
     let lists = [db.query(TRIGGERS, &[])?, db.query(ROUTINES, &[])?];

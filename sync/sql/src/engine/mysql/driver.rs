@@ -162,17 +162,17 @@ impl From<mysql_async::Error> for Error {
             .rfind(" for key '")
             .or_else(|| text.rfind(" for column '"))
             .or_else(|| text.rfind("' for column `"));
-        let message = match text
-            .find('\'')
-            .filter(|quote| !names_only && subject.is_none_or(|at| *quote < at))
-        {
-            Some(quote) => format!(
-                "{}(hidden){}",
-                &text[..quote],
-                &text[subject.unwrap_or(text.len())..]
-            ),
-            None => text.clone(),
-        };
+        let mut quotes = text.match_indices('\'').map(|(at, _)| at);
+        let opening = quotes.find(|at| !text[..*at].ends_with(char::is_alphabetic));
+        let message =
+            match opening.filter(|quote| !names_only && subject.is_none_or(|at| *quote < at)) {
+                Some(quote) => format!(
+                    "{}(hidden){}",
+                    &text[..quote],
+                    &text[subject.unwrap_or(text.len())..]
+                ),
+                None => text.clone(),
+            };
         Self::new(code, format!("{message} (error {})", error.code))
     }
 }
