@@ -1,0 +1,192 @@
+//! Findings: what needs attention, with cause, evidence and next step.
+
+use std::time::SystemTime;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::rfc3339;
+
+/// How urgent a finding is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Severity {
+    /// It does not work.
+    Error,
+    /// It works, and deserves a look.
+    Warning,
+}
+
+/// What a finding is about, the more urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Code {
+    /// Two processes have one node id.
+    IdentityConflict,
+    /// The disk under the data directory does not answer.
+    DiskStuck,
+    /// The last write was refused for want of room.
+    DiskFull,
+    /// The last write failed on the disk.
+    DiskFailed,
+    /// The disk under the data directory is full, or nearly.
+    DiskNearlyFull,
+    /// An agent with another secret, or of another cluster, speaks to this one.
+    StrangeAgent,
+    /// A member's heartbeats have stopped.
+    MemberFailed,
+    /// An app is not healthy.
+    AppUnhealthy,
+    /// What answers in the place of an app is another service.
+    AppMistaken,
+    /// A member's app cannot be reached from here.
+    AppUnreachable,
+    /// A member has no address that requests may go to.
+    NoEndpoint,
+    /// A node's SQL database has a problem.
+    Database,
+    /// Another member refuses writes.
+    WritesRefused,
+    /// Data does not reach a member.
+    ReplicationBroken,
+    /// Nodes hold different data.
+    DataDiffers,
+    /// A member's data belongs to a cluster with a history of its own.
+    ReplicaForeign,
+    /// A member lacks deletions that were let go of.
+    ReplicaStale,
+    /// A member was away for too long, and was given up.
+    ReplicaFenced,
+    /// This node takes over a snapshot.
+    Filling,
+    /// Writes were kept aside, and wait for a decision.
+    WritesExported,
+    /// What nodes tell each other to have grows too long for a message.
+    StartsTooMany,
+    /// So many copies of the data are remembered that no new one is taken in, or soon none.
+    CopiesTooMany,
+    /// Deletions are kept for members who are away, and nobody may decide to wait no longer.
+    DeletionsKept,
+    /// A clock is off.
+    ClockOff,
+    /// Writes came with dates far ahead.
+    DatedAhead,
+    /// Other nodes do not reach this one.
+    NotReached,
+    /// No other member was found.
+    Alone,
+    /// A seed does not answer, or its name does not resolve.
+    SeedSilent,
+    /// This agent gets too little of the machine.
+    Stalled,
+    /// The limit of open files is nearly reached, or too low.
+    FileLimit,
+    /// This node is still catching up.
+    CatchingUp,
+    /// A member is in doubt.
+    MemberSuspect,
+    /// A member was removed and still runs.
+    RemovedStillRuns,
+    /// A member is out of rotation by an operator's decision.
+    OperatorDecision,
+    /// Not all members use the same key.
+    KeysDiffer,
+    /// What is known of members cannot be kept.
+    RosterLost,
+    /// Events are not kept on disk.
+    JournalLost,
+    /// A hook is not told of events.
+    HookFails,
+    /// A code that only a newer agent knows.
+    #[serde(other)]
+    Unknown,
+}
+
+/// One thing that needs attention.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Finding {
+    /// How urgent it is.
+    pub severity: Severity,
+    /// A stable name for programs.
+    pub code: Code,
+    /// The member that it is about, if it is about one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// What is wrong.
+    pub fact: String,
+    /// Since when.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since: Option<String>,
+    /// What is most likely behind it.
+    pub cause: String,
+    /// How that is known.
+    pub evidence: String,
+    /// What to do now.
+    pub next: String,
+}
+
+impl Finding {
+    /// Something does not work.
+    pub fn error(code: Code, fact: impl Into<String>) -> Self {
+        Self::new(Severity::Error, code, fact)
+    }
+
+    /// Something works but needs attention.
+    pub fn warning(code: Code, fact: impl Into<String>) -> Self {
+        Self::new(Severity::Warning, code, fact)
+    }
+
+    /// Sets the node concerned.
+    pub fn about(self, node: impl ToString) -> Self {
+        Self {
+            node: Some(node.to_string()),
+            ..self
+        }
+    }
+
+    /// Sets when it began.
+    pub fn since(self, since: SystemTime) -> Self {
+        Self {
+            since: Some(rfc3339(since)),
+            ..self
+        }
+    }
+
+    /// Sets the likely cause.
+    pub fn cause(self, cause: impl Into<String>) -> Self {
+        Self {
+            cause: cause.into(),
+            ..self
+        }
+    }
+
+    /// Sets the evidence.
+    pub fn evidence(self, evidence: impl Into<String>) -> Self {
+        Self {
+            evidence: evidence.into(),
+            ..self
+        }
+    }
+
+    /// Sets the next step.
+    pub fn next(self, next: impl Into<String>) -> Self {
+        Self {
+            next: next.into(),
+            ..self
+        }
+    }
+
+    /// A finding without cause, evidence or next step.
+    pub fn new(severity: Severity, code: Code, fact: impl Into<String>) -> Self {
+        Self {
+            severity,
+            code,
+            node: None,
+            fact: fact.into(),
+            since: None,
+            cause: String::new(),
+            evidence: String::new(),
+            next: String::new(),
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! What is wrong, as far as this node can tell: fact, since when, cause, evidence, next command.
+//!
+//! Pure: [`Facts`] go in, [`Finding`]s come out, the most urgent first. Each file has the findings
+//! of one subject, each finding is one function of the facts. An error is something that does not
+//! work now; a warning works and deserves a look, or is as an operator wants it and should not be
+//! forgotten. A finding has a [`Code`] that stays the same from version to version, for scripts.
+
+mod apps;
+mod clocks;
+mod database;
+mod disk;
+mod identity;
+mod keys;
+mod members;
+mod network;
+mod own;
+mod servers;
+mod settled;
+mod writes;
+
+#[cfg(test)]
+mod scene;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::{Duration, SystemTime};
+
+pub(super) use basic_agent_api_types::finding::{Code, Finding, Severity};
+use basic_balancer::EndpointSnapshot;
+use basic_balancer::probe::AppHealth;
+use basic_membership::{AnnouncedState, Diagnostics, Member, NodeId, RosterEntry};
+use basic_sync::model::VersionVector;
+use basic_sync::net::{DiskStatus, LinkStatus};
+use basic_sync::protocol::PeerStatus;
+use basic_sync::storage::{DatedAhead, RosterLine};
+
+use super::members::rfc3339;
+use basic_agent_config::Config;
+use basic_agent_control::clock::OwnClockAhead;
+use basic_agent_control::host::{DiskSpace, OpenFiles};
+use basic_agent_control::operations::TwoNodes;
+use basic_agent_control::operations::decision::Order;
+use basic_agent_control::scrub::Scrubbed;
+use basic_agent_control::servers::Server;
+use basic_agent_observe::events::{HookStatus, JournalStatus};
+use basic_agent_peer::StatisticsSnapshot;
+
+/// How long a node may take to start, and to find the others, before it is worth a word.
+const START_MAX: Duration = Duration::from_secs(10);
+
+/// What is looked at.
+pub(super) struct Facts<'a> {
+    pub(super) config: &'a Config,
+    pub(super) own_id: &'a NodeId,
+    /// Where other nodes are told to reach this one.
+    pub(super) own_address: SocketAddr,
+    pub(super) announced: AnnouncedState,
+    pub(super) members: &'a [Member],
+    /// Every member ever seen and not removed, also those that gossip has forgotten.
+    pub(super) known: &'a [RosterEntry],
+    /// Those without an agent.
+    pub(super) servers: &'a [Server],
+    pub(super) health: &'a AppHealth,
+    pub(super) peers: &'a [PeerStatus],
+    /// Which writes this node has, by the life of the replica that made them.
+    pub(super) vector: &'a VersionVector,
+    /// Who wrote with dates far ahead of this node's clock.
+    pub(super) dated_ahead: &'a [DatedAhead],
+    /// The replicas of the cluster, also those that were given up.
+    pub(super) roster: &'a [RosterLine],
+    /// This node takes over a snapshot.
+    pub(super) filling: bool,
+    /// Writes that were kept aside, and wait for a decision.
+    pub(super) exported: u64,
+    /// This node's clock is ahead, and it takes no writes for it.
+    pub(super) clock_ahead: Option<OwnClockAhead>,
+    /// What the last comparison of all nodes' data found, if this one made it.
+    pub(super) scrubbed: Option<&'a Scrubbed>,
+    pub(super) links: &'a [LinkStatus],
+    pub(super) endpoints: &'a [EndpointSnapshot],
+    pub(super) gossip: &'a Diagnostics,
+    pub(super) peer_port: &'a StatisticsSnapshot,
+    /// Two processes have this node's id, and it takes no writes for it.
+    pub(super) conflict: Option<&'a TwoNodes>,
+    /// Who decided what about members, by the key of the decision.
+    pub(super) orders: &'a BTreeMap<String, Order>,
+    /// How the disk does under the store.
+    pub(super) store: &'a DiskStatus,
+    /// `None` where it cannot be told.
+    pub(super) disk: Option<DiskSpace>,
+    pub(super) files: OpenFiles,
+    pub(super) journal: &'a JournalStatus,
+    pub(super) hooks: &'a [HookStatus],
+    pub(super) database: Option<&'a basic_sql::Report>,
+    pub(super) uptime: Duration,
+    pub(super) now: SystemTime,
+}
+
+/// Everything that needs attention.
+pub(super) fn all(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut findings: Vec<Finding> = identity::findings(facts)
+        .chain(members::findings(facts))
+        .chain(apps::findings(facts))
+        .chain(servers::findings(facts))
+        .chain(network::findings(facts))
+        .chain(settled::findings(facts))
+        .chain(clocks::findings(facts))
+        .chain(facts.database.into_iter().flat_map(database::findings))
+        .chain(disk::findings(facts))
+        .chain(writes::findings(facts))
+        .chain(own::findings(facts))
+        .chain(keys::findings(facts))
+        .collect();
+    // Stable: members stay in the order of their ids.
+    findings.sort_by_key(|finding| (finding.severity, finding.code));
+    findings
+}
+
+impl Facts<'_> {
+    /// The other members that this node hears.
+    fn others_live(&self) -> impl Iterator<Item = &Member> {
+        let others = self.members.iter().filter(|member| !member.is_self);
+        others.filter(|member| member.live)
+    }
+
+    /// How a member is named in a sentence, at its beginning or after a comma.
+    fn named(&self, member: &Member) -> String {
+        if member.is_self {
+            format!("{} (this node)", member.id)
+        } else {
+            member.id.to_string()
+        }
+    }
+}
+
+/// What is heard of a member, as evidence.
+fn heard(member: &Member, facts: &Facts<'_>) -> String {
+    let age = match member.heartbeat_age {
+        Some(age) if member.live => format!("its last heartbeat came {age:.1?} ago"),
+        Some(age) => format!("no heartbeat for {age:.1?}"),
+        None => "it was never heard by this node".to_owned(),
+    };
+    let phi = member.phi.map_or_else(String::new, |phi| {
+        format!(", phi {phi:.1} (limit {})", facts.config.gossip.phi)
+    });
+    format!("{age}{phi}")
+}
+
+/// The command that asks a member's own agent.
+fn ask_its_agent(member: &Member) -> String {
+    match member.metadata.api {
+        Some(api) => format!("on its host: basic-agent status --api http://{api}"),
+        None => format!("look at the agent on {}", member.peer.ip()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::scene::Scene;
+    use super::*;
+    use basic_membership::MemberState;
+
+    #[test]
+    fn nothing_is_found_where_nothing_is_wrong() {
+        assert_eq!(Scene::healthy().findings(), []);
+    }
+
+    #[test]
+    fn errors_come_first_and_then_what_is_more_urgent() {
+        let mut scene = Scene::healthy();
+        scene.member("n2").state = MemberState::Suspect;
+        scene.member("n3").state = MemberState::Failed;
+        scene.member("n3").live = false;
+        scene.disk = Some(DiskSpace {
+            free: 0,
+            total: 1 << 40,
+        });
+        let codes: Vec<Code> = scene.findings().iter().map(|found| found.code).collect();
+        assert_eq!(
+            codes,
+            [
+                Code::DiskNearlyFull,
+                Code::MemberFailed,
+                Code::MemberSuspect
+            ]
+        );
+    }
+
+    #[test]
+    fn a_finding_is_told_with_everything_a_person_needs() {
+        let mut scene = Scene::healthy();
+        scene.member("n3").state = MemberState::Failed;
+        scene.member("n3").live = false;
+        let json = serde_json::to_value(scene.findings()).unwrap();
+        let found = &json[0];
+        assert_eq!(found["severity"], "error");
+        assert_eq!(found["code"], "member-failed");
+        assert_eq!(found["node"], "n3");
+        for field in ["fact", "since", "cause", "evidence", "next"] {
+            assert!(
+                !found[field].as_str().unwrap().is_empty(),
+                "{field}: {json}"
+            );
+        }
+    }
+}

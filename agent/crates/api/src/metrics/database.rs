@@ -1,0 +1,61 @@
+//! The application's database, if one is configured.
+
+use std::fmt;
+
+use basic_sql::{NodeReport, Report};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+
+use basic_agent_control::monitor::Encoder;
+
+#[derive(Debug)]
+pub(super) struct Database(pub(super) Report);
+
+impl Collector for Database {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let (mut encoder, report) = (Encoder::new(encoder), &self.0);
+        let mut by_node = |name, help, value: &dyn Fn(&NodeReport) -> u64| {
+            encoder.gauges(
+                name,
+                help,
+                report
+                    .nodes
+                    .iter()
+                    .map(|node| ([("node", node.node.as_str())], value(node))),
+            )
+        };
+        by_node(
+            "database_serving",
+            "Whether the node's database is fit for requests.",
+            &|node| node.serving.into(),
+        )?;
+        by_node(
+            "database_caught_up",
+            "Whether it has every captured change.",
+            &|node| node.caught_up.into(),
+        )?;
+        by_node("database_problems", "Its standing problems.", &|node| {
+            node.problems.len() as u64
+        })?;
+        by_node(
+            "database_writer",
+            "Whether it is the preferred writer.",
+            &|node| (report.writer.as_ref() == Some(&node.node)).into(),
+        )?;
+        encoder.gauge(
+            "database_tables",
+            "Tables that are captured.",
+            report.tables as u64,
+        )?;
+        encoder.gauge(
+            "database_conflicts",
+            "Rows that are withheld.",
+            report.conflicts,
+        )?;
+        encoder.counter(
+            "database_pending_responses",
+            "Responses released before they were replicated.",
+            report.pending_responses,
+        )
+    }
+}

@@ -1,0 +1,103 @@
+//! Whose writes this node lacks, by origin: each life of each node's store is one.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::fmt;
+
+use basic_sync::model::Origin;
+use basic_sync::net::OriginLag;
+use basic_sync::protocol::Status;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+
+use crate::Api;
+use crate::sync::names;
+use basic_agent_control::monitor::Encoder;
+
+/// Origins with series of their own.
+pub(super) const ORIGINS_MAX: usize = 64;
+
+#[derive(Debug)]
+pub(super) struct Origins {
+    /// How many have writes here.
+    here: usize,
+    /// Of how many there are writes elsewhere and not here.
+    lacking: usize,
+    /// Those of which most is lacking.
+    most: Vec<Lack>,
+}
+
+#[derive(Debug)]
+struct Lack {
+    origin: String,
+    /// Whose it is; empty where that is not known.
+    node: String,
+    lag: OriginLag,
+}
+
+impl Origins {
+    pub(super) fn of(api: &Api) -> Self {
+        let status = api.replica.status().borrow().clone();
+        let own_id = api.cluster.identity().id.as_str();
+        Self::new(&status, api.replica.origin_lags(), own_id)
+    }
+
+    pub(super) fn new(status: &Status, lags: BTreeMap<Origin, OriginLag>, own_id: &str) -> Self {
+        let lacking = lags.len();
+        let mut most: Vec<_> = lags.into_iter().collect();
+        most.sort_by_key(|(origin, lag)| (Reverse(lag.lacking), *origin));
+        let names = names(status, own_id);
+        let most = most.into_iter().take(ORIGINS_MAX);
+        let most = most.map(|(origin, lag)| Lack {
+            origin: origin.to_string(),
+            node: names
+                .get(&origin.replica)
+                .copied()
+                .unwrap_or_default()
+                .to_owned(),
+            lag,
+        });
+        Self {
+            here: status.vector.iter().count(),
+            lacking,
+            most: most.collect(),
+        }
+    }
+
+    /// A number of each of those of which most is lacking.
+    fn each<V>(
+        &self,
+        read: impl Fn(&OriginLag) -> V,
+    ) -> impl Iterator<Item = ([(&'static str, &str); 2], V)> {
+        self.most.iter().map(move |lack| {
+            let labels = [("origin", lack.origin.as_str()), ("node", &lack.node)];
+            (labels, read(&lack.lag))
+        })
+    }
+}
+
+impl Collector for Origins {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut encoder = Encoder::new(encoder);
+        encoder.gauge(
+            "origins",
+            "Origins of the writes that this node has; each life of each store is one.",
+            self.here,
+        )?;
+        encoder.gauge(
+            "origins_lacking",
+            "Origins of which a peer has writes that this node lacks.",
+            self.lacking,
+        )?;
+        encoder.gauges(
+            "origin_lacking_writes",
+            "How many writes of an origin those are. Of more than 64 such origins, those of which most is lacking have series.",
+            self.each(|lag| lag.lacking),
+        )?;
+        encoder.gauges(
+            "origin_lacking_seconds",
+            "For how long this node has known of the oldest of them.",
+            self.each(|lag| lag.lacking_for.as_secs_f64()),
+        )
+    }
+}

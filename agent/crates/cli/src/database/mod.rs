@@ -1,0 +1,287 @@
+//! `database`: the application's database. `plan` and `uninstall` also work while the agent is stopped.
+
+mod render;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use basic_sql::{Conflict, Conflicts, Outcome, Plan, Report, Verification};
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use self::render::{Render, RepairPlan, Writer};
+use super::client::{Client, ClientError, Target};
+use super::flags::{ClientArgs, FormatArgs, file_or_default};
+use super::operate::user;
+use super::output::Output;
+use super::{CliError, block_on};
+use basic_agent_config::{Config, Environment, Sources};
+use basic_agent_wiring::database::settings;
+
+/// Some commands read or rewrite the whole database.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+
+/// Flags of `database`.
+#[derive(Debug, Args)]
+#[command(mut_args = |arg| arg.global(true))]
+pub(super) struct Database {
+    #[command(subcommand)]
+    action: Action,
+    /// The reason for a change, for the audit record.
+    #[arg(long, value_name = "TEXT")]
+    why: Option<String>,
+    /// Who makes a change, for the audit record [default: $USER or $LOGNAME]
+    #[arg(long, value_name = "NAME")]
+    by: Option<String>,
+    #[command(flatten)]
+    client: ClientArgs,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Print the grants that the agent needs and the SQL that it installs. Changes nothing.
+    Plan,
+    /// Show every node's database, the preferred writer and any problems.
+    Status,
+    /// Show the preferred writer, or hand the role to a node, even without a majority.
+    Writer {
+        /// The new writer.
+        node: Option<String>,
+    },
+    /// List, show and resolve the rows withheld after concurrent writes.
+    Conflicts {
+        #[command(subcommand)]
+        action: Option<ConflictAction>,
+    },
+    /// Compare the nodes' schemas, or spread a change that has paused replication.
+    #[command(subcommand)]
+    Schema(SchemaAction),
+    /// Compare the rows of all nodes. Exit code 1 if they differ or a node cannot be compared.
+    Verify,
+    /// List this node's tables that differ from the replicated state.
+    Repair {
+        /// Save their rows to a file and rebuild them.
+        #[arg(long)]
+        apply: bool,
+    },
+    /// Save this node's differing rows to a file and replace them with the cluster's.
+    Adopt {
+        /// Make this node's rows the cluster's instead. Nodes with other rows must then adopt.
+        #[arg(long)]
+        as_source: bool,
+    },
+    /// Remove the agent's tables, triggers and id stride from this node's database.
+    Uninstall,
+}
+
+#[derive(Debug, Subcommand)]
+enum ConflictAction {
+    /// List the withheld rows (the default).
+    List,
+    /// Show a withheld row's values.
+    Show {
+        /// The conflict.
+        id: String,
+    },
+    /// Discard or restore a withheld row on all nodes.
+    Resolve {
+        /// The conflict.
+        id: String,
+        /// Delete the row.
+        #[arg(long, required_unless_present = "restore", conflicts_with_all = ["restore", "set", "null"])]
+        discard: bool,
+        /// Insert the row again.
+        #[arg(long)]
+        restore: bool,
+        /// Change a column of the restored row. May be repeated.
+        #[arg(long, value_name = "COLUMN=VALUE", value_parser = assignment)]
+        set: Vec<(String, String)>,
+        /// Set a column of the restored row to NULL. May be repeated.
+        #[arg(long, value_name = "COLUMN")]
+        null: Vec<String>,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+enum SchemaAction {
+    /// List what some nodes lack. Exit code 1 if there is anything.
+    Diff,
+    /// Rebuild the changed tables on all other nodes, after saving their rows to a file.
+    Apply {
+        /// The node whose tables are correct.
+        #[arg(long, value_name = "NODE")]
+        from: String,
+    },
+}
+
+impl Database {
+    pub(super) fn execute(
+        self,
+        environment: Environment,
+        output: &mut Output,
+    ) -> Result<(), CliError> {
+        let client = Client::new(self.client.api(&environment)?).with_answer_timeout(TIMEOUT);
+        let online = block_on(self.online(&client, output));
+        let stopped = matches!(
+            online,
+            Err(CliError::Client(ClientError::Unreachable { .. }))
+        );
+        // An explicit address may name another node than the local configuration does.
+        let local = self.client.api.is_none()
+            && (self.client.config.is_some() || environment.api().is_none());
+        if !stopped || !local || !matches!(self.action, Action::Plan | Action::Uninstall) {
+            return online;
+        }
+        let file = file_or_default(self.client.config.clone(), &environment);
+        let Some(settings) = settings(
+            &Config::load(&Sources {
+                file,
+                environment,
+                flags: Vec::new(),
+            })?
+            .config,
+            "",
+        ) else {
+            return online;
+        };
+        let failed = |error: basic_sql::Error| {
+            CliError::Agent(format!("{error}\n  next: {}", error.next).into())
+        };
+        match self.action {
+            Action::Plan => self.print(
+                basic_sql::plan(settings.into(), false).map_err(failed)?,
+                output,
+            ),
+            _ => self.print(
+                basic_sql::uninstall(settings.into()).map_err(failed)?,
+                output,
+            ),
+        }
+    }
+
+    async fn online(&self, client: &Client, output: &mut Output) -> Result<(), CliError> {
+        let at = |path: &[&str]| {
+            path.iter()
+                .fold(Target::new("/v1/database"), |target, segment| {
+                    target.segment(segment)
+                })
+        };
+        let body = |mut fields: Value| {
+            (fields["by"], fields["why"]) = (json!(self.by.clone().or_else(user)), json!(self.why));
+            fields.to_string().into()
+        };
+        let (target, fields) = match &self.action {
+            Action::Plan => {
+                return self.print::<Plan>(client.get(at(&["plan"])).await?.json()?, output);
+            }
+            Action::Status => {
+                return self.print::<Report>(client.get(at(&[])).await?.json()?, output);
+            }
+            Action::Writer { node: None } => {
+                return self.print(Writer(client.get(at(&["writer"])).await?.json()?), output);
+            }
+            Action::Writer { node } => {
+                return self.print(
+                    Writer(
+                        client
+                            .put(at(&["writer"]), body(json!({ "node": node })))
+                            .await?
+                            .json()?,
+                    ),
+                    output,
+                );
+            }
+            Action::Conflicts {
+                action: None | Some(ConflictAction::List),
+            } => {
+                let mut all: Conflicts = client.get(at(&["conflicts"])).await?.json()?;
+                while let Some(after) = all.next {
+                    let page: Conflicts = client
+                        .get(at(&["conflicts"]).parameter("after", &after))
+                        .await?
+                        .json()?;
+                    all.items.extend(page.items);
+                    all.next = page.next;
+                }
+                return self.print(all, output);
+            }
+            Action::Conflicts {
+                action: Some(ConflictAction::Show { id }),
+            } => {
+                return self
+                    .print::<Conflict>(client.get(at(&["conflicts", id])).await?.json()?, output);
+            }
+            Action::Schema(SchemaAction::Diff) => {
+                return self.print::<Verification>(
+                    client.get(at(&["schema", "diff"])).await?.json()?,
+                    output,
+                );
+            }
+            Action::Verify => {
+                return self.print::<Verification>(
+                    client.post(at(&["verify"]), "{}".into()).await?.json()?,
+                    output,
+                );
+            }
+            Action::Repair { apply: false } => {
+                return self.print(
+                    RepairPlan(client.post(at(&["repair"]), "{}".into()).await?.json()?),
+                    output,
+                );
+            }
+            Action::Conflicts {
+                action:
+                    Some(ConflictAction::Resolve {
+                        id,
+                        discard,
+                        set,
+                        null,
+                        ..
+                    }),
+            } => {
+                let values = set.iter().map(|(column, value)| (column, Some(value)));
+                let set: BTreeMap<_, _> = values
+                    .chain(null.iter().map(|column| (column, None)))
+                    .collect();
+                (
+                    at(&["conflicts", id]),
+                    if *discard {
+                        json!({ "action": "discard" })
+                    } else {
+                        json!({ "action": "restore", "set": set })
+                    },
+                )
+            }
+            Action::Schema(SchemaAction::Apply { from }) => {
+                (at(&["schema", "apply"]), json!({ "from": from }))
+            }
+            Action::Repair { apply: true } => {
+                (at(&["repair"]).parameter("dry_run", "false"), json!({}))
+            }
+            Action::Adopt { as_source } => (at(&["adopt"]), json!({ "as_source": as_source })),
+            Action::Uninstall => (at(&["uninstall"]), json!({})),
+        };
+        self.print::<Outcome>(client.post(target, body(fields)).await?.json()?, output)
+    }
+
+    fn print<T: Render>(&self, result: T, output: &mut Output) -> Result<(), CliError> {
+        let text = if self.format.json {
+            json!(result).to_string()
+        } else {
+            result.render(output)
+        };
+        output.document(text.as_bytes())?;
+        if result.is_failure() {
+            Err(CliError::Attention)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+fn assignment(text: &str) -> Result<(String, String), &'static str> {
+    let (column, value) = text.split_once('=').ok_or("write COLUMN=VALUE")?;
+    Ok((column.to_owned(), value.to_owned()))
+}

@@ -1,0 +1,55 @@
+//! The application's database: whether it is replicated, and what stands in the way.
+
+use basic_sql::{Code, Error, Topology};
+
+use super::report::Check;
+use super::{Subject, blocking};
+use basic_agent_wiring::database::settings;
+
+const NAME: &str = "database";
+
+pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
+    if let Some(agent) = subject
+        .own_agent()
+        .filter(|agent| agent.database.mode != Topology::NotConfigured)
+    {
+        let own = agent
+            .database
+            .nodes
+            .iter()
+            .filter(|node| node.node == agent.id);
+        return checks(
+            agent.database.to_string(),
+            own.flat_map(|node| &node.problems),
+        );
+    }
+    let Some(settings) = settings(&subject.config, subject.id.as_deref().unwrap_or_default())
+    else {
+        return checks(Topology::NotConfigured.to_string(), []);
+    };
+    let (mode, running) = (settings.topology(), subject.own_pid().is_some());
+    match blocking(move || basic_sql::plan(settings.into(), running)).await {
+        Ok(plan) => checks(
+            format!(
+                "{mode} once the agent runs with it; {}, {} tables",
+                plan.database,
+                plan.tables.len()
+            ),
+            &plan.problems,
+        ),
+        Err(error) => checks(format!("to be {mode}"), [&error]),
+    }
+}
+
+fn checks<'p>(summary: String, problems: impl IntoIterator<Item = &'p Error>) -> Vec<Check> {
+    let check = |problem: &Error| match problem.is_warning() || problem.code == Code::NotFound {
+        true => Check::warning(NAME, &problem.message, &problem.next).seen(&summary),
+        false => Check::failure(NAME, &problem.message, &problem.next).seen(&summary),
+    };
+    let checks: Vec<_> = problems.into_iter().map(check).collect();
+    if checks.is_empty() {
+        vec![Check::ok(NAME, summary)]
+    } else {
+        checks
+    }
+}

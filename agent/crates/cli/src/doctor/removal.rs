@@ -1,0 +1,44 @@
+//! Whether an operator has removed this node: its agent does not start then, however well all else is.
+//!
+//! The node's own events tell, so that neither its store nor another node has to be asked. One that was removed while
+//! its agent was down learns of it at the next start, and stops.
+
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use basic_membership::Identity;
+use humantime::format_rfc3339_seconds;
+
+use super::report::Check;
+use basic_agent_observe::events::record::Decision;
+use basic_agent_observe::events::{self, Removal};
+
+/// Nothing if it was not removed, or has joined again since. Blocks while the disk is read.
+pub(super) fn examine(directory: &Path) -> Option<Check> {
+    // What is wrong with the identity is told by the check of the node's id.
+    let (id, joined) = Identity::persisted(directory).ok()??;
+    let removal = events::removal(directory, &id)?;
+    let joined = SystemTime::UNIX_EPOCH + Duration::from_millis(joined.0);
+    (joined <= removal.learned).then(|| judge(id.as_str(), &removal))
+}
+
+fn judge(node: &str, removal: &Removal) -> Check {
+    let evidence = match &removal.decided {
+        Some((at, Decision { by, on, why, .. })) => {
+            let why = why.as_ref();
+            let why = why.map_or_else(String::new, |why| format!(": {why}"));
+            let at = format_rfc3339_seconds(*at);
+            format!("{by} decided it on {on} at {at}{why}")
+        }
+        None => {
+            let learned = format_rfc3339_seconds(removal.learned);
+            format!("this node learned of it at {learned}")
+        }
+    };
+    Check::failure(
+        "removal",
+        format!("an operator removed {node} from the cluster: its agent does not start before it has joined again"),
+        "to bring it back, ask for a token on one of the other nodes (`basic-agent token`) and join here: `basic-agent join TOKEN`",
+    )
+    .seen(evidence)
+}

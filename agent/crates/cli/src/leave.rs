@@ -1,0 +1,119 @@
+//! `leave`: asks the agent to take its node out of the cluster, and waits until it is gone.
+
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::CliError;
+use super::client::{Client, ClientError, Members, Status, Target};
+use super::flags::ClientArgs;
+use super::operate::user;
+use super::output::Output;
+
+/// Time between two looks at whether the agent is gone.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long an agent may take to stop once its requests have ended.
+const STOP_MAX: Duration = Duration::from_secs(60);
+
+/// Flags of `leave`.
+#[derive(Debug, Args)]
+pub(super) struct Leave {
+    #[command(flatten)]
+    pub(super) client: ClientArgs,
+    /// Why, for the record.
+    #[arg(long, value_name = "TEXT")]
+    why: Option<String>,
+    /// Who decides, for the record [default: $USER or $LOGNAME]
+    #[arg(long, value_name = "NAME")]
+    by: Option<String>,
+    /// How long to wait for requests in flight and for the agent to stop [default: its shutdown_timeout plus 60s]
+    #[arg(long, value_name = "DURATION", value_parser = basic_agent_config::durations::parse_duration)]
+    pub(super) timeout: Option<Duration>,
+    /// Print JSON.
+    #[arg(long)]
+    pub(super) json: bool,
+}
+
+impl Leave {
+    pub(super) async fn execute(
+        self,
+        client: &Client,
+        output: &mut Output,
+    ) -> Result<(), CliError> {
+        let members: Members = client.get(Target::new("/v1/members")).await?.json()?;
+        let node = members
+            .own_id
+            .ok_or(ClientError::Incomplete { field: "self" })?;
+        let target = Target::new("/v1/members").segment(&node);
+        let by = self.by.clone().or_else(user);
+        let words = json!({ "why": self.why, "by": by }).to_string();
+        let answer: Value = match client.delete_with(target, words.into()).await {
+            Ok(answer) => answer.json().unwrap_or_default(),
+            // An agent may be gone before its answer is complete; whether it is, shows next.
+            Err(ClientError::Broken { .. }) => Value::Null,
+            Err(error) => return Err(error.into()),
+        };
+        let shutdown = Duration::from_millis(answer["shutdown_timeout_ms"].as_u64().unwrap_or(0));
+        let limit = self.timeout.unwrap_or(shutdown + STOP_MAX);
+        output.remark(format_args!("{node} was asked to leave"));
+        let cut = Self::wait_until_gone(client, &node, limit, output).await?;
+        if self.json {
+            let mut result = json!({ "id": node, "left": true });
+            if cut {
+                result["requests_cut"] = true.into();
+            }
+            output.document(result.to_string().as_bytes())?;
+        } else {
+            output.text(&format!(
+                "{node} has left the cluster; its agent has stopped\n"
+            ))?;
+        }
+        if cut {
+            output.remark(format_args!("requests still in flight were cut off; raise [proxy] shutdown_timeout to wait longer"));
+            return Err(CliError::Attention);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the agent cut off requests.
+    async fn wait_until_gone(
+        client: &Client,
+        node: &str,
+        limit: Duration,
+        output: &mut Output,
+    ) -> Result<bool, CliError> {
+        let started = Instant::now();
+        let mut last_state = None;
+        let mut cut = false;
+        while started.elapsed() < limit {
+            match client.get(Target::new("/v1/status")).await {
+                Err(ClientError::Unreachable { .. }) => return Ok(cut),
+                Ok(answer) => {
+                    let status = answer.json::<Status>().unwrap_or_default();
+                    cut |= status.requests_cut;
+                    let state = status.state;
+                    // Its last state is what the result says.
+                    let is_news = state != last_state && state.as_deref() != Some("left");
+                    if state.is_some() && is_news {
+                        let shown = state.as_deref().unwrap_or_default();
+                        output.remark(format_args!(
+                            "{node} is {}",
+                            basic_agent_config::Printable::plain(shown)
+                        ));
+                        last_state = state;
+                    }
+                }
+                // It is busy stopping, or in the midst of it.
+                Err(_) => {}
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Err(CliError::StillThere {
+            node: node.to_owned(),
+            waited: limit,
+        })
+    }
+}

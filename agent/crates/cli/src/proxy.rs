@@ -1,0 +1,257 @@
+//! `proxy` and `strategy`: how requests are spread over the servers, and how these do.
+
+use basic_balancer::{HashKey, Preference};
+use clap::Args;
+use clap::builder::PossibleValuesParser;
+use serde_json::json;
+
+use super::CliError;
+use super::client::{Client, Endpoint, Order, Proxy as Answer, Route, Target};
+use super::flags::{ClientArgs, FormatArgs};
+use super::operate::user;
+use super::output::{Colour, Output};
+use super::table::{Cell, Table};
+use basic_agent_config::Printable;
+
+/// What takes a decision back.
+const DEFAULT: &str = "default";
+
+/// Flags of `proxy`.
+#[derive(Debug, Args)]
+pub(super) struct Proxy {
+    #[command(flatten)]
+    pub(super) client: ClientArgs,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+/// Flags of `strategy`.
+#[derive(Debug, Args)]
+pub(super) struct Strategy {
+    #[command(flatten)]
+    pub(super) client: ClientArgs,
+    #[command(flatten)]
+    format: FormatArgs,
+    /// How the next server is chosen; or `default` for what each agent is configured to. It takes the place of all that
+    /// was decided before for the same requests. Without it, what is in force is listed.
+    #[arg(value_name = "STRATEGY", value_parser = names())]
+    strategy: Option<String>,
+    /// Only for the requests to this path and below it. Of several paths that have rules, here or in the configuration,
+    /// the longest holds.
+    #[arg(long, value_name = "PATH", requires = "strategy")]
+    path: Option<String>,
+    /// What requests have in common that ip-hash brings to the same server: client, path, header:NAME or cookie:NAME
+    /// [default: as configured]
+    #[arg(long, value_name = "KEY", requires = "strategy")]
+    hash: Option<HashKey>,
+    /// Which servers are asked before all others while they are not overloaded [default: as configured]
+    #[arg(long, value_name = "WHO", value_parser = preferences(), requires = "strategy", conflicts_with = "path")]
+    prefer: Option<String>,
+    /// Why, for the record.
+    #[arg(long, value_name = "TEXT", requires = "strategy")]
+    why: Option<String>,
+    /// Who decides, for the record [default: $USER or $LOGNAME]
+    #[arg(long, value_name = "NAME", requires = "strategy")]
+    by: Option<String>,
+}
+
+fn names() -> PossibleValuesParser {
+    let strategies = basic_balancer::Strategy::ALL.iter();
+    let names = strategies.map(|strategy| strategy.name());
+    PossibleValuesParser::new(names.chain([DEFAULT]))
+}
+
+fn preferences() -> PossibleValuesParser {
+    let preferences = Preference::ALL.iter();
+    PossibleValuesParser::new(preferences.map(|preference| preference.name()))
+}
+
+impl Proxy {
+    pub(super) async fn execute(
+        self,
+        client: &Client,
+        output: &mut Output,
+    ) -> Result<(), CliError> {
+        let answer = client.get(Target::new("/v1/proxy")).await?;
+        if self.format.json {
+            return output.document(&answer.body);
+        }
+        let proxy: Answer = answer.json()?;
+        let plain = |text: Option<&str>| Printable::plain(text.unwrap_or("-")).to_string();
+        let decided = proxy.decision.as_ref().map(|order| {
+            let why = order.why.as_ref();
+            let why = why.map_or_else(String::new, |why| format!(": {}", Printable::plain(why)));
+            format!(", as {} decided{why}", plain(order.by.as_deref()))
+        });
+        let head = format!(
+            "{}, {}{}\n",
+            plain(proxy.listen.as_deref()),
+            plain(proxy.strategy.as_deref()),
+            decided.unwrap_or_default()
+        );
+        let mut text = head + &table(&proxy.endpoints).render(output);
+        if !proxy.routes.is_empty() {
+            text.push('\n');
+            text.push_str(&routes(&proxy.routes).render(output));
+        }
+        output.text(&text)
+    }
+}
+
+fn routes(routes: &[Route]) -> Table {
+    let mut table = Table::new(&["PATH", "STRATEGY", "ANSWERS", "ERRORS"]);
+    let number = |number: Option<u64>| Cell::optional(number.map(|number| number.to_string()));
+    for route in routes {
+        let strategy = route.strategy.as_deref().unwrap_or("as all others");
+        table.row(vec![
+            Cell::optional(route.path.as_ref()),
+            Cell::new(strategy),
+            number(route.answers),
+            number(route.errors),
+        ]);
+    }
+    table
+}
+
+/// How requests are spread, and who decided it.
+fn rules(proxy: &Answer) -> Table {
+    let mut table = Table::new(&["REQUESTS", "STRATEGY", "HASH", "PREFER", "BY", "WHY"]);
+    let mut row = |words: [Option<&str>; 4], order: Option<&Order>| {
+        let by = order.and_then(|order| order.by.as_deref());
+        let why = order.and_then(|order| order.why.as_deref());
+        let words = words.into_iter().chain([by, why]);
+        table.row(words.map(Cell::optional).collect());
+    };
+    let others = Some("as all others");
+    for route in &proxy.routes {
+        let strategy = route.strategy.as_deref().or(others);
+        let hash = route.hash.as_deref().or(others);
+        let words = [route.path.as_deref(), strategy, hash, others];
+        row(words, route.decision.as_ref());
+    }
+    let name = match proxy.routes.is_empty() {
+        true => "all",
+        false => "all others",
+    };
+    let words = [
+        Some(name),
+        proxy.strategy.as_deref(),
+        proxy.hash.as_deref(),
+        proxy.prefer.as_deref(),
+    ];
+    row(words, proxy.decision.as_ref());
+    table
+}
+
+fn table(endpoints: &[Endpoint]) -> Table {
+    let mut table = Table::new(&[
+        "ID",
+        "TARGET",
+        "STATE",
+        "WEIGHT",
+        "LATENCY",
+        "IN FLIGHT",
+        "REQUESTS",
+        "ERRORS",
+        "FAILURES",
+        "LAST FAILURE",
+    ]);
+    let number = |number: Option<u64>| Cell::optional(number.map(|number| number.to_string()));
+    for endpoint in endpoints {
+        let (state, colour) = state(endpoint);
+        let share = endpoint.share_percent.filter(|share| *share < 100);
+        let share = share.map_or_else(String::new, |share| format!(", {share} % of it yet"));
+        let weight = endpoint.weight.map(|weight| format!("{weight}{share}"));
+        let latency = endpoint
+            .latency_ms
+            .map(|latency| format!("{latency:.1} ms"));
+        table.row(vec![
+            Cell::optional(endpoint.id.as_ref()),
+            Cell::optional(endpoint.target.as_ref()),
+            Cell::new(state).painted(Some(colour)),
+            Cell::optional(weight),
+            Cell::optional(latency),
+            number(endpoint.in_flight),
+            number(endpoint.requests),
+            number(endpoint.errors),
+            number(endpoint.failures),
+            Cell::optional(endpoint.last_error.as_ref()),
+        ]);
+    }
+    table
+}
+
+/// Whether it gets requests, and if not, why.
+fn state(endpoint: &Endpoint) -> (String, Colour) {
+    let admission = endpoint.admission.as_deref().unwrap_or("unknown");
+    if endpoint.ejected == Some(true) {
+        let because = endpoint.ejected_because.as_deref();
+        let because = because.map_or_else(String::new, |because| format!(", {because}"));
+        let wait = endpoint.ejected_for_ms.map(|ms| ms.div_ceil(1000));
+        let wait = wait.map_or_else(String::new, |s| format!(", tried again in {s} s"));
+        return (format!("ejected{because}{wait}"), Colour::Bad);
+    }
+    let colour = match admission {
+        "accepting" => Colour::Good,
+        "unhealthy" | "unreachable" => Colour::Bad,
+        _ => Colour::Doubtful,
+    };
+    (admission.to_owned(), colour)
+}
+
+impl Strategy {
+    pub(super) async fn execute(
+        self,
+        client: &Client,
+        output: &mut Output,
+    ) -> Result<(), CliError> {
+        let Some(strategy) = self.strategy else {
+            let answer = client.get(Target::new("/v1/proxy")).await?;
+            if self.format.json {
+                return output.document(&answer.body);
+            }
+            let proxy: Answer = answer.json()?;
+            let text = rules(&proxy).render(output);
+            return output.text(&text);
+        };
+        let strategy = (strategy != DEFAULT).then_some(strategy);
+        let by = self.by.or_else(user);
+        let mut order = json!({ "strategy": strategy, "why": self.why, "by": by });
+        let mut details = String::new();
+        let hash = self.hash.map(|hash| hash.to_string());
+        for (name, value) in [("hash", hash), ("prefer", self.prefer)] {
+            if let Some(value) = value {
+                details.push_str(&format!(", {name} {value}"));
+                order[name] = value.into();
+            }
+        }
+        let path = self.path.map_or_else(String::new, |path| {
+            let requests = format!(" for requests to {}", Printable::plain(&path));
+            order["path"] = path.into();
+            requests
+        });
+        let target = Target::new("/v1/proxy/strategy");
+        let answer = client.put(target, order.to_string().into()).await?;
+        if self.format.json {
+            return output.document(&answer.body);
+        }
+        let said: serde_json::Value = answer.json()?;
+        let already = match said["result"].as_str() {
+            Some("unchanged") => "nothing was changed: ",
+            _ => "",
+        };
+        let here = Printable::plain(said["strategy"].as_str().unwrap_or("-"));
+        output.text(&match strategy {
+            Some(strategy) => {
+                format!("{already}all proxies choose servers{path} by {strategy}{details}\n")
+            }
+            None if path.is_empty() => format!(
+                "{already}every proxy chooses servers as its agent is configured to; the one here by {here}\n"
+            ),
+            // What is decided for a shorter path, or for all requests, may hold for them now.
+            None => format!(
+                "{already}nothing is decided{path} alone; the proxy here chooses their servers by {here}\n"
+            ),
+        })
+    }
+}

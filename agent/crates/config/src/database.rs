@@ -1,0 +1,154 @@
+//! The `[database]` settings and their value types.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use toml_edit::{Array, Value};
+
+use super::hook::{strings, texts};
+use super::redact::redact;
+use super::schema::FlagShape;
+use super::value::{Choice, Setting, ValueError};
+
+/// The app's database.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DatabaseConfig {
+    /// How the agent connects to it. Without a URL, no database is replicated.
+    pub url: Option<DatabaseUrl>,
+    /// Separate credentials for installing the agent's tables and triggers.
+    pub install_url: Option<DatabaseUrl>,
+    /// A file that contains the password for `url`.
+    pub password_file: Option<PathBuf>,
+    /// Whether each node has its own database.
+    pub topology: Topology,
+    /// Patterns of node-local tables, such as `cache_*`.
+    pub exclude: Vec<String>,
+    /// Where the proxy sends writes.
+    pub writes: Writes,
+    /// How long the response to a write is held for replication.
+    pub apply_wait: Duration,
+    /// Whether a node without a majority refuses writes.
+    pub require_majority: bool,
+    /// Whether the nodes' generated ids are kept apart.
+    pub id_stride: bool,
+}
+
+/// Whether each node has its own database.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd)]
+pub enum Topology {
+    /// One database per node, replicated by the agents.
+    #[default]
+    PerNode,
+    /// All nodes use one database.
+    Shared,
+}
+
+impl Choice for Topology {
+    const EXPECTED: &'static str = "\"per-node\" or \"shared\"";
+    const CHOICES: &'static [(&'static str, Self)] =
+        &[("per-node", Self::PerNode), ("shared", Self::Shared)];
+}
+
+/// Where the proxy sends writes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd)]
+pub enum Writes {
+    /// To the preferred writer.
+    #[default]
+    Preferred,
+    /// To any node, like reads.
+    Anywhere,
+}
+
+impl Choice for Writes {
+    const EXPECTED: &'static str = "\"preferred\" or \"anywhere\"";
+    const CHOICES: &'static [(&'static str, Self)] =
+        &[("preferred", Self::Preferred), ("anywhere", Self::Anywhere)];
+}
+
+/// A connection string. `Debug` and `Display` hide its password.
+#[derive(Clone, PartialEq, Eq, PartialOrd)]
+pub struct DatabaseUrl(String);
+
+impl DatabaseUrl {
+    /// The text as configured, including the password. Never log it.
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+
+    /// The URL as the drivers take it.
+    pub fn parsed(&self) -> basic_sql::DatabaseUrl {
+        self.0.parse().expect("checked when the setting was read")
+    }
+}
+
+impl fmt::Display for DatabaseUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&redact(&self.0))
+    }
+}
+
+impl fmt::Debug for DatabaseUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("DatabaseUrl")
+            .field(&redact(&self.0))
+            .finish()
+    }
+}
+
+impl Setting for DatabaseUrl {
+    const EXPECTED: &'static str = "a database URL such as \"mysql://agent@127.0.0.1:3306/app\"";
+
+    fn from_text(text: &str) -> Result<Self, ValueError> {
+        if text.parse::<basic_sql::DatabaseUrl>().is_err() || text.contains(char::is_control) {
+            return Err(ValueError::malformed::<Self>(&redact(text)));
+        }
+        Ok(Self(text.to_owned()))
+    }
+
+    fn to_text(&self) -> String {
+        self.0.clone()
+    }
+
+    fn to_redacted_toml(&self) -> Value {
+        Value::from(self.to_string())
+    }
+}
+
+/// Table names, in which `*` is a wildcard.
+#[derive(Clone, PartialEq, PartialOrd)]
+pub(super) struct TablePatterns(pub(super) Vec<String>);
+
+impl TablePatterns {
+    fn new<'a>(patterns: impl IntoIterator<Item = &'a str>) -> Result<Self, ValueError> {
+        let checked = patterns.into_iter().map(|pattern| match pattern {
+            "" => Err(ValueError::Malformed {
+                value: String::new(),
+                expected: "a table name or a pattern such as \"cache_*\"",
+            }),
+            _ => Ok(pattern.to_owned()),
+        });
+        checked.collect::<Result<_, _>>().map(Self)
+    }
+}
+
+impl Setting for TablePatterns {
+    const EXPECTED: &'static str = "an array of table names such as [\"cache_*\"]";
+    const FLAG_SHAPE: FlagShape = FlagShape::Many;
+
+    fn from_text(text: &str) -> Result<Self, ValueError> {
+        Self::new(texts(text))
+    }
+
+    fn to_text(&self) -> String {
+        self.0.join(",")
+    }
+
+    fn from_toml(value: &Value) -> Result<Self, ValueError> {
+        Self::new(strings::<Self>(value)?)
+    }
+
+    fn to_toml(&self) -> Value {
+        Value::from(self.0.iter().map(String::as_str).collect::<Array>())
+    }
+}

@@ -1,0 +1,47 @@
+//! Routes in the configuration: what may be the path of one, and how its keys are written.
+
+use basic_balancer::{Access, HashKey, Repeat};
+
+use super::address::HealthPath;
+use super::problem::Fault;
+use super::value::{Choice, Setting, ValueError};
+
+/// Whether there may be a rule for this path.
+///
+/// # Errors
+/// What a path looks like.
+pub fn check_path(path: &str) -> Result<(), Fault> {
+    if !path.starts_with('/') || path.contains('?') {
+        return Err(ValueError::malformed::<HealthPath>(path).into());
+    }
+    HealthPath::from_text(path)?;
+    Ok(())
+}
+
+impl Setting for HashKey {
+    const EXPECTED: &'static str = "\"client\", \"path\", \"header:NAME\" or \"cookie:NAME\"";
+
+    fn from_text(text: &str) -> Result<Self, ValueError> {
+        text.parse()
+            .map_err(|_| ValueError::malformed::<Self>(text))
+    }
+
+    fn to_text(&self) -> String {
+        self.to_string()
+    }
+}
+
+impl Choice for Repeat {
+    const EXPECTED: &'static str = "\"idempotent\", \"never\" or \"always\"";
+    const CHOICES: &'static [(&'static str, Self)] = &[
+        ("idempotent", Self::Idempotent),
+        ("never", Self::Never),
+        ("always", Self::Always),
+    ];
+}
+
+impl Choice for Access {
+    const EXPECTED: &'static str = "\"read\" or \"write\"";
+    const CHOICES: &'static [(&'static str, Self)] =
+        &[("read", Self::Read), ("write", Self::Write)];
+}

@@ -1,0 +1,14 @@
+//! Replicated records, operator decisions, keys and access.
+
+pub mod clock;
+pub mod host;
+pub mod keys;
+pub mod monitor;
+pub mod names;
+pub mod operations;
+pub mod records;
+pub mod scrub;
+pub mod servers;
+pub mod sessions;
+#[doc(hidden)]
+pub mod testing;

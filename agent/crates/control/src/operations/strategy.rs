@@ -1,0 +1,327 @@
+//! How all proxies of the cluster spread requests, as operators decide it while everything runs.
+//!
+//! One document, `agent.proxy/strategy`, which every agent applies to its own proxy, and one for each path whose requests
+//! are spread by a rule of their own, such as `agent.proxy/strategy/search`, whether the configuration has one for it or
+//! not. As there, the longest path holds. What a document does not say is as each agent is configured, and so is all
+//! while there is none. One that an agent does not understand has no effect there, and it says so once.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use basic_balancer::{
+    Balancer, HashKey, Preference, Routes, SpreadRule, Strategy, UnknownHashKey, UnknownPreference,
+    UnknownStrategy,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+use tracing::{error, info, warn};
+
+use super::audit::{Actor, AuditEntry, AuditLog};
+use super::decision::Order;
+use crate::records::{Batch, RecordError, Records, System};
+use basic_agent_config::{Printable, check_path};
+
+/// Of the decision for all requests. A path follows where it is for those of one.
+const KEY: &str = "strategy";
+/// What the audit record names where a decision is about no single node.
+const ALL_NODES: &str = "*";
+/// Paths that can have a decision: each may be compared with that of every request.
+pub(super) const PATHS_MAX: usize = 50;
+
+/// How servers are chosen. What is left out is as configured.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "StrategyText", into = "StrategyText")]
+pub struct StrategyChoice {
+    /// Who is next.
+    pub strategy: Strategy,
+    /// What requests have in common that ip-hash brings to the same server.
+    pub hash: Option<HashKey>,
+    /// Who is asked before all others. This is one for all requests.
+    pub prefer: Option<Preference>,
+}
+
+/// The same in words, as it is stored and asked for.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct StrategyText {
+    /// The name of the strategy.
+    pub strategy: String,
+    /// Such as `header:X-Tenant`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hash: Option<String>,
+    /// Such as `zone`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prefer: Option<String>,
+}
+
+/// Words that mean nothing to this version.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UnknownChoice {
+    /// No such strategy.
+    #[error(transparent)]
+    Strategy(#[from] UnknownStrategy),
+    /// Nothing to hash by.
+    #[error(transparent)]
+    Hash(#[from] UnknownHashKey),
+    /// No such preference.
+    #[error(transparent)]
+    Preference(#[from] UnknownPreference),
+}
+
+/// What operators have decided.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct StrategyOrder {
+    /// What it is.
+    #[serde(flatten)]
+    pub choice: StrategyChoice,
+    /// Who gave it.
+    #[serde(flatten)]
+    pub order: Order,
+}
+
+/// All of that, as far as this agent understands it.
+#[derive(Debug, Default)]
+pub struct Decided {
+    /// For all requests without a rule of their own.
+    pub all: Option<StrategyOrder>,
+    /// For those to some paths.
+    pub paths: BTreeMap<String, StrategyOrder>,
+}
+
+/// Nothing was decided.
+#[derive(Debug, thiserror::Error)]
+pub enum StrategyError {
+    /// No request is to this path.
+    #[error("{} is not a path such as \"/search\"", Printable::quoted(.0))]
+    Path(String),
+    /// It would have no effect.
+    #[error("{0} does not hash requests: leave out what to hash by, or choose ip-hash")]
+    HashUnused(Strategy),
+    /// There is one preference.
+    #[error(
+        "who is preferred is the same for the requests to all paths: leave out the preference, or the path"
+    )]
+    PreferenceOfPath,
+    /// As many paths as can be have one.
+    #[error("{PATHS_MAX} paths have a decision, and no more can: take one back before")]
+    TooManyPaths,
+    /// The decision could not be stored, or what was decided before not be read.
+    #[error(transparent)]
+    Record(#[from] RecordError),
+}
+
+/// The strategies of this agent's proxy. Clones share them.
+#[derive(Debug, Clone)]
+pub struct Strategies {
+    records: Records,
+    balancer: Balancer,
+    routes: Routes,
+    audit: AuditLog,
+    /// As this agent is configured.
+    strategy: Strategy,
+    prefer: Preference,
+    /// One decision at a time, so that what the audit says was in force before is true, and nothing older is applied
+    /// after it.
+    deciding: Arc<Mutex<()>>,
+}
+
+impl TryFrom<StrategyText> for StrategyChoice {
+    type Error = UnknownChoice;
+
+    fn try_from(text: StrategyText) -> Result<Self, UnknownChoice> {
+        Ok(Self {
+            strategy: text.strategy.parse()?,
+            hash: text.hash.map(|hash| hash.parse()).transpose()?,
+            prefer: text.prefer.map(|prefer| prefer.parse()).transpose()?,
+        })
+    }
+}
+
+impl From<StrategyChoice> for StrategyText {
+    fn from(choice: StrategyChoice) -> Self {
+        Self {
+            strategy: choice.strategy.to_string(),
+            hash: choice.hash.map(|hash| hash.to_string()),
+            prefer: choice.prefer.map(|prefer| prefer.to_string()),
+        }
+    }
+}
+
+impl Decided {
+    /// For the requests to which the rule of this path holds; without one, for all others.
+    fn about(&self, path: Option<&str>) -> Option<&StrategyChoice> {
+        let order = match path {
+            Some(path) => self.paths.get(path),
+            None => self.all.as_ref(),
+        };
+        order.map(|order| &order.choice)
+    }
+}
+
+impl Strategies {
+    /// Of a running agent whose balancer and routes are as configured still.
+    pub fn new(records: Records, balancer: Balancer, routes: Routes, audit: AuditLog) -> Self {
+        Self {
+            strategy: balancer.strategy(),
+            prefer: balancer.preference(),
+            records,
+            balancer,
+            routes,
+            audit,
+            deciding: Arc::default(),
+        }
+    }
+
+    /// The rules of this agent's proxy.
+    pub fn routes(&self) -> &Routes {
+        &self.routes
+    }
+
+    /// What operators have decided.
+    ///
+    /// # Errors
+    /// [`RecordError::Read`].
+    pub fn decided(&self) -> Result<Decided, RecordError> {
+        let mut decided = Decided::default();
+        for (key, order) in self.records.all::<StrategyOrder>(System::Proxy)? {
+            match key.strip_prefix(KEY) {
+                Some("") => decided.all = Some(order),
+                Some(path) if path.starts_with('/') => {
+                    decided.paths.insert(path.to_owned(), order);
+                }
+                // A newer agent may keep other things there.
+                _ => {}
+            }
+        }
+        Ok(decided)
+    }
+
+    /// Decides for all proxies, and the requests to which the rule of this path holds; without one, for all others. No
+    /// choice takes back what was decided. Returns when it is on disk here and in force in this agent's proxy: whether
+    /// anything has changed.
+    ///
+    /// # Errors
+    /// [`StrategyError`]; nothing has changed.
+    pub async fn decide(
+        &self,
+        path: Option<&str>,
+        choice: Option<StrategyChoice>,
+        actor: &Actor,
+    ) -> Result<bool, StrategyError> {
+        check(path, choice.as_ref())?;
+        let _deciding = self.deciding.lock().await;
+        let decided = self.decided()?;
+        let before = decided.about(path);
+        let is_so = match &choice {
+            Some(choice) => before == Some(choice),
+            // One that is not understood can be taken back, too.
+            None => self.records.text(System::Proxy, &key(path))?.is_none(),
+        };
+        if is_so {
+            return Ok(false);
+        }
+        let is_another = path.is_some() && before.is_none() && choice.is_some();
+        if is_another && decided.paths.len() >= PATHS_MAX {
+            return Err(StrategyError::TooManyPaths);
+        }
+        let order = self.audit.order(actor);
+        let entry = AuditEntry {
+            action: "strategy".to_owned(),
+            node: ALL_NODES.to_owned(),
+            order: order.clone(),
+            before: state(path, before),
+            after: state(path, choice.as_ref()),
+        };
+        let order = choice.map(|choice| StrategyOrder { choice, order });
+        self.audit.write(change(path, order)?, &entry).await?;
+        self.apply()?;
+        Ok(true)
+    }
+
+    /// Applies what is decided at each change, for as long as the agent runs.
+    pub async fn keep_applying(self) {
+        let mut changes = self.records.changes(System::Proxy);
+        loop {
+            let deciding = self.deciding.lock().await;
+            if let Err(error) = self.apply() {
+                // What was in force stays so; the next change is tried again.
+                error!(%error, "the strategy that operators decided on cannot be read");
+            }
+            drop(deciding);
+            changes.changed().await;
+        }
+    }
+
+    fn apply(&self) -> Result<(), RecordError> {
+        let Decided { all, paths } = self.decided()?;
+        let all = all.map(|order| order.choice);
+        let strategy = all.as_ref().map_or(self.strategy, |all| all.strategy);
+        if strategy != self.balancer.strategy() {
+            info!(%strategy, "the proxy spreads requests in another way");
+            self.balancer.set_strategy(strategy);
+        }
+        let prefer = all.as_ref().and_then(|all| all.prefer);
+        let prefer = prefer.unwrap_or(self.prefer);
+        if prefer != self.balancer.preference() {
+            info!(%prefer, "the proxy prefers other servers");
+            self.balancer.set_preference(prefer);
+        }
+        // Two operators may have decided on the last one at the same time. All agents pass over the same.
+        let over = paths.len().saturating_sub(PATHS_MAX);
+        let rules = paths.into_iter().take(PATHS_MAX);
+        let rules = rules.map(|(path, StrategyOrder { choice, .. })| SpreadRule {
+            path,
+            strategy: Some(choice.strategy),
+            hash: choice.hash,
+        });
+        let rules: Vec<_> = rules.collect();
+        if self.routes.decide(all.and_then(|all| all.hash), &rules) {
+            let (hash, paths) = (self.routes.hash(), rules.len());
+            info!(%hash, paths, "the proxy hashes requests, or spreads those to some paths, in another way");
+        }
+        if over > 0 {
+            warn!(
+                over,
+                "more paths have a decision than can; the last have no effect"
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Whether a decision makes sense.
+fn check(path: Option<&str>, choice: Option<&StrategyChoice>) -> Result<(), StrategyError> {
+    if let Some(path) = path.filter(|path| check_path(path).is_err()) {
+        return Err(StrategyError::Path(path.to_owned()));
+    }
+    match choice {
+        Some(choice) if choice.hash.is_some() && choice.strategy != Strategy::IpHash => {
+            Err(StrategyError::HashUnused(choice.strategy))
+        }
+        Some(choice) if choice.prefer.is_some() && path.is_some() => {
+            Err(StrategyError::PreferenceOfPath)
+        }
+        _ => Ok(()),
+    }
+}
+
+fn change(path: Option<&str>, order: Option<StrategyOrder>) -> Result<Batch, RecordError> {
+    let (batch, key) = (Batch::default(), key(path));
+    Ok(match order {
+        Some(order) => batch.put(System::Proxy, &key, &order)?,
+        None => batch.delete(System::Proxy, &key)?,
+    })
+}
+
+/// What is decided, as the audit shows it.
+fn state(path: Option<&str>, choice: Option<&StrategyChoice>) -> Value {
+    let text = choice.cloned().map(StrategyText::from);
+    let (strategy, hash, prefer) = text
+        .map(|text| (Some(text.strategy), text.hash, text.prefer))
+        .unwrap_or_default();
+    json!({ "path": path, "strategy": strategy, "hash": hash, "prefer": prefer })
+}
+
+fn key(path: Option<&str>) -> String {
+    format!("{KEY}{}", path.unwrap_or_default())
+}

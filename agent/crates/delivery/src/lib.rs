@@ -1,0 +1,3 @@
+//! Sync tasks and sinks.
+
+pub mod sync_tasks;

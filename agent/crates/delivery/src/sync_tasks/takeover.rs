@@ -1,0 +1,159 @@
+//! Tasks of nodes that were removed: another node goes on with them.
+//!
+//! Records and data of all tasks are on every node, but each node carries out only its own. Once an operator has removed
+//! one, and it runs no longer, those that it has not finished fall to the first node, by id, that takes traffic. That one
+//! writes itself into their records, under the condition that they are as it has read them, and has them in its queue
+//! from then on: under their ids, with their priorities, and in the order in which they were accepted.
+//!
+//! A node that lost its disk finds its own tasks in the same way, when the others have told it of them.
+//!
+//! What can fail: while nodes see different members, two may take over the same task. The later record counts, and the
+//! other node drops the task when it comes to it; at worst both have written the same data by then. Where the first node
+//! cannot write, the tasks wait until it can.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
+
+use basic_membership::{Cluster, Member, MemberState, NodeId};
+use basic_sync::model::document::Revision;
+use basic_sync::model::{Collection, Key};
+use basic_sync::net::WriteError;
+use basic_sync::protocol::{Condition, WriteRefused};
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use super::attempt;
+use super::front::Shared;
+use super::record::{Record, Status, moment};
+use super::standing::Known;
+use basic_agent_control::records::{Batch, RecordError, System};
+
+/// How often it is looked which nodes were removed.
+const LOOK: Duration = Duration::from_secs(5);
+/// How often their tasks are looked for again: a node that was away may bring one that no other had.
+const SEARCH: Duration = Duration::from_secs(300);
+
+/// Takes over what falls to this node, for as long as the agent runs.
+pub(super) async fn keep_taking_over(shared: &Shared) {
+    let own = BTreeSet::from([shared.own.clone()]);
+    while take_over(shared, &own).await.is_err() {
+        sleep(LOOK).await;
+    }
+    let mut searched: Option<(BTreeSet<NodeId>, Instant)> = None;
+    let mut was_refused = false;
+    loop {
+        let nodes = left_to_this_node(&shared.cluster);
+        let is_due = searched
+            .as_ref()
+            .is_none_or(|(before, at)| *before != nodes || at.elapsed() >= SEARCH);
+        if is_due {
+            let taken = take_over(shared, &nodes).await;
+            if let Err(error) = &taken
+                && !was_refused
+            {
+                warn!(%error, "the tasks of removed nodes cannot be taken over yet");
+            }
+            was_refused = taken.is_err();
+            searched = taken.is_ok().then(|| (nodes, Instant::now()));
+        }
+        sleep(LOOK).await;
+    }
+}
+
+/// The removed nodes whose tasks fall to this one.
+fn left_to_this_node(cluster: &Cluster) -> BTreeSet<NodeId> {
+    let members = cluster.members();
+    let takes_traffic =
+        |member: &&Member| matches!(member.state, MemberState::Active | MemberState::Suspect);
+    let first = members.iter().find(takes_traffic);
+    if first.is_none_or(|first| !first.is_self) {
+        return BTreeSet::new();
+    }
+    let directives = cluster.directives();
+    let removed = directives
+        .iter()
+        .filter(|(id, directive)| directive.removed.is_some() && Known::of(id, cluster).is_gone());
+    removed.map(|(id, _)| id.clone()).collect()
+}
+
+/// Takes over what these nodes have not finished.
+async fn take_over(shared: &Shared, nodes: &BTreeSet<NodeId>) -> Result<(), RecordError> {
+    if nodes.is_empty() {
+        return Ok(());
+    }
+    // Meanwhile this node does not know what it has.
+    let mut status = shared.replica.status();
+    // A stopped replica takes nothing over.
+    let _ = status.wait_for(|status| !status.filling).await;
+    // What this node has accepted since is in its queue, or about to be.
+    let began = moment(SystemTime::now() - shared.began.elapsed());
+    let is_left = |record: &Record| {
+        let told = &record.told;
+        let is_new = told.node == shared.own.as_str() && told.accepted_at >= began;
+        let is_theirs = nodes.iter().any(|node| node.as_str() == told.node);
+        is_theirs && !is_new && !told.status.is_final()
+    };
+    let mut left: Vec<(String, Record)> = shared.records.some(System::Tasks, is_left)?;
+    left.sort_by_key(|(_, record)| record.number);
+    let mut taken = 0;
+    for (id, _) in left {
+        // It may have changed meanwhile.
+        let found = shared.records.find::<Record>(System::Tasks, &id)?;
+        if let Some((record, revision)) = found.filter(|(record, _)| is_left(record)) {
+            taken += usize::from(adopt(shared, &id, record, revision).await?);
+        }
+    }
+    if taken > 0 {
+        info!(tasks = taken, from = ?nodes, "tasks are taken over from the store");
+    }
+    Ok(())
+}
+
+/// Makes a task this node's own; whether it is.
+async fn adopt(
+    shared: &Shared,
+    id: &str,
+    mut record: Record,
+    revision: Revision,
+) -> Result<bool, RecordError> {
+    if shared.board().record(id).is_some() {
+        return Ok(false);
+    }
+    let document = Key::new(Collection::new(&record.told.collection)?, &record.told.key)?;
+    // A document that was lost with its node is written anew, if the data is still there.
+    shared.replica.refresh_status().await;
+    let status = shared.replica.status().borrow().clone();
+    let written = attempt::written_as(&record, &revision);
+    let written = written.filter(|written| status.vector.contains(written.version.dot));
+    record.number = shared.board().next_number();
+    let told = &mut record.told;
+    told.status = Status::Queued;
+    told.version = written.map(|written| written.to_string());
+    if written.is_none() {
+        told.written_at = None;
+    }
+    let from = std::mem::replace(&mut told.node, shared.own.to_string());
+    if from != shared.own.as_str() {
+        if told.target_nodes.is_empty() {
+            // It is for all that belong to the cluster.
+            told.targets.remove(&from);
+        }
+        told.taken_over_from = Some(from);
+    }
+    let batch = Batch::default().put_if(System::Tasks, id, &record, Condition::Is(revision))?;
+    match shared.records.write(batch).await {
+        Err(RecordError::Write(WriteError::Refused(WriteRefused::ConditionFailed { .. }))) => {
+            return Ok(false);
+        }
+        Err(error) if !attempt::may_be_done(&error) => return Err(error),
+        // Whether it is stored is looked at before anything is done about it.
+        _ => {}
+    }
+    let write = written.map(|written| written.version.dot);
+    shared.board().resume(id.into(), record, document, write);
+    shared.wake.notify_one();
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,3 @@
+//! The outbound HTTP client, with backoff.
+
+pub mod system_roots;

@@ -1,0 +1,39 @@
+//! The certificates that this system trusts, for whoever the agent speaks TLS with that is no agent.
+
+use std::fmt;
+
+use rustls::RootCertStore;
+
+/// The system has no certificates.
+#[derive(Debug)]
+pub struct NoRoots {
+    /// What went wrong, if something did.
+    reason: Option<String>,
+}
+
+impl fmt::Display for NoRoots {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("this system has no certificates to trust")?;
+        if let Some(reason) = &self.reason {
+            write!(f, " ({reason})")?;
+        }
+        f.write_str("; install ca-certificates")
+    }
+}
+
+impl std::error::Error for NoRoots {}
+
+/// Reads them.
+///
+/// # Errors
+/// If there are none.
+pub fn system_roots() -> Result<RootCertStore, NoRoots> {
+    let found = rustls_native_certs::load_native_certs();
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(found.certs);
+    if roots.is_empty() {
+        let reason = found.errors.first().map(ToString::to_string);
+        return Err(NoRoots { reason });
+    }
+    Ok(roots)
+}

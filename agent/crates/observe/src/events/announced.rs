@@ -1,0 +1,194 @@
+//! Facts that follow from what members announce: the health of the servers beside them, their keys, and what else has
+//! changed.
+//!
+//! Membership tells that a member's metadata changed, not what of it. This compares with what was announced before.
+//! A server that has not been probed yet is neither healthy nor unhealthy, so a node that starts makes no events; nor
+//! does a first view of members that are all well.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use basic_membership::{Member, Metadata, NodeId};
+
+use super::kind::Kind;
+use super::record::{Cause, CauseCode, Fact, text};
+use basic_agent_config::Printable;
+
+/// Changes of one member that are named in one event; of more it is said how many there are.
+const CHANGES_MAX: usize = 6;
+
+/// What the members announced last.
+#[derive(Debug, Default)]
+pub(super) struct Announced {
+    known: BTreeMap<NodeId, Known>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    /// The last verdict of the probe, if there was one.
+    healthy: Option<bool>,
+    keys: Vec<String>,
+    /// Where it was, and all that it announced.
+    last: Option<(SocketAddr, Arc<Metadata>)>,
+}
+
+impl Announced {
+    /// Takes in a view of the members; returns what has changed since the view before.
+    pub(super) fn observe<'a>(
+        &mut self,
+        members: impl IntoIterator<Item = &'a Member>,
+        now: SystemTime,
+    ) -> Vec<Fact> {
+        let mut before = std::mem::take(&mut self.known);
+        let mut facts = Vec::new();
+        for member in members {
+            // Who is no longer among the members is not carried over.
+            let mut known = before.remove(&member.id).unwrap_or_default();
+            facts.extend(known.health(member, now));
+            facts.extend(known.keys(member, now));
+            facts.extend(known.settings(member, now));
+            self.known.insert(member.id.clone(), known);
+        }
+        facts
+    }
+}
+
+impl Known {
+    fn health(&mut self, member: &Member, now: SystemTime) -> Option<Fact> {
+        let app = &member.metadata.app;
+        let healthy = match (app.healthy, &app.reason) {
+            (true, _) => true,
+            (false, Some(_)) => false,
+            // Not probed yet.
+            (false, None) => return None,
+        };
+        let before = self.healthy.replace(healthy);
+        let node = &member.id;
+        let mut fact = if healthy {
+            // A server that is first seen to be well is no news.
+            before.filter(|before| !before)?;
+            Fact::new(
+                now,
+                Kind::AppHealthy,
+                node.clone(),
+                Cause::new(CauseCode::Probe, "its server passes the health checks"),
+                format!("the server of {node} is healthy again"),
+            )
+        } else {
+            if before == Some(false) {
+                return None;
+            }
+            let reason = app.reason.as_deref().map(text).unwrap_or_default();
+            let mut fact = Fact::new(
+                now,
+                Kind::AppUnhealthy,
+                node.clone(),
+                Cause::new(CauseCode::Probe, "its server fails the health checks"),
+                format!("the server of {node} is unhealthy: {reason}"),
+            );
+            fact.evidence.reason = Some(reason);
+            fact
+        };
+        fact.incarnation = Some(member.incarnation);
+        Some(fact)
+    }
+
+    fn keys(&mut self, member: &Member, now: SystemTime) -> Option<Fact> {
+        let keys: Vec<String> = member
+            .metadata
+            .keys
+            .iter()
+            .map(ToString::to_string)
+            .collect();
+        // Nothing announced yet, or the first that is.
+        if keys.is_empty() || keys == self.keys {
+            return None;
+        }
+        let before = std::mem::replace(&mut self.keys, keys);
+        let in_use = self.keys.first().filter(|_| !before.is_empty())?;
+        let node = &member.id;
+        let message = if before.first() == Some(in_use) {
+            format!(
+                "{node} uses key {in_use} and has {} installed",
+                self.keys.len()
+            )
+        } else {
+            format!("{node} uses key {in_use} now")
+        };
+        let cause = Cause::new(CauseCode::Announced, "it announced other keys");
+        let mut fact = Fact::new(now, Kind::KeysChanged, node.clone(), cause, message);
+        fact.incarnation = Some(member.incarnation);
+        fact.evidence.keys = self.keys.clone();
+        Some(fact)
+    }
+
+    /// A restart is no reason to be silent: it is how most settings change.
+    fn settings(&mut self, member: &Member, now: SystemTime) -> Option<Fact> {
+        let present = (member.peer, Arc::clone(&member.metadata));
+        let before = self.last.replace(present.clone())?;
+        if before == present {
+            return None;
+        }
+        let changes = changes(&settings(&before), &settings(&present))?;
+        let node = &member.id;
+        let cause = Cause::new(
+            CauseCode::Announced,
+            format!("its settings changed: {changes}"),
+        );
+        let message = format!("{node} announces other settings: {changes}");
+        let mut fact = Fact::new(now, Kind::Updated, node.clone(), cause, message);
+        fact.incarnation = Some(member.incarnation);
+        Some(fact)
+    }
+}
+
+/// What a member announces, by name, without what has events of its own: its state, its keys, its server's health.
+fn settings((peer, metadata): &(SocketAddr, Arc<Metadata>)) -> BTreeMap<String, String> {
+    let clock = if metadata.clock_ahead {
+        "ahead"
+    } else {
+        "fine"
+    };
+    let known = [
+        ("address", Some(peer.to_string())),
+        ("API address", metadata.api.map(|api| api.to_string())),
+        ("app address", metadata.app.address.clone()),
+        ("clock", Some(clock.to_owned())),
+        ("protocol", Some(metadata.protocol.to_string())),
+        ("weight", Some(metadata.weight.to_string())),
+    ];
+    let known = known.into_iter();
+    let known = known.filter_map(|(name, value)| Some((name.to_owned(), value?)));
+    let labels = metadata.labels.iter();
+    let labels = labels.map(|(name, value)| (format!("label {name}"), value.clone()));
+    known.chain(labels).collect()
+}
+
+/// What differs, such as `weight 100 → 300`; bounded, and fit to be printed, whatever a member may announce.
+fn changes(before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) -> Option<String> {
+    let shown = |value: Option<&String>| {
+        let value = value.map_or("none", String::as_str);
+        Printable::short(value).to_string()
+    };
+    let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
+    let changed = |name: &&String| before.get(*name) != after.get(*name);
+    let mut changes: Vec<String> = names
+        .into_iter()
+        .filter(changed)
+        .map(|name| {
+            let (was, is) = (shown(before.get(name)), shown(after.get(name)));
+            format!("{} {was} → {is}", Printable::short(name))
+        })
+        .collect();
+    let more = changes.len().saturating_sub(CHANGES_MAX);
+    if more > 0 {
+        changes.truncate(CHANGES_MAX);
+        changes.push(format!("and {more} more"));
+    }
+    (!changes.is_empty()).then(|| changes.join(", "))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,4 @@
+//! Events, findings, alerts, metrics, logs and traces.
+
+pub mod events;
+pub mod telemetry;

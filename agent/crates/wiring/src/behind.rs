@@ -1,0 +1,160 @@
+//! The way to the app of another node: through the agent beside it.
+//!
+//! Each request needs a connection of its own to that app, and all of them share few to its
+//! agent ([`tunnel`]): one more handshake of TLS would cost more than most
+//! requests. A further connection to the agent is opened when all have as many streams as they
+//! may, and closed when it has none; the first one stays. Whoever needs one that is being opened
+//! waits for it. What can fail is connecting, for each who asks: the request goes elsewhere.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+
+use basic_balancer::{Connect, Connecting, HttpVersion, Stream, Target, Way};
+use basic_membership::{Member, NodeId};
+use bytes::Bytes;
+use h2::client::SendRequest;
+use http::StatusCode;
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+
+use super::peers::connect_to;
+use super::relay::REASON;
+use super::tunnel::{self, STREAMS, Tunnel};
+use basic_agent_peer::{Connector, Protocol};
+
+/// The ways to all apps that only their own hosts reach.
+pub(super) struct Ways {
+    connector: Connector,
+    /// Drives the connections: those who ask may end before the others.
+    runtime: Handle,
+    known: HashMap<String, Weak<AppBehindAgent>>,
+}
+
+impl Ways {
+    pub(super) fn new(connector: Connector, runtime: Handle) -> Self {
+        Self {
+            connector,
+            runtime,
+            known: HashMap::new(),
+        }
+    }
+
+    /// The way to the app of `member`: the same for as long as anybody goes it.
+    pub(super) fn to(&mut self, member: &Member) -> Target {
+        let name = format!("the agent of {} at {}", member.id, member.peer);
+        let known = self.known.get(&name).and_then(Weak::upgrade);
+        let way = known.unwrap_or_else(|| {
+            let way = Arc::new(AppBehindAgent {
+                connector: self.connector.clone(),
+                runtime: self.runtime.clone(),
+                node: member.id.clone(),
+                peer: member.peer,
+                links: Mutex::default(),
+            });
+            self.known.retain(|_, known| known.strong_count() > 0);
+            self.known.insert(name.clone(), Arc::downgrade(&way));
+            way
+        });
+        Target::Via(Way::new(name, way))
+    }
+}
+
+/// The app beside another agent.
+struct AppBehindAgent {
+    connector: Connector,
+    runtime: Handle,
+    node: NodeId,
+    peer: SocketAddr,
+    links: Mutex<Vec<Link>>,
+}
+
+/// A connection to the agent.
+struct Link {
+    sender: SendRequest<Bytes>,
+    places: Arc<Semaphore>,
+}
+
+impl Link {
+    fn is_idle(&self) -> bool {
+        self.places.available_permits() == STREAMS as usize
+    }
+}
+
+impl AppBehindAgent {
+    /// A place for one more stream.
+    async fn place(&self) -> io::Result<(SendRequest<Bytes>, OwnedSemaphorePermit)> {
+        let mut links = self.links.lock().await;
+        let mut is_first = true;
+        links.retain(|link| std::mem::take(&mut is_first) || !link.is_idle());
+        loop {
+            let mut places = links.iter().map(|link| link.places.clone());
+            let place = places.by_ref().enumerate().find_map(|(at, places)| {
+                let place = places.try_acquire_owned().ok()?;
+                Some((at, place))
+            });
+            let Some((at, place)) = place else {
+                links.push(self.open().await?);
+                continue;
+            };
+            match links[at].sender.clone().ready().await {
+                Ok(sender) => return Ok((sender, place)),
+                // It has ended, or takes nothing new because its agent stops.
+                Err(_) => drop(links.swap_remove(at)),
+            }
+        }
+    }
+
+    async fn open(&self) -> io::Result<Link> {
+        let node = self.node.as_str();
+        let stream = connect_to(&self.connector, node, self.peer, Protocol::App).await?;
+        let (sender, connection) = tunnel::open(stream).await.map_err(io::Error::other)?;
+        self.runtime.spawn(connection);
+        Ok(Link {
+            sender,
+            places: Arc::new(Semaphore::new(STREAMS as usize)),
+        })
+    }
+}
+
+impl Connect for AppBehindAgent {
+    fn connect(&self, version: HttpVersion) -> Connecting<'_> {
+        Box::pin(async move {
+            let (sender, place) = self.place().await?;
+            let tunnel = ask(version, sender, place).await.map_err(|error| {
+                io::Error::new(error.kind(), format!("the agent of {} {error}", self.node))
+            })?;
+            Ok(Box::new(tunnel) as Box<dyn Stream>)
+        })
+    }
+}
+
+/// Asks for the app on a new stream. What is wrong is told for people, in characters that can be shown; where
+/// there is only no room for one more, the error is [`io::ErrorKind::ResourceBusy`].
+pub(super) async fn ask(
+    version: HttpVersion,
+    mut sender: SendRequest<Bytes>,
+    place: OwnedSemaphorePermit,
+) -> io::Result<Tunnel> {
+    let refused = |text| io::Error::new(io::ErrorKind::ConnectionRefused, text);
+    let asked = sender.send_request(tunnel::request(version), false);
+    let (answer, send) = asked.map_err(|error| refused(error.to_string()))?;
+    let answer = answer.await;
+    let answer = answer.map_err(|error| refused(format!("takes no request for it: {error}")))?;
+    if answer.status() != StatusCode::OK {
+        let reason = answer.headers().get(REASON).map(|reason| reason.as_bytes());
+        let reason = String::from_utf8_lossy(reason.unwrap_or_default());
+        let reason = reason.replace(char::is_control, " ");
+        let kind = match answer.status() {
+            StatusCode::SERVICE_UNAVAILABLE => io::ErrorKind::ResourceBusy,
+            _ => io::ErrorKind::ConnectionRefused,
+        };
+        let text = format!("cannot connect to its app: {reason}");
+        return Err(io::Error::new(kind, text));
+    }
+    Ok(Tunnel::new(send, answer.into_body(), place))
+}
+
+#[cfg(test)]
+mod tests;

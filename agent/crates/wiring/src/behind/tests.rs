@@ -1,0 +1,165 @@
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use super::super::relay::Relay;
+use super::super::relay::tests::{app, soon};
+use super::*;
+use basic_agent_peer::{Credentials, Limits, PeerKeys, PeerPort, Routes, Statistics};
+
+fn credentials(secret: &str, node: &str) -> Credentials {
+    Credentials::from_keys(&[PeerKeys::derive(secret.as_bytes())], "c1", node).unwrap()
+}
+
+/// The way of an agent with this secret to the app of node `of`, which should be at `peer`.
+fn way(secret: &str, of: &str, peer: SocketAddr) -> AppBehindAgent {
+    AppBehindAgent {
+        connector: Connector::new(&credentials(secret, "n1"), Duration::from_secs(20)),
+        runtime: Handle::current(),
+        node: of.parse().unwrap(),
+        peer,
+        links: Mutex::default(),
+    }
+}
+
+/// The agent of n2, beside an app.
+struct Agent {
+    peer: SocketAddr,
+    app: TcpListener,
+    statistics: Arc<Statistics>,
+    stop: watch::Sender<bool>,
+    tasks: [JoinHandle<()>; 2],
+}
+
+impl Agent {
+    async fn start() -> Self {
+        let (app, relay, stop) = app().await;
+        let relay = Arc::into_inner(relay).unwrap();
+        Self::listen((Ipv4Addr::LOCALHOST, 0).into(), app, relay, stop)
+    }
+
+    fn listen(at: SocketAddr, app: TcpListener, relay: Relay, stop: watch::Sender<bool>) -> Self {
+        let mut routes = Routes::new();
+        let incoming = routes.serve(Protocol::App, 4);
+        let (_, listener) = PeerPort::bind(at).unwrap().into_parts();
+        let peer = listener.address();
+        let statistics: Arc<Statistics> = Arc::default();
+        let counting = Arc::clone(&statistics);
+        let serving = async move {
+            let credentials = credentials("one", "n2");
+            let forever = std::future::pending();
+            let served = listener.serve(&credentials, routes, Limits::default(), counting, forever);
+            served.await.unwrap();
+        };
+        Self {
+            peer,
+            app,
+            statistics,
+            stop,
+            tasks: [tokio::spawn(serving), tokio::spawn(relay.serve(incoming))],
+        }
+    }
+}
+
+impl Drop for Agent {
+    fn drop(&mut self) {
+        self.tasks.iter().for_each(JoinHandle::abort);
+    }
+}
+
+#[tokio::test]
+async fn only_an_agent_of_the_cluster_reaches_the_app_and_only_that_of_the_node_it_means() {
+    let agent = Agent::start().await;
+    let stranger = soon(way("two", "n2", agent.peer).connect(HttpVersion::Http1)).await;
+    assert!(stranger.err().unwrap().to_string().contains("secret"));
+    let mistaken = soon(way("one", "n3", agent.peer).connect(HttpVersion::Http1)).await;
+    assert!(mistaken.err().unwrap().to_string().contains("is \"n2\""));
+    let way = way("one", "n2", agent.peer);
+    let mut stream = soon(way.connect(HttpVersion::Http1)).await.unwrap();
+    stream.write_all(b"question").await.unwrap();
+    let (mut accepted, _) = soon(agent.app.accept()).await.unwrap();
+    let mut received = [0; 8];
+    soon(accepted.read_exact(&mut received)).await.unwrap();
+    assert_eq!(&received, b"question");
+}
+
+#[tokio::test]
+async fn many_connections_to_the_app_share_few_to_its_agent() {
+    let agent = Agent::start().await;
+    let way = Arc::new(way("one", "n2", agent.peer));
+    let connecting: Vec<_> = (0..250)
+        .map(|_| {
+            let way = Arc::clone(&way);
+            tokio::spawn(async move { way.connect(HttpVersion::Http1).await })
+        })
+        .collect();
+    let mut served = Vec::new();
+    let mut streams = Vec::new();
+    for _ in 0..250 {
+        served.push(soon(agent.app.accept()).await.unwrap());
+    }
+    for connecting in connecting {
+        streams.push(soon(connecting).await.unwrap().unwrap());
+    }
+    assert_eq!(agent.statistics.snapshot().admitted, 3);
+    drop(streams);
+    // What none of them needs any more is closed.
+    while way.links.lock().await.iter().any(|link| !link.is_idle()) {
+        soon(tokio::task::yield_now()).await;
+    }
+    let _one = soon(way.connect(HttpVersion::Http1)).await.unwrap();
+    assert_eq!(way.links.lock().await.len(), 1);
+}
+
+#[tokio::test]
+async fn what_one_client_does_not_read_holds_back_no_other() {
+    let agent = Agent::start().await;
+    let way = way("one", "n2", agent.peer);
+    for _ in 0..2 {
+        let _unread = soon(way.connect(HttpVersion::Http1)).await.unwrap();
+        let (mut flooding, _) = soon(agent.app.accept()).await.unwrap();
+        let mut sent = 0_u64;
+        let filling = async {
+            while let Ok(more) = flooding.write(&[7; 64 * 1024]).await {
+                sent += more as u64;
+            }
+        };
+        // Until nothing more goes in for a while.
+        let _ = tokio::time::timeout(Duration::from_millis(300), filling).await;
+        assert!(sent > 0);
+        let mut other = soon(way.connect(HttpVersion::Http1)).await.unwrap();
+        let (mut answering, _) = soon(agent.app.accept()).await.unwrap();
+        other.write_all(&[1; 100_000]).await.unwrap();
+        soon(answering.read_exact(&mut [0; 100_000])).await.unwrap();
+        answering.write_all(b"answer").await.unwrap();
+        soon(other.read_exact(&mut [0; 6])).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn an_agent_that_stops_and_comes_back_is_connected_to_anew() {
+    let agent = Agent::start().await;
+    let way = way("one", "n2", agent.peer);
+    let mut owed = soon(way.connect(HttpVersion::Http1)).await.unwrap();
+    owed.write_all(b"question").await.unwrap();
+    let (mut answering, _) = soon(agent.app.accept()).await.unwrap();
+    soon(answering.read_exact(&mut [0; 8])).await.unwrap();
+    agent.stop.send_replace(true);
+    answering.write_all(b"answer").await.unwrap();
+    soon(owed.read_exact(&mut [0; 6])).await.unwrap();
+    let peer = agent.peer;
+    drop((agent, answering));
+    assert!(soon(way.connect(HttpVersion::Http1)).await.is_err());
+
+    let (app, relay, stop) = app().await;
+    let relay = Arc::into_inner(relay).unwrap();
+    let back = Agent::listen(peer, app, relay, stop);
+    let mut stream = soon(way.connect(HttpVersion::Http1)).await.unwrap();
+    stream.write_all(b"again").await.unwrap();
+    let (mut accepted, _) = soon(back.app.accept()).await.unwrap();
+    soon(accepted.read_exact(&mut [0; 5])).await.unwrap();
+}

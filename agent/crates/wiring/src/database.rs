@@ -1,0 +1,237 @@
+//! Connects database replication to membership, the peer port, the replicated store and the proxy.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use basic_balancer::{EndpointId, GateFuture, Proxy, WriteGate, WritePermit};
+use basic_membership::{Cluster, MemberState};
+use basic_sql::{Database, ID_STRIDE, Member, Membership, Permit, Stream};
+use basic_sync::net::Handle;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tracing::debug;
+
+use super::{peers, readiness};
+use basic_agent_config::{Config, DatabaseUrl, Topology, Writes};
+use basic_agent_control::records::{RecordError, Records, System};
+use basic_agent_peer::{Connector, Incoming, Protocol};
+
+/// The key of the record that holds [`basic_sql::Remembered`].
+const WRITER: &str = "writer";
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a starting proxy waits to learn which nodes serve.
+const FIRST_STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The settings of replication; `None` without `[database] url`.
+pub fn settings(config: &Config, node: &str) -> Option<basic_sql::Config> {
+    let database = &config.database;
+    Some(basic_sql::Config {
+        node: node.to_owned(),
+        url: database
+            .url
+            .as_ref()?
+            .parsed()
+            .with_password_file(database.password_file.clone()),
+        install_url: database.install_url.as_ref().map(DatabaseUrl::parsed),
+        shared: database.topology == Topology::Shared,
+        exclude: database.exclude.clone(),
+        writes_anywhere: database.writes == Writes::Anywhere,
+        require_majority: database.require_majority,
+        id_stride: database.id_stride,
+        apply_wait: database.apply_wait,
+        tombstone_age: config.replication.tombstone_age,
+        directory: config.node.data_dir.join("database"),
+    })
+}
+
+/// Returns the handle, and the task to spawn once the other members have been discovered.
+pub fn open(
+    settings: basic_sql::Config,
+    connector: Connector,
+    incoming: mpsc::Receiver<Incoming>,
+    cluster: Cluster,
+    replica: Handle,
+    records: Records,
+) -> (Database, impl Future<Output = ()> + Send) {
+    let connect: basic_sql::Connect = Box::new(move |node, address| {
+        let connector = connector.clone();
+        Box::pin(async move {
+            let stream = peers::connect_to(&connector, &node, address, Protocol::Database).await?;
+            Ok(Box::new(stream) as Box<dyn Stream>)
+        })
+    });
+    let (database, replicating) = Database::new(settings, connect);
+    let handle = database.clone();
+    let task = async move {
+        tokio::select! {
+            // The members must be known before the database decides whether it is alone.
+            biased;
+            () = follow_members(&database, &cluster, &records) => {}
+            () = keep_records(&database, &cluster, &replica, &records) => {}
+            () = serve(&database, incoming) => {}
+            () = replicating => {}
+        }
+    };
+    (handle, task)
+}
+
+/// Sends the proxy's writes through the database, unless all nodes share it.
+pub async fn gate(proxy: Proxy, database: Option<&Database>, config: &Config) -> Proxy {
+    let Some(database) = database.filter(|_| config.database.topology == Topology::PerNode) else {
+        return proxy;
+    };
+    let known =
+        |nodes: &Option<BTreeSet<String>>| nodes.as_ref().is_some_and(|nodes| !nodes.is_empty());
+    let _ = timeout(FIRST_STATUS_TIMEOUT, database.serving().wait_for(known)).await;
+    proxy.with_write_gate(Arc::new(Gate(database.clone())))
+}
+
+async fn serve(database: &Database, mut incoming: mpsc::Receiver<Incoming>) {
+    let mut connections = JoinSet::new();
+    while let Some(Incoming { stream, .. }) = incoming.recv().await {
+        while connections.try_join_next().is_some() {}
+        connections.spawn(database.clone().serve(Box::new(stream)));
+    }
+}
+
+async fn follow_members(database: &Database, cluster: &Cluster, records: &Records) {
+    let (mut members, mut stored) = (cluster.watch(), records.changes(System::Database));
+    loop {
+        database.set_membership(membership(cluster, records));
+        tokio::select! {
+            Ok(()) = members.changed() => {}
+            () = stored.changed() => {}
+            // The roster has no signal.
+            () = sleep(Duration::from_secs(1)) => {}
+        }
+    }
+}
+
+/// Stores this node's id offset and, on the writer, what the cluster must remember.
+async fn keep_records(database: &Database, cluster: &Cluster, replica: &Handle, records: &Records) {
+    readiness::caught_up(cluster, replica).await;
+    let own = cluster.identity().id.to_string();
+    loop {
+        let stored = async {
+            if let Some(offset) = database.id_offset()
+                && holder(records, offset).as_ref() != Some(&own)
+                && membership(cluster, records).id_offset == Some(offset)
+            {
+                records
+                    .put(System::Database, &offset_key(offset), &own)
+                    .await?;
+            }
+            if let Some(current) = database.remembered()
+                && records.get(System::Database, WRITER)?.as_ref() != Some(&current)
+            {
+                records.put(System::Database, WRITER, &current).await?;
+            }
+            Ok::<_, RecordError>(())
+        };
+        // A failing store has findings of its own.
+        if let Err(error) = stored.await {
+            debug!(%error, "cannot store the database records");
+        }
+        sleep(REFRESH_INTERVAL).await;
+    }
+}
+
+fn membership(cluster: &Cluster, records: &Records) -> Membership {
+    let (members, own) = (cluster.members(), cluster.identity().id.as_str());
+    // The roster also has the members that gossip has forgotten.
+    let mut known: BTreeMap<_, _> = cluster
+        .roster()
+        .iter()
+        .map(|entry| (entry.id.to_string(), (entry.peer, entry.last_state, false)))
+        .collect();
+    known.extend(members.iter().map(|member| {
+        (
+            member.id.to_string(),
+            (member.peer, member.state, member.state.is_running()),
+        )
+    }));
+    let others: BTreeMap<_, _> = known
+        .into_iter()
+        .filter(|(node, (_, state, _))| node != own && *state != MemberState::Removed)
+        .map(|(node, (address, state, live))| {
+            (
+                node,
+                Member {
+                    address,
+                    live,
+                    left: state == MemberState::Left,
+                },
+            )
+        })
+        .collect();
+    // Nodes that start together begin their search at different offsets. If two still take the
+    // same one, the store keeps one record and the other node moves on.
+    let mut offsets: Vec<_> = (1..=ID_STRIDE)
+        .map(|offset| (offset, holder(records, offset)))
+        .collect();
+    offsets
+        .rotate_left(others.keys().filter(|node| node.as_str() < own).count() % ID_STRIDE as usize);
+    offsets.retain(|(_, holder)| {
+        holder
+            .as_ref()
+            .is_none_or(|holder| !others.contains_key(holder))
+    });
+    let offset = offsets
+        .iter()
+        .min_by_key(|(_, holder)| (holder.as_deref() != Some(own), holder.is_some()));
+    let this = members.iter().find(|member| member.is_self);
+    Membership {
+        healthy: this.is_some_and(|this| this.metadata.app.healthy),
+        accepting: this.is_some_and(|this| this.state == MemberState::Active && this.weight() > 0),
+        id_offset: offset.map(|(offset, _)| *offset),
+        remembered: records.get(System::Database, WRITER).ok().flatten(),
+        others,
+    }
+}
+
+fn offset_key(offset: u32) -> String {
+    format!("id-offset-{offset}")
+}
+
+fn holder(records: &Records, offset: u32) -> Option<String> {
+    records
+        .get(System::Database, &offset_key(offset))
+        .ok()
+        .flatten()
+}
+
+#[derive(Debug)]
+struct Gate(Database);
+
+struct Admitted {
+    writer: Option<EndpointId>,
+    permit: Permit,
+}
+
+impl WriteGate for Gate {
+    fn admit(&self) -> GateFuture<'_, Result<Box<dyn WritePermit>, String>> {
+        Box::pin(async {
+            let permit = self
+                .0
+                .admit()
+                .await
+                .map_err(|error| format!("{error}; {}", error.next))?;
+            Ok(Box::new(Admitted {
+                writer: permit.writer().map(EndpointId::new),
+                permit,
+            }) as Box<dyn WritePermit>)
+        })
+    }
+}
+
+impl WritePermit for Admitted {
+    fn writer(&self) -> Option<&EndpointId> {
+        self.writer.as_ref()
+    }
+
+    fn replicated<'a>(&'a self, served_by: &'a EndpointId) -> GateFuture<'a, bool> {
+        Box::pin(self.permit.replicated(served_by.as_str()))
+    }
+}

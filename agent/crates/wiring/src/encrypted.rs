@@ -1,0 +1,236 @@
+//! An app that speaks TLS (`[app] url = "https://…"`).
+//!
+//! Only the agent beside it does: the proxies of other nodes come through that agent, as to any app that
+//! others do not reach by themselves (`relay.rs`). So the certificate matters to one machine alone, and in most
+//! cases nothing of it leaves that. Hence whom the agent believes that it is the app:
+//!
+//! - with `[app] tls_ca`, who has a certificate that is in that file or signed by one that is;
+//! - without one, whoever answers on this very host: nobody can get between, and such certificates are mostly made
+//!   out to the names that clients use, or by whoever set up the server;
+//! - anywhere else, who has a certificate that the system trusts.
+//!
+//! The handshake says what will be spoken inside: HTTP/1.1, or HTTP/2 for calls of gRPC, which an app has to agree
+//! to. A connection that ends without the farewell of TLS is told as broken, so that an answer cut short is not taken for a whole one.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use basic_balancer::{Connect, Connecting, HttpVersion, Stream, Target, Way};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{VerifierBuilderError, WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::{self, PemObject as _};
+use rustls::pki_types::{CertificateDer, InvalidDnsNameError, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use tokio_rustls::TlsConnector;
+
+use super::resolving::Addresses;
+use basic_agent_config::HostPort;
+use basic_agent_http::system_roots::{NoRoots, system_roots};
+use basic_agent_peer::configure;
+
+/// How long an app may leave unread what it is sent. The kernel cannot tell that from a host that is gone, which is
+/// why this is longer than another agent gets, who always reads.
+const UNREAD_MAX: Duration = Duration::from_secs(60);
+
+/// Why an app cannot be spoken with by TLS.
+#[derive(Debug, thiserror::Error)]
+pub enum EncryptedAppError {
+    /// The host is no name that a certificate could have.
+    #[error("[app] url: its host is no name that a certificate could have")]
+    Name(#[from] InvalidDnsNameError),
+    /// The app is elsewhere, and there is nothing to judge its certificate by.
+    #[error(
+        "[app] url is an https URL of another host; set [app] tls_ca, or let the system trust its certificate"
+    )]
+    NoRoots(#[from] NoRoots),
+    /// The file with certificates.
+    #[error("[app] tls_ca: {} cannot be read, or holds no certificate", path.display())]
+    File {
+        /// Which.
+        path: PathBuf,
+        /// Why.
+        source: pem::Error,
+    },
+    /// What the certificates in the file are judged with.
+    #[error("[app] tls_ca: {0}")]
+    Verifier(#[from] VerifierBuilderError),
+    /// The TLS library.
+    #[error("[app] url: TLS cannot be set up")]
+    Setup(#[from] rustls::Error),
+}
+
+/// The app beside this agent, by TLS.
+struct EncryptedApp {
+    addresses: Arc<Addresses>,
+    /// Its certificate is not verified, which is safe only on loopback.
+    unverified: bool,
+    name: ServerName<'static>,
+    http1: TlsConnector,
+    http2: TlsConnector,
+}
+
+/// The way to the app that is called `host` and was found at `addresses`.
+///
+/// # Errors
+/// [`EncryptedAppError`].
+pub(super) fn target(
+    host: &HostPort,
+    addresses: Arc<Addresses>,
+    tls_ca: Option<&Path>,
+) -> Result<Target, EncryptedAppError> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        .with_safe_default_protocol_versions()?;
+    let by = match tls_ca {
+        None if addresses.is_loopback() => Some(By::Host),
+        None => None,
+        Some(file) => Some(listed(file, &provider)?),
+    };
+    let unverified = matches!(by, Some(By::Host));
+    let builder = match by {
+        None => builder.with_root_certificates(system_roots()?),
+        Some(by) => builder
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(Believed { provider, by })),
+    };
+    let config = builder.with_no_client_auth();
+    let speaking = |version: HttpVersion| {
+        let mut config = config.clone();
+        config.alpn_protocols = vec![version.alpn().into()];
+        TlsConnector::from(Arc::new(config))
+    };
+    let app = EncryptedApp {
+        addresses,
+        unverified,
+        name: ServerName::try_from(host.host().to_owned())?,
+        http1: speaking(HttpVersion::Http1),
+        http2: speaking(HttpVersion::Http2),
+    };
+    let way = Way::new(format!("https://{host}"), Arc::new(app));
+    Ok(Target::Via(way.with_host(host.to_string())))
+}
+
+fn listed(file: &Path, provider: &Arc<CryptoProvider>) -> Result<By, EncryptedAppError> {
+    let unusable = |source| EncryptedAppError::File {
+        path: file.to_owned(),
+        source,
+    };
+    let found = CertificateDer::pem_file_iter(file).map_err(unusable)?;
+    let listed: Vec<_> = found.collect::<Result<_, _>>().map_err(unusable)?;
+    if listed.is_empty() {
+        return Err(unusable(pem::Error::NoItemsFound));
+    }
+    let mut roots = RootCertStore::empty();
+    for certificate in &listed {
+        roots.add(certificate.clone())?;
+    }
+    let signed = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(provider));
+    Ok(By::Listed(listed, signed.build()?))
+}
+
+impl Connect for EncryptedApp {
+    fn connect(&self, version: HttpVersion) -> Connecting<'_> {
+        Box::pin(async move {
+            let stream = self.addresses.open().await?;
+            if self.unverified && !stream.peer_addr()?.ip().is_loopback() {
+                return Err(io::Error::other(
+                    "the app has moved to another host; set [app] tls_ca",
+                ));
+            }
+            configure(&stream, UNREAD_MAX)?;
+            let connector = match version {
+                HttpVersion::Http1 => &self.http1,
+                HttpVersion::Http2 => &self.http2,
+            };
+            let shaken = connector.connect(self.name.clone(), stream).await;
+            let stream = shaken.map_err(|error| {
+                let said = explain(&error);
+                io::Error::new(error.kind(), said)
+            })?;
+            let agreed = stream.get_ref().1.alpn_protocol();
+            if version == HttpVersion::Http2 && agreed != Some(version.alpn().as_bytes()) {
+                return Err(io::Error::other("the app speaks no HTTP/2 by TLS"));
+            }
+            Ok(Box::new(stream) as Box<dyn Stream>)
+        })
+    }
+}
+
+fn explain(error: &io::Error) -> String {
+    // rustls has no variant for this and passes on the name of webpki's.
+    if error.to_string().contains("UnsupportedCertVersion") {
+        return "the app's certificate is X.509 v1; reissue it as v3, with a subjectAltName"
+            .to_owned();
+    }
+    format!("the app does not agree on TLS: {error}")
+}
+
+/// Who is believed to be the app. That it holds the key of what it shows is checked in any case.
+#[derive(Debug)]
+struct Believed {
+    provider: Arc<CryptoProvider>,
+    by: By,
+}
+
+#[derive(Debug)]
+enum By {
+    /// It answers on this host.
+    Host,
+    /// It shows one of these, made out to its name; what they have signed is for the other.
+    Listed(Vec<CertificateDer<'static>>, Arc<WebPkiServerVerifier>),
+}
+
+impl ServerCertVerifier for Believed {
+    fn verify_server_cert(
+        &self,
+        shown: &CertificateDer<'_>,
+        between: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        status: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        match &self.by {
+            By::Host => Ok(ServerCertVerified::assertion()),
+            // Many servers have one that they signed themselves and that calls itself an authority, as `openssl req
+            // -x509` makes them. The other takes no authority for a server.
+            By::Listed(listed, _) if listed.contains(shown) => {
+                verify_server_name(&ParsedCertificate::try_from(shown)?, name)?;
+                Ok(ServerCertVerified::assertion())
+            }
+            By::Listed(_, signed) => signed.verify_server_cert(shown, between, name, status, now),
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        let algorithms = &self.provider.signature_verification_algorithms;
+        verify_tls12_signature(message, certificate, signed, algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        let algorithms = &self.provider.signature_verification_algorithms;
+        verify_tls13_signature(message, certificate, signed, algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.provider
+            .signature_verification_algorithms
+            .supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,58 @@
+//! What the probe of the app finds becomes metadata: every node's proxy learns it.
+
+use std::time::Duration;
+
+pub use basic_agent_api_types::millis;
+use basic_balancer::probe::AppHealth;
+use basic_membership::{AnnouncedState, Cluster};
+use basic_sync::net::Handle;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+/// How often to look for changes that send no notification.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Announces the health of the app as it changes.
+pub async fn announce(cluster: Cluster, mut health: watch::Receiver<AppHealth>) {
+    loop {
+        let found = health.borrow_and_update().clone();
+        let reason = found.last_error.as_deref().filter(|_| !found.is_healthy());
+        let since_ms = millis(found.since);
+        let announced = cluster.set_metadata(|metadata| {
+            metadata
+                .app
+                .set_health(found.is_healthy(), since_ms, reason);
+        });
+        if let Err(error) = announced.await {
+            warn!(%error, "the health of the app could not be announced");
+        }
+        // The probe only signals a new verdict, but the cause can change under the same one.
+        loop {
+            match timeout(POLL_INTERVAL, health.changed()).await {
+                Ok(Err(_)) => std::future::pending().await,
+                Err(_) if found.is_healthy() || health.borrow().last_error == found.last_error => {}
+                _ => break,
+            }
+        }
+    }
+}
+
+/// Announces whether this node refuses writes, for `status` on the other nodes.
+pub async fn announce_writes(cluster: Cluster, replica: Handle) {
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let disk = replica.disk();
+        let refused =
+            disk.stuck.is_some() || disk.failure.is_some() || replica.writes_refused().is_some();
+        let known = cluster.metadata();
+        if known.announced == AnnouncedState::Active
+            && refused != known.writes_refused
+            && let Err(error) = cluster
+                .set_metadata(|metadata| metadata.writes_refused = refused)
+                .await
+        {
+            warn!(%error, "could not announce whether this node accepts writes");
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Whether the id by which a node is to join is that of another that lives.
+//!
+//! Who connects by [`Protocol::Join`] has the id in its certificate, so that the connection is the whole question. The
+//! answer is one JSON value: where the member with this id has its peer port, or `null` where none of that id lives.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use basic_membership::{Cluster, NodeId};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use basic_agent_peer::{Connector, Incoming, PeerName, PeerStream, Protocol};
+
+/// Longest answer that is read, in bytes.
+const ANSWER_MAX: u64 = 256;
+/// Time for an answer to be given, and to be taken.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+/// Answers whoever asks, for as long as connections come.
+pub async fn answer(mut incoming: mpsc::Receiver<Incoming>, cluster: Cluster) {
+    while let Some(Incoming { stream, peer, .. }) = incoming.recv().await {
+        // One after the other: an answer fits into the kernel's buffer. Who does not take it has hung up.
+        let _ = timeout(PATIENCE, tell(stream, living(&peer, &cluster))).await;
+    }
+}
+
+/// Asks the agent at `address` where the node lives that has the id of this connector.
+///
+/// # Errors
+/// It gives no answer: it cannot be reached, say, or is of a version that knows of no such question.
+pub async fn ask(connector: &Connector, address: SocketAddr) -> io::Result<Option<SocketAddr>> {
+    let connected = connector.connect(address, Protocol::Join).await;
+    let (stream, _) = connected.map_err(io::Error::other)?;
+    let mut answer = Vec::new();
+    let mut stream = stream.take(ANSWER_MAX);
+    timeout(PATIENCE, stream.read_to_end(&mut answer)).await??;
+    Ok(serde_json::from_slice(&answer)?)
+}
+
+fn living(name: &PeerName, cluster: &Cluster) -> Option<SocketAddr> {
+    let id: NodeId = name.as_str().parse().ok()?;
+    let members = cluster.members();
+    let member = members.find(&id).filter(|member| member.is_present());
+    member.map(|member| member.peer)
+}
+
+async fn tell(mut stream: PeerStream, living: Option<SocketAddr>) -> io::Result<()> {
+    stream.write_all(&serde_json::to_vec(&living)?).await?;
+    stream.shutdown().await
+}

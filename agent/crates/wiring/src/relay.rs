@@ -1,0 +1,259 @@
+//! Requests for the app beside this agent that come from the proxies of other nodes.
+//!
+//! They reach an app that only its own host does. A peer opens a stream (`tunnel.rs`)
+//! for each connection that it needs. This agent connects to its own app, never to anything that a
+//! peer names, says whether the app has accepted, and from then on carries bytes both ways
+//! ([`Relay`]). An end in one direction is passed on as one; what breaks ends otherwise, so that
+//! the other side does not take it for an end. What one client does not read holds back no other.
+//!
+//! Connections of peers are bounded by the peer port ([`Limits`](basic_agent_peer::Limits)), their
+//! streams in all here, their memory by a buffer for each direction and by the windows of the
+//! streams, and their idleness here. What fails is told to the proxy that asks.
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use basic_balancer::{HttpVersion, Stream, Target};
+use bytes::Bytes;
+use h2::RecvStream;
+use h2::server::SendResponse;
+use http::{HeaderValue, Request, Response, StatusCode};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::tunnel::{self, Tunnel};
+use basic_agent_peer::Incoming;
+
+/// The field that says why there is no connection to the app.
+pub(super) const REASON: &str = "reason";
+/// Its length at most.
+const REASON_BYTES_MAX: usize = 255;
+/// Connections to the app at once, for all peers.
+const CONNECTIONS_MAX: usize = 2048;
+/// What is carried at once in one direction: as much as a record of TLS holds.
+const CHUNK: usize = 16 * 1024;
+/// How long nothing may move in either direction: longer than any proxy waits for anything.
+const IDLE_MAX: Duration = Duration::from_secs(2 * 3600);
+/// The same where the agent stops and the app owes no answer.
+const IDLE_MAX_STOPPING: Duration = Duration::from_millis(500);
+/// How long a peer may take for its first words.
+const GREETING_MAX: Duration = Duration::from_secs(5);
+
+/// The app beside this agent, for the proxies of other nodes.
+pub struct Relay {
+    app: Target,
+    connect_max: Duration,
+    places: Arc<Semaphore>,
+    stopping: watch::Receiver<bool>,
+}
+
+impl Relay {
+    /// Relays to `app`, which gets `connect_max` to accept, until `stopping` is true and
+    /// nothing is under way any more.
+    pub fn new(app: Target, connect_max: Duration, stopping: watch::Receiver<bool>) -> Self {
+        Self {
+            app,
+            connect_max,
+            places: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            stopping,
+        }
+    }
+
+    /// Serves the peers that ask for the app.
+    pub async fn serve(self, mut incoming: mpsc::Receiver<Incoming>) {
+        let mut stopping = self.stopping.clone();
+        let relay = Arc::new(self);
+        let mut peers = JoinSet::new();
+        loop {
+            let is_stopping = *stopping.borrow_and_update();
+            if is_stopping && peers.is_empty() {
+                return;
+            }
+            tokio::select! {
+                accepted = incoming.recv() => {
+                    let Some(Incoming { stream, .. }) = accepted else { return };
+                    peers.spawn(Arc::clone(&relay).serve_peer(stream));
+                }
+                Some(_) = peers.join_next() => {}
+                Ok(()) = stopping.changed() => {}
+            }
+        }
+    }
+
+    /// Serves one peer, until its connection ends; or, where the agent stops, its streams.
+    async fn serve_peer(self: Arc<Self>, stream: impl Stream) {
+        let greeted = timeout(GREETING_MAX, tunnel::accept(stream)).await;
+        let Ok(Ok(mut connection)) = greeted else {
+            return;
+        };
+        let mut stopping = self.stopping.clone();
+        let mut streams = JoinSet::new();
+        loop {
+            let is_stopping = *stopping.borrow_and_update();
+            if is_stopping {
+                connection.graceful_shutdown();
+            }
+            tokio::select! {
+                asked = connection.accept() => match asked {
+                    Some(Ok((request, answer))) => {
+                        streams.spawn(Arc::clone(&self).relay(request, answer));
+                    }
+                    Some(Err(_)) | None => return,
+                },
+                Some(_) = streams.join_next() => {}
+                // A frozen peer never confirms the shutdown.
+                () = sleep(GREETING_MAX), if is_stopping && streams.is_empty() => return,
+                Ok(()) = stopping.changed() => {}
+            }
+        }
+    }
+
+    async fn relay(self: Arc<Self>, request: Request<RecvStream>, mut answer: SendResponse<Bytes>) {
+        let version = tunnel::version_of(&request);
+        let connected = match Arc::clone(&self.places).try_acquire_owned() {
+            Ok(place) => match self.connect(version).await {
+                Ok(app) => Ok((app, place)),
+                Err(reason) => Err((StatusCode::BAD_GATEWAY, reason)),
+            },
+            Err(_) => {
+                let reason = format!("{CONNECTIONS_MAX} connections to it are open");
+                Err((StatusCode::SERVICE_UNAVAILABLE, reason))
+            }
+        };
+        let (app, place) = match connected {
+            Ok(connected) => connected,
+            Err((status, reason)) => {
+                // The peer may have gone, here and below.
+                let _ = answer.send_response(refusal(status, &reason), true);
+                return;
+            }
+        };
+        if let Ok(to_peer) = answer.send_response(Response::new(()), false) {
+            self.carry(Tunnel::new(to_peer, request.into_body(), place), app)
+                .await;
+        }
+    }
+
+    async fn connect(&self, version: HttpVersion) -> Result<Box<dyn Stream>, String> {
+        let limit = self.connect_max;
+        match timeout(limit, self.app.connect(version)).await {
+            Ok(connected) => connected.map_err(|error| error.to_string()),
+            Err(_) => Err(format!("no connection within {limit:?}")),
+        }
+    }
+
+    /// Carries bytes both ways, until both sides have ended, one breaks, or nothing moves for
+    /// too long.
+    async fn carry(&self, peer: impl Stream, app: Box<dyn Stream>) {
+        let traffic = Traffic::default();
+        let (from_peer, to_peer) = split(peer);
+        let (from_app, to_app) = split(app);
+        let requests = carry_requests(from_peer, to_app, &traffic);
+        let answers = carry_answers(from_app, to_peer, &traffic);
+        let mut both = pin!(async { tokio::try_join!(requests, answers) });
+        let mut stopping = self.stopping.clone();
+        loop {
+            let is_stopping = *stopping.borrow_and_update();
+            let idle_max = if is_stopping {
+                IDLE_MAX_STOPPING
+            } else {
+                IDLE_MAX
+            };
+            tokio::select! {
+                _ = &mut both => return,
+                () = sleep(idle_max) => {
+                    let has_moved = traffic.has_moved.swap(false, Ordering::Relaxed);
+                    let is_awaited = is_stopping && traffic.is_under_way();
+                    if !has_moved && !is_awaited {
+                        return;
+                    }
+                }
+                Ok(()) = stopping.changed() => {}
+            }
+        }
+    }
+}
+
+/// What passes through one connection.
+#[derive(Default)]
+struct Traffic {
+    /// Something has, since somebody looked.
+    has_moved: AtomicBool,
+    /// The peer has sent something, and the app nothing since.
+    is_asked: AtomicBool,
+    /// The app has sent something that the peer has not taken yet.
+    is_answering: AtomicBool,
+}
+
+impl Traffic {
+    fn is_under_way(&self) -> bool {
+        self.is_asked.load(Ordering::Relaxed) || self.is_answering.load(Ordering::Relaxed)
+    }
+}
+
+/// An app that takes no more of a request may have answered it. What still comes is then let go, because a
+/// connection that closes with unread bytes takes the answer with it.
+async fn carry_requests(
+    mut peer: impl AsyncRead + Unpin,
+    mut app: impl AsyncWrite + Unpin,
+    traffic: &Traffic,
+) -> io::Result<()> {
+    let mut buffer = vec![0; CHUNK];
+    let mut is_taken = true;
+    loop {
+        let length = peer.read(&mut buffer).await?;
+        if length == 0 {
+            // An app that has closed already needs no end.
+            let _ = app.shutdown().await;
+            return Ok(());
+        }
+        traffic.is_asked.store(true, Ordering::Relaxed);
+        let passing = async {
+            app.write_all(&buffer[..length]).await?;
+            app.flush().await
+        };
+        is_taken = is_taken && passing.await.is_ok();
+        traffic.has_moved.store(true, Ordering::Relaxed);
+    }
+}
+
+async fn carry_answers(
+    mut app: impl AsyncRead + Unpin,
+    mut peer: impl AsyncWrite + Unpin,
+    traffic: &Traffic,
+) -> io::Result<()> {
+    let mut buffer = vec![0; CHUNK];
+    loop {
+        let length = app.read(&mut buffer).await?;
+        if length == 0 {
+            return peer.shutdown().await;
+        }
+        traffic.is_answering.store(true, Ordering::Relaxed);
+        traffic.is_asked.store(false, Ordering::Relaxed);
+        peer.write_all(&buffer[..length]).await?;
+        peer.flush().await?;
+        traffic.is_answering.store(false, Ordering::Relaxed);
+        traffic.has_moved.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Says that there is no connection to the app. The reason is for people, and has only characters
+/// that can be shown.
+fn refusal(status: StatusCode, reason: &str) -> Response<()> {
+    let shown = reason.replace(char::is_control, " ");
+    let length = shown.floor_char_boundary(REASON_BYTES_MAX);
+    let mut refusal = Response::new(());
+    *refusal.status_mut() = status;
+    if let Ok(reason) = HeaderValue::from_bytes(&shown.as_bytes()[..length]) {
+        refusal.headers_mut().insert(REASON, reason);
+    }
+    refusal
+}
+
+#[cfg(test)]
+pub(super) mod tests;

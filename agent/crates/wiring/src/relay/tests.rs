@@ -1,0 +1,137 @@
+use std::net::Ipv4Addr;
+
+use tokio::io::duplex;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
+
+use super::super::behind::ask;
+use super::*;
+
+const PATIENCE: Duration = Duration::from_secs(20);
+
+pub async fn soon<T>(future: impl Future<Output = T>) -> T {
+    timeout(PATIENCE, future).await.expect("it happens in time")
+}
+
+/// An app that is a listener, and its relay, told to stop by the sender.
+pub async fn app() -> (TcpListener, Arc<Relay>, watch::Sender<bool>) {
+    let app = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let (stop, stopping) = watch::channel(false);
+    let target = app.local_addr().unwrap().into();
+    let relay = Arc::new(Relay::new(target, PATIENCE, stopping));
+    (app, relay, stop)
+}
+
+/// A peer's only stream, if the app accepts, and the task that serves the peer.
+async fn asked(relay: Arc<Relay>) -> (io::Result<Tunnel>, JoinHandle<()>) {
+    let (near, far) = duplex(1024);
+    let task = tokio::spawn(relay.serve_peer(far));
+    let (sender, connection) = soon(tunnel::open(near)).await.unwrap();
+    tokio::spawn(connection);
+    let place = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+    (soon(ask(HttpVersion::Http1, sender, place)).await, task)
+}
+
+/// The same where the app accepts, with the app's end.
+async fn relayed(app: &TcpListener, relay: Arc<Relay>) -> (Tunnel, TcpStream, JoinHandle<()>) {
+    let (tunnel, task) = asked(relay).await;
+    let (accepted, _) = soon(app.accept()).await.unwrap();
+    (tunnel.unwrap(), accepted, task)
+}
+
+#[tokio::test]
+async fn an_end_in_one_direction_leaves_the_other_open() {
+    let (app, relay, _stop) = app().await;
+    let (mut peer, mut app, task) = relayed(&app, relay).await;
+    peer.write_all(b"question").await.unwrap();
+    peer.shutdown().await.unwrap();
+    let mut question = String::new();
+    soon(app.read_to_string(&mut question)).await.unwrap();
+    assert_eq!(question, "question");
+    app.write_all(b"answer").await.unwrap();
+    drop(app);
+    let mut answer = String::new();
+    soon(peer.read_to_string(&mut answer)).await.unwrap();
+    assert_eq!(answer, "answer");
+    drop(peer);
+    soon(task).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_app_that_answers_early_is_heard_though_the_request_goes_on() {
+    let (app, relay, _stop) = app().await;
+    let (mut peer, mut app, _task) = relayed(&app, relay).await;
+    peer.write_all(b"a").await.unwrap();
+    app.write_all(b"too large").await.unwrap();
+    app.shutdown().await.unwrap();
+    // Closed with bytes that nobody has read: what comes now is answered with a reset.
+    drop(app);
+    peer.write_all(&[b'x'; 100_000]).await.unwrap();
+    peer.shutdown().await.unwrap();
+    let mut answer = String::new();
+    soon(peer.read_to_string(&mut answer)).await.unwrap();
+    assert_eq!(answer, "too large");
+}
+
+#[tokio::test]
+async fn an_app_that_does_not_accept_is_told_with_its_reason() {
+    let (app, relay, _stop) = app().await;
+    drop(app);
+    let error = asked(relay).await.0.err().unwrap();
+    assert!(error.to_string().contains("refused"), "{error}");
+    assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+}
+
+#[tokio::test]
+async fn an_app_that_breaks_off_has_not_ended() {
+    let (app, relay, _stop) = app().await;
+    let (mut peer, mut app, _task) = relayed(&app, relay).await;
+    peer.write_all(b"question").await.unwrap();
+    soon(app.read_exact(&mut [0; 4])).await.unwrap();
+    app.write_all(b"ans").await.unwrap();
+    soon(peer.read_exact(&mut [0; 3])).await.unwrap();
+    // With bytes that it has not read, the kernel tells the relay that it broke off.
+    drop(app);
+    let more = soon(peer.read(&mut [0; 1])).await;
+    assert_eq!(more.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+}
+
+#[tokio::test]
+async fn beyond_the_bound_a_connection_is_refused_and_the_others_go_on() {
+    let (app, relay, _stop) = app().await;
+    let (mut peer, mut served, _task) = relayed(&app, Arc::clone(&relay)).await;
+    let all = u32::try_from(relay.places.available_permits()).unwrap();
+    let taken = Arc::clone(&relay.places).try_acquire_many_owned(all);
+    let error = asked(Arc::clone(&relay)).await.0.err().unwrap();
+    assert!(error.to_string().contains("are open"), "{error}");
+    // The app is well.
+    assert_eq!(error.kind(), io::ErrorKind::ResourceBusy);
+    peer.write_all(b"question").await.unwrap();
+    soon(served.read_exact(&mut [0; 8])).await.unwrap();
+    drop(taken);
+    assert!(asked(relay).await.0.is_ok());
+}
+
+#[test]
+fn a_reason_too_long_or_with_control_characters_is_made_fit() {
+    let reason = format!("a\u{1b}[2J\n{}", "é".repeat(200));
+    let refusal = refusal(StatusCode::BAD_GATEWAY, &reason);
+    let told = refusal.headers()[REASON].as_bytes();
+    let told = std::str::from_utf8(told).unwrap();
+    assert!(told.starts_with("a [2J é") && told.len() <= 255, "{told}");
+}
+
+#[tokio::test]
+async fn stopping_waits_for_an_answer_that_is_owed_and_for_nothing_else() {
+    let (app, relay, stop) = app().await;
+    let (_idle, _idle_app, idle_task) = relayed(&app, Arc::clone(&relay)).await;
+    let (mut peer, mut busy, busy_task) = relayed(&app, relay).await;
+    peer.write_all(b"question").await.unwrap();
+    soon(busy.read_exact(&mut [0; 8])).await.unwrap();
+    stop.send_replace(true);
+    soon(idle_task).await.unwrap();
+    assert!(!busy_task.is_finished());
+    busy.write_all(b"answer").await.unwrap();
+    soon(peer.read_exact(&mut [0; 6])).await.unwrap();
+    soon(busy_task).await.unwrap();
+}

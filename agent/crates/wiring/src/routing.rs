@@ -1,0 +1,188 @@
+//! Members become endpoints of the balancer and peers of replication.
+//!
+//! Who takes requests: nodes that are active and whose app is healthy; doubt about a
+//! node takes nothing from it. A node that is draining, unreachable or unhealthy is used
+//! when nothing else is left. One that is catching up never is, because it would answer
+//! with old data, nor is one that an operator took out. One that was away without a restart
+//! is a last resort until it has caught up (`routing/returns.rs`).
+//!
+//! Who replicates: everyone who is or may soon be there again, and a removed node for as
+//! long as it lives, so that it learns of its removal.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use basic_balancer::{Admission, Balancer, Endpoint, EndpointId, Refusal};
+use basic_membership::{AnnouncedState, Cluster, Member, MemberState, Members};
+use basic_sql::Database;
+use basic_sync::model::PeerId;
+use basic_sync::net::{Handle, Peer};
+
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use self::returns::Returns;
+use super::servers;
+use super::targets::Targets;
+use basic_agent_control::servers::Registry;
+
+mod returns;
+
+/// How often one that was away is looked at until it has caught up.
+const LOOK: Duration = Duration::from_millis(50);
+
+/// Keeps the balancer's endpoints in step with the members and with the servers without an agent.
+pub async fn feed_balancer(
+    cluster: Cluster,
+    registry: Registry,
+    balancer: Balancer,
+    replica: Handle,
+    targets: Targets,
+) {
+    feed_serving(cluster, registry, balancer, replica, targets, None).await;
+}
+
+/// Like [`feed_balancer`], and refuses the nodes whose database is not current.
+pub async fn feed_serving(
+    cluster: Cluster,
+    registry: Registry,
+    balancer: Balancer,
+    replica: Handle,
+    mut targets: Targets,
+    database: Option<Database>,
+) {
+    let mut serving = database
+        .as_ref()
+        .map_or_else(|| watch::channel(None).1, Database::serving);
+    let mut changes = cluster.watch();
+    let replicated = replica.status();
+    let mut returns = Returns::default();
+    let mut registered = registry.watch();
+    loop {
+        let members = changes.borrow_and_update().clone();
+        let known = registered.borrow_and_update().clone();
+        let status = replicated.borrow().clone();
+        returns.look(Instant::now(), members.iter().as_slice(), &*status);
+        let endpoints = members.iter().filter_map(|member| {
+            let mut admission = admission(member)?;
+            if admission == Admission::Accepting && returns.is_behind(member) {
+                admission = Admission::Refusing(Refusal::Returning);
+            }
+            Some(Endpoint {
+                id: EndpointId::new(member.id.as_str()),
+                target: targets.of(member)?,
+                weight: member.weight(),
+                local: member.is_self,
+                near: is_near(&member.metadata.labels, members.iter().as_slice()),
+                admission,
+            })
+        });
+        let mut endpoints: Vec<Endpoint> = endpoints.collect();
+        endpoints.extend(servers::endpoints(
+            &known,
+            &members,
+            &registry,
+            &mut targets,
+        ));
+        if let Some(serving) = &*serving.borrow_and_update() {
+            for endpoint in &mut endpoints {
+                if !serving.contains(endpoint.id.as_str())
+                    && endpoint.admission != Admission::Refusing(Refusal::Administrative)
+                {
+                    endpoint.admission = Admission::Refusing(Refusal::CatchingUp);
+                }
+            }
+        }
+        balancer.set_endpoints(endpoints);
+        targets.forget_all_but(&members, &known);
+        tokio::select! {
+            changed = changes.changed() => if changed.is_err() {
+                // Gossip has stopped; the last endpoints stay.
+                std::future::pending::<()>().await;
+            },
+            Ok(()) = registered.changed() => {}
+            Ok(()) = serving.changed() => {}
+            () = targets.resolved() => {}
+            () = sleep(LOOK), if returns.is_waiting() => {}
+        }
+    }
+}
+
+/// Keeps the peers of replication in step with the members.
+pub async fn feed_replication(cluster: Cluster, replica: Handle) {
+    let mut changes = cluster.watch();
+    loop {
+        let peers = replication_peers(&changes.borrow_and_update());
+        replica.set_peers(peers).await;
+        if changes.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// Everyone to replicate with.
+fn replication_peers(members: &Members) -> Vec<Peer> {
+    let gone = |member: &Member| match member.state {
+        MemberState::Left => true,
+        MemberState::Removed => !member.live,
+        _ => false,
+    };
+    let others = members
+        .iter()
+        .filter(|member| !member.is_self && !gone(member));
+    others
+        .map(|member| Peer {
+            id: PeerId::new(member.id.as_str()),
+            address: member.peer,
+        })
+        .collect()
+}
+
+/// Whether these are the labels of something in this node's own zone, which the label `zone` names.
+pub(super) fn is_near(labels: &BTreeMap<String, String>, members: &[Member]) -> bool {
+    let own = members.iter().find(|member| member.is_self);
+    let own_zone = own.and_then(|own| own.metadata.labels.get("zone"));
+    own_zone.is_some() && labels.get("zone") == own_zone
+}
+
+/// Whether a member takes requests; `None` where it is not to be listed at all.
+fn admission(member: &Member) -> Option<Admission> {
+    let announced = member.metadata.announced;
+    Some(match member.state {
+        MemberState::Left | MemberState::Removed => return None,
+        MemberState::Maintenance => Admission::Refusing(Refusal::Administrative),
+        MemberState::Failed if member.directive.failed => {
+            Admission::Refusing(Refusal::Administrative)
+        }
+        MemberState::Failed => Admission::Refusing(Refusal::Unreachable),
+        MemberState::Joining | MemberState::CatchingUp => Admission::Refusing(Refusal::CatchingUp),
+        // It lives; what it announces shows through what an observer or an operator lays over it.
+        MemberState::Active
+        | MemberState::Suspect
+        | MemberState::Draining
+        | MemberState::Leaving => match announced {
+            AnnouncedState::Joining | AnnouncedState::CatchingUp => {
+                Admission::Refusing(Refusal::CatchingUp)
+            }
+            AnnouncedState::Draining | AnnouncedState::Leaving | AnnouncedState::Left => {
+                Admission::Draining
+            }
+            AnnouncedState::Active if member.directive.drain => Admission::Draining,
+            AnnouncedState::Active => active_admission(member),
+        },
+    })
+}
+
+/// Whether a member takes requests that announces itself active, and is not taken out by an operator.
+fn active_admission(member: &Member) -> Admission {
+    if member.weight() == 0 {
+        Admission::Refusing(Refusal::Administrative)
+    } else if member.metadata.app.healthy {
+        Admission::Accepting
+    } else {
+        Admission::Refusing(Refusal::Unhealthy)
+    }
+}
+
+#[cfg(test)]
+mod tests;

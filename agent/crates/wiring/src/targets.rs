@@ -1,0 +1,239 @@
+//! Where requests for an app may go.
+//!
+//! The one beside this agent: straight there. A member's: to the address that the member
+//! announces for it, and only if that is on the member's own host or in a network that was
+//! allowed: otherwise one faulty member could make every proxy of the cluster send its
+//! clients' requests anywhere. Each member is judged by itself; what one announces never
+//! changes the verdict on another. One that announces no address has an app that only its own
+//! host reaches: then through its agent (`behind.rs`).
+//!
+//! A server's without an agent: to the address that a person registered, if that is one
+//! where a server may be (`servers/address.rs`).
+
+use std::collections::HashSet;
+use std::net::{IpAddr, SocketAddr};
+
+use basic_balancer::Target;
+use basic_membership::{Member, Members, NodeId};
+use ipnet::IpNet;
+use tokio::runtime::Handle;
+use tracing::warn;
+
+use super::behind::Ways;
+use basic_agent_control::names::{Lookup, Names};
+use basic_agent_control::servers::address::{AddressFault, judge_ip};
+use basic_agent_control::servers::{Server, Servers};
+use basic_agent_peer::Connector;
+
+/// What is known about the addresses of apps.
+pub struct Targets {
+    /// The app beside this agent.
+    own: Target,
+    /// Where apps may be besides the hosts of their members.
+    allowed: Vec<IpNet>,
+    ways: Ways,
+    names: Names,
+    /// Addresses that were refused and said to be.
+    refused: HashSet<(NodeId, String)>,
+}
+
+impl Targets {
+    /// With the app beside this agent, and the way to other agents, whose connections live on
+    /// `runtime`.
+    pub fn new(own: Target, allowed: Vec<IpNet>, connector: Connector, runtime: Handle) -> Self {
+        Self {
+            own,
+            allowed,
+            ways: Ways::new(connector, runtime),
+            names: Names::default(),
+            refused: HashSet::new(),
+        }
+    }
+
+    /// Where requests for this member's app go now, if they may go anywhere.
+    pub(super) fn of(&mut self, member: &Member) -> Option<Target> {
+        if member.is_self {
+            return Some(self.own.clone());
+        }
+        let Some(announced) = member.metadata.app.address.as_deref() else {
+            return Some(self.ways.to(member));
+        };
+        let address = self.look_up(announced)?;
+        if is_on_host_of(address, member.peer) || self.is_allowed(address.ip()) {
+            return Some(address.into());
+        }
+        if self
+            .refused
+            .insert((member.id.clone(), announced.to_owned()))
+        {
+            warn!(
+                node = %member.id, address = announced, host = %member.peer.ip(),
+                "a member's app is neither on its own host nor in a network of [proxy] app_networks; its node gets no requests"
+            );
+        }
+        None
+    }
+
+    /// Where requests for this server go now, if they may go anywhere; `judge` says whether
+    /// a server may be at an address.
+    pub(super) fn of_server(
+        &mut self,
+        server: &Server,
+        judge: impl FnOnce(SocketAddr) -> Result<(), AddressFault>,
+    ) -> Option<SocketAddr> {
+        let registered = server.registration.address.to_string();
+        let address = self.look_up(&registered)?;
+        match judge(address) {
+            // A node with an agent has begun to announce it meanwhile; it is a server all the same.
+            Ok(()) | Err(AddressFault::App { .. }) => Some(address),
+            Err(fault) => {
+                if self.refused.insert((server.id.clone(), registered)) {
+                    warn!(
+                        node = %server.id, %address, %fault,
+                        "a server's address cannot be used; it gets no requests"
+                    );
+                }
+                None
+            }
+        }
+    }
+
+    /// Waits until a name has resolved, or is to be resolved again.
+    pub(super) async fn resolved(&mut self) {
+        self.names.resolved().await;
+    }
+
+    /// Forgets what no member announces and no server has any longer.
+    pub(super) fn forget_all_but(&mut self, members: &Members, servers: &Servers) {
+        let announced = members
+            .iter()
+            .filter_map(|member| Some((&member.id, member.metadata.app.address.clone()?)));
+        let registered = servers
+            .iter()
+            .map(|server| (&server.id, server.registration.address.to_string()));
+        let wanted: HashSet<(&NodeId, String)> = announced.chain(registered).collect();
+        self.names
+            .retain(|name| wanted.iter().any(|(_, wanted)| wanted == name));
+        self.refused
+            .retain(|(id, name)| wanted.contains(&(id, name.clone())));
+    }
+
+    /// Whether apps may be at `ip`, whoever announces it. No network is so wide that it allows what is no
+    /// server's address.
+    fn is_allowed(&self, ip: IpAddr) -> bool {
+        let ip = ip.to_canonical();
+        judge_ip(ip).is_ok() && self.allowed.iter().any(|network| network.contains(&ip))
+    }
+
+    fn look_up(&mut self, host_port: &str) -> Option<SocketAddr> {
+        match self.names.look_up(host_port) {
+            Lookup::Found(address) => Some(address),
+            Lookup::Pending | Lookup::Failed => None,
+        }
+    }
+}
+
+/// Whether others than the agent at `peer` may go straight to its app at `target`.
+pub(super) fn is_on_host_of(target: SocketAddr, peer: SocketAddr) -> bool {
+    target.ip() == peer.ip() || (target.ip().is_loopback() && peer.ip().is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::SystemTime;
+
+    use basic_membership::{Directive, Incarnation, MemberState, Metadata};
+
+    use super::*;
+    use basic_agent_peer::{Credentials, PeerKeys};
+
+    /// As seen by an agent whose own app is at 127.0.0.1:1.
+    fn targets() -> Targets {
+        let keys = [PeerKeys::derive(b"one secret")];
+        let credentials = Credentials::from_keys(&keys, "c1", "n9").unwrap();
+        let connector = Connector::new(&credentials, Connector::TIMEOUT_DEFAULT);
+        let allowed = ["10.7.0.0/16", "100.64.0.0/10"];
+        let allowed = allowed.map(|network| network.parse().unwrap()).to_vec();
+        Targets::new(at("127.0.0.1:1"), allowed, connector, Handle::current())
+    }
+
+    fn at(address: &str) -> Target {
+        Target::Tcp(address.parse().unwrap())
+    }
+
+    fn member(id: &str, host: &str, app: &str) -> Member {
+        let mut metadata = Metadata::new(1);
+        metadata.app.address = Some(app.to_owned());
+        Member {
+            id: id.parse().unwrap(),
+            incarnation: Incarnation(1),
+            state: MemberState::Active,
+            since: SystemTime::UNIX_EPOCH,
+            peer: format!("{host}:9400").parse().unwrap(),
+            metadata: Arc::new(metadata),
+            live: true,
+            directive: Directive::default(),
+            clock_offset: None,
+            heartbeat_age: None,
+            phi: None,
+            is_self: false,
+        }
+    }
+
+    #[tokio::test]
+    async fn an_app_address_on_another_host_is_refused() {
+        let mut targets = targets();
+        let own = member("n1", "10.0.0.1", "10.0.0.1:8080");
+        assert_eq!(targets.of(&own), Some(at("10.0.0.1:8080")));
+        for elsewhere in [
+            "169.254.169.254:80",
+            "100.100.100.200:80",
+            "10.0.0.2:8080",
+            "127.0.0.1:8080",
+        ] {
+            assert_eq!(
+                targets.of(&member("n1", "10.0.0.1", elsewhere)),
+                None,
+                "{elsewhere}"
+            );
+        }
+        let allowed = member("n1", "10.0.0.1", "10.7.1.2:8080");
+        assert_eq!(targets.of(&allowed), Some(at("10.7.1.2:8080")));
+    }
+
+    #[tokio::test]
+    async fn a_member_that_announces_the_app_of_another_does_not_harm_it() {
+        let mut targets = targets();
+        let victim = member("n1", "10.0.0.1", "10.0.0.1:8080");
+        let impostor = member("n2", "10.0.0.2", "10.0.0.1:8080");
+        let expected = Some(at("10.0.0.1:8080"));
+        assert_eq!(targets.of(&victim), expected);
+        assert_eq!(targets.of(&impostor), None);
+        assert_eq!(targets.of(&victim), expected);
+    }
+
+    #[tokio::test]
+    async fn an_app_without_an_address_is_reached_through_its_agent_and_the_own_one_straight() {
+        let mut targets = targets();
+        let mut member = member("n1", "10.0.0.1", "");
+        Arc::make_mut(&mut member.metadata).app.address = None;
+        let behind = targets.of(&member).unwrap();
+        assert_eq!(behind.to_string(), "the agent of n1 at 10.0.0.1:9400");
+        assert_eq!(targets.of(&member), Some(behind), "it stays the same place");
+        member.is_self = true;
+        assert_eq!(targets.of(&member), Some(at("127.0.0.1:1")));
+    }
+
+    #[tokio::test]
+    async fn a_server_is_where_it_was_registered_unless_it_may_not_be_there() {
+        let mut targets = targets();
+        let server = basic_agent_control::testing::server("s1", None);
+        let registered = Some("10.0.0.9:8080".parse().unwrap());
+        assert_eq!(targets.of_server(&server, |_| Ok(())), registered);
+        let fault = AddressFault::LinkLocal("169.254.169.254".parse().unwrap());
+        assert_eq!(targets.of_server(&server, |_| Err(fault)), None);
+        targets.forget_all_but(&Members::default(), &Servers::default());
+        assert!(targets.refused.is_empty());
+    }
+}
