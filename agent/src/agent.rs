@@ -84,7 +84,7 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
     let mut agent = tokio::select! {
         started = starting => started?,
         name = signals.next() => {
-            info!(signal = name, "stopped before it had started");
+            info!(signal = name, "stopped during startup");
             return Ok(());
         }
     };
@@ -109,7 +109,7 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
                     break Ok(());
                 }
                 by = &mut removal => {
-                    info!(by = by.order.by, why = by.order.why, "removed from the cluster; leaving in order");
+                    info!(by = by.order.by, why = by.order.why, "removed from the cluster; leaving gracefully");
                     agent.events.stopping(&StopReason::Removed);
                     removed = Some(by);
                     break Ok(());
@@ -126,7 +126,7 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
     }
     tokio::select! {
         () = agent.stop() => {}
-        name = signals.next() => warn!(signal = name, "stopping at once: a second signal came"),
+        name = signals.next() => warn!(signal = name, "second signal received; stopping immediately"),
     }
     if let Some(removed) = removed {
         warn!("{removed}");
@@ -268,7 +268,7 @@ impl Agent {
         if let Some(removed) = operations::apply::own_removal(&records, &identity)? {
             return Err(removed.into());
         }
-        tasks.spawn("changes of records", signalling);
+        tasks.spawn("record changes", signalling);
         let (events, events_background) = Events::open(
             &config.node.data_dir,
             &config.events,
@@ -323,12 +323,12 @@ impl Agent {
             async move { replica.stopped().await }
         });
         tasks.spawn(
-            "questions of nodes that are to join",
+            "join checks",
             namesake::answer(incoming_join, cluster.clone()),
         );
         operations::apply::apply(&cluster, &records)?;
         tasks.spawn(
-            "decisions of operators",
+            "operator decisions",
             operations::apply::keep_applying(cluster.clone(), records.clone()),
         );
         tasks.spawn(
@@ -344,7 +344,7 @@ impl Agent {
         );
         let scrub = Scrub::default();
         tasks.spawn(
-            "comparisons of the data",
+            "data verification",
             scrub.clone().run(
                 config.replication.verify_interval,
                 cluster.clone(),
@@ -353,7 +353,7 @@ impl Agent {
         );
         let (writing, recording, telling) =
             events_background.into_tasks(&events, &cluster, records.clone());
-        tasks.spawn("journal of events", writing);
+        tasks.spawn("event journal", writing);
         tasks.spawn("events", recording);
         tasks.spawn("hooks", telling);
         let (registry, following) = Registry::new(records.clone(), proxy.local_addr());
@@ -423,7 +423,7 @@ impl Agent {
         let audit = operations.audit().clone();
         let routes = proxy.routes().clone();
         let strategies = Strategies::new(records.clone(), balancer.clone(), routes, audit.clone());
-        tasks.spawn("strategy of the proxy", strategies.clone().keep_applying());
+        tasks.spawn("proxy strategy", strategies.clone().keep_applying());
         let keys = keys.run(cluster.clone(), records.clone(), audit);
         tasks.spawn("keys", keys.clone().follow());
         let (sync_tasks, carrying_out) =
@@ -510,12 +510,12 @@ impl Agent {
             timeout(limit, self.tasks.until_ended(RELAY_TASK)),
         );
         if relayed.is_err() {
-            warn!("requests of other nodes were cut off: they took too long to end");
+            warn!("requests from other nodes were aborted at the shutdown timeout");
         }
         if drained.cut > 0 {
             warn!(
                 requests = drained.cut,
-                "requests were cut off: they took too long to end"
+                "requests were aborted at the shutdown timeout"
             );
         }
         if relayed.is_err() || drained.cut > 0 {
@@ -528,23 +528,23 @@ impl Agent {
         self.replica.end_writes();
         if !self.replica.flush(FLUSH_MAX).await {
             warn!(
-                "this node's last writes are not on the disks of its peers; they get them when it returns"
+                "this node's last writes are not yet durable on its peers; they replicate when it returns"
             );
         }
         self.probe.stop().await;
         match timeout(LEAVE_MAX, self.cluster.leave()).await {
             Ok(Ok(report)) if !report.unconfirmed.is_empty() => {
-                warn!(unconfirmed = ?report.unconfirmed, "not every member has confirmed that this node leaves");
+                warn!(unconfirmed = ?report.unconfirmed, "not every member acknowledged that this node is leaving");
             }
             Ok(Ok(_)) => {}
-            Ok(Err(error)) => warn!(%error, "could not leave the cluster in order"),
-            Err(_) => warn!("could not leave the cluster in order: gossip does not answer"),
+            Ok(Err(error)) => warn!(%error, "could not leave the cluster gracefully"),
+            Err(_) => warn!("could not leave the cluster gracefully: gossip is not responding"),
         }
         self.closing.send_replace(true);
         // The last answers of the API, the one to a request to leave among them.
         self.tasks.until_ended(API_TASK).await;
         if timeout(CLOSE_MAX, self.replica.shutdown()).await.is_err() {
-            warn!("the store does not close: its disk does not answer");
+            warn!("cannot close the store: its disk is not responding");
         }
         self.events.close().await;
         self.tasks.stop().await;
@@ -560,7 +560,7 @@ async fn announce(cluster: &Cluster, state: AnnouncedState) {
         Ok(Err(error)) => warn!(%error, ?state, "the new state could not be announced"),
         Err(_) => warn!(
             ?state,
-            "the new state could not be announced: gossip does not answer"
+            "the new state could not be announced: gossip is not responding"
         ),
     }
 }
@@ -608,8 +608,8 @@ impl Signals {
                 _ = self.terminate.recv() => return "SIGTERM",
                 _ = self.interrupt.recv() => return "SIGINT",
                 _ = self.hangup.recv() => warn!(
-                    "SIGHUP changes nothing: the configuration is read at the start, so restart the agent for a new one; \
-                     new certificates are put to use without"
+                    "SIGHUP ignored: restart the agent to apply a new configuration; certificates are \
+                     reloaded automatically"
                 ),
             }
         }

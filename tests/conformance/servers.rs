@@ -160,7 +160,7 @@ async fn leave_reports_requests_that_it_cut_off() {
     stop(&mut app, Signal::INT).await;
     assert_eq!(left.status.code(), Some(1), "{left:?}");
     assert!(
-        String::from_utf8_lossy(&left.stderr).contains("cut off"),
+        String::from_utf8_lossy(&left.stderr).contains("aborted"),
         "{left:?}"
     );
 }

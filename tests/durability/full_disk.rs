@@ -38,7 +38,7 @@ async fn a_full_disk_refuses_writes_with_advice_until_there_is_room() {
             "{finding}"
         );
         assert!(
-            finding["next"].to_string().contains("make room"),
+            finding["next"].to_string().contains("free up space"),
             "{finding}"
         );
         ledger.read_last(&world, 1).await;

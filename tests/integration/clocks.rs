@@ -128,7 +128,7 @@ async fn a_node_an_hour_ahead_beats_nobody_and_takes_no_writes_until_it_is_set_r
     .unwrap();
     wait_for_value(&cluster, 1, document, &ahead).await;
     assert_eq!(status["sync"]["dated_ahead"][0]["key"], "u1", "{status}");
-    assert!(!finds(&status, "clock-off", "takes no writes"), "{status}");
+    assert!(!finds(&status, "clock-off", "refuses writes"), "{status}");
     put(&client, &cluster.api(1, document), &later).await;
     wait_for_value(&cluster, 3, document, &later).await;
 
@@ -137,12 +137,12 @@ async fn a_node_an_hour_ahead_beats_nobody_and_takes_no_writes_until_it_is_set_r
     wait_for_state(&cluster, 1, "n2", "active").await;
     let refusing = |status: &Value| {
         let reason = status["writes_refused"].as_str();
-        reason.is_some_and(|reason| reason.contains("set its clock right"))
+        reason.is_some_and(|reason| reason.contains("synchronise its clock"))
     };
     wait_for_status(&cluster, 3, "to refuse writes", refusing).await;
     for node in 1..=3 {
         wait_for_status(&cluster, node, "to say so", |status| {
-            finds(status, "clock-off", "takes no writes")
+            finds(status, "clock-off", "refuses writes")
         })
         .await;
     }

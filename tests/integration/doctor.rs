@@ -91,7 +91,7 @@ async fn beside_a_running_agent_all_is_found_to_be_its_own() {
     assert_eq!(output.code, Some(1), "{report:#}");
     let app = check(&report, "app");
     assert!(
-        app["fact"].as_str().unwrap().contains("does not run"),
+        app["fact"].as_str().unwrap().contains("is not running"),
         "{app}"
     );
 }
@@ -108,7 +108,7 @@ async fn what_stands_in_the_way_of_a_start_is_named_and_nothing_is_touched() {
     let app = check(&report, "app");
     assert_eq!(app["verdict"], "failure", "{app}");
     assert!(
-        app["fact"].as_str().unwrap().contains("another server"),
+        app["fact"].as_str().unwrap().contains("wrong server"),
         "{app}"
     );
     let holder = format!("process {}", std::process::id());
@@ -132,7 +132,7 @@ async fn a_seed_with_another_secret_and_an_agent_on_the_same_ports_are_told() {
     fs::write(cluster.node(2).config_file(), settings).unwrap();
     let _stranger = Node::start(cluster.binaries(), cluster.node(2)).unwrap();
     let seed = format!("seed {}", cluster.node(2).peer());
-    wait_for_fact(&cluster, 1, &seed, "failure", "another peer secret").await;
+    wait_for_fact(&cluster, 1, &seed, "failure", "a different peer secret").await;
 
     // Node 1 on the ports of node 2: another cluster's agent has them all.
     let secret = cluster.layout().secret_file();

@@ -91,7 +91,11 @@ async fn an_advertised_address_that_stands_for_all_is_refused_at_the_start() {
     });
     let (code, words) = refusal(&cluster, 1).await;
     assert_eq!(code, Some(2), "{words}");
-    for word in ["[peer] advertise", "0.0.0.0", "cannot be connected to"] {
+    for word in [
+        "[peer] advertise",
+        "0.0.0.0",
+        "is not a connectable address",
+    ] {
         assert!(words.contains(word), "{words}");
     }
     let (output, report) = doctor(&cluster, 1).await;

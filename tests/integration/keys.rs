@@ -230,7 +230,7 @@ async fn the_id_of_a_node_that_lives_is_refused_to_another_unless_forced() {
 
     let refused = join("a", &as_second);
     assert_eq!(refused.code, Some(2), "{}", refused.stderr);
-    let place = format!("lives at {}", cluster.node(2).peer());
+    let place = format!("is running at {}", cluster.node(2).peer());
     for words in [&*place, "--id", "basic-agent remove n2", "--force"] {
         assert!(
             refused.stderr.contains(words),
@@ -308,7 +308,7 @@ async fn a_token_of_another_secret_or_a_stopped_cluster_is_told_apart() {
         "{}",
         away.stdout
     );
-    assert!(away.stdout.contains("goes on trying"), "{}", away.stdout);
+    assert!(away.stdout.contains("keeps retrying"), "{}", away.stdout);
 }
 
 #[tokio::test]
@@ -330,7 +330,7 @@ async fn a_bad_token_is_refused_with_a_word_for_each_way_to_be_bad() {
     };
     let mistyped = format!("{}{swapped}{}", &token[..middle], &token[middle + 1..]);
     for (bad, says) in [
-        (token[..middle].to_owned(), "cut off"),
+        (token[..middle].to_owned(), "truncated"),
         (mistyped, "typing error"),
         (format!("{token}AAAA"), "too many"),
         (token.replacen("ba1.", "ba7.", 1), "newer agent (ba7"),

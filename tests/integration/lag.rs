@@ -47,7 +47,7 @@ async fn what_a_stopped_peer_lacks_is_shown_with_its_age_until_it_has_it() {
     let cluster = Cluster::up("lag", 3).await.unwrap();
     let client = Client::default();
     put(&client, &cluster.api(1, "/v1/data/lag/first"), &json!(0)).await;
-    wait_for_words(&cluster, 1, "every copy has all that is known of").await;
+    wait_for_words(&cluster, 1, "all replicas are up to date").await;
     cluster.command(&["stop", "3", "--agent"]).await.unwrap();
     for number in 0..WRITES {
         let url = cluster.api(1, &format!("/v1/data/lag/k{number}"));
@@ -72,7 +72,7 @@ async fn what_a_stopped_peer_lacks_is_shown_with_its_age_until_it_has_it() {
         "{well}"
     );
 
-    let text = wait_for_words(&cluster, 1, "n3 is linked but was last heard").await;
+    let text = wait_for_words(&cluster, 1, "n3 is connected but last reported").await;
     let lacks = text.lines().find(|line| line.starts_with("n3 lacks "));
     let lacks = lacks.unwrap_or_else(|| panic!("{text}"));
     assert!(
@@ -124,7 +124,7 @@ async fn what_a_stopped_peer_lacks_is_shown_with_its_age_until_it_has_it() {
     assert!(there + WRITES < all["written"].as_u64().unwrap(), "{own}");
 
     cluster.command(&["cont", "3", "--agent"]).await.unwrap();
-    wait_for_words(&cluster, 1, "every copy has all that is known of").await;
+    wait_for_words(&cluster, 1, "all replicas are up to date").await;
     let level = peer(&client, &cluster, 1, "n3").await.unwrap();
     assert_eq!(level["unacknowledged_ms"], Value::Null, "{level}");
 }

@@ -331,7 +331,7 @@ async fn what_cannot_be_registered_is_refused_with_the_reason() {
     for (change, status, expected) in [
         (json!({ "id": "a b" }), 400, "the name contains"),
         (json!({ "id": "n1" }), 409, "node with an agent"),
-        (json!({ "id": "s2" }), 409, "is registered as s1"),
+        (json!({ "id": "s2" }), 409, "is already registered as s1"),
         (
             json!({ "address": "127.0.0.1:1" }),
             409,
@@ -350,12 +350,12 @@ async fn what_cannot_be_registered_is_refused_with_the_reason() {
         (
             json!({ "id": "s2", "address": "[::ffff:0.0.0.0]:80" }),
             400,
-            "no address of one server",
+            "does not identify a server",
         ),
         (
             json!({ "id": "s2", "address": "224.0.0.1:80" }),
             400,
-            "address of many",
+            "multicast or broadcast",
         ),
         (
             json!({ "id": "s2", "address": "169.254.169.254:80" }),
@@ -385,12 +385,12 @@ async fn what_cannot_be_registered_is_refused_with_the_reason() {
         (
             json!({ "id": "s2", "address": other_proxy }),
             400,
-            "the proxy of an agent answers",
+            "is an agent's proxy",
         ),
         (json!({ "id": "s2", "address": app }), 400, "the app of n1"),
         (json!({ "health": "a b" }), 400, "is not a path"),
         (json!({ "weight": 65536 }), 400, "from 0 to 65535"),
-        (json!({ "weight": "heavy" }), 400, "not what this takes"),
+        (json!({ "weight": "heavy" }), 400, "invalid request body"),
         (
             json!({ "labels": { "a b": "c" } }),
             400,

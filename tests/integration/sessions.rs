@@ -147,7 +147,7 @@ async fn a_node_that_lacks_what_a_client_has_seen_says_so() {
             assert!(refused.header("retry-after").is_some());
             let text = refused.text();
             assert!(text.contains("it lacks writes of"), "{text}");
-            assert!(text.contains("begin a new session"), "{text}");
+            assert!(text.contains("start a new session"), "{text}");
         }
     }
     assert_eq!(writer.token, token, "what was refused has told nothing");

@@ -447,7 +447,7 @@ async fn what_makes_no_sense_is_refused_with_its_reason_and_nothing_is_done() {
         (
             with("agent.members", json!({"id": 1})),
             403,
-            "belongs to the agents",
+            "reserved for the agents",
         ),
         (
             with("counters", json!({"id": 1})),
@@ -465,23 +465,19 @@ async fn what_makes_no_sense_is_refused_with_its_reason_and_nothing_is_done() {
                 json!({"id": 1, "text": "x".repeat(1024 * 1024 + 64 * 1024)}),
             ),
             413,
-            "bytes here",
+            "exceeds the limit",
         ),
         (
             user("t", 0, &["n1", "n11"]).to_string(),
             400,
-            "no node is called \"n11\"; did you mean \"n1\"?",
+            "unknown node \"n11\"; did you mean \"n1\"?",
         ),
         (
             user("t", 0, &[""]).to_string(),
             400,
             "no node is called \"\"",
         ),
-        (
-            user("t", 0, &["../n1"]).to_string(),
-            400,
-            "no node is called",
-        ),
+        (user("t", 0, &["../n1"]).to_string(), 400, "unknown node"),
     ] {
         let answer = world
             .client

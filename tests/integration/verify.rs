@@ -144,7 +144,7 @@ async fn a_corrupted_row_is_named_by_place_key_and_field_and_mended() {
     let shown = text(&plan);
     assert_eq!(plan.status.code(), Some(1), "{shown}");
     assert!(
-        shown.contains("most nodes hold another copy") && shown.contains("planned"),
+        shown.contains("most nodes hold a different copy") && shown.contains("planned"),
         "{shown}"
     );
     let read = client

@@ -157,7 +157,7 @@ pub(super) async fn backup(
         BackupFailed::Filling => Problem::new(StatusCode::SERVICE_UNAVAILABLE, failed.to_string()),
         other => Problem::internal(&other),
     })?;
-    info!("a backup has begun");
+    info!("backup started");
     let headers = [
         (header::CONTENT_TYPE, MEDIA_TYPE),
         (header::CACHE_CONTROL, "no-store"),
@@ -180,9 +180,10 @@ fn collections(text: &str) -> Result<BTreeSet<Collection>, Problem> {
 /// One of the places there are.
 pub(super) fn transfer(transfers: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, Problem> {
     transfers.clone().try_acquire_owned().map_err(|_| {
-        let detail = format!("{TRANSFERS_MAX} backups or restores are under way on this node");
+        let detail =
+            format!("{TRANSFERS_MAX} backups or restores are already running on this node");
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)
-            .with_next("wait until one has ended, or ask another node")
+            .with_next("wait for one to finish, or use another node")
     })
 }
 
@@ -208,7 +209,7 @@ fn pieces(
         match bytes {
             Ok(Some(bytes)) => Some((Ok(bytes), Some((backup, rows, permit)))),
             Ok(None) => {
-                info!(writes = backup.totals().writes, "a backup was taken");
+                info!(writes = backup.totals().writes, "backup completed");
                 None
             }
             Err(failed) => Some((Err(failed), None)),
@@ -217,7 +218,7 @@ fn pieces(
 }
 
 fn broken_off(failed: BackupFailed) -> io::Error {
-    error!(reason = %failed, source = ?std::error::Error::source(&failed), "a backup was broken off");
+    error!(reason = %failed, source = ?std::error::Error::source(&failed), "backup aborted");
     io::Error::other(failed)
 }
 
@@ -231,7 +232,7 @@ pub(super) async fn restore(
 ) -> Result<Response, Problem> {
     let kind = headers.get(header::CONTENT_TYPE);
     if kind.is_none_or(|kind| kind != MEDIA_TYPE) {
-        let detail = format!("a backup is sent with `content-type: {MEDIA_TYPE}`");
+        let detail = format!("send the backup with `content-type: {MEDIA_TYPE}`");
         return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
     }
     let actor = actor(&words_of(query.why, query.by), client)?;
@@ -295,12 +296,12 @@ impl Restore {
             });
             if let Err(error) = self.record(after).await {
                 // That it was begun is recorded, and what it did is done.
-                warn!(%error, "the end of a restore could not be recorded");
+                warn!(%error, "cannot record the result of a restore");
             }
         }
         outcome?;
         let restored = self.restored;
-        info!(cluster = %restored.cluster, node = %restored.node, taken = %restored.taken, taken_in = restored.taken_in, known = restored.known, deleted = restored.deleted, exported = restored.exported, superseded = restored.superseded, left_out = restored.left_out, "a backup was restored");
+        info!(cluster = %restored.cluster, node = %restored.node, taken = %restored.taken, taken_in = restored.taken_in, known = restored.known, deleted = restored.deleted, exported = restored.exported, superseded = restored.superseded, left_out = restored.left_out, "backup restored");
         Ok(restored)
     }
 
@@ -313,7 +314,7 @@ impl Restore {
         let mut body = body.into_data_stream();
         loop {
             let Ok(next) = timeout(PAUSE_MAX, body.next()).await else {
-                let detail = self.so_far("the backup did not arrive in time");
+                let detail = self.so_far("timed out receiving the backup");
                 return Err(Problem::new(StatusCode::REQUEST_TIMEOUT, detail));
             };
             match next {
@@ -353,14 +354,14 @@ impl Restore {
                 match self.record(begun).await {
                     // That is for new writes. What is merged here was written long ago.
                     Err(RecordError::Write(WriteError::HeldBack(reason))) => {
-                        warn!(%reason, "a restore is not in the audit record");
+                        warn!(%reason, "cannot write a restore to the audit log");
                     }
                     recorded => {
                         recorded.map_err(data::record_failed)?;
                         self.is_recorded = true;
                     }
                 }
-                info!(%cluster, %node, "a restore has begun");
+                info!(%cluster, %node, "restore started");
                 self.restored.cluster = cluster;
                 self.restored.node = node;
                 Ok(())
@@ -388,7 +389,7 @@ impl Restore {
     fn leave_out(&mut self, writes: Vec<Delta>) -> Result<(), Problem> {
         self.restored.left_out += writes.len() as u64;
         if self.restored.left_out > LEFT_OUT_MAX {
-            let what = format!("more than {LEFT_OUT_MAX} records about nodes are in the backup");
+            let what = format!("the backup contains more than {LEFT_OUT_MAX} node records");
             return Err(Problem::new(
                 StatusCode::PAYLOAD_TOO_LARGE,
                 self.so_far(&what),
@@ -407,7 +408,7 @@ impl Restore {
     ) -> Result<(), Problem> {
         let taken = self.api.replica.take_in(writes, claim).await;
         let taken = taken.map_err(|error| {
-            let next = "repeat the restore when this node can write again; what is here already is passed over";
+            let next = "retry the restore when this node accepts writes again; data already restored is skipped";
             data::write_failed(error).with_next(next)
         })?;
         self.restored.taken_in += taken.taken_in;
@@ -427,7 +428,7 @@ impl Restore {
         match self.restored.taken_in {
             0 => format!("{what}; nothing was changed"),
             taken => format!(
-                "{what}; {taken} writes before it were merged, nothing newer was written over, and a restore may be repeated"
+                "{what}; {taken} earlier writes were merged, no newer data was overwritten, and the restore is safe to retry"
             ),
         }
     }

@@ -90,8 +90,9 @@ pub(super) async fn write(
 fn operations(body: &Bytes) -> Result<Vec<Operation>, Problem> {
     let batch: Batch = serde_json::from_slice(body).map_err(|error| {
         Problem::bad_request(format!("the body is not a batch: {error}")).with_next(
-            "send {\"operations\":[{\"op\":\"put\",\"collection\":\"users\",\"key\":\"u1\",\"value\":{}}]}; op is put, patch or delete, \
-             and ttl, if_match or if_absent may stand beside it",
+            "send \
+             {\"operations\":[{\"op\":\"put\",\"collection\":\"users\",\"key\":\"u1\",\"value\":{}}]}; op \
+             is put, patch or delete, and ttl, if_match or if_absent are optional",
         )
     })?;
     let orders = batch.operations.into_iter().enumerate();
@@ -112,7 +113,7 @@ impl Order {
             condition: self.condition()?,
             ttl: match (self.op, self.ttl.as_deref()) {
                 (Op::Delete, Some(_)) => {
-                    return Err(Problem::bad_request("a delete takes no \"ttl\""));
+                    return Err(Problem::bad_request("a delete does not accept \"ttl\""));
                 }
                 (_, ttl) => data::ttl(ttl)?,
             },
@@ -150,7 +151,9 @@ impl Order {
             (Op::Patch, None) => Err(Problem::bad_request(
                 "a patch needs a \"value\": the change",
             )),
-            (Op::Delete, Some(_)) => Err(Problem::bad_request("a delete takes no \"value\"")),
+            (Op::Delete, Some(_)) => {
+                Err(Problem::bad_request("a delete does not accept \"value\""))
+            }
         }
     }
 }

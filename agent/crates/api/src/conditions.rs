@@ -27,7 +27,7 @@ impl Tags {
             .ok()
             .and_then(|lines| Self::parse(lines.join(",").trim(), name == header::IF_NONE_MATCH));
         tags.map(Some).ok_or_else(|| {
-            Problem::bad_request(format!("{name} takes * or a list of quoted ETags"))
+            Problem::bad_request(format!("{name} must be * or a list of quoted ETags"))
         })
     }
 

@@ -398,18 +398,15 @@ pub(super) async fn carry_out(
 /// All of a body of at most `most` bytes.
 pub(super) async fn collect(body: Body, most: usize) -> Result<Bytes, Problem> {
     let collecting = Limited::new(body, most).collect();
-    let collected = timeout(BODY_TIMEOUT, collecting).await.map_err(|_| {
-        Problem::new(
-            StatusCode::REQUEST_TIMEOUT,
-            "the body did not arrive in time",
-        )
-    })?;
+    let collected = timeout(BODY_TIMEOUT, collecting)
+        .await
+        .map_err(|_| Problem::new(StatusCode::REQUEST_TIMEOUT, "timed out receiving the body"))?;
     match collected {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => Err(Problem::new(
             StatusCode::PAYLOAD_TOO_LARGE,
             format!(
-                "a body may have {most} bytes here; split it, or store a reference to what is large"
+                "the body exceeds the limit of {most} bytes; split it, or store a reference to the large content"
             ),
         )),
         Err(_) => Err(Problem::bad_request(
@@ -422,9 +419,9 @@ pub(super) async fn collect(body: Body, most: usize) -> Result<Bytes, Problem> {
 pub(super) fn readable(collection: &str) -> Result<(), Problem> {
     match System::named(collection) {
         Some(System::Keys) => {
-            let detail = "the collection agent.keys holds sealed secrets and is not shown";
+            let detail = "the collection agent.keys holds encrypted secrets and cannot be read";
             Err(Problem::new(StatusCode::FORBIDDEN, detail)
-                .with_next("`basic-agent keys list` shows which keys there are"))
+                .with_next("`basic-agent keys list` lists the keys"))
         }
         _ => Ok(()),
     }
@@ -437,18 +434,19 @@ pub(super) fn writable(collection: &str) -> Result<(), Problem> {
     }
     let next = match System::named(collection) {
         Some(System::Members) => {
-            "decide about nodes by `basic-agent drain|undrain|fail|revive|weight|remove NODE`"
+            "manage nodes with `basic-agent drain|undrain|fail|revive|weight|remove NODE`"
         }
-        Some(System::Proxy) => "change the strategy by `basic-agent strategy NAME`",
-        Some(System::Keys) => "change keys by `basic-agent keys rotate|retire`",
-        Some(System::Tasks | System::TaskData) => "give the agent a task by POST /v1/sync/tasks",
+        Some(System::Proxy) => "change the strategy with `basic-agent strategy NAME`",
+        Some(System::Keys) => "change keys with `basic-agent keys rotate|retire`",
+        Some(System::Tasks | System::TaskData) => "submit tasks with POST /v1/sync/tasks",
         Some(System::Audit | System::Probes | System::Probers | System::Database) => {
-            "there is no need to: the agents write it themselves"
+            "no action is needed: the agents maintain it themselves"
         }
         None => "choose a name that does not begin with \"agent.\"",
     };
-    let detail =
-        format!("the collection \"{collection}\" belongs to the agents and is not written as data");
+    let detail = format!(
+        "the collection \"{collection}\" is reserved for the agents and is read-only in the data API"
+    );
     Err(Problem::new(StatusCode::FORBIDDEN, detail).with_next(next))
 }
 

@@ -78,7 +78,7 @@ pub(super) async fn events(
         Some("first") => Some(journal.first()),
         Some(text) => Some(text.parse::<EventId>().map_err(|_| {
             Problem::bad_request(
-                "a cursor is the number of an event, as `next` or an event's `id` gives it, or \"first\"",
+                "a cursor must be an event number, from `next` or an event's `id`, or \"first\"",
             )
         })?),
     };
@@ -150,10 +150,10 @@ fn no_such_kind(name: &str) -> Problem {
     let names = Kind::NAMES.iter().map(|(name, _)| *name);
     let hint = match config::nearest(name, names.clone()) {
         Some(nearest) => format!("did you mean \"{nearest}\"?"),
-        None => format!("there are {}", names.collect::<Vec<_>>().join(", ")),
+        None => format!("valid kinds are {}", names.collect::<Vec<_>>().join(", ")),
     };
     let name: String = name.chars().take(64).collect();
-    Problem::bad_request(format!("\"{name}\" is no kind of event; {hint}"))
+    Problem::bad_request(format!("unknown event kind \"{name}\"; {hint}"))
 }
 
 fn moment(text: &str, now: SystemTime) -> Result<SystemTime, Problem> {
@@ -162,7 +162,7 @@ fn moment(text: &str, now: SystemTime) -> Result<SystemTime, Problem> {
     }
     timestamp(text).ok_or_else(|| {
         Problem::bad_request(
-            "since takes a duration such as 10m, or a moment such as 2026-01-31T12:00:00Z",
+            "since must be a duration such as 10m, or a timestamp such as 2026-01-31T12:00:00Z",
         )
     })
 }
@@ -198,7 +198,7 @@ fn limit(text: Option<&str>) -> Result<usize, Problem> {
     let limit = text.parse().ok().filter(|limit| *limit <= LIMIT_MAX);
     limit.ok_or_else(|| {
         Problem::bad_request(format!(
-            "limit takes a number from 0 to {LIMIT_MAX}; page on with from={{next}}"
+            "limit must be a number from 0 to {LIMIT_MAX}; get the next page with from={{next}}"
         ))
     })
 }
@@ -207,7 +207,7 @@ fn refusal(error: ReadError) -> Problem {
     match error {
         ReadError::Gone { .. } | ReadError::Unknown { .. } => {
             Problem::new(StatusCode::GONE, error.to_string())
-                .with_next("ask again with from=first, which begins with the oldest that is kept")
+                .with_next("retry with from=first to start at the oldest retained event")
         }
         ReadError::Unreadable { .. } => Problem::internal(&error),
     }

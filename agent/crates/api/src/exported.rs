@@ -155,7 +155,7 @@ pub(super) async fn decide(
     let order: Order = decode(&data::collect(body, BODY_MAX).await?)?;
     if order.all != order.documents.is_empty() {
         return Err(Problem::bad_request(
-            "name \"documents\", each as collection/key, or say \"all\": true",
+            "list \"documents\", each as collection/key, or set \"all\": true",
         ));
     }
     let actor = actor(&words_of(order.why, order.by), client)?;
@@ -192,10 +192,10 @@ async fn carry_out(
         "dropped": decided.dropped,
         "refused": decided.refused,
     });
-    info!(%after, "it was decided about writes that were kept aside");
+    info!(%after, "quarantined writes resolved");
     if let Err(error) = audit.note(action, actor, after).await {
         // That it was begun is recorded, and what it did is done.
-        warn!(%error, "the end of a decision could not be recorded");
+        warn!(%error, "cannot record the result of a decision");
     }
     outcome.map(|()| decided).map_err(data::write_failed)
 }
@@ -231,7 +231,7 @@ async fn chosen(api: &Api, wanted: Option<&BTreeSet<String>>) -> Result<Vec<(u64
         Some(name) => {
             let name: String = name.chars().take(LIMIT_DEFAULT).collect();
             let detail =
-                format!("no write of {name} was kept aside on this node; nothing was changed");
+                format!("no write of {name} is quarantined on this node; nothing was changed");
             Err(Problem::new(StatusCode::NOT_FOUND, detail)
                 .with_next("`basic-agent sync exported` lists them"))
         }

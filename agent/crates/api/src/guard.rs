@@ -26,7 +26,7 @@ pub(super) fn refusal<B>(request: &Request<B>, local_only: bool) -> Option<Probl
     if !host.is_some_and(|host| is_own(host, local_only)) {
         return Some(Problem::new(
             StatusCode::MISDIRECTED_REQUEST,
-            "the Host header must name localhost, 127.0.0.1 or [::1]: the API answers local requests only",
+            "the Host header must name localhost, 127.0.0.1 or [::1]: the API serves local requests only",
         ));
     }
     if let Some(origin) = headers.get(header::ORIGIN)
@@ -36,7 +36,7 @@ pub(super) fn refusal<B>(request: &Request<B>, local_only: bool) -> Option<Probl
     {
         return Some(Problem::new(
             StatusCode::FORBIDDEN,
-            "requests from pages of other sites are refused",
+            "cross-site requests are refused",
         ));
     }
     let writes = matches!(
@@ -47,7 +47,7 @@ pub(super) fn refusal<B>(request: &Request<B>, local_only: bool) -> Option<Probl
     if writes && has_body(headers) && !is_ours(headers) {
         return Some(Problem::new(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
-            format!("say `content-type: application/json`, or `{BACKUP_TYPE}` for a backup"),
+            format!("set `content-type: application/json`, or `{BACKUP_TYPE}` for a backup"),
         ));
     }
     None

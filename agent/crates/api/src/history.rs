@@ -70,7 +70,7 @@ pub(super) async fn list(
     let limit = data::page_limit(query.limit.as_deref())?;
     let before = query.before.as_deref().map(str::parse::<u64>).transpose();
     let before = before.map_err(|_| {
-        Problem::bad_request("before must be a number, exactly as `next` of a page gave it")
+        Problem::bad_request("before must be the number returned as `next` by the previous page")
     })?;
     let patience = data::wait_limit(query.timeout.as_deref())?;
     let (mut session, _) = Session::enter(&api, &headers, patience).await?;
@@ -121,8 +121,8 @@ pub(super) async fn one(
     let of_it: Vec<Kept> = versions.filter(|kept| kept.revision() == wanted).collect();
     let missing = |detail: String| Problem::new(StatusCode::NOT_FOUND, detail);
     if of_it.is_empty() {
-        let detail = "this node does not keep that version of the document, or never had it";
-        return Err(missing(detail.to_owned()).with_next("list those that are kept by /history"));
+        let detail = "this node no longer retains that version of the document, or never had it";
+        return Err(missing(detail.to_owned()).with_next("/history lists the retained versions"));
     }
     let value = of_it
         .into_iter()

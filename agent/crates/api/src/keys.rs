@@ -154,7 +154,7 @@ fn not_retired(error: RetireError) -> Problem {
             Problem::new(StatusCode::CONFLICT, detail).with_next(next_step(&members, way))
         }
         RetireError::Away { .. } => Problem::new(StatusCode::CONFLICT, detail).with_next(
-            "start them and let them take up the newer key, or retire it with --force and let them `basic-agent join` with a fresh token",
+            "start them so that they install the newer key, or retire it with --force and run `basic-agent join` on them with a new token",
         ),
         RetireError::Record(error) => data::record_failed(error),
     }
@@ -166,10 +166,10 @@ fn next_step(members: &[NodeId], way: Way) -> String {
     let names = names.join(", ");
     match way {
         Way::Recorded => format!(
-            "it comes to {names} by itself; if it does not, `basic-agent status` and the agent's log on {names} say what is in the way, and `basic-agent remove` takes out a node that will not be repaired"
+            "the key reaches {names} automatically; if it does not, check `basic-agent status` and the agent's log on {names}, or use `basic-agent remove` for a node that will not be repaired"
         ),
         Way::ByHand => format!(
-            "this node was given the key by its configuration or a token, so it does not come to {names} by itself: `basic-agent token` here, `basic-agent join` with that token on {names}"
+            "this node got the key from its configuration or a token, so it is not sent to {names} automatically: run `basic-agent token` here, then `basic-agent join` with that token on {names}"
         ),
     }
 }

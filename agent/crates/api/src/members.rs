@@ -184,7 +184,7 @@ fn states(names: Option<&str>) -> Result<Vec<&'static str>, Problem> {
             let name: String = name.chars().take(64).collect();
             let known = known.join(", ");
             Problem::bad_request(format!(
-                "\"{name}\" is no state of a member; there are {known}"
+                "unknown member state \"{name}\"; valid states are {known}"
             ))
         })
     };
@@ -211,7 +211,7 @@ fn not_a_member(id: &str) -> Problem {
     let id: String = id.chars().take(64).collect();
     Problem::new(
         StatusCode::NOT_FOUND,
-        format!("no member is called \"{id}\"; GET /v1/members lists them"),
+        format!("unknown member \"{id}\"; GET /v1/members lists the members"),
     )
 }
 

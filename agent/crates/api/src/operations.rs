@@ -74,8 +74,8 @@ pub(super) async fn decide(
         "fail" => Action::Fail,
         "revive" => Action::Revive,
         _ => {
-            let detail = "a node can be told to drain, undrain, fail or revive; for its weight, \
-                          PUT /v1/members/{id}/weight";
+            let detail = "valid actions are drain, undrain, fail or revive; to set the weight, PUT \
+                          /v1/members/{id}/weight";
             return Err(Problem::new(StatusCode::NOT_FOUND, detail));
         }
     };
@@ -174,9 +174,9 @@ fn problem(error: OperationError) -> Problem {
         OperationError::Unknown { .. } => Problem::new(StatusCode::NOT_FOUND, detail)
             .with_next("`basic-agent members` lists them"),
         OperationError::Removed { .. } => Problem::new(StatusCode::CONFLICT, detail)
-            .with_next("print a token by `basic-agent token` here, and join there"),
+            .with_next("print a token with `basic-agent token` here, and join there"),
         OperationError::LastOne { .. } => Problem::new(StatusCode::CONFLICT, detail)
-            .with_next("`basic-agent status` says why the others take no requests"),
+            .with_next("`basic-agent status` shows why the other nodes receive no requests"),
         OperationError::HasLeft { node } => Problem::new(StatusCode::CONFLICT, detail)
             .with_next(format!("`basic-agent remove {node}`")),
         OperationError::NotByOperator { node } => Problem::new(StatusCode::CONFLICT, detail)
@@ -185,7 +185,7 @@ fn problem(error: OperationError) -> Problem {
             )),
         OperationError::RivalHeard(conflict) => Problem::new(StatusCode::CONFLICT, detail)
             .with_next(format!(
-                "stop the agent at {}, then try again; it counts as gone half a minute after it was last heard",
+                "stop the agent at {}, then try again; it counts as gone half a minute after its last heartbeat",
                 conflict.rival
             )),
         OperationError::Actor(_) => Problem::bad_request(detail),
@@ -223,12 +223,12 @@ fn share(number: &Value) -> Result<u32, Problem> {
         .and_then(|weight| u32::try_from(weight).ok());
     weight.filter(|weight| *weight <= WEIGHT_MAX).ok_or_else(|| {
         Problem::bad_request(format!(
-            "weight must be a whole number from 0 to {WEIGHT_MAX}, or null for the one that the node announces"
+            "weight must be an integer from 0 to {WEIGHT_MAX}, or null for the one that the node announces"
         ))
     })
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     serde_json::from_slice(bytes)
-        .map_err(|error| Problem::bad_request(format!("the body is not what this takes: {error}")))
+        .map_err(|error| Problem::bad_request(format!("invalid request body: {error}")))
 }

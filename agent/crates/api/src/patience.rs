@@ -46,7 +46,7 @@ impl<S> Impatient<S> {
         let patience = self.patience;
         let limit = self.limit.get_or_insert_with(|| Box::pin(sleep(patience)));
         limit.as_mut().poll(context).map(|()| {
-            let error = "the peer does not read what it asked for";
+            let error = "the client is not reading the response";
             Err(io::Error::new(io::ErrorKind::TimedOut, error))
         })
     }

@@ -83,7 +83,7 @@ impl Problem {
         tracing::error!(%reason, "a request failed");
         Self::new(
             StatusCode::INTERNAL_SERVER_ERROR,
-            "the agent could not do this; the reason is in its log",
+            "internal error; see the agent's log",
         )
     }
 }
@@ -112,7 +112,7 @@ pub(super) async fn no_such_path(request: Request) -> Problem {
     Problem::new(
         StatusCode::NOT_FOUND,
         format!(
-            "there is nothing at {path}; the API is at /v1/status, /v1/members, /v1/data and /v1/watch"
+            "no route for {path}; the API is at /v1/status, /v1/members, /v1/data and /v1/watch"
         ),
     )
 }
@@ -122,6 +122,6 @@ pub(super) async fn no_such_method(request: Request) -> Problem {
     let path: String = request.uri().path().chars().take(200).collect();
     Problem::new(
         StatusCode::METHOD_NOT_ALLOWED,
-        format!("{path} does not take {}", request.method()),
+        format!("{path} does not support {}", request.method()),
     )
 }

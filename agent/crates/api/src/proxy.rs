@@ -123,7 +123,7 @@ fn choice(
     let Some(strategy) = strategy else {
         if hash.is_some() || prefer.is_some() {
             return Err(Problem::bad_request(
-                "what to hash by and who is preferred go with a strategy: name one, or leave them out",
+                "a hash key or preference requires a strategy: specify one, or omit them",
             ));
         }
         return Ok(None);
@@ -144,7 +144,7 @@ fn undecided(error: StrategyError) -> Problem {
         StrategyError::Record(error) => data::record_failed(error),
         StrategyError::TooManyPaths => Problem::new(StatusCode::CONFLICT, error.to_string())
             .with_next(
-                "`basic-agent strategy` lists them; `basic-agent strategy default --path PATH` takes one back",
+                "`basic-agent strategy` lists them; `basic-agent strategy default --path PATH` removes one",
             ),
         error => Problem::bad_request(error.to_string()),
     }

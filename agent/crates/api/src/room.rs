@@ -99,7 +99,7 @@ impl Door {
         let permit = room.try_acquire_owned().map_err(|_| {
             Problem::new(
                 StatusCode::SERVICE_UNAVAILABLE,
-                format!("{max} watches are open on this node, which is as many as [api] watches_max allows"),
+                format!("limit of {max} watches reached on this node ([api] watches_max)"),
             )
             .with_next("watch on another node, or raise [api] watches_max")
         })?;

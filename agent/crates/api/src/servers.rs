@@ -113,7 +113,7 @@ pub(super) async fn register(
 ) -> Result<Response, Problem> {
     let body = data::collect(body, BODY_MAX).await?;
     let request: Request = serde_json::from_slice(&body).map_err(|error| {
-        Problem::bad_request(format!("the body is not what this takes: {error}")).with_next(
+        Problem::bad_request(format!("invalid request body: {error}")).with_next(
             "send {\"id\":\"s1\",\"address\":\"10.0.0.9:8080\",\"health\":\"/health\",\"weight\":100}",
         )
     })?;
@@ -156,7 +156,7 @@ fn problem(error: RegisterError) -> Problem {
             "change the settings of {id}, or `basic-agent remove {id}` first"
         )),
         RegisterError::Full => conflict(detail).with_next(
-            "`basic-agent remove` those that are gone; `basic-agent members` lists them",
+            "remove unused servers with `basic-agent remove`; `basic-agent members` lists them",
         ),
         RegisterError::Unresolved(_) => {
             Problem::bad_request(detail).with_next("correct the name, or give an address instead")

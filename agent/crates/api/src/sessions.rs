@@ -62,7 +62,7 @@ impl Session {
         };
         if tokens.next().is_some() {
             return Err(Problem::bad_request(
-                "the request has several headers Basic-Session; send the one of the last answer",
+                "the request has several Basic-Session headers; send only the one from the last response",
             ));
         }
         session.wanted = true;
@@ -116,20 +116,20 @@ fn everywhere(replica: &Handle) -> impl Fn(Dot) -> bool {
 fn refused(error: TokenError) -> Problem {
     let next = match error {
         TokenError::Garbled => {
-            "send the header Basic-Session exactly as the last answer gave it, or `Basic-Session: new` to begin a session"
+            "send the Basic-Session header exactly as in the last response, or `Basic-Session: new` to start a session"
         }
         TokenError::TooNew => {
-            "send it to an agent of the version that gave it, or begin a new session by `Basic-Session: new`"
+            "send it to an agent of the version that issued it, or start a new session with `Basic-Session: new`"
         }
-        TokenError::OtherCluster => "begin a session in this cluster by `Basic-Session: new`",
+        TokenError::OtherCluster => "start a session in this cluster with `Basic-Session: new`",
     };
-    Problem::bad_request(format!("the header Basic-Session {error}")).with_next(next)
+    Problem::bad_request(format!("the Basic-Session header {error}")).with_next(next)
 }
 
 fn not_here(error: &WaitError, limit: Duration, status: &Status) -> Problem {
     let WaitError::Lacking(lacking) = error else {
         return Problem::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
-            .with_next("ask another node");
+            .with_next("try another node");
     };
     let mut named: Vec<String> = lacking
         .iter()
@@ -140,14 +140,14 @@ fn not_here(error: &WaitError, limit: Duration, status: &Status) -> Problem {
         named.push(format!("those of {} others", lacking.len() - NAMED_MAX));
     }
     let detail = format!(
-        "this node did not get within {} what this session has written or read on others: it lacks {}",
+        "this node did not catch up within {} with the session's reads and writes on other nodes: it lacks {}",
         humantime::format_duration(limit),
         named.join(", ")
     );
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail).with_next(
-        "try again, or ask the node that had it; `basic-agent sync status` shows what does not arrive. If a node has lost \
-         its disk or was restored from a backup meanwhile, its last writes may never come: then begin a new session by \
-         `Basic-Session: new`",
+        "retry, or use the node that had the data; `basic-agent sync status` shows the lag. If a node has \
+         since lost its disk or been restored from a backup, its last writes may never arrive: start a \
+         new session with `Basic-Session: new`",
     )
 }
 
@@ -165,7 +165,7 @@ fn name(lacking: &Lacking, status: &Status) -> String {
         None if status.origin.replica == origin.replica => {
             "this node itself that it no longer has".to_owned()
         }
-        None => "a node that is not heard here".to_owned(),
+        None => "an unknown or unreachable node".to_owned(),
     };
     format!("writes of {whose} ({here} of {} are here)", wanted.seq)
 }
@@ -195,10 +195,10 @@ mod tests {
     fn what_is_no_token_of_this_cluster_is_refused_with_advice() {
         let strange = sessions::encode(&Frontier::default(), "c2").leak();
         for (values, words) in [
-            (&["new", "new"][..], "several headers"),
-            (&[""], "as an answer gave it"),
-            (&["New"], "as an answer gave it"),
-            (&[strange], "of another cluster"),
+            (&["new", "new"][..], "several Basic-Session headers"),
+            (&[""], "not a valid session token"),
+            (&["New"], "not a valid session token"),
+            (&[strange], "belongs to another cluster"),
         ] {
             let problem = serde_json::to_value(read(values).unwrap_err()).unwrap();
             assert_eq!(problem["status"], 400, "{values:?}");

@@ -127,7 +127,7 @@ pub(super) async fn ready(State(api): State<Api>) -> Result<Response, Problem> {
         state => Err(Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,
             format!(
-                "this node is {}; `basic-agent status` tells what it waits for",
+                "this node is {}; `basic-agent status` shows what it is waiting for",
                 state.as_str()
             ),
         )),

@@ -71,7 +71,7 @@ pub(super) async fn get(
         Some(view) => Ok(Json(view).into_response()),
         None => Err(Problem::new(
             StatusCode::NOT_FOUND,
-            "there is no such task on this node; of those that are done the newest 1,000 are kept, for seven days",
+            "there is no such task on this node; the newest 1,000 finished tasks are retained for seven days",
         )),
     }
 }
@@ -105,8 +105,9 @@ fn malformed(error: &TaskError) -> Problem {
     let problem = Problem::bad_request(error.to_string());
     match error {
         TaskError::Malformed(_) | TaskError::Missing(_) | TaskError::NotAnObject => problem.with_next(
-            "send {\"task_id\":\"t1\",\"source_node\":\"n1\",\"target_nodes\":[],\"data_type\":\"user\",\
-             \"data\":{\"id\":1},\"priority\":0,\"timestamp\":\"2025-09-19T08:15:47Z\"}; only data_type and data must be there",
+            "send \
+             {\"task_id\":\"t1\",\"source_node\":\"n1\",\"target_nodes\":[],\"data_type\":\"user\",\"data\":{\"id\":1},\"priority\":0,\"timestamp\":\"2025-09-19T08:15:47Z\"}; \
+             only data_type and data are required",
         ),
         _ => problem,
     }
@@ -116,7 +117,7 @@ fn refused(error: SubmitError) -> Problem {
     let detail = error.to_string();
     match error {
         SubmitError::Unknown { .. } => Problem::bad_request(detail)
-            .with_next("`basic-agent members` lists them: those of the kind `node`, since a server has no data; an empty target_nodes stands for all"),
+            .with_next("`basic-agent members` lists the members; targets must be of kind `node`, since a server stores no data; an empty target_nodes means all nodes"),
         SubmitError::OtherContents(_) => Problem::new(StatusCode::CONFLICT, detail),
         SubmitError::Full(_) => Problem::new(StatusCode::TOO_MANY_REQUESTS, detail).with_next(
             "send it again later, with a higher priority, or to another node; GET /v1/sync/tasks?status=retrying shows \

@@ -220,10 +220,10 @@ async fn apply(api: &Api, options: VerifyOptions, actor: &Actor) -> Result<Repor
         }
         Err(error) => json!({ "repair": "not done", "reason": error.to_string() }),
     };
-    info!(%after, "a repair of the data has ended");
+    info!(%after, "data repair finished");
     if let Err(error) = audit.note("repair-data", actor, after).await {
         // That it was begun is recorded, and what it did is done.
-        warn!(%error, "the end of a repair could not be recorded");
+        warn!(%error, "cannot record the result of a repair");
     }
     outcome.map_err(problem)
 }
@@ -242,9 +242,9 @@ fn problem(error: VerifyError) -> Problem {
     let detail = error.to_string();
     match error {
         VerifyError::UnderWay => Problem::new(StatusCode::CONFLICT, detail)
-            .with_next("`curl /v1/sync/verify` of this agent says how far it is"),
+            .with_next("`curl /v1/sync/verify` on this agent shows the progress"),
         VerifyError::Incomplete { .. } => Problem::new(StatusCode::CONFLICT, detail).with_next(
-            "bring it back, or take it out by `basic-agent remove`, and try again; or insist on the nodes that are there (--partial, or ?partial=true of a request)",
+            "bring it back or remove it with `basic-agent remove`, then retry; or use only the available nodes (--partial, or ?partial=true in the API)",
         ),
         VerifyError::Own(_) => Problem::new(StatusCode::INTERNAL_SERVER_ERROR, detail),
     }

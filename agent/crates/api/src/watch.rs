@@ -144,7 +144,7 @@ fn place(api: &Api, from: Option<&str>) -> Result<Option<Cursor>, Problem> {
 fn refusal(error: WatchError) -> Problem {
     match error {
         WatchError::Gone => Problem::new(StatusCode::GONE, error.to_string())
-            .with_next("watch again from a snapshot (from=snapshot, --from snapshot), and forget what does not come with it"),
+            .with_next("restart the watch from a snapshot (from=snapshot, --from snapshot), and discard documents that are not in it"),
         WatchError::Stopped => Problem::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
         WatchError::Store(_) => Problem::internal(&error),
     }

@@ -19,7 +19,7 @@ pub(super) struct Audit {
     /// Only decisions about this node.
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
-    /// At most so many, the newest.
+    /// Maximum number of tasks, newest first.
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1000))]
     limit: u16,
 }

@@ -19,16 +19,16 @@ pub(super) struct ConfigCommand {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Check file, environment and flags as `run` would, and start nothing.
+    /// Validate the file, environment and flags as `run` would, without starting the agent.
     Check {
         #[command(flatten)]
         settings: SettingsArgs,
     },
-    /// Print the settings in force.
+    /// Print the effective settings.
     Show {
         #[command(flatten)]
         settings: SettingsArgs,
-        /// Tell where each value came from.
+        /// Show the source of each value.
         #[arg(long)]
         origin: bool,
         /// Print JSON.
@@ -94,14 +94,14 @@ fn summary(loaded: &Loaded, secret_exists: bool) -> String {
     } = &loaded.config;
     let file = match &loaded.file {
         Some(path) => path.display().to_string(),
-        None => "no file, so defaults, environment and flags".to_owned(),
+        None => "no file; using defaults, environment and flags".to_owned(),
     };
     let id = node
         .id
         .as_ref()
-        .map_or("a name kept in the data directory", |id| id.as_str());
+        .map_or("a name stored in the data directory", |id| id.as_str());
     let seeds = match peer.seeds.as_slice() {
-        [] => "no seeds, so this node begins a cluster or waits to be found".to_owned(),
+        [] => "no seeds, so this node starts a cluster or waits for peers".to_owned(),
         seeds => {
             let seeds: Vec<_> = seeds.iter().map(ToString::to_string).collect();
             format!("seeds {}", seeds.join(", "))
@@ -110,7 +110,7 @@ fn summary(loaded: &Loaded, secret_exists: bool) -> String {
     let made = if secret_exists {
         ""
     } else {
-        ", made at the first start"
+        ", generated on first start"
     };
     format!(
         "ok: {file}\n\

@@ -47,19 +47,19 @@ enum Action {
     Patch(Put),
     /// Delete a document.
     Delete(Delete),
-    /// Do several writes together or none of them, and print the versions.
+    /// Apply several writes atomically and print their versions.
     Batch(Batch),
-    /// List documents in the order of their keys, or the collections.
+    /// List documents in key order, or list the collections.
     List(List),
-    /// Print changes as they come.
+    /// Stream changes.
     Watch(Watch),
-    /// List the versions of a document that a node has kept, the newest first, or print one of them.
+    /// List a document's retained versions, newest first, or print one of them.
     ///
-    /// Collections ask for it by `history = N`; each node keeps the versions that it went through itself.
+    /// Enable history for a collection with `history = N`. Each node retains only the versions that it has applied.
     History(History),
 }
 
-/// A document's place.
+/// A document's collection and key.
 #[derive(Debug, Args)]
 pub(super) struct Place {
     /// The collection, such as users.
@@ -81,13 +81,13 @@ struct Get {
     _format: FormatArgs,
 }
 
-/// How a write is to be made.
+/// Write options.
 #[derive(Debug, Args)]
 pub(super) struct WriteArgs {
-    /// Wait until so many other nodes have it on disk, or all; local: none, as without it.
+    /// Number of peers that must have the write on disk, or all; local (the default) waits for none.
     #[arg(long, value_name = "N|all|local")]
     acks: Option<String>,
-    /// How long to wait for them, such as 500ms; 5s unless given.
+    /// How long to wait for acknowledgements, such as 500ms; 5s by default.
     #[arg(long, value_name = "DURATION")]
     timeout: Option<String>,
 }
@@ -107,7 +107,7 @@ struct Put {
     /// The document or the change: JSON, or @FILE, or - for standard input.
     #[arg(value_name = "JSON", default_value = "-", allow_hyphen_values = true)]
     document: String,
-    /// Let the document live so long from now on, such as 30m or 7d.
+    /// Time to live from now, such as 30m or 7d.
     #[arg(long, value_name = "DURATION")]
     ttl: Option<String>,
     #[command(flatten)]
@@ -132,19 +132,19 @@ struct Delete {
 
 #[derive(Debug, Args)]
 struct List {
-    /// The collection, such as users; without it all collections are named.
+    /// The collection, such as users; omit it to list the collections.
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     collection: Option<String>,
-    /// Only keys that begin with this.
+    /// Only keys with this prefix.
     #[arg(long, requires = "collection")]
     prefix: Option<String>,
     /// Only keys after this one.
     #[arg(long, value_name = "KEY", requires = "collection")]
     after: Option<String>,
-    /// At most so many documents.
+    /// Maximum number of documents.
     #[arg(long, value_name = "N", requires = "collection")]
     limit: Option<NonZeroUsize>,
-    /// Print the keys only, one a line.
+    /// Print only the keys, one per line.
     #[arg(long, conflicts_with = "json")]
     keys: bool,
     #[command(flatten)]
@@ -293,7 +293,7 @@ impl List {
         }
         if is_empty {
             output.remark(format_args!(
-                "no document of {collection} was found; `basic-agent data list` names the collections"
+                "no documents found in {collection}; `basic-agent data list` lists the collections"
             ));
         }
         if self.format.json || self.keys || is_empty {
@@ -339,7 +339,7 @@ fn print_written(answer: Answer, json: bool, output: &mut Output) -> Result<(), 
 /// How many peers have a write, where any do.
 pub(super) fn print_acks(acks: Option<u64>, output: &mut Output) {
     if let Some(acks) = acks.filter(|acks| *acks > 0) {
-        output.remark(format_args!("on the disks of {acks} peers too"));
+        output.remark(format_args!("also on disk on {acks} peers"));
     }
 }
 

@@ -25,8 +25,8 @@ pub(super) struct Doctor {
 
 /// The flag of most commands. The nearest that there is here, `--api-listen`, would change what is examined.
 fn no_api() -> Arg {
-    let instead = "`doctor` examines this host by the agent's configuration, which --config names; \
-                   `basic-agent status --api URL` asks an agent how it does";
+    let instead = "`doctor` checks this host using the agent's configuration (--config); to query a running agent, use \
+                   `basic-agent status --api URL`";
     Arg::new("api")
         .long("api")
         .value_name("URL")
@@ -127,8 +127,8 @@ fn summary(report: &Report, output: &Output) -> String {
         .collect();
     let fine = report.count(Verdict::Ok);
     let text = match parts.as_slice() {
-        [] => format!("all {fine} checks are fine"),
-        parts => format!("{}; {fine} checks are fine", parts.join(", ")),
+        [] => format!("all {fine} checks passed"),
+        parts => format!("{}; {fine} checks passed", parts.join(", ")),
     };
     let colour = match report.verdict {
         Verdict::Ok | Verdict::Unknown => Colour::Good,

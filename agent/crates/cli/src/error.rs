@@ -56,7 +56,7 @@ pub enum CliError {
     Document(#[from] DocumentError),
     /// The agent did not stop in time.
     #[error(
-        "{node} accepted to leave and was still there after {}; `basic-agent status` says what it waits for", humantime::format_duration(*.waited)
+        "{node} accepted the leave request but was still running after {}; `basic-agent status` shows what it is waiting for", humantime::format_duration(*.waited)
     )]
     StillThere {
         /// The node.
@@ -66,7 +66,7 @@ pub enum CliError {
     },
     /// A decision is stored, but what it is for has not come about in time.
     #[error(
-        "the decision about {node} is stored, and after {} this was still awaited: {awaited}", humantime::format_duration(*.waited)
+        "the decision about {node} is stored, but the command timed out after {} waiting for {awaited}", humantime::format_duration(*.waited)
     )]
     StillAwaited {
         /// The node.
@@ -88,7 +88,7 @@ pub enum CliError {
     },
     /// An agent was asked to remove its own node.
     #[error(
-        "{node} is the node of the agent that was asked: take it out by `basic-agent leave`, or ask another agent (--api) to remove it"
+        "{node} cannot remove itself: use `basic-agent leave`, or remove it through another agent (--api)"
     )]
     RemovesItself {
         /// The node.
@@ -99,7 +99,7 @@ pub enum CliError {
     Setup(#[from] SetupError),
     /// A rotation goes on.
     #[error(
-        "key {id} is made and recorded, and after {} not yet in use on {missing}; the rotation goes on by itself, and `basic-agent keys list` says how far it is", humantime::format_duration(*.waited)
+        "key {id} was created, but after {} it is not yet in use on {missing}; the rotation continues automatically, and `basic-agent keys list` shows the progress", humantime::format_duration(*.waited)
     )]
     RotationUnderWay {
         /// The new key.
@@ -111,7 +111,7 @@ pub enum CliError {
     },
     /// A write is not on as many disks as was asked for.
     #[error(
-        "written on this node, and in time on the disks of {acks} others, which is fewer than was asked for; the others get it as soon as they can"
+        "written on this node, but only {acks} peers acknowledged it in time, fewer than requested; replication continues in the background"
     )]
     FewerAcks {
         /// How many have it.

@@ -20,10 +20,10 @@ const LEAD: u16 = 10;
 /// Flags of `events`.
 #[derive(Debug, Args)]
 pub(super) struct Events {
-    /// Print new events as they come.
+    /// Stream new events.
     #[arg(long, short)]
     follow: bool,
-    /// Only events of this long, such as 10m, or since a moment such as 2026-01-31T12:00:00Z.
+    /// Only events within this duration, such as 10m, or since a timestamp such as 2026-01-31T12:00:00Z.
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
     /// Only events of this node.
@@ -32,13 +32,13 @@ pub(super) struct Events {
     /// Only events of these kinds, such as failed,returned.
     #[arg(long, value_name = "KIND", value_delimiter = ',')]
     kind: Vec<String>,
-    /// At most so many of the latest events [default: 100, or 10 with --follow]
+    /// Maximum number of recent events [default: 100, or 10 with --follow]
     #[arg(long, value_name = "N")]
     limit: Option<u16>,
-    /// Begin after this event; `first` begins with the oldest that is kept.
+    /// Start after this event; `first` starts at the oldest retained event.
     #[arg(long, value_name = "ID")]
     from: Option<String>,
-    /// With --follow, end after so many new events.
+    /// With --follow, exit after this many new events.
     #[arg(long, value_name = "N", requires = "follow")]
     count: Option<NonZeroU64>,
     #[command(flatten)]
@@ -64,7 +64,7 @@ impl Events {
             }
             let page: EventPage = answer.json()?;
             if page.events.is_empty() {
-                output.remark("no such event is kept");
+                output.remark("no matching events");
             }
             for event in &page.events {
                 self.print(event.get(), output)?;

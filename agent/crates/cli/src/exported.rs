@@ -26,22 +26,22 @@ const VALUE_MAX: usize = 60;
 #[command(group = ArgGroup::new("decision").args(["write", "drop"]))]
 #[command(group = ArgGroup::new("which").args(["documents", "all"]).requires("decision"))]
 pub(super) struct Exported {
-    /// The documents to decide about, each as COLLECTION/KEY.
+    /// The documents to resolve, each as COLLECTION/KEY.
     #[arg(value_name = "COLLECTION/KEY")]
     documents: Vec<String>,
-    /// Make the writes again, as new ones: over what is there now, as the collection merges.
+    /// Reapply the writes as new ones, on top of the current data, using the collection's merge policy.
     #[arg(long, requires = "which")]
     write: bool,
-    /// Forget them.
+    /// Discard the writes.
     #[arg(long, requires = "which")]
     drop: bool,
-    /// All of them.
+    /// Select all quarantined writes.
     #[arg(long)]
     all: bool,
-    /// Why, for the record.
+    /// The reason, for the audit log.
     #[arg(long, value_name = "TEXT")]
     why: Option<String>,
-    /// Who decides, for the record [default: $USER or $LOGNAME]
+    /// The operator's name, for the audit log [default: $USER or $LOGNAME]
     #[arg(long, value_name = "NAME")]
     by: Option<String>,
     #[command(flatten)]
@@ -84,12 +84,12 @@ impl Exported {
                 Some(next) => from = Some(next),
                 None if self.format.json => return Ok(()),
                 None if all.is_empty() => {
-                    return output.text("no writes were kept aside on this node\n");
+                    return output.text("no writes are quarantined on this node\n");
                 }
                 None => {
                     let table = table(&all).render(output);
                     return output.text(&format!(
-                        "{table}\n{total} writes; --write COLLECTION/KEY makes them again, --drop forgets them, --all means all\n"
+                        "{table}\n{total} writes; --write COLLECTION/KEY reapplies them, --drop discards them, --all selects all\n"
                     ));
                 }
             }
@@ -112,7 +112,7 @@ impl Exported {
             output.document(&answer.body)?;
         } else {
             output.text(&format!(
-                "{} writes made again, {} forgotten, {} refused; {} are left\n",
+                "{} writes reapplied, {} discarded, {} refused; {} are left\n",
                 decided.written, decided.dropped, decided.refused, decided.left
             ))?;
             for one in &decided.refusals {

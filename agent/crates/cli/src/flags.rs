@@ -18,8 +18,8 @@ pub(super) struct ClientArgs {
     /// The agent's API, such as http://127.0.0.1:9401 or 127.0.0.1:9401 [env: BASIC_AGENT_API; default: as configured]
     #[arg(long, value_name = "URL")]
     pub(super) api: Option<String>,
-    /// The agent's configuration file, which says where its API is [env: BASIC_AGENT_CONFIG; default: basic-agent.toml,
-    /// if it is there]
+    /// The configuration file to read the API address from [env: BASIC_AGENT_CONFIG; default: basic-agent.toml, if it
+    /// exists]
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
 }
@@ -37,10 +37,10 @@ pub(super) fn file_or_default(
     })
 }
 
-/// How an answer is printed.
+/// Output options.
 #[derive(Debug, Clone, Copy, Args)]
 pub(super) struct FormatArgs {
-    /// Print JSON as the agent gave it.
+    /// Print the agent's JSON response.
     #[arg(long)]
     pub(super) json: bool,
 }

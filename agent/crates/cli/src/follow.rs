@@ -39,7 +39,7 @@ pub(super) async fn follow(
     progress.follow(client, output, target, take).await?;
     if let Some(cursor) = &progress.cursor {
         let cursor = Printable::plain(cursor);
-        output.remark(format_args!("to go on: --from {cursor}"));
+        output.remark(format_args!("to resume: --from {cursor}"));
     }
     Ok(())
 }
@@ -69,10 +69,10 @@ impl Progress {
             match self.connection(client, output, target, &mut take).await {
                 Ok(ControlFlow::Break(())) => return Ok(()),
                 Ok(ControlFlow::Continue(())) => {
-                    output.remark("the agent ended the stream; connecting again");
+                    output.remark("the agent closed the stream; reconnecting");
                 }
                 Err(CliError::Client(error)) if self.is_connected && error.is_passing() => {
-                    output.remark(format_args!("{error}; connecting again"));
+                    output.remark(format_args!("{error}; reconnecting"));
                 }
                 Err(error) => return Err(error),
             }

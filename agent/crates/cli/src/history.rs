@@ -22,7 +22,7 @@ pub(super) struct History {
     /// Print the document as it was in this version.
     #[arg(long, value_name = "VERSION")]
     version: Option<String>,
-    /// At most so many versions, the newest.
+    /// Maximum number of versions, newest first.
     #[arg(long, value_name = "N", conflicts_with = "version")]
     limit: Option<NonZeroUsize>,
     #[command(flatten)]

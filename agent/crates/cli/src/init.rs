@@ -20,10 +20,10 @@ use basic_agent_wiring::database;
 pub(super) struct SetupArgs {
     #[command(flatten)]
     pub(super) settings: SettingsArgs,
-    /// The server beside this agent, the same as --app-url.
+    /// The URL of the local app; same as --app-url.
     #[arg(long, value_name = "URL")]
     app: Option<String>,
-    /// Replace a configuration file that exists; with `join`, also take the id of a node that lives. Data, identity and
+    /// Replace an existing configuration file; with `join`, also allow the id of a live node. Data, identity and
     /// secret are never replaced.
     #[arg(long)]
     pub(super) force: bool,
@@ -92,7 +92,7 @@ impl Init {
         ));
         output.remark(format_args!("database: {database}"));
         output.remark(format_args!(
-            "start it here:\n  {run}\nlet another node join, there (the token is a secret):\n  {join}"
+            "start it here:\n  {run}\nto add a node, run this on it (the token is a secret):\n  {join}"
         ));
         output.text(&format!("{token}\n"))
     }

@@ -187,7 +187,7 @@ impl Join {
         }
         let reached = |attempt: &Attempt| matches!(attempt.outcome, Outcome::Reached { .. });
         if !attempts.iter().any(reached) {
-            output.text("nobody was reached; the node goes on trying once it runs\n")?;
+            output.text("no peer was reachable; the node keeps retrying once it is started\n")?;
         }
         output.text(&format!("start it:\n  {run}\n"))
     }

@@ -32,31 +32,31 @@ pub(super) struct Keys {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// List the keys and who has which.
+    /// List the keys and the nodes that have them.
     List {
         #[command(flatten)]
         client: ClientArgs,
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// Make a new key, hand it to every node, and wait until all use it. Nothing is interrupted.
+    /// Generate a new key, distribute it and wait until every node uses it, without downtime.
     ///
-    /// This does not shut anybody out: who has a key of the cluster can open the next one. If a key got into the wrong
-    /// hands, give every node a new secret instead, by `[peer] secret_file` or BASIC_AGENT_PEER_SECRET and a restart, or
-    /// by `join` with the token of a node that has it; then retire the old keys.
+    /// Rotation does not revoke access: anyone with a cluster key can decrypt the next one. If a key is compromised,
+    /// give every node a new secret instead: set `[peer] secret_file` or BASIC_AGENT_PEER_SECRET and restart, or
+    /// `join` with a token from a node that has the new secret. Then retire the old keys.
     Rotate {
         #[command(flatten)]
         order: Order,
-        /// How long to watch.
+        /// How long to wait.
         #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = basic_agent_config::durations::parse_duration)]
         timeout: Duration,
     },
-    /// Accept an old key no longer, on every node. Agents connect to each other anew, once.
+    /// Stop accepting an old key on all nodes. Agents reconnect to each other once.
     Retire {
         /// The key's id, as `basic-agent keys list` shows it.
         #[arg(value_name = "ID")]
         id: String,
-        /// Even if members that are away could not come back by themselves.
+        /// Retire the key even if offline members would be unable to rejoin automatically.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -69,10 +69,10 @@ enum Action {
 struct Order {
     #[command(flatten)]
     client: ClientArgs,
-    /// Why, for the record.
+    /// The reason, for the audit log.
     #[arg(long, value_name = "TEXT")]
     why: Option<String>,
-    /// Who decides, for the record [default: $USER or $LOGNAME]
+    /// The operator's name, for the audit log [default: $USER or $LOGNAME]
     #[arg(long, value_name = "NAME")]
     by: Option<String>,
     #[command(flatten)]
@@ -158,7 +158,7 @@ impl Keys {
                 }
                 let id = Printable::plain(&id);
                 output.text(&format!(
-                    "key {id} is retired; who has no other is refused from now on\n"
+                    "key {id} is retired; nodes with no other key are now refused\n"
                 ))
             }
         }
@@ -226,10 +226,7 @@ async fn rotate(
     let rotation: Rotation = answer.json()?;
     let id = rotation.id.clone();
     let id = id.ok_or(ClientError::Incomplete { field: "id" })?;
-    output.remark(format_args!(
-        "key {} is made and recorded",
-        Printable::plain(&id)
-    ));
+    output.remark(format_args!("key {} created", Printable::plain(&id)));
     let began = Instant::now();
     let mut shown = BTreeMap::new();
     loop {
@@ -281,18 +278,18 @@ fn report(
     let (id, used) = (Printable::plain(id), Printable::plain(used));
     if superseded_by.is_some() {
         output.text(&format!(
-            "key {id} was superseded by key {used}, of another rotation at the same time\n"
+            "key {id} was superseded by key {used} from a concurrent rotation\n"
         ))?;
     }
     output.text(&format!(
-        "key {used} is in use on {}\nthe old one is still accepted; once nobody is away any more: basic-agent keys retire {}\n",
+        "key {used} is in use on {}\nthe old one is still accepted; once all nodes are online: basic-agent keys retire {}\n",
         Printable::plain(&users.join(", ")),
         Printable::plain(previous),
     ))?;
     // Who retires the old one alone would believe that nobody with an older one is let in.
     if !older.is_empty() {
         output.text(&format!(
-            "still accepted from before, too: {}\n",
+            "older keys still accepted: {}\n",
             Printable::plain(&older.join(", ")),
         ))?;
     }

@@ -23,10 +23,10 @@ const STOP_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Leave {
     #[command(flatten)]
     pub(super) client: ClientArgs,
-    /// Why, for the record.
+    /// The reason, for the audit log.
     #[arg(long, value_name = "TEXT")]
     why: Option<String>,
-    /// Who decides, for the record [default: $USER or $LOGNAME]
+    /// The operator's name, for the audit log [default: $USER or $LOGNAME]
     #[arg(long, value_name = "NAME")]
     by: Option<String>,
     /// How long to wait for requests in flight and for the agent to stop [default: its shutdown_timeout plus 60s]
@@ -72,7 +72,7 @@ impl Leave {
             ))?;
         }
         if cut {
-            output.remark(format_args!("requests still in flight were cut off; raise [proxy] shutdown_timeout to wait longer"));
+            output.remark(format_args!("requests still in flight were aborted; raise [proxy] shutdown_timeout to wait longer"));
             return Err(CliError::Attention);
         }
         Ok(())

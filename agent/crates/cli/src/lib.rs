@@ -74,61 +74,61 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run the agent until it is told to stop.
+    /// Run the agent in the foreground.
     Run(run::Run),
-    /// Set up the first node of a cluster: configuration, identity, secret; prints the token by which others join.
+    /// Set up the first node of a cluster (configuration, identity, secret) and print a join token.
     Init(init::Init),
-    /// Set up a further node of a cluster by a token, or let one that was removed come back.
+    /// Set up another node with a join token, or rejoin after removal.
     Join(join::Join),
-    /// Print the token by which further nodes join this node's cluster.
+    /// Print a join token for this node's cluster.
     Token(token::Token),
     /// List, rotate and retire the keys of the cluster.
     Keys(keys::Keys),
-    /// Say whether all is well, and if not, what is wrong and what to do.
+    /// Show cluster health, any problems and how to fix them.
     ///
-    /// Exit code 0: nothing is broken, though there may be warnings; 1: something does not work.
+    /// Exit code 0: no errors, though there may be warnings; 1: at least one error.
     Status(status::Status),
-    /// Look for what keeps an agent from running well here, whether it runs or not. Changes nothing.
+    /// Check this host for problems, whether or not the agent is running. Changes nothing.
     ///
     /// Exit code 0: no check failed (warnings are no failure); 1: one did.
     Doctor(diagnose::Doctor),
-    /// List the members of the cluster, or some of them.
+    /// List the members of the cluster.
     Members(members::Members),
     /// Inspect and operate the replication of the app's SQL database.
     Database(database::Database),
     /// Read, write and watch the documents that are replicated to every node.
     Data(data::Data),
-    /// Show how far the copies of the data are apart, compare them, and mend what differs.
+    /// Show replication lag, and verify or repair the replicas.
     Sync(sync::Sync),
-    /// Copy all documents and database rows into a file, as they are at one moment, while everything runs.
+    /// Write a point-in-time backup of all documents and database rows, without downtime.
     Backup(backup::Backup),
-    /// Bring back what a backup holds, into a cluster that runs or into a new one.
+    /// Restore a backup into a running or new cluster.
     ///
-    /// Exit code 1 also where the backup is damaged; it is read to its end before anything is changed.
+    /// The whole backup is verified before anything is changed. A corrupt backup gives exit code 1.
     Restore(backup::Restore),
-    /// Say what happened to the nodes, why, and how that is known; with --follow as it happens.
+    /// List node events with their cause and evidence, or stream them with --follow.
     Events(events::Events),
-    /// Take the node out of the cluster in an orderly way and stop its agent.
+    /// Leave the cluster gracefully and stop the agent.
     Leave(leave::Leave),
-    /// Give a node no new requests; it finishes those it has.
+    /// Stop sending new requests to a node; requests in flight finish.
     Drain(operate::Decide),
-    /// Give a drained node requests again.
+    /// Resume sending requests to a drained node.
     Undrain(operate::Decide),
-    /// Treat a node as failed, whatever its heartbeats say.
+    /// Mark a node as failed, regardless of its heartbeats.
     Fail(operate::Decide),
-    /// Take back that a node counts as failed; of two nodes with one id, let this agent's go on.
+    /// Undo `fail`, or resolve a duplicate node id in favour of this agent.
     Revive(operate::Decide),
     /// Change a node's share of the load.
     Weight(operate::Weight),
     /// Remove a node from the cluster until it joins again.
     Remove(operate::Remove),
-    /// Show how this agent's proxy spreads requests, and how the servers do.
+    /// Show this agent's load balancing and the state of each server.
     Proxy(proxy::Proxy),
-    /// Change how all proxies choose the next server, while they run; or show how they do, and who decided it.
+    /// Change the load-balancing strategy of all proxies at run time, or show it and who set it.
     Strategy(proxy::Strategy),
-    /// Add a server that has no agent beside it.
+    /// Register a server that has no agent.
     Register(register::Register),
-    /// Show who decided what about which node, and why.
+    /// Show the audit log of operator decisions.
     Audit(audit::Audit),
     /// Check, show or print the agent's own configuration.
     Config(config::ConfigCommand),

@@ -15,7 +15,7 @@ use super::table::{Cell, Table};
 pub(super) struct Members {
     #[command(flatten)]
     pub(super) client: ClientArgs,
-    /// Only this one.
+    /// Only this member.
     #[arg(value_name = "NODE", conflicts_with = "state")]
     node: Option<String>,
     /// Only members in these states, such as suspect,failed.
@@ -96,7 +96,7 @@ fn table(members: &client::Members, now: SystemTime) -> Table {
         };
         // What the agent that is asked finds itself counts beside what the member's own agent says.
         let (app, app_colour) = match member.reachable.ok {
-            Some(false) if !is_gone => (format!("{app}, not reached"), Some(Colour::Bad)),
+            Some(false) if !is_gone => (format!("{app}, unreachable"), Some(Colour::Bad)),
             _ => (app, app_colour),
         };
         let doubt = match member.phi {

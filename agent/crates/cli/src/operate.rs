@@ -30,16 +30,16 @@ pub(super) struct Decide {
     /// The node's id, as `basic-agent members` shows it.
     #[arg(value_name = "NODE")]
     node: String,
-    /// Why, for the record.
+    /// The reason, for the audit log.
     #[arg(long, value_name = "TEXT")]
     why: Option<String>,
-    /// Who decides, for the record [default: $USER or $LOGNAME]
+    /// The operator's name, for the audit log [default: $USER or $LOGNAME]
     #[arg(long, value_name = "NAME")]
     by: Option<String>,
-    /// Even if no other node takes requests.
+    /// Proceed even if no other node accepts requests.
     #[arg(long)]
     force: bool,
-    /// How long to wait until the decision shows.
+    /// How long to wait for the decision to take effect.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = basic_agent_config::durations::parse_duration)]
     timeout: Duration,
     /// Print JSON.
@@ -52,7 +52,7 @@ pub(super) struct Decide {
 pub(super) struct Weight {
     #[command(flatten)]
     pub(super) decide: Decide,
-    /// Its share of the load relative to the others, 0 to 65535; or `default` for what its own agent is configured to.
+    /// Its share of the load relative to the others, 0 to 65535; or `default` for the node's configured weight.
     #[arg(value_name = "N", value_parser = parse_share)]
     share: Share,
 }
@@ -62,7 +62,7 @@ pub(super) struct Weight {
 pub(super) struct Remove {
     #[command(flatten)]
     pub(super) decide: Decide,
-    /// Do not ask, even if the node is running.
+    /// Do not ask for confirmation, even if the node is running.
     #[arg(long)]
     yes: bool,
 }
@@ -110,10 +110,10 @@ impl Verb {
     fn effect(self, decision: &Value) -> String {
         let effect = match self {
             Self::Drain => "gets no new requests",
-            Self::Undrain => "is open to requests",
-            Self::Fail => "counts as failed",
-            Self::Revive => "does not count as failed by an operator's word",
-            Self::Remove => "is removed; it comes back by `basic-agent join TOKEN` only",
+            Self::Undrain => "accepts requests",
+            Self::Fail => "is marked as failed",
+            Self::Revive => "is not marked as failed by an operator",
+            Self::Remove => "is removed; it can only rejoin with `basic-agent join TOKEN`",
             Self::Unregister => "is removed; `basic-agent register` brings it back",
             Self::Weight => match decision["weight"].as_u64() {
                 Some(weight) => return format!("has the weight {weight}"),
@@ -253,7 +253,7 @@ impl Decide {
         }
         let unchanged = decided.result.as_deref() == Some("unchanged");
         let effect = match decided.ended_conflict {
-            true => "is the one with its id that goes on, and takes writes again".to_owned(),
+            true => "keeps its id and accepts writes again".to_owned(),
             false => verb.effect(&decided.decision),
         };
         let already = if unchanged {
@@ -279,10 +279,10 @@ impl Decide {
         let node = &self.node;
         match verb {
             Verb::Revive if unchanged => Some(format!(
-                "if two nodes have the id {node}, ask the agent of the one that is to go on, by --api"
+                "if two nodes have the id {node}, point --api at the one that should keep it"
             )),
             Verb::Undrain if decided.decision["failed"] == true => Some(format!(
-                "an operator called {node} failed, too; `basic-agent revive {node}` takes that back"
+                "an operator also marked {node} as failed; `basic-agent revive {node}` undoes that"
             )),
             _ => None,
         }
@@ -307,7 +307,7 @@ impl Decide {
                 .find(|one| one.id.as_ref() == Some(&self.node));
             let awaited = match &member {
                 Some(member) if member.decision != decided.decision => {
-                    Some("the decision to show in this agent's list of members".to_owned())
+                    Some("the decision to appear in this agent's member list".to_owned())
                 }
                 Some(_) if verb == Verb::Drain => in_flight(client, &self.node).await?,
                 _ => None,

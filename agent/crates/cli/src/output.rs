@@ -103,7 +103,7 @@ impl Output {
 
     /// The same for documents of a collection.
     pub(super) fn count(&mut self, verb: &str, collection: &str, documents: u64) {
-        self.show(|| format!("{verb} {documents} documents, now of {collection}"));
+        self.show(|| format!("{verb} {documents} documents, now in {collection}"));
     }
 
     fn show(&mut self, text: impl FnOnce() -> String) {

@@ -32,25 +32,24 @@ pub(super) struct Strategy {
     pub(super) client: ClientArgs,
     #[command(flatten)]
     format: FormatArgs,
-    /// How the next server is chosen; or `default` for what each agent is configured to. It takes the place of all that
-    /// was decided before for the same requests. Without it, what is in force is listed.
+    /// The load-balancing strategy, or `default` for each agent's configured one. Replaces any earlier override for
+    /// the same requests. Omit it to list the current strategies.
     #[arg(value_name = "STRATEGY", value_parser = names())]
     strategy: Option<String>,
-    /// Only for the requests to this path and below it. Of several paths that have rules, here or in the configuration,
-    /// the longest holds.
+    /// Apply only to this path and those below it. The longest matching path wins, among both overrides and
+    /// configured routes.
     #[arg(long, value_name = "PATH", requires = "strategy")]
     path: Option<String>,
-    /// What requests have in common that ip-hash brings to the same server: client, path, header:NAME or cookie:NAME
-    /// [default: as configured]
+    /// The hash key for ip-hash: client, path, header:NAME or cookie:NAME [default: as configured]
     #[arg(long, value_name = "KEY", requires = "strategy")]
     hash: Option<HashKey>,
-    /// Which servers are asked before all others while they are not overloaded [default: as configured]
+    /// Which servers to prefer unless they are overloaded [default: as configured]
     #[arg(long, value_name = "WHO", value_parser = preferences(), requires = "strategy", conflicts_with = "path")]
     prefer: Option<String>,
-    /// Why, for the record.
+    /// The reason, for the audit log.
     #[arg(long, value_name = "TEXT", requires = "strategy")]
     why: Option<String>,
-    /// Who decides, for the record [default: $USER or $LOGNAME]
+    /// The operator's name, for the audit log [default: $USER or $LOGNAME]
     #[arg(long, value_name = "NAME", requires = "strategy")]
     by: Option<String>,
 }
@@ -81,7 +80,7 @@ impl Proxy {
         let decided = proxy.decision.as_ref().map(|order| {
             let why = order.why.as_ref();
             let why = why.map_or_else(String::new, |why| format!(": {}", Printable::plain(why)));
-            format!(", as {} decided{why}", plain(order.by.as_deref()))
+            format!(", set by {}{why}", plain(order.by.as_deref()))
         });
         let head = format!(
             "{}, {}{}\n",
@@ -102,7 +101,7 @@ fn routes(routes: &[Route]) -> Table {
     let mut table = Table::new(&["PATH", "STRATEGY", "ANSWERS", "ERRORS"]);
     let number = |number: Option<u64>| Cell::optional(number.map(|number| number.to_string()));
     for route in routes {
-        let strategy = route.strategy.as_deref().unwrap_or("as all others");
+        let strategy = route.strategy.as_deref().unwrap_or("inherited");
         table.row(vec![
             Cell::optional(route.path.as_ref()),
             Cell::new(strategy),
@@ -122,7 +121,7 @@ fn rules(proxy: &Answer) -> Table {
         let words = words.into_iter().chain([by, why]);
         table.row(words.map(Cell::optional).collect());
     };
-    let others = Some("as all others");
+    let others = Some("inherited");
     for route in &proxy.routes {
         let strategy = route.strategy.as_deref().or(others);
         let hash = route.hash.as_deref().or(others);
@@ -160,7 +159,7 @@ fn table(endpoints: &[Endpoint]) -> Table {
     for endpoint in endpoints {
         let (state, colour) = state(endpoint);
         let share = endpoint.share_percent.filter(|share| *share < 100);
-        let share = share.map_or_else(String::new, |share| format!(", {share} % of it yet"));
+        let share = share.map_or_else(String::new, |share| format!(", slow start at {share} %"));
         let weight = endpoint.weight.map(|weight| format!("{weight}{share}"));
         let latency = endpoint
             .latency_ms
@@ -188,7 +187,7 @@ fn state(endpoint: &Endpoint) -> (String, Colour) {
         let because = endpoint.ejected_because.as_deref();
         let because = because.map_or_else(String::new, |because| format!(", {because}"));
         let wait = endpoint.ejected_for_ms.map(|ms| ms.div_ceil(1000));
-        let wait = wait.map_or_else(String::new, |s| format!(", tried again in {s} s"));
+        let wait = wait.map_or_else(String::new, |s| format!(", retry in {s} s"));
         return (format!("ejected{because}{wait}"), Colour::Bad);
     }
     let colour = match admission {
@@ -245,13 +244,11 @@ impl Strategy {
             Some(strategy) => {
                 format!("{already}all proxies choose servers{path} by {strategy}{details}\n")
             }
-            None if path.is_empty() => format!(
-                "{already}every proxy chooses servers as its agent is configured to; the one here by {here}\n"
-            ),
+            None if path.is_empty() => {
+                format!("{already}every proxy uses its configured strategy; this one uses {here}\n")
+            }
             // What is decided for a shorter path, or for all requests, may hold for them now.
-            None => format!(
-                "{already}nothing is decided{path} alone; the proxy here chooses their servers by {here}\n"
-            ),
+            None => format!("{already}there is no override{path}; this proxy uses {here}\n"),
         })
     }
 }

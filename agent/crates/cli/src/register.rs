@@ -19,13 +19,13 @@ use basic_agent_control::servers::Request;
 pub(super) struct Register {
     #[command(flatten)]
     pub(super) client: ClientArgs,
-    /// A name for the server, unlike that of any node.
+    /// A name for the server, distinct from all node ids.
     #[arg(value_name = "ID")]
     id: String,
-    /// Where every agent reaches it.
+    /// The server's address, which every agent must be able to reach.
     #[arg(long, value_name = "HOST:PORT")]
     address: String,
-    /// The path that is asked for health [default: /health]
+    /// The health check path [default: /health]
     #[arg(long, value_name = "PATH")]
     health: Option<String>,
     /// Its share of the load relative to the others, 0 to 65535 [default: 100]
@@ -34,13 +34,13 @@ pub(super) struct Register {
     /// A label of the server. May be repeated.
     #[arg(long = "label", value_name = "NAME=VALUE", value_parser = parse_label)]
     labels: Vec<(String, String)>,
-    /// Even if the id is registered at another address: the server has moved.
+    /// Replace a registration of this id at another address.
     #[arg(long)]
     replace: bool,
-    /// Why, for the record.
+    /// The reason, for the audit log.
     #[arg(long, value_name = "TEXT")]
     why: Option<String>,
-    /// Who registers it, for the record [default: $USER or $LOGNAME]
+    /// The operator's name, for the audit log [default: $USER or $LOGNAME]
     #[arg(long, value_name = "NAME")]
     by: Option<String>,
     #[command(flatten)]
@@ -88,7 +88,7 @@ impl Register {
         let server: Member = answer.json()?;
         let state = server.state.as_deref().unwrap_or("unknown");
         let next = match state {
-            "joining" => "; an agent probes it now, and it gets requests once it is well",
+            "joining" => "; an agent is probing it, and it gets requests once it is healthy",
             _ => "",
         };
         output.text(&format!(

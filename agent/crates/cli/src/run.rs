@@ -36,10 +36,10 @@ impl Run {
         telemetry::init(&loaded.config.log)?;
         if let Some(file) = loaded.peer_secret.overridden() {
             let file = file.display();
-            tracing::warn!(%file, "BASIC_AGENT_PEER_SECRET differs from the secret in the file and goes before it");
+            tracing::warn!(%file, "BASIC_AGENT_PEER_SECRET differs from the secret in the file and takes precedence");
         }
         if let Err(error) = OpenFiles::raise() {
-            tracing::warn!(%error, "the limit of open files could not be raised");
+            tracing::warn!(%error, "cannot raise the open file limit");
         }
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .thread_name("basic-agent")

@@ -12,7 +12,7 @@ const HEADING: &str = "Settings";
 /// The configuration file and the flags that override it.
 #[derive(Debug, Args)]
 pub(super) struct SettingsArgs {
-    /// The configuration file [env: BASIC_AGENT_CONFIG; default: basic-agent.toml, if it is there]
+    /// The configuration file [env: BASIC_AGENT_CONFIG; default: basic-agent.toml, if it exists]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -50,7 +50,7 @@ impl Args for SettingsFlags {
             .long(id(SET))
             .value_name("TABLE.KEY=VALUE")
             .action(ArgAction::Append)
-            .help("Set any key but those of collections; lists and labels are separated by commas. May be repeated")
+            .help("Set any key except those of collections; lists and labels are separated by commas. May be repeated")
             .help_heading(HEADING);
         let keys = KEYS.iter().filter_map(|key| {
             let flag = id(key.flag()?);

@@ -44,7 +44,7 @@ pub enum SetupError {
     },
     /// The configuration that is there is of another cluster.
     #[error(
-        "{} belongs to cluster {found:?} and the token to {expected:?}; name another file by --config and another directory by --data-dir, or replace it by --force", .path.display()
+        "{} belongs to cluster {found:?} and the token to {expected:?}; choose another file with --config and another directory with --data-dir, or replace it with --force", .path.display()
     )]
     OtherCluster {
         /// The file.
@@ -56,7 +56,7 @@ pub enum SetupError {
     },
     /// The secret of the configuration that is there is not ours to replace.
     #[error(
-        "the peer secret comes from {place}, and the token has another one; take that setting out, so that this node keeps its secret in its data directory, and join again"
+        "the peer secret from {place} differs from the token's; remove that setting so that this node stores its secret in its data directory, and join again"
     )]
     SecretElsewhere {
         /// Where it comes from.
@@ -71,7 +71,7 @@ pub enum SetupError {
         source: io::Error,
     },
     /// The working directory is gone, or a path is empty.
-    #[error("{} is no path that can be used", .path.display())]
+    #[error("{} is not a usable path", .path.display())]
     Path {
         /// As it was given.
         path: PathBuf,
@@ -80,7 +80,7 @@ pub enum SetupError {
     },
     /// No token was given.
     #[error(
-        "no token was given: pass it as the argument, by standard input (`-`), or in BASIC_AGENT_JOIN_TOKEN; `basic-agent token` on a node of the cluster prints one"
+        "no token was given: pass it as the argument, on standard input (`-`), or in BASIC_AGENT_JOIN_TOKEN; `basic-agent token` on a node of the cluster prints one"
     )]
     NoToken,
     /// The token cannot be read from standard input.
@@ -91,7 +91,7 @@ pub enum SetupError {
     Token(#[from] TokenError),
     /// There is no secret that a token could hold.
     #[error(
-        "this node has no secret yet; start it once by `basic-agent run`, or set it up by `basic-agent init`"
+        "this node has no secret yet; start it once with `basic-agent run`, or set it up with `basic-agent init`"
     )]
     NoSecret,
     /// The node's id.
@@ -105,7 +105,7 @@ pub enum SetupError {
     Keys(#[from] KeyFileError),
     /// Another node has the id.
     #[error(
-        "a node with the id {id} lives at {at}, and of two with one id neither takes writes; nothing was changed. Choose another (--id), or take that one out first: `basic-agent leave` there, or `basic-agent remove {id}` on another node. --force joins all the same"
+        "a node with the id {id} is running at {at}, and nodes with a duplicate id refuse writes; nothing was changed. Choose another id (--id), or remove that node first: `basic-agent leave` there, or `basic-agent remove {id}` on another node. --force joins anyway"
     )]
     IdTaken {
         /// The id.
@@ -117,7 +117,7 @@ pub enum SetupError {
     #[error(transparent)]
     Credentials(#[from] basic_agent_peer::CredentialsError),
     /// The cluster answered, and will not have this node.
-    #[error("the files are written, but the cluster does not let this node in: {reason}")]
+    #[error("the files were written, but the cluster rejects this node: {reason}")]
     Refused {
         /// What it said.
         reason: String,

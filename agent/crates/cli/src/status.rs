@@ -216,7 +216,7 @@ fn replication(status: &client::Status) -> Option<String> {
         // A connection to a peer that is cut off, or whose process is stopped, may stay up for minutes.
         let silent = peer.silent_ms.filter(|ms| *ms >= SILENT_MS);
         let link = match (peer.connected, silent) {
-            (Some(true), Some(ms)) => format!("nothing heard for {}", span(ms)),
+            (Some(true), Some(ms)) => format!("no contact for {}", span(ms)),
             (Some(true), None) => "connected".to_owned(),
             _ => "not connected".to_owned(),
         };
@@ -225,13 +225,13 @@ fn replication(status: &client::Status) -> Option<String> {
                 .behind_ms
                 .map(|ms| format!(" (known for {})", span(ms)));
             let since = since.unwrap_or_default();
-            format!(", {n} of its changes are not here yet{since}")
+            format!(", {n} of its changes not yet received{since}")
         });
         let ahead = count(peer.unacknowledged).map(|n| {
             let age = peer.unacknowledged_ms;
             let age = age.map(|ms| format!(" (the oldest {} old)", span(ms)));
             let age = age.unwrap_or_default();
-            format!(", {n} changes of this node are not there yet{age}")
+            format!(", {n} local changes not yet acknowledged{age}")
         });
         let error = peer.last_error.as_ref();
         let error = error.map(|error| format!(", last error: {}", shown(error)));
@@ -255,7 +255,9 @@ fn gossip(status: &client::Status) -> Option<String> {
         let phi = gossip.phi_max.zip(gossip.phi_limit);
         let phi = phi.map(|(phi, limit)| format!(" (phi at most {phi:.1}, limit {limit})"));
         let phi = phi.unwrap_or_default();
-        facts.push(format!("every live member was heard within {age} ms{phi}"));
+        facts.push(format!(
+            "every live member sent a heartbeat within {age} ms{phi}"
+        ));
     }
     if let Some(age) = gossip.last_inbound_ms {
         let at = gossip.advertised.as_ref();
@@ -268,7 +270,7 @@ fn gossip(status: &client::Status) -> Option<String> {
         facts.push(format!("clocks are within {offset} ms"));
     }
     if let Some(delay) = gossip.tick_delay_max_ms {
-        facts.push(format!("its own ticks came at most {delay} ms late"));
+        facts.push(format!("local ticks ran at most {delay} ms late"));
     }
     (!facts.is_empty()).then(|| facts.join("\n"))
 }

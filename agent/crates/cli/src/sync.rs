@@ -38,22 +38,22 @@ pub(super) struct Sync {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show for each peer what has not arrived yet, there and here, and since when.
+    /// Show the replication lag to and from each peer.
     Status(Status),
-    /// Give the agent tasks to bring data to nodes, and see what has become of them.
+    /// Submit and inspect sync tasks, which deliver data to nodes.
     #[command(subcommand)]
     Task(TaskAction),
-    /// List the writes that this node had to keep aside when it had been away for too long, and decide about them.
+    /// List, reapply or discard the writes quarantined after this node was offline for too long.
     Exported(Exported),
-    /// Compare what all nodes hold, document by document, and name what differs. Changes nothing.
+    /// Compare every document across all nodes and list the differences. Changes nothing.
     ///
-    /// Exit code 0: all nodes took part and hold the same; 1: something differs or is wrong, or not all could be
-    /// compared.
+    /// Exit code 0: all nodes took part and are identical; 1: there are differences or faults, or the comparison is
+    /// incomplete.
     Verify(Verify),
-    /// Say what would make all nodes hold the same; with --apply do it.
+    /// Show a plan to make all replicas identical; run it with --apply.
     ///
-    /// Exit code 0: nothing is wrong, or all of it was mended; 1: something is to be mended, could not be, or not all
-    /// nodes took part.
+    /// Exit code 0: nothing is wrong, or everything was repaired; 1: repairs are pending or failed, or not all nodes
+    /// took part.
     Repair(Mending),
 }
 
@@ -178,7 +178,7 @@ fn replicas(lines: &[ReplicaLine]) -> Table {
     for line in lines {
         let (counts, colour) = match line.fenced {
             false => ("yes", Colour::Good),
-            true => ("given up", Colour::Doubtful),
+            true => ("fenced", Colour::Doubtful),
         };
         let absent = (line.absent_ms > 0).then(|| span(line.absent_ms));
         table.row(vec![
@@ -196,17 +196,17 @@ fn trust(peer: &PeerProgress) -> Option<String> {
     let id = shown(peer.id.as_deref().unwrap_or("-"));
     let words = match peer.trust.as_deref()? {
         "fenced" => {
-            "its copy is not whole, because it was away for too long or takes over a snapshot; it puts that right by itself"
+            "its replica is incomplete because it was offline for too long or is installing a snapshot; it recovers automatically"
         }
         "stale" => {
-            "it, or this node, has an old copy of its disk and lacks deletions that others no longer remember; wait a minute, then see `basic-agent status`"
+            "it or this node was restored from an old disk copy and lacks tombstones that others have garbage-collected; wait a minute, then see `basic-agent status`"
         }
         "foreign" => {
-            "its data is that of another cluster with a history of its own; `basic-agent status` says what to do"
+            "its data belongs to another cluster with a separate history; `basic-agent status` shows what to do"
         }
         _ => return None,
     };
-    Some(format!("nothing is taken from {id}: {words}\n"))
+    Some(format!("not replicating from {id}: {words}\n"))
 }
 
 /// What is to be said of this node itself.
@@ -218,17 +218,17 @@ fn own_words(sync: &SyncPeers) -> String {
             Some((collection, key)) => {
                 format!("up to {} so far", shown(&format!("{collection}/{key}")))
             }
-            None => "nothing of it has come yet".to_owned(),
+            None => "nothing received yet".to_owned(),
         };
         let _ = writeln!(
             text,
-            "this node takes over a snapshot, in the order of the keys: {upto}"
+            "this node is installing a snapshot, in key order: {upto}"
         );
     }
     if sync.exported > 0 {
         let _ = writeln!(
             text,
-            "{} writes were kept aside here and wait for a decision: `basic-agent sync exported` lists them",
+            "{} writes are quarantined here and need a decision: `basic-agent sync exported` lists them",
             sync.exported
         );
     }
@@ -254,8 +254,8 @@ fn totals(sync: &SyncPeers) -> String {
     let there = most(|peer| peer.unacknowledged);
     let here = most(|peer| peer.behind);
     let distance = match (there, here) {
-        _ if peers.is_empty() => "there is nobody to replicate with".to_owned(),
-        (0, 0) => "every copy has all that is known of".to_owned(),
+        _ if peers.is_empty() => "there are no peers to replicate with".to_owned(),
+        (0, 0) => "all replicas are up to date".to_owned(),
         (there, here) => format!(
             "{there} of its writes are not on every peer yet, {here} of theirs not here yet"
         ),
@@ -284,22 +284,18 @@ fn words(peer: &PeerProgress, now: SystemTime) -> String {
         let error = error.map(|error| format!(" ({})", shown(error)));
         let _ = writeln!(
             text,
-            "{id} cannot be reached{}{}; what it lacks goes to it when it can be",
+            "{id} cannot be reached{}{}; it will catch up once it is reachable",
             since.unwrap_or_default(),
             error.unwrap_or_default()
         );
     } else if let Some(silent) = peer.silent_ms.filter(|ms| *ms >= SILENT_MS) {
         let _ = writeln!(
             text,
-            "{id} is linked but was last heard {} ago: its agent is stopped, overloaded, or cannot send",
+            "{id} is connected but last reported {} ago: its agent is stopped, overloaded, or cannot send",
             span(silent)
         );
     } else if let Some(error) = &peer.last_error {
-        let _ = writeln!(
-            text,
-            "something that {id} sent was refused: {}",
-            shown(error)
-        );
+        let _ = writeln!(text, "a message from {id} was rejected: {}", shown(error));
     }
     if let Some(age) = peer.unacknowledged_ms.filter(|ms| is_late(*ms)) {
         let count = peer.unacknowledged;
@@ -313,7 +309,7 @@ fn words(peer: &PeerProgress, now: SystemTime) -> String {
         let count = peer.behind;
         let _ = writeln!(
             text,
-            "this node lacks {count} writes that {id} has, and has known so for {}",
+            "this node lacks {count} writes that {id} has, and has been behind for {}",
             span(age)
         );
     }

@@ -17,9 +17,9 @@ use basic_agent_delivery::sync_tasks::Status;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum TaskAction {
-    /// Give the agent a task and print its id.
+    /// Submit a task and print its id.
     Put(Put),
-    /// Show a task and where each of its targets stands.
+    /// Show a task and the status of each target.
     Get(Get),
     /// List the tasks that the agent has accepted, the newest first.
     List(List),
@@ -53,7 +53,7 @@ pub(super) struct List {
     /// Only tasks of this status.
     #[arg(long, value_parser = PossibleValuesParser::new(Status::ALL.map(Status::as_str)))]
     status: Option<String>,
-    /// At most so many, the newest.
+    /// Maximum number of tasks, newest first.
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1000))]
     limit: u16,
     #[command(flatten)]

@@ -37,7 +37,7 @@ impl Token {
         let token = token_of(config, secret)?;
         if token.addresses().iter().all(HostPort::is_loopback) {
             output.remark(
-                "this token is good on this host only: the node advertises a loopback address",
+                "this token works on this host only: the node advertises a loopback address",
             );
         }
         if self.json {

@@ -37,10 +37,10 @@ pub(super) struct Verify {
     pub(super) client: ClientArgs,
     #[command(flatten)]
     format: FormatArgs,
-    /// Check each node's own indexes and digest too.
+    /// Also check each node's indexes and digest.
     #[arg(long)]
     deep: bool,
-    /// How long it may take; what was not compared by then is said.
+    /// Time limit; an incomplete comparison is reported.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = basic_agent_config::durations::parse_duration)]
     timeout: Duration,
 }
@@ -52,22 +52,22 @@ pub(super) struct Mending {
     pub(super) client: ClientArgs,
     #[command(flatten)]
     format: FormatArgs,
-    /// Only say what would be done, which is the default.
+    /// Only show the plan (the default).
     #[arg(long, conflicts_with = "apply")]
     dry_run: bool,
-    /// Do it. The plan is made anew, from what the nodes hold then.
+    /// Apply the repair. The plan is recomputed from the current data.
     #[arg(long)]
     apply: bool,
-    /// Even if not all nodes take part. What a missing node holds may have decided otherwise.
+    /// Proceed even if some nodes are unavailable. Their data might have changed the result.
     #[arg(long, requires = "apply")]
     partial: bool,
-    /// Why, for the record.
+    /// The reason, for the audit log.
     #[arg(long, value_name = "TEXT")]
     why: Option<String>,
-    /// Who decides, for the record [default: $USER or $LOGNAME]
+    /// The operator's name, for the audit log [default: $USER or $LOGNAME]
     #[arg(long, value_name = "NAME")]
     by: Option<String>,
-    /// How long it may take; what was not mended by then is said.
+    /// Time limit; unfinished repairs are reported.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = basic_agent_config::durations::parse_duration)]
     timeout: Duration,
 }
@@ -172,7 +172,7 @@ fn nodes(report: &Verification) -> Table {
         };
         let (tables, tables_colour) = match (node.faulty, node.digest_right) {
             (0, _) if node.rows == 0 => ("-".to_owned(), None),
-            (0, Some(true)) => (format!("{} rows, right", node.rows), Some(Colour::Good)),
+            (0, Some(true)) => (format!("{} rows, ok", node.rows), Some(Colour::Good)),
             (0, _) => (format!("{} rows, digest not checked", node.rows), None),
             (faulty, _) => (format!("{faulty} faults"), Some(Colour::Bad)),
         };
@@ -243,14 +243,14 @@ fn reason(one: &DifferingKey) -> &'static str {
         .as_ref()
         .and_then(|remedy| remedy.reason.as_deref());
     match reason {
-        Some("merged") => "it lacks what others have",
-        Some("sound") => "its copy is damaged",
-        Some("majority") => "most nodes hold another copy of the same write",
+        Some("merged") => "it lacks writes that others have",
+        Some("sound") => "its copy is corrupt",
+        Some("majority") => "most nodes hold a different copy of the same write",
         Some("forgotten") => {
             "it was deleted, or most nodes have lost it: delete it (`data delete`) or write it again (`data put`)"
         }
         Some("hash") => "two copies of one write, and no majority: the choice is arbitrary",
-        _ => "no node has a copy that can be read",
+        _ => "no node has a readable copy",
     }
 }
 
@@ -258,7 +258,7 @@ fn reason(one: &DifferingKey) -> &'static str {
 fn words(report: &Verification, repair: bool) -> String {
     let mut text = String::new();
     for node in report.nodes.iter().filter(|node| !node.compared) {
-        let reason = node.error.as_deref().unwrap_or("it could not be asked");
+        let reason = node.error.as_deref().unwrap_or("it could not be queried");
         let _ = writeln!(
             text,
             "{} was not compared: {}",
@@ -289,7 +289,7 @@ fn words(report: &Verification, repair: bool) -> String {
     for node in report.nodes.iter().filter(|node| node.mended > 0) {
         let _ = writeln!(
             text,
-            "{}: {} faults of its tables were worked on",
+            "{}: repair attempted for {} faults in its tables",
             shown(&node.id),
             node.mended
         );
@@ -299,7 +299,7 @@ fn words(report: &Verification, repair: bool) -> String {
         let keys: Vec<String> = keys.map(|key| shown(&key)).collect();
         let _ = writeln!(
             text,
-            "{} keys cannot be judged yet, because a node has not caught up: {}; `basic-agent sync status` says which, try again then",
+            "{} keys cannot be verified yet because a node has not caught up: {}; check `basic-agent sync status` and retry once it has",
             report.undecided,
             keys.join(", ")
         );
@@ -307,14 +307,12 @@ fn words(report: &Verification, repair: bool) -> String {
     if report.in_flight > 0 {
         let _ = writeln!(
             text,
-            "{} keys had writes on their way to some node, which is no difference",
+            "{} keys had writes in flight and do not count as differences",
             report.in_flight
         );
     }
     if !report.complete {
-        text.push_str(
-            "the time was up before everything was looked at; give it more by --timeout\n",
-        );
+        text.push_str("timed out before everything was compared; increase --timeout\n");
     }
     let listed = u64::try_from(report.differences.len()).unwrap_or(u64::MAX);
     if report.differing > listed {
@@ -329,7 +327,7 @@ fn words(report: &Verification, repair: bool) -> String {
     let outcome = match (report.differing, report.mended) {
         (0, _) => "no key differs".to_owned(),
         (differing, 0) => format!("{differing} keys differ"),
-        (differing, mended) => format!("{differing} keys differed, {mended} of them were mended"),
+        (differing, mended) => format!("{differing} keys differed, {mended} of them were repaired"),
     };
     let _ = writeln!(
         text,
@@ -340,9 +338,11 @@ fn words(report: &Verification, repair: bool) -> String {
     let planned = report.mended == 0
         && (report.differing > 0 || report.nodes.iter().any(|node| node.faulty > 0));
     match (repair, planned) {
-        (false, true) => text.push_str("`basic-agent sync repair` says what would mend it\n"),
+        (false, true) => text.push_str("`basic-agent sync repair` shows a repair plan\n"),
         (true, true) => {
-            text.push_str("nothing was changed; `basic-agent sync repair --apply` does it\n");
+            text.push_str(
+                "nothing was changed; `basic-agent sync repair --apply` applies the plan\n",
+            );
         }
         _ => {}
     }

@@ -17,14 +17,14 @@ use super::output::{Colour, Output};
 pub(super) struct Watch {
     /// Only this collection.
     collection: Option<String>,
-    /// Only keys that begin with this.
+    /// Only keys with this prefix.
     #[arg(long)]
     prefix: Option<String>,
-    /// Begin after this cursor instead of now; `first` begins with the oldest change that is kept, `snapshot` with
-    /// all documents as they are.
+    /// Start after this cursor instead of now; `first` starts at the oldest retained change, `snapshot` with all
+    /// current documents.
     #[arg(long, value_name = "CURSOR")]
     from: Option<String>,
-    /// End after so many changes.
+    /// Exit after this many changes.
     #[arg(long, value_name = "N")]
     count: Option<NonZeroU64>,
     #[command(flatten)]
@@ -50,7 +50,7 @@ impl Watch {
                 return output.document(event.data.as_bytes());
             }
             if event.ends_snapshot() {
-                output.remark("that is all there is; changes follow");
+                output.remark("end of snapshot; changes follow");
                 return Ok(());
             }
             let change = serde_json::from_str(&event.data).map_err(ClientError::Unintelligible)?;

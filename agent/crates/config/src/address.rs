@@ -213,16 +213,16 @@ pub enum UrlFault {
     #[error("is not a URL such as \"http://127.0.0.1:8080\"")]
     Malformed,
     /// It is not `http`.
-    #[error("is not an http URL, and only these are supported")]
+    #[error("is not an http URL; only http is supported")]
     Scheme,
     /// It has a user name.
-    #[error("holds a user name, which would not be sent; leave it out")]
+    #[error("contains a user name, which would not be sent; remove it")]
     UserInfo,
     /// It has a path or a query.
-    #[error("has a path, but only host and port are wanted; leave it out")]
+    #[error("has a path, but only host and port are allowed; remove it")]
     Path,
     /// The host is no name and no address, or stands for every interface, or the port is 0.
-    #[error("names no host and port that can be connected to")]
+    #[error("has no usable host and port")]
     Host,
 }
 

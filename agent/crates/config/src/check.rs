@@ -25,7 +25,7 @@ pub enum Conflict {
         other: String,
     },
     /// The app is the agent itself, which would ask itself for ever.
-    #[error("{url} is this agent's own {own}; name the server beside it")]
+    #[error("{url} is this agent's own {own}; use the address of the app")]
     OwnAddress {
         /// The URL of the app.
         url: String,
@@ -34,7 +34,7 @@ pub enum Conflict {
     },
     /// A listener on every interface, and nothing that others could be told.
     #[error(
-        "{listen} stands for every interface, which other agents cannot be told; set [peer] advertise to the address at which they reach this node"
+        "{listen} is a wildcard address and cannot be advertised; set [peer] advertise to the address at which peers reach this node"
     )]
     AdvertiseRequired {
         /// The address listened on.
@@ -42,7 +42,7 @@ pub enum Conflict {
     },
     /// An address that nobody can connect to.
     #[error(
-        "{advertise} cannot be connected to; give the address and port at which other agents reach this node"
+        "{advertise} is not a connectable address; give the address and port at which other agents reach this node"
     )]
     AdvertiseUnusable {
         /// The address.
@@ -50,7 +50,7 @@ pub enum Conflict {
     },
     /// Seeds elsewhere, and a socket that reaches this host only.
     #[error(
-        "{seed} cannot be reached from {listen}, which is this host alone; set [peer] listen to an address of this node that other hosts reach"
+        "{seed} cannot be reached from {listen}, which is a loopback address; set [peer] listen to an address of this node that other hosts reach"
     )]
     SeedBeyondLoopback {
         /// The seed.
@@ -60,14 +60,14 @@ pub enum Conflict {
     },
     /// A peer port that other hosts reach, and no secret that all agents share.
     #[error(
-        "{address} can be reached from other hosts, and no shared secret protects it; put the same string of 32 characters or more on every node into BASIC_AGENT_PEER_SECRET or into a file named by [peer] secret_file, or pass --insecure where nobody else is on the network"
+        "{address} can be reached from other hosts, and no shared secret protects it; set the same secret of at least 32 characters on every node with BASIC_AGENT_PEER_SECRET or [peer] secret_file, or pass --insecure on a trusted network"
     )]
     SecretRequired {
         /// The address.
         address: SocketAddr,
     },
     /// A certificate that is of no use without the other files.
-    #[error("a certificate of your own needs {needed} together; {missing} is not set")]
+    #[error("a custom certificate needs {needed} together; {missing} is not set")]
     CertificateIncomplete {
         /// All keys that it takes.
         needed: &'static str,
@@ -76,7 +76,7 @@ pub enum Conflict {
     },
     /// An app that speaks otherwise than others would.
     #[error(
-        "others speak plain HTTP/1.1 with {app}, and {otherwise}; leave [app] advertise out, and they go through this agent"
+        "other nodes would use plain HTTP/1.1 with {app}, but {otherwise}; unset [app] advertise to route them through this agent"
     )]
     AppDiffers {
         /// Where they were to find the app.
@@ -86,7 +86,7 @@ pub enum Conflict {
     },
     /// An API that other hosts reach.
     #[error(
-        "{listen} can be reached from other hosts, and the API asks nobody who they are; listen on 127.0.0.1, or pass --insecure where nobody else is on the network"
+        "{listen} can be reached from other hosts, and the API has no authentication; listen on 127.0.0.1, or pass --insecure on a trusted network"
     )]
     ApiExposed {
         /// The address listened on.
@@ -94,7 +94,7 @@ pub enum Conflict {
     },
     /// Other hosts would be told an address that is their own.
     #[error(
-        "other nodes would be told {app}, which is themselves; leave it out, and they reach this node's server through this agent"
+        "other nodes would connect to their own host at {app}; unset it to route them to this node's app through this agent"
     )]
     AppUnreachable {
         /// The address of the app.
@@ -102,7 +102,7 @@ pub enum Conflict {
     },
     /// A node would be given up before the deletions that it has missed are forgotten.
     #[error(
-        "{} is not more than [replication] tombstone_age, {}; a node that was away must have at least as long as deletions are remembered",
+        "{} must be greater than [replication] tombstone_age, {}; a node must be allowed to stay offline for at least as long as tombstones are retained",
         humantime::format_duration(*.absent_max), humantime::format_duration(*.tombstone_age)
     )]
     AbsentTooShort {

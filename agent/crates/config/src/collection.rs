@@ -22,7 +22,7 @@ pub enum CollectionFault {
     },
     /// The collection is one of the agents' own, or could become one.
     #[error(
-        "{} belongs to the agents, and so does every name that begins with \"{RESERVED_PREFIX}\"; choose another name",
+        "{} is reserved for the agents, like every name that begins with \"{RESERVED_PREFIX}\"; choose another name",
         Printable::quoted(.name)
     )]
     Reserved {

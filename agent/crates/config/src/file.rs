@@ -21,13 +21,13 @@ const FILE_MAX: u64 = 1024 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FileError {
     /// It does not exist.
-    #[error("no such file; `basic-agent config default` prints one to begin with")]
+    #[error("no such file; `basic-agent config default` prints a template")]
     NotFound,
     /// It is a directory.
-    #[error("is a directory; name the file in it")]
+    #[error("is a directory; specify a file")]
     Directory,
     /// It is larger than any configuration.
-    #[error("larger than 1 MiB, so it is hardly a configuration file")]
+    #[error("larger than 1 MiB, the limit for a configuration file")]
     TooLarge,
     /// It holds bytes that are no text.
     #[error("not UTF-8 from here on; save the file as UTF-8")]

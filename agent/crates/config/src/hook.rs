@@ -176,7 +176,7 @@ impl Setting for WebhookUrl {
 }
 
 impl Setting for EventKinds {
-    const EXPECTED: &'static str = "an array of kinds of events such as [\"failed\", \"returned\"]";
+    const EXPECTED: &'static str = "an array of event kinds such as [\"failed\", \"returned\"]";
     const FLAG_SHAPE: FlagShape = FlagShape::Many;
 
     fn from_text(text: &str) -> Result<Self, ValueError> {
@@ -233,7 +233,7 @@ fn kinds(names: Vec<&str>) -> Result<EventKinds, ValueError> {
     for name in names {
         let kind = Kind::named(name).ok_or_else(|| ValueError::NotAChoice {
             value: name.to_owned(),
-            expected: "a kind of event",
+            expected: "an event kind",
             hint: Hint::nearest_only(suggestion::nearest(name, Kind::NAMES.iter().map(|k| k.0))),
         })?;
         if !kinds.contains(&kind) {

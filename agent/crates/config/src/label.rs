@@ -13,7 +13,7 @@ use super::schema::FlagShape;
 use super::value::{self, Setting, ValueError};
 
 const NAME_EXPECTED: &str =
-    "a label name of 1 to 63 letters, digits, \".\", \"_\", \"-\" or \"/\" of ASCII";
+    "a label name of 1 to 63 ASCII letters, digits, \".\", \"_\", \"-\" or \"/\"";
 const VALUE_EXPECTED: &str = "a label value of at most 128 bytes without control characters";
 
 impl Setting for BTreeMap<String, String> {

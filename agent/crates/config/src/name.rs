@@ -42,8 +42,7 @@ impl fmt::Display for NodeName {
 }
 
 impl Setting for ClusterName {
-    const EXPECTED: &'static str =
-        "a name of 1 to 64 letters, digits, \".\", \"_\" or \"-\" of ASCII";
+    const EXPECTED: &'static str = "a name of 1 to 64 ASCII letters, digits, \".\", \"_\" or \"-\"";
 
     fn from_text(text: &str) -> Result<Self, ValueError> {
         if is_name(text) {

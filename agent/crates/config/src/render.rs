@@ -18,9 +18,9 @@ const COMMENT_WIDTH: usize = 100;
 /// a comment.
 pub fn default_file() -> String {
     let mut text = comment(
-        "Configuration of Basic Agent. Every key is shown with its default and may be left out. A variable of the \
-         environment goes before the file, BASIC_AGENT_PEER_LISTEN for [peer] listen, and a flag before both: \
-         --set peer.listen=127.0.0.1:9400.",
+        "Configuration of Basic Agent. Every key is optional and shown with its default. Environment \
+         variables override the file (BASIC_AGENT_PEER_LISTEN for [peer] listen), and flags override \
+         both: --set peer.listen=127.0.0.1:9400.",
     );
     for table in schema::tables() {
         text.push_str(&format!("\n[{table}]\n"));
@@ -44,8 +44,8 @@ impl Loaded {
     /// It includes database passwords.
     pub fn to_file(&self) -> String {
         let mut text = comment(
-            "Configuration of Basic Agent. Keys in comments are at their default. A variable of the environment goes \
-             before this file, BASIC_AGENT_PEER_LISTEN for [peer] listen, and a flag before both.",
+            "Configuration of Basic Agent. Commented keys are at their default. Environment variables \
+             override this file (BASIC_AGENT_PEER_LISTEN for [peer] listen), and flags override both.",
         );
         for table in schema::tables() {
             text.push_str(&format!("\n[{table}]\n"));

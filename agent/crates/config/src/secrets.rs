@@ -55,7 +55,7 @@ enum Source {
 pub enum SecretError {
     /// Too easy to guess.
     #[error(
-        "the peer secret in {place} has {chars} characters; it needs {CHARS_MIN} or more (`openssl rand -hex 32` makes one)"
+        "the peer secret in {place} has {chars} characters; it needs {CHARS_MIN} or more (`openssl rand -hex 32` generates one)"
     )]
     TooShort {
         /// Variable or file.
@@ -65,21 +65,23 @@ pub enum SecretError {
     },
     /// Too large for a secret.
     #[error(
-        "{place} holds more than {FILE_MAX} bytes, so it is hardly a secret; name another file"
+        "{place} holds more than {FILE_MAX} bytes, the limit for a secret; specify another file"
     )]
     TooLong {
         /// Variable or file.
         place: String,
     },
     /// Not text.
-    #[error("the peer secret in {place} is not UTF-8 (`openssl rand -hex 32` makes one that is)")]
+    #[error(
+        "the peer secret in {place} is not UTF-8 (`openssl rand -hex 32` generates a valid one)"
+    )]
     NotUnicode {
         /// Variable or file.
         place: String,
     },
     /// The file that was named does not exist.
     #[error(
-        "the peer secret's file {} does not exist; where there is a cluster, `basic-agent token` on a node of it and `basic-agent join` here bring the secret that it uses now. For a first node make one: `(umask 077; openssl rand -hex 32 > {0})`", .path.display()
+        "the peer secret file {} does not exist; to get an existing cluster's secret, run `basic-agent token` on one of its nodes and `basic-agent join` here. For a first node, generate one: `(umask 077; openssl rand -hex 32 > {0})`", .path.display()
     )]
     FileMissing {
         /// The file.
@@ -87,7 +89,7 @@ pub enum SecretError {
     },
     /// There are agents to join, and nothing that they and this one have in common.
     #[error(
-        "[peer] seeds names other agents, whose secret this node does not have: there is no {}. Run `basic-agent token` on one of them and `basic-agent join` with it here, or give every node the same by BASIC_AGENT_PEER_SECRET or [peer] secret_file", .path.display()
+        "[peer] seeds names other agents, whose secret this node does not have: there is no {}. Run `basic-agent token` on one of them and `basic-agent join` with it here, or give every node the same secret with BASIC_AGENT_PEER_SECRET or [peer] secret_file", .path.display()
     )]
     NotShared {
         /// Where this node's own secret would be.
@@ -95,7 +97,7 @@ pub enum SecretError {
     },
     /// The agent's own file is gone, though it has keys of a cluster. A new secret would keep it apart from the others.
     #[error(
-        "the peer secret's file {} is gone, and this node has keys of a cluster already; put the file back, or run `basic-agent join` with a token from `basic-agent token` on another node", .path.display()
+        "the peer secret file {} is missing, but this node already has cluster keys; restore the file, or run `basic-agent join` with a token from `basic-agent token` on another node", .path.display()
     )]
     FileLost {
         /// The file.
@@ -103,7 +105,7 @@ pub enum SecretError {
     },
     /// Everyone on the host can read the file.
     #[error(
-        "the peer secret's file {} can be read by every user of this host (mode {mode:04o}); run `chmod 600 {0}`, and make a new secret if others may have seen it. For a Kubernetes Secret volume, set `defaultMode: 0440` and the pod's `fsGroup` instead", .path.display()
+        "the peer secret file {} is world-readable (mode {mode:04o}); run `chmod 600 {0}`, and make a new secret if others may have seen it. For a Kubernetes Secret volume, set `defaultMode: 0440` and the pod's `fsGroup` instead", .path.display()
     )]
     FileExposed {
         /// The file.
@@ -112,7 +114,7 @@ pub enum SecretError {
         mode: u32,
     },
     /// The file cannot be read.
-    #[error("the peer secret's file {} cannot be read", .path.display())]
+    #[error("the peer secret file {} cannot be read", .path.display())]
     FileUnreadable {
         /// The file.
         path: PathBuf,
@@ -121,7 +123,7 @@ pub enum SecretError {
     },
     /// The file cannot be written.
     #[error(
-        "the peer secret cannot be kept in {}; make the directory writable, or name another by [node] data_dir", .path.display()
+        "the peer secret cannot be stored in {}; make the directory writable, or change [node] data_dir", .path.display()
     )]
     FileUnwritable {
         /// The file.
@@ -130,7 +132,7 @@ pub enum SecretError {
         source: io::Error,
     },
     /// The operating system has no random numbers.
-    #[error("no random numbers for a new peer secret")]
+    #[error("cannot generate random bytes for a new peer secret")]
     Random(#[source] getrandom::Error),
 }
 

@@ -106,7 +106,7 @@ pub enum ValueError {
         hint: Hint,
     },
     /// A list or table with too many entries.
-    #[error("{count} entries are more than the {max} allowed")]
+    #[error("{count} entries exceed the limit of {max}")]
     TooMany {
         /// How many were found.
         count: usize,
@@ -114,7 +114,7 @@ pub enum ValueError {
         max: usize,
     },
     /// A table whose entries together are too long.
-    #[error("its entries take {len} bytes together, {max} are allowed")]
+    #[error("its entries total {len} bytes; the limit is {max}")]
     TooLong {
         /// How many bytes they take.
         len: usize,

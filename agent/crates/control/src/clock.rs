@@ -63,8 +63,9 @@ impl fmt::Display for OwnClockAhead {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "this node's clock is {} ms ahead of most others', so it takes no writes, which would win over newer ones; \
-             set its clock right (NTP; `timedatectl` shows the state), and it takes writes again by itself",
+            "this node's clock is {} ms ahead of most other nodes, so it refuses writes, which would \
+             override newer ones; synchronise its clock (NTP; `timedatectl` shows the state), and writes \
+             resume automatically",
             self.ahead_ms
         )
     }
@@ -109,12 +110,12 @@ impl ClockGuard {
             (Some(_), None) => {
                 *told = None;
                 replica.allow_writes(HOLDER);
-                info!("this node's clock is right again; it takes writes");
+                info!("this node's clock is synchronised again; it accepts writes");
                 return;
             }
             (None, Some(ahead_ms)) => error!(
                 ahead_ms,
-                "this node's clock is ahead of most others'; it takes no writes until that is set right"
+                "this node's clock is ahead of most other nodes; it refuses writes until the clock is corrected"
             ),
             (Some(_), Some(_)) => {}
         }
@@ -132,7 +133,7 @@ async fn announce(cluster: &Cluster, clock_ahead: bool) {
     }
     let announced = cluster.set_metadata(|metadata| metadata.clock_ahead = clock_ahead);
     if let Err(error) = announced.await {
-        warn!(%error, "what this node makes of its clock could not be announced");
+        warn!(%error, "cannot announce this node's clock status");
     }
 }
 

@@ -114,7 +114,7 @@ async fn compare(replica: &Handle) -> Option<Report> {
             return None;
         }
         Err(error) => {
-            info!(%error, "the data of all nodes was not compared; next time it is");
+            info!(%error, "data verification did not run; retrying at the next interval");
             return None;
         }
     };
@@ -129,17 +129,12 @@ async fn compare(replica: &Handle) -> Option<Report> {
             "nodes hold different data; see `basic-agent sync verify`"
         );
     } else if is_whole(&report) {
-        info!(
-            took_ms,
-            "the data of all nodes was compared, and is the same"
-        );
+        info!(took_ms, "data verification found no differences");
     } else {
         let undecided = report.undecided;
         warn!(
             ?missed,
-            undecided,
-            took_ms,
-            "not all of the data of all nodes could be compared; what was is the same"
+            undecided, took_ms, "data verification was incomplete; it found no differences"
         );
     }
     Some(report)

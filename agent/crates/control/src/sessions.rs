@@ -36,13 +36,13 @@ const TEXT_MAX: usize =
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// Not as any agent gave it.
-    #[error("is not a session token as an answer gave it")]
+    #[error("is not a valid session token")]
     Garbled,
     /// Another format.
-    #[error("was given by a newer agent, and this one cannot read it")]
+    #[error("was issued by a newer agent, and this one cannot read it")]
     TooNew,
     /// Its writes will never come to this cluster.
-    #[error("is of another cluster")]
+    #[error("belongs to another cluster")]
     OtherCluster,
 }
 

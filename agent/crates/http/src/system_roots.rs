@@ -13,7 +13,7 @@ pub struct NoRoots {
 
 impl fmt::Display for NoRoots {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("this system has no certificates to trust")?;
+        f.write_str("this system has no trusted root certificates")?;
         if let Some(reason) = &self.reason {
             write!(f, " ({reason})")?;
         }

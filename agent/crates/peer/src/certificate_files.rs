@@ -60,7 +60,7 @@ pub enum CertificateFileError {
         source: io::Error,
     },
     /// More than any PEM file of this kind.
-    #[error("{setting} {path} has more than {FILE_MAX} bytes, so it is hardly a PEM file")]
+    #[error("{setting} {path} has more than {FILE_MAX} bytes, the limit for a PEM file")]
     TooLarge {
         /// The key of the configuration.
         setting: &'static str,
@@ -69,8 +69,9 @@ pub enum CertificateFileError {
     },
     /// Everyone on the host can read the private key.
     #[error(
-        "{path} holds a private key and can be read by every user of this host (mode {mode:04o}); \
-         run `chmod 600 {path}`, and make a new key if others may have seen it. For a Kubernetes Secret volume, set `defaultMode: 0440` and the pod's `fsGroup` instead"
+        "{path} holds a private key and is world-readable (mode {mode:04o}); run `chmod 600 {path}`, and \
+         make a new key if others may have seen it. For a Kubernetes Secret volume, set `defaultMode: \
+         0440` and the pod's `fsGroup` instead"
     )]
     KeyExposed {
         /// The file.
@@ -89,7 +90,7 @@ pub enum CertificateFileError {
         wanted: &'static str,
     },
     /// It is no PEM, or was cut.
-    #[error("{setting} {path} is damaged: it is not the PEM file that it should be")]
+    #[error("{setting} {path} is corrupt: it is not a valid PEM file")]
     Damaged {
         /// The key of the configuration.
         setting: &'static str,
@@ -132,8 +133,8 @@ pub enum CertificateFileError {
     },
     /// Peers with the same authorities would refuse it.
     #[error(
-        "the certificate in {certificate} is not one that the authorities in {authorities} vouch \
-         for as both server and client; peers would refuse it"
+        "the certificate in {certificate} is not valid for both server and client authentication under \
+         the authorities in {authorities}; peers would refuse it"
     )]
     NotTrusted {
         /// The certificate's file.
@@ -345,7 +346,7 @@ pub async fn watch_files(credentials: Credentials, files: CertificateFiles) {
             }
             Err(error) => {
                 let cause = std::error::Error::source(&error).map(ToString::to_string);
-                warn!(%error, cause, "the new certificate cannot be used; the one before stays in use");
+                warn!(%error, cause, "the new certificate cannot be used; the previous one stays in use");
             }
         }
     }

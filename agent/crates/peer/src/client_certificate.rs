@@ -48,11 +48,11 @@ impl ClientCertificate {
             match self.load() {
                 Ok(config) => {
                     tls.replace(config);
-                    info!(certificate = %self.certificate.display(), "clients see the new certificate");
+                    info!(certificate = %self.certificate.display(), "serving the new certificate to clients");
                 }
                 Err(error) => {
                     let cause = std::error::Error::source(&error).map(ToString::to_string);
-                    warn!(%error, cause, "the new certificate cannot be used; clients see the one before");
+                    warn!(%error, cause, "the new certificate cannot be used; still serving the previous one to clients");
                 }
             }
         }

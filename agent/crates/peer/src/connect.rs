@@ -102,7 +102,7 @@ pub enum ConnectError {
         source: io::Error,
     },
     /// No connection with a finished handshake in time.
-    #[error("no answer from {address} within {} ms", after.as_millis())]
+    #[error("no response from {address} within {} ms", after.as_millis())]
     Timeout {
         /// Where it was tried.
         address: SocketAddr,
@@ -112,8 +112,8 @@ pub enum ConnectError {
     /// The two secrets differ.
     #[error(
         "the agent at {address} does not share our peer secret: give both agents the same \
-         BASIC_AGENT_PEER_SECRET or [peer] secret_file. Where the key was rotated, a fresh token \
-         (`basic-agent token` on a node of the cluster, `basic-agent join` here) brings the new one"
+         BASIC_AGENT_PEER_SECRET or [peer] secret_file. If the key was rotated, a fresh token \
+         (`basic-agent token` on a node of the cluster, `basic-agent join` here) provides the new one"
     )]
     OtherSecret {
         /// Where it was tried.
@@ -121,8 +121,8 @@ pub enum ConnectError {
     },
     /// A certificate that was given as a file is out of date, on one of the sides.
     #[error(
-        "a certificate has expired or is not valid yet, ours or that of the agent at {address}: \
-         look at the clocks of both, and renew what [peer] tls_cert names"
+        "a certificate has expired or is not valid yet, ours or that of the agent at {address}: check \
+         both clocks, and renew the certificate in [peer] tls_cert"
     )]
     Expired {
         /// Where it was tried.
@@ -130,8 +130,8 @@ pub enum ConnectError {
     },
     /// The secret is the same, the cluster is not.
     #[error(
-        "the agent at {address} belongs to cluster {theirs:?}, we to {ours:?}: check \
-         [node] cluster and [peer] seeds"
+        "the agent at {address} belongs to cluster {theirs:?}, this node to {ours:?}: check [node] \
+         cluster and [peer] seeds"
     )]
     OtherCluster {
         /// Where it was tried.
@@ -142,7 +142,7 @@ pub enum ConnectError {
         ours: String,
     },
     /// It is an agent, and does not serve the protocol (any more, or yet).
-    #[error("the agent at {address} does not serve {protocol}: is it of another version?")]
+    #[error("the agent at {address} does not serve {protocol}: is it a different version?")]
     NotServed {
         /// Where it was tried.
         address: SocketAddr,
@@ -150,7 +150,7 @@ pub enum ConnectError {
         protocol: Protocol,
     },
     /// Something else answers there.
-    #[error("what answers at {address} is not an agent: is it another service's port?")]
+    #[error("the service at {address} is not an agent: is it another service's port?")]
     NotAnAgent {
         /// Where it was tried.
         address: SocketAddr,
@@ -158,7 +158,7 @@ pub enum ConnectError {
         source: Refusal,
     },
     /// It hung up during the handshake.
-    #[error("{address} hung up during the handshake: is that agent stopping?")]
+    #[error("{address} closed the connection during the handshake: is that agent stopping?")]
     Closed {
         /// Where it was tried.
         address: SocketAddr,
@@ -240,7 +240,7 @@ impl Shared {
             return;
         }
         if let Some(suppressed) = self.notices.admit(address.ip(), Instant::now()) {
-            tracing::warn!(%address, suppressed, reason = %error, "cannot join with a peer");
+            tracing::warn!(%address, suppressed, reason = %error, "cannot connect to a peer");
         }
     }
 }

@@ -164,13 +164,13 @@ pub enum CredentialsError {
         node: String,
     },
     /// There is no key to make a certificate with.
-    #[error("no key is installed, so there is nothing to make a certificate with")]
+    #[error("no key is installed, so no certificate can be generated")]
     NoKey,
     /// The files cannot be used.
     #[error(transparent)]
     Files(#[from] CertificateFileError),
     /// The certificate could not be made.
-    #[error("cannot make this agent's certificate")]
+    #[error("cannot generate this agent's certificate")]
     Certificate(#[from] rcgen::Error),
     /// The certificate could not be put to use.
     #[error("cannot use this agent's certificate")]

@@ -26,12 +26,12 @@ pub enum Refusal {
     OtherSecret,
     /// A certificate that was given as a file is out of date, its or ours.
     #[error(
-        "a certificate has expired or is not valid yet, ours or that of the other side: look at \
-         the clocks of both, and renew what [peer] tls_cert names"
+        "a certificate has expired or is not valid yet, ours or that of the other side: check both \
+         clocks, and renew the certificate in [peer] tls_cert"
     )]
     Expired,
     /// It spoke TLS and showed no certificate: not an agent.
-    #[error("the other side showed no certificate, so it is not an agent of this cluster")]
+    #[error("the other side presented no certificate, so it is not an agent of this cluster")]
     NoCertificate,
     /// Same secret, another cluster.
     #[error("the other side belongs to cluster {cluster:?}, not to ours: check [node] cluster")]
@@ -49,16 +49,16 @@ pub enum Refusal {
     #[error("the other side does not speak TLS 1.3, so it is not an agent")]
     NotTls(#[source] TlsError),
     /// It did not finish the handshake in time.
-    #[error("no finished handshake after {} ms", .0.as_millis())]
+    #[error("the handshake timed out after {} ms", .0.as_millis())]
     Timeout(Duration),
     /// It hung up during the handshake.
-    #[error("the other side hung up during the handshake")]
+    #[error("the other side closed the connection during the handshake")]
     Closed,
     /// As many authenticated connections as this agent allows are open.
-    #[error("{0} connections are open, which is the most this agent allows")]
+    #[error("limit of {0} open connections reached")]
     Full(usize),
     /// The part of the agent that serves the protocol is behind.
-    #[error("{0} has as many new connections waiting as it allows")]
+    #[error("the accept queue of {0} is full")]
     Busy(Protocol),
     /// The part of the agent that serves the protocol has stopped.
     #[error("{0} is not served any more")]

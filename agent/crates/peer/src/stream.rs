@@ -105,7 +105,7 @@ impl AsyncWrite for PeerStream {
 fn key_retired() -> io::Error {
     io::Error::new(
         io::ErrorKind::ConnectionAborted,
-        "a key was retired, so that every peer has to connect anew",
+        "a key was retired, so every peer must reconnect",
     )
 }
 

@@ -249,10 +249,9 @@ async fn another_secret_is_refused_and_said_by_both_sides() {
     assert_eq!(
         error.to_string(),
         format!(
-            "the agent at {} does not share our peer secret: give both agents the same \
-             BASIC_AGENT_PEER_SECRET or [peer] secret_file. Where the key was rotated, a fresh \
-             token (`basic-agent token` on a node of the cluster, `basic-agent join` here) brings \
-             the new one",
+            "the agent at {} does not share our peer secret: give both agents the same BASIC_AGENT_PEER_SECRET or \
+             [peer] secret_file. If the key was rotated, a fresh token (`basic-agent token` on a node of the \
+             cluster, `basic-agent join` here) provides the new one",
             b.address
         )
     );

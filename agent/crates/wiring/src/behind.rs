@@ -141,7 +141,8 @@ pub(super) async fn ask(
     let asked = sender.send_request(tunnel::request(version), false);
     let (answer, send) = asked.map_err(|error| refused(error.to_string()))?;
     let answer = answer.await;
-    let answer = answer.map_err(|error| refused(format!("takes no request for it: {error}")))?;
+    let answer =
+        answer.map_err(|error| refused(format!("does not accept requests for it: {error}")))?;
     if answer.status() != StatusCode::OK {
         let reason = answer.headers().get(REASON).map(|reason| reason.as_bytes());
         let reason = String::from_utf8_lossy(reason.unwrap_or_default());

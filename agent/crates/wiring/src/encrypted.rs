@@ -40,7 +40,7 @@ const UNREAD_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug, thiserror::Error)]
 pub enum EncryptedAppError {
     /// The host is no name that a certificate could have.
-    #[error("[app] url: its host is no name that a certificate could have")]
+    #[error("[app] url: its host is not a valid TLS server name")]
     Name(#[from] InvalidDnsNameError),
     /// The app is elsewhere, and there is nothing to judge its certificate by.
     #[error(
@@ -153,7 +153,7 @@ impl Connect for EncryptedApp {
             })?;
             let agreed = stream.get_ref().1.alpn_protocol();
             if version == HttpVersion::Http2 && agreed != Some(version.alpn().as_bytes()) {
-                return Err(io::Error::other("the app speaks no HTTP/2 by TLS"));
+                return Err(io::Error::other("the app does not support HTTP/2 over TLS"));
             }
             Ok(Box::new(stream) as Box<dyn Stream>)
         })
@@ -166,7 +166,7 @@ fn explain(error: &io::Error) -> String {
         return "the app's certificate is X.509 v1; reissue it as v3, with a subjectAltName"
             .to_owned();
     }
-    format!("the app does not agree on TLS: {error}")
+    format!("the TLS handshake with the app failed: {error}")
 }
 
 /// Who is believed to be the app. That it holds the key of what it shows is checked in any case.

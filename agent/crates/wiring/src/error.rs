@@ -12,7 +12,7 @@ use basic_agent_peer as peer_port;
 pub enum RunError {
     /// The data directory.
     #[error(
-        "the data directory {path} cannot be used; make it writable, or name another by [node] data_dir"
+        "the data directory {path} cannot be used; make it writable, or change [node] data_dir"
     )]
     DataDir {
         /// Which.
@@ -30,10 +30,10 @@ pub enum RunError {
     #[error(transparent)]
     Identity(#[from] basic_membership::IdentityError),
     /// A name that membership does not take.
-    #[error("the names of node and cluster are refused by membership")]
+    #[error("membership rejected the node or cluster name")]
     Name(#[from] basic_membership::NameError),
     /// The API's address.
-    #[error("the API cannot listen on {address}{}; free the port, or choose another by [api] listen", in_use(.source))]
+    #[error("the API cannot listen on {address}{}; free the port, or change [api] listen", in_use(.source))]
     BindApi {
         /// Which.
         address: SocketAddr,
@@ -41,7 +41,7 @@ pub enum RunError {
         source: io::Error,
     },
     /// The proxy's address.
-    #[error("the proxy cannot start; choose another address by [proxy] listen")]
+    #[error("the proxy cannot start; choose another address with [proxy] listen")]
     BindProxy(#[from] basic_balancer::BindError),
     /// The proxy's threads.
     #[error("the proxy cannot start")]
@@ -76,7 +76,7 @@ pub enum RunError {
     #[error(transparent)]
     Removed(#[from] basic_agent_control::operations::Removed),
     /// The agents' own records.
-    #[error("the decisions of operators cannot be read")]
+    #[error("cannot read operator decisions")]
     Records(#[from] basic_agent_control::records::RecordError),
     /// The signals.
     #[error("the agent cannot listen for signals")]

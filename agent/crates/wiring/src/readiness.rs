@@ -81,7 +81,7 @@ pub async fn discover(config: &Config, own: SocketAddr, cluster: &Cluster, repli
             Some(when) if when.elapsed() >= settling => return,
             None if began.elapsed() >= limit => {
                 if others_expected {
-                    warn!("no other member answers; going on alone");
+                    warn!("no other member responds; continuing alone");
                 }
                 return;
             }
@@ -131,7 +131,7 @@ pub async fn caught_up(cluster: &Cluster, replica: &Handle) {
         }
         if !hopeful {
             for Wait { peer, hopeless } in waits {
-                warn!(%peer, reason = hopeless, "not waited for any longer; its latest writes may be missing here");
+                warn!(%peer, reason = hopeless, "no longer waiting for this member; its latest writes may be missing here");
             }
             break;
         }
@@ -174,7 +174,7 @@ fn waits(members: &[Member], status: &Status) -> Vec<Wait> {
             // What they have comes by way of those that are near.
             Some(known) if known.caught_up || !known.near => return None,
             Some(known) if matches!(known.trust, Trust::Foreign | Trust::Fenced | Trust::Stale) => {
-                Some("nothing is taken from it")
+                Some("its writes are not accepted")
             }
             Some(known) if known.linked && known.heard => None,
             _ => Some("its peer port cannot be reached"),

@@ -14,10 +14,10 @@ use tokio::task::{Id, JoinError, JoinSet};
 #[derive(Debug, thiserror::Error)]
 pub enum TaskEnded {
     /// It returned.
-    #[error("the part \"{0}\" of the agent ended by itself; this is a defect, please report it")]
+    #[error("the background task \"{0}\" exited unexpectedly; this is a bug, please report it")]
     Returned(&'static str),
     /// It panicked.
-    #[error("the part \"{name}\" of the agent failed; this is a defect, please report it")]
+    #[error("the background task \"{name}\" failed; this is a bug, please report it")]
     Panicked {
         /// Which task.
         name: &'static str,

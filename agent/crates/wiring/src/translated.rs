@@ -42,7 +42,7 @@ struct Translated(Target);
 
 /// The way to an `app` that speaks HTTP/2 alone.
 pub(super) fn target(app: Target) -> Target {
-    let (name, host) = (format!("{app} by HTTP/2"), app.host());
+    let (name, host) = (format!("{app} over HTTP/2"), app.host());
     Target::Via(Way::new(name, Arc::new(Translated(app))).with_host(host))
 }
 

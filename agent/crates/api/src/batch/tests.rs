@@ -74,12 +74,16 @@ fn an_operation_that_makes_no_sense_is_named() {
             400,
             "needs a \"value\"",
         ),
-        (with("op", json!("delete")), 400, "takes no \"value\""),
+        (
+            with("op", json!("delete")),
+            400,
+            "does not accept \"value\"",
+        ),
         (with("ttl", json!("1ms")), 400, "ttl must be"),
         (
             json!({"op": "delete", "collection": "users", "key": "u2", "ttl": "30m"}),
             400,
-            "takes no \"ttl\"",
+            "does not accept \"ttl\"",
         ),
         (
             with("if_match", json!("7")),
@@ -96,7 +100,7 @@ fn an_operation_that_makes_no_sense_is_named() {
         (
             with("collection", json!("agent.members")),
             403,
-            "belongs to the agents",
+            "reserved for the agents",
         ),
     ] {
         let problem = refusal(order.clone());

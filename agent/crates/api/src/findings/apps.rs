@@ -35,28 +35,28 @@ fn own(facts: &Facts<'_>) -> Option<Finding> {
         app.url.curl(app.health.as_str()),
     );
     let error = facts.health.last_error.as_deref();
-    let error = error.unwrap_or("it does not answer");
+    let error = error.unwrap_or("it does not respond");
     let finding = if error.starts_with(CLIENT_ERROR) {
         Finding::error(
             Code::AppMistaken,
-            format!("what answers at {url} does not know that path: it may be another service than the app"),
+            format!("the server at {url} does not recognise that path: it may not be the app"),
         )
         .cause("another process has taken the app's port, or [app] health names a path that the app does not have")
         .next(format!(
-            "basic-agent doctor tells who has the port; `{curl}` shows what answers; correct [app] url or [app] health"
+            "basic-agent doctor shows which process holds the port; `{curl}` shows the response; correct [app] url or [app] health"
         ))
         .evidence(format!("it {error}, {} times in a row", facts.health.consecutive_failures))
     } else {
         Finding::error(
             Code::AppUnhealthy,
             format!(
-                "the app beside this agent is not healthy; {}",
+                "the local app is not healthy; {}",
                 consequence(facts, "requests go to the other nodes")
             ),
         )
         .cause(error)
         .evidence(format!(
-            "{} checks of {url} in a row failed",
+            "{} consecutive checks of {url} failed",
             facts.health.consecutive_failures
         ))
         .next(format!(
@@ -88,10 +88,10 @@ fn unhealthy_elsewhere(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
         format!(
             "the app of {} is not healthy; {}",
             member.id,
-            consequence(facts, "it takes no requests")
+            consequence(facts, "it receives no requests")
         ),
     )
-    .cause(reason.unwrap_or_else(|| "its agent says so".into()))
+    .cause(reason.unwrap_or_else(|| "its agent reports it as unhealthy".into()))
     .evidence("announced by its agent")
     .next(ask_its_agent(member));
     let since = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(app.since_ms));
@@ -120,7 +120,7 @@ fn without_endpoint(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
             member.peer.ip()
         ))
         .next(
-            "on its host, leave [app] advertise out, and requests go through its agent; or set it to an address of that host",
+            "on its host, unset [app] advertise to route requests through its agent, or set it to an address of that host",
         ),
     )
 }
@@ -136,11 +136,11 @@ fn unreachable(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
     let target = &known.endpoint.target;
     let next = match target {
         Target::Via(_) => format!(
-            "basic-agent status on {}; let TCP through to its peer port",
+            "basic-agent status on {}; allow TCP to its peer port",
             member.id
         ),
         Target::Tcp(_) | Target::Unix(_) => format!(
-            "from this host: `curl -i http://{target}{}`; let TCP through to that port, or correct [app] advertise on {}",
+            "from this host: `curl -i http://{target}{}`; allow TCP to that port, or correct [app] advertise on {}",
             facts.config.app.health.as_str(),
             member.id
         ),
@@ -148,7 +148,7 @@ fn unreachable(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
     let finding = Finding::error(
         Code::AppUnreachable,
         format!(
-            "the app of {} cannot be reached from here, though its agent finds it healthy",
+            "the app of {} is unreachable from this node, although its agent reports it as healthy",
             facts.named(member)
         ),
     )
@@ -159,10 +159,10 @@ fn unreachable(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
             .unwrap_or_else(|| "connections fail".into()),
     )
     .evidence(format!(
-        "{} connections to {target} in a row failed; of its agent, {}",
+        "{} consecutive connections to {target} failed; its agent: {}",
         known.failing,
         if member.is_self {
-            "it is this one".to_owned()
+            "this node".to_owned()
         } else {
             heard(member, facts)
         }

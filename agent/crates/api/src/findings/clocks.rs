@@ -12,8 +12,8 @@ use basic_agent_control::clock::{AHEAD_MAX_MS, OwnClockAhead};
 const OFFSET_MAX_MS: u64 = AHEAD_MAX_MS.unsigned_abs();
 /// Beyond this it needs a hand now.
 const OFFSET_ERROR_MS: u64 = 60_000;
-const NEXT: &str = "set the clocks right (NTP; `timedatectl` shows the state) on both machines";
-const NEXT_OWN: &str = "set this machine's clock right (NTP; `timedatectl` shows the state)";
+const NEXT: &str = "synchronise the clocks (NTP; `timedatectl` shows the state) on both machines";
+const NEXT_OWN: &str = "synchronise this machine's clock (NTP; `timedatectl` shows the state)";
 
 /// This node's own clock, those of others, and writes that came with dates far ahead.
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
@@ -28,18 +28,15 @@ pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
 /// This node takes no writes because of its clock.
 fn own_ahead(facts: &Facts<'_>) -> Option<Finding> {
     let OwnClockAhead { ahead_ms, since } = facts.clock_ahead?;
-    let fact = format!(
-        "this node's clock is {ahead_ms} ms ahead of those of most others; it takes no writes"
-    );
+    let fact =
+        format!("this node's clock is {ahead_ms} ms ahead of most other nodes; it refuses writes");
     Some(
         Finding::error(Code::ClockOff, fact)
             .about(facts.own_id)
             .since(since)
-            .cause(
-                "this machine's clock is not kept right; what it wrote would win over newer writes",
-            )
+            .cause("this machine's clock is not synchronised; its writes would override newer ones")
             .evidence(compared(facts))
-            .next(format!("{NEXT_OWN}; then it takes writes again by itself")),
+            .next(format!("{NEXT_OWN}; writes then resume automatically")),
     )
 }
 
@@ -55,14 +52,14 @@ fn own_off(facts: &Facts<'_>) -> Option<Finding> {
     let (direction, cause) = match median.0 > 0 {
         true => (
             "behind",
-            "this machine's clock is not kept right; where another node writes the same at the same time, its write wins",
+            "this machine's clock is not synchronised; concurrent writes on other nodes override this node's",
         ),
         false => (
             "ahead of",
-            "this machine's clock is not kept right, or gossip is long on its way",
+            "this machine's clock is not synchronised, or gossip latency is high",
         ),
     };
-    let fact = format!("this node's clock is {ms} ms {direction} those of the others");
+    let fact = format!("this node's clock is {ms} ms {direction} the other nodes");
     Some(
         judged(ms, fact)
             .about(facts.own_id)
@@ -85,21 +82,21 @@ fn other(member: &Member) -> Option<Finding> {
     );
     // It judges that by itself, and announces it.
     let finding = if member.metadata.clock_ahead && offset.0 > 0 {
-        Finding::error(Code::ClockOff, format!("{fact}; it takes no writes"))
-            .cause("the clock of its machine is not kept right; what it wrote would win over newer writes")
+        Finding::error(Code::ClockOff, format!("{fact}; it refuses writes"))
+            .cause("its clock is not synchronised; its writes would override newer ones")
             .next(format!(
-                "set the clock right on the host of {} (NTP; `timedatectl` shows the state); then it takes writes again by itself",
+                "synchronise the clock on the host of {} (NTP; `timedatectl` shows the state); writes then resume automatically",
                 member.id
             ))
     } else {
         judged(ms, fact)
-            .cause("the clock of one of the two machines is not kept right; of two writes at the same time that of the one ahead wins")
+            .cause("one of the two clocks is not synchronised; the node that is ahead wins concurrent writes")
             .next(NEXT)
     };
     Some(
         finding
             .about(&member.id)
-            .evidence(format!("measured by its gossip: {offset}")),
+            .evidence(format!("measured through gossip: {offset}")),
     )
 }
 
@@ -113,9 +110,9 @@ fn compared(facts: &Facts<'_>) -> String {
         .map(|(member, offset)| format!("{}: {offset}", member.id))
         .collect();
     if each.is_empty() {
-        return "no other node is heard now; it was measured before".to_owned();
+        return "no other node is reachable now; this is an earlier measurement".to_owned();
     }
-    format!("their clocks against this one's: {}", each.join(", "))
+    format!("clock offsets from this node: {}", each.join(", "))
 }
 
 fn judged(ms: u64, fact: String) -> Finding {
@@ -140,13 +137,13 @@ fn dated_ahead(facts: &Facts<'_>, one: &DatedAhead) -> Finding {
     );
     let finding = Finding::warning(
         Code::DatedAhead,
-        format!("{writes} writes of {name} are dated ahead of this node's clock, up to {until}"),
+        format!("{writes} writes from {name} have timestamps ahead of this node's clock, up to {until}"),
     )
     .cause(format!(
-        "the clock of {name} was ahead when it took them, or this node's is behind"
+        "the clock of {name} was ahead when it accepted them, or this node's is behind"
     ))
     .evidence(format!("the latest is in {document}"))
-    .next("nothing is lost, and whoever writes such a document anew wins; look whether another node's write at the same time was beaten");
+    .next("nothing is lost, and a new write to such a document still wins; check whether a concurrent write on another node was overridden");
     match writer {
         Some(member) => finding.about(&member.id),
         None => finding,
@@ -210,13 +207,13 @@ mod tests {
             "{off:?}"
         );
         assert!(off.fact.contains("700 ms ahead of"), "{off:?}");
-        assert!(off.fact.contains("it takes no writes"), "{off:?}");
+        assert!(off.fact.contains("it refuses writes"), "{off:?}");
     }
 
     #[test]
     fn a_clock_ahead_of_this_one_alone_keeps_nobody_from_writing() {
         let off = offsets(700, 0).only(Code::ClockOff);
-        assert!(!off.is_error() && !off.fact.contains("takes no"), "{off:?}");
+        assert!(!off.is_error() && !off.fact.contains("refuses"), "{off:?}");
     }
 
     #[test]
@@ -226,7 +223,7 @@ mod tests {
             own.is_error() && own.node.as_deref() == Some("n1"),
             "{own:?}"
         );
-        assert!(own.fact.contains("behind those of the others"), "{own:?}");
+        assert!(own.fact.contains("behind the other nodes"), "{own:?}");
     }
 
     #[test]
@@ -237,7 +234,7 @@ mod tests {
             since: now(),
         });
         let own = scene.only(Code::ClockOff);
-        assert!(own.is_error() && own.fact.contains("takes no writes"));
+        assert!(own.is_error() && own.fact.contains("refuses writes"));
         assert!(own.evidence.contains("n3: -3600010 ms"), "{own:?}");
         for id in ["n2", "n3"] {
             scene.member(id).clock_offset = None;
@@ -273,7 +270,7 @@ mod tests {
         let found = scene.only(Code::DatedAhead);
         assert!(!found.is_error());
         assert_eq!(found.node.as_deref(), Some("n3"));
-        assert!(found.fact.contains("4 writes of n3"), "{found:?}");
+        assert!(found.fact.contains("4 writes from n3"), "{found:?}");
         assert!(found.fact.contains("2027-01-15T09:00:00"), "{found:?}");
         assert!(found.evidence.contains("users/u1"), "{found:?}");
         scene.dated_ahead[0].origin.replica = ReplicaId([8; 16]);

@@ -20,11 +20,11 @@ fn stuck(facts: &Facts<'_>) -> Option<Finding> {
     Some(
         Finding::error(
             Code::DiskStuck,
-            format!("the disk under {place} does not answer: this node takes no writes and nothing from its peers"),
+            format!("the disk under {place} is not responding: this node refuses local and replicated writes"),
         )
-        .cause("the drive or what it hangs on fails, a network file system is away, or a volume is throttled; reads go on as far as memory has what they ask for")
-        .evidence(format!("a write has waited for it for {waited:.1?}"))
-        .next("write on another node meanwhile; look at the disk (`dmesg`, `iostat -x 1`). Once it answers, all goes on by itself; if it does not, restart this agent on another disk"),
+        .cause("the drive or its controller is failing, a network file system is unavailable, or a volume is throttled; reads of data in memory continue")
+        .evidence(format!("a write has been waiting for {waited:.1?}"))
+        .next("write on another node meanwhile, and check the disk (`dmesg`, `iostat -x 1`). The node recovers automatically once the disk responds; otherwise restart this agent on another disk"),
     )
 }
 
@@ -44,19 +44,19 @@ fn failed(facts: &Facts<'_>) -> Option<Finding> {
     let finding = if *full {
         Finding::error(
             Code::DiskFull,
-            format!("the disk under {place} is full: this node takes no writes and nothing from its peers"),
+            format!("the disk under {place} is full: this node refuses local and replicated writes"),
         )
-        .cause("nothing is left, or a quota is used up; what was acknowledged is safe, and reads go on")
+        .cause("there is no free space, or a quota is exhausted; acknowledged writes are safe, and reads continue")
         .next(format!(
-            "make room on the disk of {place}; writes are accepted again at once, without a restart"
+            "free up space on the disk of {place}; writes resume immediately, without a restart"
         ))
     } else {
         Finding::error(
             Code::DiskFailed,
-            format!("the disk under {place} failed when it was last written to"),
+            format!("the last write to the disk under {place} failed"),
         )
-        .cause("the drive or what it hangs on fails; what was acknowledged is safe, and every write is tried anew")
-        .next("look at the disk (`dmesg`); if this comes again, move the data directory to another one")
+        .cause("the drive or its controller is failing; acknowledged writes are safe, and each new write tries the disk again")
+        .next("check the disk (`dmesg`); if this recurs, move the data directory to another disk")
     };
     let evidence = format!("the last write that failed was {ago:.1?} ago: {reason}{room}");
     Some(finding.since(*since).evidence(evidence))
@@ -68,17 +68,17 @@ fn room(facts: &Facts<'_>) -> Option<Finding> {
     let finding = if space.is_critical() {
         let fact = format!("the disk under the data directory is full: {free} are left");
         Finding::error(Code::DiskNearlyFull, fact)
-            .cause("writes are refused once nothing is left; those that were acknowledged are safe")
+            .cause("writes are refused when no space is left; acknowledged writes are safe")
     } else {
         let fact = format!("the disk under the data directory is nearly full: {free} are left");
         Finding::warning(Code::DiskNearlyFull, fact)
-            .cause("something on this machine fills it; not all of it may be the agent's")
+            .cause("the agent or another process on this machine is filling the disk")
     };
     Some(
         finding
             .evidence(format!("{free} of {total} are free"))
             .next(format!(
-                "make room on the disk of {}, or move it to a larger one ([node] data_dir)",
+                "free up space on the disk of {}, or move it to a larger one ([node] data_dir)",
                 facts.config.node.data_dir.display()
             )),
     )

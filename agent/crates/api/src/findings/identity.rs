@@ -26,14 +26,14 @@ fn own(facts: &Facts<'_>) -> Option<Finding> {
     let finding = Finding::error(
         Code::IdentityConflict,
         format!(
-            "two processes have the node id {id}: this one at {own}, another at {rival}; neither takes writes"
+            "two processes have the node id {id}: this one at {own}, another at {rival}; neither accepts writes"
         ),
     )
     .about(id)
     .cause("a data directory was copied, or two nodes have the same [node] id")
     .evidence(evidence(heard))
     .next(format!(
-        "stop the one that shall not go on, give it a data directory and an id of its own, then on the other: basic-agent revive {id}"
+        "stop the duplicate and give it its own data directory and id, then run on the remaining node: basic-agent revive {id}"
     ));
     Some(match facts.conflict {
         Some(conflict) => finding.since(conflict.since),
@@ -49,7 +49,7 @@ fn evidence(heard: Option<&IdentityConflict>) -> String {
             heard.incarnation,
             rfc3339(heard.last)
         ),
-        None => "the other has not been heard for a while; silence does not tell which of the two should go on".to_owned(),
+        None => "the other process has been silent for a while, but that does not determine which one should keep the id".to_owned(),
     }
 }
 
@@ -69,14 +69,14 @@ fn of_others(contested: &ContestedId) -> Finding {
     let claimants = claimants.join(" and ");
     Finding::error(
         Code::IdentityConflict,
-        format!("several processes live under the node id {id}: {claimants}"),
+        format!("several processes use the node id {id}: {claimants}"),
     )
     .about(id)
     .since(contested.since)
     .cause("a data directory was copied, or two nodes have the same [node] id")
-    .evidence(format!("heartbeats of {claimants} both grow"))
+    .evidence(format!("heartbeats of {claimants} are both advancing"))
     .next(format!(
-        "stop the one that shall not go on, then on the other: basic-agent revive {id}"
+        "stop the duplicate, then run on the remaining node: basic-agent revive {id}"
     ))
 }
 
@@ -102,11 +102,11 @@ mod tests {
         });
         let silent = scene.only(Code::IdentityConflict);
         assert!(silent.is_error() && silent.since.is_some());
-        for part in ["10.0.0.1:9400", "10.0.0.9:9400", "neither takes writes"] {
+        for part in ["10.0.0.1:9400", "10.0.0.9:9400", "neither accepts writes"] {
             assert!(silent.fact.contains(part), "{silent:?}");
         }
         assert!(silent.next.ends_with("basic-agent revive n1"), "{silent:?}");
-        assert!(silent.evidence.contains("not been heard"), "{silent:?}");
+        assert!(silent.evidence.contains("has been silent"), "{silent:?}");
 
         scene.gossip.identity_conflict = Some(IdentityConflict {
             incarnation: Incarnation(7),

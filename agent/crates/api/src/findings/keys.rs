@@ -42,28 +42,31 @@ fn unfinished(members: &[&Member]) -> Finding {
         Code::KeysDiffer,
         "not all members have the same keys: a rotation is not finished",
     )
-    .evidence(format!("in use first, then installed: {}", each.join("; ")));
+    .evidence(format!(
+        "active key, then installed keys: {}",
+        each.join("; ")
+    ));
     let full = named(members, |member| member.metadata.keys.len() >= KEYS_MAX);
     let silent = named(members, |member| member.metadata.keys.is_empty());
     if !full.is_empty() {
         return finding
-            .cause(format!("{full} cannot take a further key in: {KEYS_MAX} are installed, which is the most there may be"))
-            .next("basic-agent keys retire ID ends one that nobody uses any more, and the rotation goes on; basic-agent keys list shows who uses which");
+            .cause(format!("{full} cannot install another key: limit of {KEYS_MAX} keys reached"))
+            .next("retire an unused key with basic-agent keys retire ID, and the rotation continues; basic-agent keys list shows each node's keys");
     }
     if !silent.is_empty() {
         return finding
-            .cause(format!("{silent} announces no key, so that a rotation waits for it: is its agent of another version?"))
-            .next(format!("install the version of the others on {silent}, or take it out by basic-agent remove"));
+            .cause(format!("{silent} announces no key, which blocks the rotation; it may run a different agent version"))
+            .next(format!("install the same version on {silent} as on the other nodes, or remove it with basic-agent remove"));
     }
     let idle = idle(members);
     if !idle.is_empty() {
         return finding
-            .cause(format!("all use one key, and some still have {idle}: a rotation is under way, or a node has joined since"))
-            .next(format!("it goes on by itself if there is a newer key; if {idle} is of no more use: basic-agent keys retire {idle}"));
+            .cause(format!("all members use the same key, but some still have {idle}: a rotation is in progress, or a node joined after one"))
+            .next(format!("the rotation continues automatically if there is a newer key; if {idle} is no longer needed: basic-agent keys retire {idle}"));
     }
     finding
-        .cause("a rotation or a retirement is under way, or a member cannot take the new key in")
-        .next("basic-agent keys list shows who has which; it goes on by itself once all members are reached")
+        .cause("a rotation or retirement is in progress, or a member cannot install the new key")
+        .next("basic-agent keys list shows each node's keys; the change completes automatically once all members are reachable")
 }
 
 /// The keys that only some have, where all use another one.
@@ -147,7 +150,7 @@ mod tests {
         let full: Vec<String> = (1..=KEYS_MAX).map(|n| format!("{n:08x}")).collect();
         let full: Vec<&str> = full.iter().map(String::as_str).collect();
         let found = scene([&[OLD, "000000ff"], &[OLD, "000000ff"], &full]).only(Code::KeysDiffer);
-        assert!(found.cause.contains("n3 cannot take"), "{found:?}");
+        assert!(found.cause.contains("n3 cannot install"), "{found:?}");
         assert!(found.next.contains("keys retire"), "{found:?}");
     }
 }

@@ -37,11 +37,11 @@ fn failed(facts: &Facts<'_>, member: &Member) -> Finding {
         Code::MemberFailed,
         format!("member {} has failed", member.id),
     )
-    .cause("its agent or its machine stopped, or the network to it is cut")
+    .cause("its agent or machine stopped, or the network is partitioned")
     .evidence(heard(member, facts))
     .next(format!(
-        "look at the agent on {}; start it if it is down: it catches up and returns by itself. \
-         If it is gone for good: basic-agent remove {}",
+        "check the agent on {} and start it if it is down; it catches up and rejoins automatically. If it \
+         is permanently gone: basic-agent remove {}",
         member.peer.ip(),
         member.id
     ))
@@ -49,7 +49,7 @@ fn failed(facts: &Facts<'_>, member: &Member) -> Finding {
 
 fn called_failed(facts: &Facts<'_>, member: &Member) -> Finding {
     let fact = format!(
-        "an operator called {} failed; it takes no requests",
+        "an operator marked {} as failed; it receives no requests",
         facts.named(member)
     );
     decided(facts, member, fact, "fail", format!("revive {}", member.id))
@@ -58,20 +58,23 @@ fn called_failed(facts: &Facts<'_>, member: &Member) -> Finding {
 fn suspect(facts: &Facts<'_>, member: &Member) -> Finding {
     let held = facts.gossip.removals_held;
     let cause = if held {
-        "this agent was itself stopped for a moment, so that it holds its verdict back; the member may be well"
+        "this agent stalled briefly and has suspended failure detection; the member may be healthy"
     } else {
-        "its machine or the network to it is slow; it fails if it stays silent"
+        "its machine or network is slow; it will be marked as failed if it stays silent"
     };
     Finding::warning(
         Code::MemberSuspect,
-        format!("member {} is in doubt; it still takes requests", member.id),
+        format!(
+            "member {} is suspect; it still receives requests",
+            member.id
+        ),
     )
     .cause(cause)
     .evidence(heard(member, facts))
     .next(if held {
-        "look at the load of this machine; the doubt ends by itself within seconds".to_owned()
+        "check this machine's load; the suspicion resolves automatically within seconds".to_owned()
     } else {
-        format!("if it stays so: {}", ask_its_agent(member))
+        format!("if this persists: {}", ask_its_agent(member))
     })
 }
 
@@ -91,7 +94,7 @@ fn maintenance(facts: &Facts<'_>, member: &Member) -> Finding {
 
 fn drained(facts: &Facts<'_>, member: &Member) -> Finding {
     let fact = format!(
-        "an operator drained {}; it takes no new requests",
+        "an operator drained {}; it receives no new requests",
         facts.named(member)
     );
     decided(
@@ -105,7 +108,7 @@ fn drained(facts: &Facts<'_>, member: &Member) -> Finding {
 
 fn weightless(facts: &Facts<'_>, member: &Member) -> Finding {
     let fact = format!(
-        "an operator gave {} the weight 0; it takes no requests",
+        "an operator set the weight of {} to 0; it receives no requests",
         facts.named(member)
     );
     let way_back = format!("weight {} default", member.id);
@@ -123,9 +126,7 @@ fn decided(
     Finding::warning(Code::OperatorDecision, fact)
         .cause(order(facts, &member.id, decision))
         .evidence(heard_or_own(facts, member))
-        .next(format!(
-            "when it may take requests again: basic-agent {way_back}"
-        ))
+        .next(format!("to return it to service: basic-agent {way_back}"))
 }
 
 fn removed(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
@@ -134,14 +135,14 @@ fn removed(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
         Finding::warning(
             Code::RemovedStillRuns,
             format!(
-                "{} was removed, and its agent still runs",
+                "{} was removed, but its agent is still running",
                 facts.named(member)
             ),
         )
         .cause(order(facts, &member.id, "removed"))
         .evidence(heard_or_own(facts, member))
         .next(format!(
-            "stop the agent on {}: it has not heard of its removal, or cannot stop",
+            "stop the agent on {}: it has not been notified of its removal, or cannot stop",
             member.peer.ip()
         ))
     })
@@ -159,12 +160,12 @@ fn heard_or_own(facts: &Facts<'_>, member: &Member) -> String {
 pub(super) fn order(facts: &Facts<'_>, id: &NodeId, decision: &str) -> String {
     let key = format!("{id}/{decision}");
     let Some(order) = facts.orders.get(&key) else {
-        return "an operator decided it".to_owned();
+        return "operator decision".to_owned();
     };
     let why = order.why.as_deref().filter(|why| !why.is_empty());
     let why = why.map_or_else(String::new, |why| format!(": {why}"));
     format!(
-        "{} decided it on {} at {}{why}",
+        "decided by {} on {} at {}{why}",
         order.by, order.on, order.at
     )
 }
@@ -275,10 +276,6 @@ mod tests {
         let held = findings
             .iter()
             .find(|found| found.code == Code::MemberSuspect);
-        assert!(
-            held.unwrap()
-                .cause
-                .contains("this agent was itself stopped")
-        );
+        assert!(held.unwrap().cause.contains("this agent stalled"));
     }
 }

@@ -138,7 +138,7 @@ fn heard(member: &Member, facts: &Facts<'_>) -> String {
     let age = match member.heartbeat_age {
         Some(age) if member.live => format!("its last heartbeat came {age:.1?} ago"),
         Some(age) => format!("no heartbeat for {age:.1?}"),
-        None => "it was never heard by this node".to_owned(),
+        None => "this node has never received a heartbeat from it".to_owned(),
     };
     let phi = member.phi.map_or_else(String::new, |phi| {
         format!(", phi {phi:.1} (limit {})", facts.config.gossip.phi)
@@ -150,7 +150,7 @@ fn heard(member: &Member, facts: &Facts<'_>) -> String {
 fn ask_its_agent(member: &Member) -> String {
     match member.metadata.api {
         Some(api) => format!("on its host: basic-agent status --api http://{api}"),
-        None => format!("look at the agent on {}", member.peer.ip()),
+        None => format!("check the agent on {}", member.peer.ip()),
     }
 }
 

@@ -44,15 +44,15 @@ fn stranger(facts: &Facts<'_>, rejection: &Rejection) -> Option<Finding> {
     }
     let (fact, cause, next) = match rejection.reason {
         RejectReason::OtherSecret => (
-            format!("an agent at {source} has another peer secret"),
+            format!("an agent at {source} has a different peer secret"),
             "the secrets differ",
-            "give all agents the same secret: compare the files named by [peer] secret_file; \
-             where the key was rotated, a fresh token brings it (`basic-agent token` here, `basic-agent join` there)",
+            "give all agents the same secret: compare the files named by [peer] secret_file; if the key \
+             was rotated, join with a new token (`basic-agent token` here, `basic-agent join` there)",
         ),
         RejectReason::OtherCluster => (
             format!("an agent at {source} belongs to another cluster"),
             "the same secret is used with another cluster name",
-            "set [node] cluster alike on all nodes",
+            "set the same [node] cluster on all nodes",
         ),
         RejectReason::AddressTaken => (
             format!(
@@ -60,18 +60,18 @@ fn stranger(facts: &Facts<'_>, rejection: &Rejection) -> Option<Finding> {
                 rejection.sender.as_ref().map_or("there", NodeId::as_str),
                 rejection.detail.as_deref().unwrap_or("an address"),
             ),
-            "two agents advertise one address; the second is not let in",
-            "give each agent a [peer] advertise of its own, where the others reach it; if this one has replaced \
-             the other, it is let in by itself within 10 s of the other's silence",
+            "two agents advertise the same address; the second is rejected",
+            "give each agent its own reachable [peer] advertise address; if this one replaced the other, \
+             it is admitted automatically within 10 s of the other going silent",
         ),
         RejectReason::FormerLife => (
             format!(
-                "the agent {} at {source} speaks as an earlier life than was heard before",
+                "the agent {} at {source} announces an older incarnation than previously seen",
                 rejection.sender.as_ref().map_or("there", NodeId::as_str),
             ),
-            "its data directory is new and its clock has gone back, or somebody sends a recording",
-            "set its clock right (NTP; `timedatectl` shows the state) and start that agent again; if none was \
-             started there, it is a recording, and harmless",
+            "its data directory is new and its clock moved backwards, or datagrams are being replayed",
+            "synchronise its clock (NTP; `timedatectl` shows the state) and restart that agent; if no \
+             agent was started there, this is a harmless replay",
         ),
         _ => return None,
     };
@@ -81,7 +81,7 @@ fn stranger(facts: &Facts<'_>, rejection: &Rejection) -> Option<Finding> {
             .since(rejection.first)
             .cause(cause)
             .evidence(format!(
-                "{} datagrams could not be accepted, the last {} s ago; {handshakes} TLS handshakes failed for it",
+                "{} datagrams were rejected, the last {} s ago; {handshakes} TLS handshakes failed for the same reason",
                 rejection.count,
                 age.as_secs()
             ))
@@ -99,21 +99,21 @@ fn not_reached(facts: &Facts<'_>) -> Option<Finding> {
     }
     let evidence = match facts.gossip.last_inbound {
         Some(age) => format!(
-            "{others} other members are heard, and none began an exchange with this node for {age:.0?}"
+            "{others} other members are alive, but none has initiated gossip with this node for {age:.0?}"
         ),
         None => format!(
-            "{others} other members are heard, and none has ever begun an exchange with this node"
+            "{others} other members are alive, but none has ever initiated gossip with this node"
         ),
     };
     Some(
         Finding::error(
             Code::NotReached,
-            format!("other nodes do not reach this one at {}, the address they are told", facts.own_address),
+            format!("other nodes cannot reach this one at {}, its advertised address", facts.own_address),
         )
         .about(facts.own_id)
-        .cause("[peer] advertise is another node's or nobody's address, or a firewall keeps datagrams from the peer port")
+        .cause("[peer] advertise is another node's address or an unused one, or a firewall blocks datagrams to the peer port")
         .evidence(evidence)
-        .next("basic-agent doctor shows where the advertised address leads; correct [peer] advertise, or let UDP and TCP through"),
+        .next("basic-agent doctor shows where the advertised address leads; correct [peer] advertise, or allow UDP and TCP"),
     )
 }
 
@@ -129,7 +129,7 @@ fn alone(facts: &Facts<'_>) -> Option<Finding> {
     }
     let unresolved: Vec<String> = unresolved(facts).collect();
     let cause = if unresolved.is_empty() {
-        "no seed answers".to_owned()
+        "no seed responds".to_owned()
     } else {
         unresolved.join("; ")
     };
@@ -137,11 +137,11 @@ fn alone(facts: &Facts<'_>) -> Option<Finding> {
         Finding::error(Code::Alone, "no other member was found")
             .cause(cause)
             .evidence(format!(
-                "asked for {:.0?}, without an answer: {}",
+                "no response for {:.0?} from: {}",
                 facts.uptime,
                 elsewhere.join(", ")
             ))
-            .next("start an agent on a seed, correct [peer] seeds, or let UDP through on the peer port; basic-agent doctor tries each seed"),
+            .next("start an agent on a seed, correct [peer] seeds, or allow UDP on the peer port; basic-agent doctor tries each seed"),
     )
 }
 
@@ -158,7 +158,7 @@ fn own_seed(facts: &Facts<'_>) -> Option<Finding> {
     Some(
         Finding::warning(
             Code::Alone,
-            "no other member was found: [peer] seeds names nobody but this node",
+            "no other member was found: [peer] seeds lists only this node",
         )
         .cause("[peer] advertise is the address of the node to join, or [peer] seeds that of this node")
         .evidence(format!("both are {address}"))
@@ -180,11 +180,11 @@ fn silent_seeds(facts: &Facts<'_>) -> Option<Finding> {
     Some(
         Finding::warning(
             Code::SeedSilent,
-            format!("no agent has answered at {}, which [peer] seeds names", silent.join(", ")),
+            format!("no agent has responded at {}, listed in [peer] seeds", silent.join(", ")),
         )
         .cause("no agent runs there, or the address is wrong")
         .evidence("the other members were found without it; a restart of the whole cluster may need it")
-        .next("start an agent there, or take it out of [peer] seeds; basic-agent doctor tries each seed"),
+        .next("start an agent there, or remove it from [peer] seeds; basic-agent doctor tries each seed"),
     )
 }
 
@@ -196,9 +196,9 @@ fn unresolved_seeds(facts: &Facts<'_>) -> Option<Finding> {
     }
     Some(
         Finding::warning(Code::SeedSilent, "the name of a seed does not resolve")
-            .cause("the name is wrong, or the name server does not answer")
+            .cause("the name is wrong, or the name server does not respond")
             .evidence(unresolved.join("; "))
-            .next("correct [peer] seeds, or the name server; `getent hosts NAME` asks as the agent does"),
+            .next("correct [peer] seeds, or the name server; `getent hosts NAME` resolves names as the agent does"),
     )
 }
 
@@ -222,12 +222,12 @@ fn broken(facts: &Facts<'_>, link: &LinkStatus) -> Option<Finding> {
              until then a node that starts does not become ready"
         }
         None if lasts < LINK_DOWN_MIN => return None,
-        None => "if the cause is the network, let TCP through on the peer port as well as UDP",
+        None => "if the cause is the network, allow TCP on the peer port as well as UDP",
     };
     Some(
         Finding::error(
             Code::ReplicationBroken,
-            format!("no data goes to {id} although it is alive"),
+            format!("cannot replicate to {id} although it is alive"),
         )
         .about(&member.id)
         .cause(error.clone())

@@ -36,23 +36,23 @@ fn stalled(facts: &Facts<'_>) -> Option<Finding> {
     }
     let evidence = if delay < TICK_DELAY_MAX {
         let worst = facts.gossip.tick_delay_max;
-        format!("its own gossip tick came late a moment ago (up to {worst:.1?} since its start)")
+        format!("a recent gossip tick ran late (by up to {worst:.1?} since startup)")
     } else {
-        format!("its own gossip tick came {delay:.1?} late")
+        format!("its gossip tick ran {delay:.1?} late")
     };
     let verdicts = if held {
-        "; until it is sure, it calls no other member failed"
+        "; failure detection is suspended until it recovers"
     } else {
         ""
     };
     Some(
         Finding::warning(
             Code::Stalled,
-            format!("this agent does not get enough processor time{verdicts}"),
+            format!("this agent does not get enough CPU time{verdicts}"),
         )
         .cause("the machine is overloaded, or the process was stopped for a while")
         .evidence(evidence)
-        .next("look at the load of this machine (`uptime`, `vmstat 1`)"),
+        .next("check the load of this machine (`uptime`, `vmstat 1`)"),
     )
 }
 
@@ -67,15 +67,18 @@ fn files(facts: &Facts<'_>) -> Option<Finding> {
         .open
         .map_or_else(|| "an unknown number".to_owned(), |open| open.to_string());
     let (finding, cause) = if exhausted {
-        let fact = "this agent is about to run out of files and connections";
+        let fact = "this agent is about to run out of file descriptors";
         let finding = Finding::error(Code::FileLimit, fact);
-        (finding, "more connections than the limit was made for")
+        (
+            finding,
+            "the limit is too low for the number of connections",
+        )
     } else {
-        let fact = "this agent may have few files and connections open";
+        let fact = "this agent has a low open file limit";
         let finding = Finding::warning(Code::FileLimit, fact);
         (
             finding,
-            "the limit is that of an interactive shell, not that of a server",
+            "the limit suits an interactive shell, not a server",
         )
     };
     Some(
@@ -100,21 +103,21 @@ fn slow_start(facts: &Facts<'_>) -> Option<Finding> {
         .map(|peer| format!("{} ({} behind)", peer.peer, peer.behind))
         .collect();
     let evidence = if waits.is_empty() {
-        "no peer has said yet what it has".to_owned()
+        "no peer has reported its replication progress yet".to_owned()
     } else {
-        format!("not yet level with: {}", waits.join(", "))
+        format!("not yet caught up with: {}", waits.join(", "))
     };
     let (cause, next) = match facts.links.iter().find_map(LinkStatus::incompatibility) {
         Some(reason) => (reason, "run the same or consecutive releases on all nodes"),
         None => (
-            "it fetches what its peers wrote while it was away",
-            "wait; `basic-agent status` shows the numbers fall",
+            "it is fetching the writes that it missed while offline",
+            "wait; `basic-agent status` shows the progress",
         ),
     };
     Some(
         Finding::warning(
             Code::CatchingUp,
-            "this node is still catching up and takes no traffic",
+            "this node is still catching up and receives no traffic",
         )
         .cause(cause)
         .evidence(evidence)
@@ -127,11 +130,11 @@ fn roster(facts: &Facts<'_>) -> Option<Finding> {
     Some(
         Finding::warning(
             Code::RosterLost,
-            "what is known of the members is not kept for the next start",
+            "the member list is not persisted across restarts",
         )
         .cause(problem)
         .evidence("roster.json in the data directory could not be read or written")
-        .next("see that the data directory can be written: basic-agent doctor"),
+        .next("check that the data directory is writable: basic-agent doctor"),
     )
 }
 
@@ -141,13 +144,13 @@ fn journal(facts: &Facts<'_>) -> Option<Finding> {
     Some(
         Finding::warning(
             Code::JournalLost,
-            "events are kept in memory only; those of now are lost when this agent stops",
+            "events are kept in memory only and will be lost when this agent stops",
         )
         .cause(failure)
         .evidence(format!(
-            "the journal in the data directory cannot be written; {unwritten} events were given up"
+            "the journal in the data directory cannot be written; {unwritten} events were dropped"
         ))
-        .next("see that the data directory can be written: basic-agent doctor"),
+        .next("check that the data directory is writable: basic-agent doctor"),
     )
 }
 
@@ -160,11 +163,11 @@ fn hook(facts: &Facts<'_>, status: &HookStatus) -> Option<Finding> {
         .filter(|dropped| age(*dropped) < DROPPED_RECENTLY);
     let (fact, cause, since) = if fails {
         let error = status.last_error.clone().unwrap_or_default();
-        let fact = format!("the {hook} {target} could not be told of the last event");
+        let fact = format!("the last event could not be delivered to the {hook} {target}");
         (fact, error, status.last_failed)
     } else {
-        let cause = "events come faster than it takes them, or it was down for long";
-        let fact = format!("the {hook} {target} misses events");
+        let cause = "events arrive faster than it accepts them, or it was down for a long time";
+        let fact = format!("the {hook} {target} is missing events");
         (fact, cause.to_owned(), Some(drops?))
     };
     let finding = Finding::warning(Code::HookFails, fact)
@@ -174,7 +177,7 @@ fn hook(facts: &Facts<'_>, status: &HookStatus) -> Option<Finding> {
             status.delivered, status.failed, status.dropped, status.waiting
         ))
         .next(
-            "repair it; what it has missed is in `basic-agent events` ([events] has its settings)",
+            "fix the hook (configured in [events]); `basic-agent events` lists the missed events",
         );
     Some(match since {
         Some(since) => finding.since(since),
@@ -199,7 +202,7 @@ mod tests {
         scene.gossip.removals_held = true;
         let held = scene.only(Code::Stalled);
         assert!(
-            held.fact.contains("calls no other member failed"),
+            held.fact.contains("failure detection is suspended"),
             "{held:?}"
         );
         assert!(held.evidence.contains("10.0s"), "{held:?}");
@@ -224,7 +227,7 @@ mod tests {
         let mut scene = Scene::healthy();
         scene.announced = AnnouncedState::CatchingUp;
         let found = scene.only(Code::CatchingUp);
-        assert!(found.evidence.contains("no peer has said"), "{found:?}");
+        assert!(found.evidence.contains("no peer has reported"), "{found:?}");
         scene.uptime = Duration::from_secs(2);
         assert_eq!(scene.findings(), []);
     }
@@ -271,7 +274,7 @@ mod tests {
             ..hook()
         }];
         let found = scene.only(Code::HookFails);
-        assert!(found.fact.contains("misses events"), "{found:?}");
+        assert!(found.fact.contains("is missing events"), "{found:?}");
         scene.hooks[0].last_dropped = Some(now() - DROPPED_RECENTLY);
         assert_eq!(scene.findings(), []);
     }

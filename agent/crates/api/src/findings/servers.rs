@@ -10,9 +10,13 @@ use basic_agent_control::servers::Server;
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     facts.servers.iter().filter_map(|server| {
         let finding = match server.state() {
-            MemberState::Failed if server.directive.failed => {
-                Some(decided(facts, server, "called it failed", "fail", "revive"))
-            }
+            MemberState::Failed if server.directive.failed => Some(decided(
+                facts,
+                server,
+                "marked it as failed",
+                "fail",
+                "revive",
+            )),
             MemberState::Draining | MemberState::Maintenance => {
                 Some(decided(facts, server, "drained it", "drain", "undrain"))
             }
@@ -35,18 +39,20 @@ fn decided(
 ) -> Finding {
     let id = &server.id;
     let evidence = match server.verdict() {
-        Some(verdict) if verdict.healthy => format!("the agent of {} finds it healthy", verdict.by),
-        Some(verdict) => format!("the agent of {} finds it unhealthy", verdict.by),
+        Some(verdict) if verdict.healthy => {
+            format!("the agent of {} reports it as healthy", verdict.by)
+        }
+        Some(verdict) => format!("the agent of {} reports it as unhealthy", verdict.by),
         None => "no agent has probed it yet".to_owned(),
     };
     Finding::warning(
         Code::OperatorDecision,
-        format!("the server {id} takes no new requests: an operator {done}"),
+        format!("the server {id} receives no new requests: an operator {done}"),
     )
     .cause(order(facts, id, decision))
     .evidence(evidence)
     .next(format!(
-        "when it may take requests again: basic-agent {way_back} {id}"
+        "to return it to service: basic-agent {way_back} {id}"
     ))
     .since(server.since)
 }
@@ -57,16 +63,16 @@ fn unhealthy(server: &Server) -> Option<Finding> {
     let reason = verdict.reason.clone();
     let finding = Finding::warning(
         Code::AppUnhealthy,
-        format!("the server {id} is not healthy; it takes no requests"),
+        format!("the server {id} is not healthy; it receives no requests"),
     )
-    .cause(reason.unwrap_or_else(|| "it does not answer".into()))
+    .cause(reason.unwrap_or_else(|| "it does not respond".into()))
     .evidence(format!(
-        "the agent of {} asks {address}{}",
+        "the agent of {} probes {address}{}",
         verdict.by,
         server.registration.health.as_str()
     ))
     .next(format!(
-        "start or repair it; if it is gone for good, `basic-agent remove {id}`"
+        "start or repair it; if it is permanently gone, `basic-agent remove {id}`"
     ));
     Some(finding.since(verdict.since()))
 }
@@ -79,12 +85,12 @@ fn without_verdict(facts: &Facts<'_>, server: &Server) -> Option<Finding> {
     let finding = Finding::warning(
         Code::AppUnhealthy,
         format!(
-            "no agent has found out yet whether the server {} is healthy; it takes no requests",
+            "the health of the server {} is not known yet; it receives no requests",
             server.id
         ),
     )
-    .cause("no agent takes traffic now, or the one that probes it cannot write")
-    .evidence("there is no record of a probe of its address")
+    .cause("no agent is active, or the one that probes it cannot write")
+    .evidence("no probe result is recorded for its address")
     .next("`basic-agent members` shows which agents are active");
     Some(finding.since(server.since))
 }
@@ -99,7 +105,7 @@ fn without_endpoint(facts: &Facts<'_>, server: &Server) -> Option<Finding> {
         Code::NoEndpoint,
         format!("the server {id} gets no requests from here although it is healthy"),
     )
-    .cause("its address does not resolve on this agent, is one where no server may be, or a node has its id")
+    .cause("its address does not resolve on this agent or is not allowed for a server, or a node has the same id")
     .evidence(format!("it is registered at {address}"))
     .next(format!(
         "`getent hosts {}` shows what this agent sees; register {id} at an address that is the same everywhere",

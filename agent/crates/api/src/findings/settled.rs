@@ -12,7 +12,7 @@ use basic_agent_control::host::bytes;
 use basic_agent_control::scrub::Scrubbed;
 
 /// Nothing else makes nodes forget what they remember for ever.
-const BEGIN_ANEW: &str = "To begin anew: `basic-agent backup`, stop all agents, move their data directories away (and keep them), start them, `basic-agent restore --as-new`";
+const BEGIN_ANEW: &str = "To rebuild the cluster: `basic-agent backup`, stop all agents, move their data directories away (and keep them), start them, `basic-agent restore --as-new`";
 /// A replica looks so many times who is here while a deletion is remembered at least.
 const LOOKS: u32 = 24;
 /// Nodes that a finding names at most.
@@ -34,13 +34,13 @@ pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
 /// What a comparison found that nobody had asked for.
 fn differing(facts: &Facts<'_>) -> Option<Finding> {
     let Scrubbed { at, differing } = facts.scrubbed.filter(|found| found.differing > 0)?;
-    let fact = format!("{differing} documents are not the same on all nodes");
+    let fact = format!("{differing} documents differ between nodes");
     Some(
         Finding::error(Code::DataDiffers, fact)
             .since(*at)
-            .cause("a disk, or whatever else changed a node's files, did so behind its agent's back")
-            .evidence("all nodes were compared, once each had what the others had written")
-            .next("`basic-agent sync verify` names the documents, and who holds what; `basic-agent sync repair` mends them"),
+            .cause("a disk fault or another process changed a node's files")
+            .evidence("all nodes were compared after they had caught up with each other")
+            .next("`basic-agent sync verify` lists the documents and each node's version; `basic-agent sync repair` repairs them"),
     )
 }
 
@@ -50,41 +50,42 @@ fn of_peer(facts: &Facts<'_>, peer: &PeerStatus) -> Option<Finding> {
     let found = match peer.trust {
         Trust::Unknown | Trust::Full => return None,
         Trust::Fenced => {
-            let fact = format!("nothing is taken from {id}: its copy of the data is not whole");
+            let fact = format!("not replicating from {id}: its replica is incomplete");
             Finding::warning(Code::ReplicaFenced, fact)
-                .cause("it was away for too long, or takes over a snapshot for another reason")
-                .next("wait: it takes over a snapshot by itself, and is trusted again then")
+                .cause(
+                    "it was offline for too long, or is installing a snapshot for another reason",
+                )
+                .next("wait: it installs a snapshot automatically, and replication then resumes")
         }
         Trust::Stale => {
             let fact = format!(
-                "nothing is taken from {id}: it lacks deletions that the others no longer remember"
+                "not replicating from {id}: it missed deletions whose tombstones were garbage-collected"
             );
             Finding::warning(Code::ReplicaStale, fact)
-                .cause("an old copy of its disk was put back, most likely, or of this node's")
+                .cause("its disk, or this node's, was probably restored from an old copy")
                 .next(
-                    "wait a minute: the one of the two that is behind takes over a snapshot by itself. If it stays so, each lacks something of the other: decide whose copy counts, stop the other agent, move its data directory away (and keep it), and start it again",
+                    "wait a minute: the stale node installs a snapshot automatically. If this persists, each lacks data from the other: choose the replica to keep, stop the other agent, move its data directory away (and keep it), and restart it",
                 )
         }
         Trust::Foreign if facts.roster.len() >= ROSTER_MAX => {
             let fact = format!(
-                "nothing is taken from {id}: its copy of the data is none that is remembered, and there is no room for more"
+                "not replicating from {id}: its replica is unknown, and the replica limit is reached"
             );
             Finding::error(Code::ReplicaForeign, fact)
-                .cause("all copies that ever were are remembered, also those that were given up")
-                .next("make room: see what is said of the number of copies")
+                .cause("every replica that ever existed counts towards the limit, including fenced ones")
+                .next("see the finding about the number of replicas")
         }
         Trust::Foreign => {
-            let fact =
-                format!("nothing is exchanged with {id}: its data is that of another cluster");
+            let fact = format!("not replicating with {id}: its data belongs to another cluster");
             Finding::error(Code::ReplicaForeign, fact)
-                .cause("both sides were in use before they met, and each has forgotten deletions by now")
+                .cause("both sides were in use before they connected, and each has already garbage-collected tombstones")
                 .next(
-                    "decide which side stays; on each node of the other: `basic-agent backup`, stop the agent, move its data directory away, start it again, and `basic-agent restore --as-new` what is missing",
+                    "choose the side to keep; on each node of the other: `basic-agent backup`, stop the agent, move its data directory away, start it again, and `basic-agent restore --as-new` what is missing",
                 )
         }
     };
     let found = found.evidence(format!(
-        "its agent is {}linked and has {} writes that are not here",
+        "its agent is {}connected and has {} writes that this node lacks",
         if peer.linked { "" } else { "not " },
         peer.behind
     ));
@@ -129,16 +130,16 @@ fn away_too_long(facts: &Facts<'_>, id: &NodeId) -> Finding {
     let lines = lines.filter(|line| line.name.as_str() == id.as_str());
     let absent = lines.map(|line| line.absent_ms).max().unwrap_or(0);
     let limit = humantime::format_duration(facts.config.replication.absent_max);
-    let fact = format!("{id} is away, and deletions are no longer remembered for it");
+    let fact = format!("{id} is offline and fenced: tombstones are no longer retained for it");
     Finding::warning(Code::ReplicaFenced, fact)
         .about(id)
-        .cause("it was away for too long, or an operator had removed it")
+        .cause("it was offline for too long, or an operator had removed it")
         .evidence(format!(
-            "it was away for {:.1?} while most nodes were here; [replication] absent_max is {limit}",
+            "it was offline for {:.1?} while a majority was online; [replication] absent_max is {limit}",
             Duration::from_millis(absent)
         ))
         .next(format!(
-            "start its agent: it takes over a snapshot, and what only it had is kept aside there (`basic-agent sync exported`); or `basic-agent remove {id}`"
+            "start its agent: it installs a snapshot and quarantines its unreplicated writes (`basic-agent sync exported`); or `basic-agent remove {id}`"
         ))
 }
 
@@ -173,16 +174,16 @@ fn held_back(facts: &Facts<'_>) -> Option<Finding> {
         others => format!(" and {others} more"),
     };
     let fact = format!(
-        "deletions are kept until {}{more} {are} back or removed",
+        "tombstones are retained until {}{more} {are} back or removed",
         named.join(", ")
     );
     let removals = named.iter().map(|id| format!("`basic-agent remove {id}`"));
     let removals: Vec<String> = removals.collect();
     Some(
         Finding::warning(Code::DeletionsKept, fact)
-            .cause("half of the nodes or more are away, by `leave` too; they may go on elsewhere, so that only an operator can say that they need not be waited for")
+            .cause("at least half of the nodes are offline or have left; they may still be running elsewhere, so only an operator can fence them")
             .evidence(format!(
-                "{} of {} copies of the data have been away for more than {}; what is deleted or has expired takes room on the disks meanwhile",
+                "{} of {} replicas have been offline for more than {}; deleted and expired documents use disk space meanwhile",
                 away.len(),
                 copies.len(),
                 humantime::format_duration(remembered)
@@ -200,21 +201,24 @@ fn filling(facts: &Facts<'_>) -> Option<Finding> {
             .peers
             .iter()
             .filter(|peer| peer.linked && peer.trust == Trust::Full);
-        Finding::warning(Code::Filling, "this node takes over a snapshot of the data")
-            .cause("it is new, or was away for too long, or an old copy of its disk was put back")
-            .evidence(format!("{} linked peers can give it one", trusted.count()))
-            .next("wait; `basic-agent sync status` says how far it is")
+        Finding::warning(Code::Filling, "this node is installing a snapshot")
+            .cause("it is new, was offline for too long, or its disk was restored from an old copy")
+            .evidence(format!(
+                "{} connected peers can provide one",
+                trusted.count()
+            ))
+            .next("wait; `basic-agent sync status` shows the progress")
     })
 }
 
 fn exported(facts: &Facts<'_>) -> Option<Finding> {
     let count = Some(facts.exported).filter(|count| *count > 0)?;
-    let fact = format!("{count} writes were kept aside and wait for a decision");
+    let fact = format!("{count} writes are quarantined and need a decision");
     Some(
         Finding::warning(Code::WritesExported, fact)
-            .cause("only this node had them when it had been away for too long: whether their documents were deleted meanwhile is not known any more")
-            .evidence("they are safe in this node's store, and on no other")
-            .next("`basic-agent sync exported` lists them; --write makes them again, --drop forgets them"),
+            .cause("only this node had them when it was fenced after a long absence; their documents may have been deleted since")
+            .evidence("they are stored durably, on this node only")
+            .next("`basic-agent sync exported` lists them; --write reapplies them, --drop discards them"),
     )
 }
 
@@ -229,18 +233,18 @@ fn starts(facts: &Facts<'_>) -> Option<Finding> {
     let finding = if told < VECTORS_BYTES_MAX {
         let share = told * 100 / VECTORS_BYTES_MAX;
         let fact = format!(
-            "the nodes were started so often that telling each other of it takes {share} % of the room there is"
+            "the nodes have restarted so often that the version vector uses {share} % of its size limit"
         );
         Finding::warning(Code::StartsTooMany, fact)
     } else {
-        let fact = "the nodes were started too often to tell each other what they have: who starts now gets nothing";
+        let fact = "the nodes have restarted so often that the version vector exceeds its size limit: a node that starts now receives no data";
         Finding::error(Code::StartsTooMany, fact)
     };
     Some(
         finding
-            .cause("what was written after each start is remembered apart, for ever, and something starts the agents again and again")
+            .cause("each run with writes adds a permanent entry, and something keeps restarting the agents")
             .evidence(format!(
-                "{count} starts with writes; to tell of them takes {} of {}",
+                "{count} runs with writes; their entries use {} of {}",
                 bytes(told as u64),
                 bytes(VECTORS_BYTES_MAX as u64)
             ))
@@ -259,13 +263,12 @@ fn copies(facts: &Facts<'_>) -> Option<Finding> {
         return None;
     }
     let finding = if count < ROSTER_MAX {
-        let fact = format!(
-            "{count} copies of the data are remembered; beyond {ROSTER_MAX} no new node can join"
-        );
+        let fact =
+            format!("{count} replicas are registered; beyond {ROSTER_MAX} no new node can join");
         Finding::warning(Code::CopiesTooMany, fact)
     } else {
         let fact = format!(
-            "no new node can join, nor one with an empty data directory: {count} copies of the data are remembered"
+            "no new node can join, nor one with an empty data directory: {count} replicas are registered"
         );
         Finding::error(Code::CopiesTooMany, fact)
     };
@@ -277,10 +280,10 @@ fn copies(facts: &Facts<'_>) -> Option<Finding> {
     let (node, copies) = most.unwrap_or_default();
     Some(
         finding
-            .cause("nodes are started with an empty data directory again and again, and each time that makes a copy more")
-            .evidence(format!("{copies} of them are of {node}"))
+            .cause("nodes keep starting with an empty data directory, and each such start registers a new replica")
+            .evidence(format!("{copies} of them belong to {node}"))
             .next(format!(
-                "let the nodes keep their data directories ([node] data_dir) when they are started again. {BEGIN_ANEW}"
+                "preserve the data directories ([node] data_dir) across restarts. {BEGIN_ANEW}"
             )),
     )
 }
@@ -324,9 +327,9 @@ mod tests {
     #[test]
     fn a_peer_from_which_nothing_is_taken_is_told_with_what_to_do() {
         for (trust, code, word) in [
-            (Trust::Fenced, Code::ReplicaFenced, "by itself"),
-            (Trust::Stale, Code::ReplicaStale, "whose copy counts"),
-            (Trust::Foreign, Code::ReplicaForeign, "which side stays"),
+            (Trust::Fenced, Code::ReplicaFenced, "automatically"),
+            (Trust::Stale, Code::ReplicaStale, "the replica to keep"),
+            (Trust::Foreign, Code::ReplicaForeign, "the side to keep"),
         ] {
             let mut scene = Scene::healthy();
             scene.peers = vec![peer(trust)];
@@ -487,7 +490,7 @@ mod tests {
         let all = scene.findings();
         let foreign = all.iter().find(|found| found.code == Code::ReplicaForeign);
         assert!(
-            foreign.is_some_and(|found| found.fact.contains("no room")),
+            foreign.is_some_and(|found| found.fact.contains("replica limit is reached")),
             "{all:?}"
         );
     }

@@ -47,35 +47,33 @@ impl Collector for Author {
         let mut encoder = Encoder::new(encoder);
         encoder.untyped(
             "cluster_nodes_total",
-            "Nodes of the cluster now, without those that have left or were removed.",
+            "Nodes in the cluster, excluding those that left or were removed.",
             self.nodes.total,
         )?;
         encoder.gauge(
             "cluster_nodes_active",
-            "Nodes that take requests.",
+            "Nodes that accept requests.",
             self.nodes.active,
         )?;
         encoder.counter(
             "cluster_requests",
-            "Requests to the proxy of this agent whose head was sound.",
+            "Requests to this agent's proxy with valid headers.",
             self.requests,
         )?;
         let endpoints = self.endpoints.iter().take(ENDPOINTS_MAX);
         encoder.durations(
             "cluster_request_duration_seconds",
-            "What the app of a node took until the head of its response, as this agent's proxy saw it.",
-            endpoints.map(|known| {
-                ([("node", known.endpoint.id.as_str())], all(&known.answers))
-            }),
+            "Time to response headers from a node's app, measured by this agent's proxy.",
+            endpoints.map(|known| ([("node", known.endpoint.id.as_str())], all(&known.answers))),
         )?;
         encoder.counter(
             "sync_tasks",
-            "Tasks accepted by this agent, or found at its start.",
+            "Sync tasks accepted by this agent or recovered at startup.",
             self.tasks,
         )?;
         encoder.untyped(
             "sync_tasks_failed",
-            "Those of them that have failed since the start.",
+            "Sync tasks that have failed since startup.",
             self.tasks_failed,
         )
     }

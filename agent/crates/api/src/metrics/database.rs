@@ -26,20 +26,22 @@ impl Collector for Database {
         };
         by_node(
             "database_serving",
-            "Whether the node's database is fit for requests.",
+            "Whether the node's database is ready for requests.",
             &|node| node.serving.into(),
         )?;
         by_node(
             "database_caught_up",
-            "Whether it has every captured change.",
+            "Whether the database has every captured change.",
             &|node| node.caught_up.into(),
         )?;
-        by_node("database_problems", "Its standing problems.", &|node| {
-            node.problems.len() as u64
-        })?;
+        by_node(
+            "database_problems",
+            "Unresolved database problems.",
+            &|node| node.problems.len() as u64,
+        )?;
         by_node(
             "database_writer",
-            "Whether it is the preferred writer.",
+            "Whether the node is the preferred writer.",
             &|node| (report.writer.as_ref() == Some(&node.node)).into(),
         )?;
         encoder.gauge(

@@ -38,7 +38,7 @@ impl Collector for Events {
         let mut encoder = Encoder::new(encoder);
         encoder.flag(
             "journal_failing",
-            "Whether events are kept in memory only, because the disk does not take them.",
+            "Whether events are kept in memory only because disk writes fail.",
             self.journal.failure.is_some(),
         )?;
         encoder.counter(
@@ -48,27 +48,27 @@ impl Collector for Events {
         )?;
         encoder.counters(
             "hook_delivered",
-            "Events that a hook was told of.",
+            "Events delivered to a hook.",
             self.each(|status| status.delivered),
         )?;
         encoder.counters(
             "hook_failed",
-            "Events that a hook could not be told of.",
+            "Events that could not be delivered to a hook.",
             self.each(|status| status.failed),
         )?;
         encoder.counters(
             "hook_retries",
-            "Tries beyond the first of an event.",
+            "Event delivery retries.",
             self.each(|status| status.retried),
         )?;
         encoder.counters(
             "hook_dropped",
-            "Events dropped because too many were waiting.",
+            "Events dropped because the queue was full.",
             self.each(|status| status.dropped),
         )?;
         encoder.gauges(
             "hook_waiting",
-            "Events that wait for a hook now.",
+            "Events queued for a hook.",
             self.each(|status| status.waiting),
         )
     }

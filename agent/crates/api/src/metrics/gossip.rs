@@ -38,27 +38,27 @@ impl Collector for Gossip {
 fn standing(encoder: &mut Encoder<'_>, gossip: &Diagnostics) -> fmt::Result {
     encoder.gauge(
         "gossip_tick_delay_seconds",
-        "How late the last tick of gossip came on this node; late ones are this process's own stalls.",
+        "Delay of this node's last gossip tick; a delay means that the process stalled.",
         gossip.tick_delay.as_secs_f64(),
     )?;
     encoder.gauge(
         "gossip_tick_delay_max_seconds",
-        "How late the latest of its ticks came since the start.",
+        "Longest gossip tick delay since startup.",
         gossip.tick_delay_max.as_secs_f64(),
     )?;
     encoder.flag(
         "gossip_removals_held",
-        "Whether this node calls nobody failed because it stalled itself.",
+        "Whether failure detection is suspended because this node stalled.",
         gossip.removals_held,
     )?;
     encoder.gauge_if_known(
         "gossip_last_inbound_age_seconds",
-        "How long ago another node last began an exchange with this one; left out before the first.",
+        "Time since another node last initiated gossip with this one; absent before the first exchange.",
         gossip.last_inbound.map(|age| age.as_secs_f64()),
     )?;
     encoder.gauge(
         "gossip_silent_seeds",
-        "Seeds given by address that have never answered.",
+        "Seeds given by address that have never responded.",
         gossip.silent_seeds.len(),
     )?;
     encoder.gauge(
@@ -99,42 +99,42 @@ fn counters(encoder: &mut Encoder<'_>, counters: &Counters) -> fmt::Result {
         ),
         (
             "gossip_large_frames_sent",
-            "Frames too large for a datagram, sent by a connection.",
+            "Frames too large for a datagram, sent over TCP.",
             large_frames_sent,
         ),
         (
             "gossip_large_frames_received",
-            "Frames too large for a datagram, received by a connection.",
+            "Frames too large for a datagram, received over TCP.",
             large_frames_received,
         ),
         (
             "gossip_frames_dropped",
-            "Frames that could be sent neither way.",
+            "Frames that could not be sent over UDP or TCP.",
             frames_dropped,
         ),
         (
             "gossip_exchanges_received",
-            "Exchanges that other nodes began with this one.",
+            "Gossip exchanges initiated by other nodes.",
             exchanges_received,
         ),
         (
             "gossip_members_crowded_out",
-            "Members that peers named and that there was no room for.",
+            "Members reported by peers but ignored because the member limit was reached.",
             members_crowded_out,
         ),
         (
             "gossip_heartbeats_refused",
-            "Members that peers named with heartbeats that cannot be true.",
+            "Members reported by peers with implausible heartbeats.",
             heartbeats_refused,
         ),
         (
             "gossip_metadata_refused",
-            "Values in the metadata of peers that were not understood.",
+            "Peer metadata values that could not be parsed.",
             metadata_refused,
         ),
         (
             "gossip_restarts",
-            "Times that gossip failed and was started again.",
+            "Gossip restarts after a failure.",
             gossip_restarts,
         ),
     ] {
@@ -143,7 +143,7 @@ fn counters(encoder: &mut Encoder<'_>, counters: &Counters) -> fmt::Result {
     let refused = rejected.iter();
     encoder.counters(
         "gossip_frames_refused",
-        "Frames refused, by reason; left out are reasons that there was no cause for.",
+        "Frames rejected, by reason; reasons that never occurred are omitted.",
         refused.map(|(reason, count)| ([("reason", reason.as_str())], *count)),
     )
 }
@@ -167,7 +167,7 @@ fn peer_port(encoder: &mut Encoder<'_>, counts: StatisticsSnapshot) -> fmt::Resu
     )?;
     encoder.counter(
         "peer_port_admitted",
-        "Those of them that were authenticated and handed to their protocol.",
+        "Peer connections authenticated and dispatched to their protocol.",
         admitted,
     )?;
     let refused = [
@@ -181,7 +181,7 @@ fn peer_port(encoder: &mut Encoder<'_>, counts: StatisticsSnapshot) -> fmt::Resu
     ];
     encoder.counters(
         "peer_port_refused",
-        "Those of them that were not, by reason.",
+        "Peer connections rejected, by reason.",
         refused.map(|(reason, count)| ([("reason", reason)], count)),
     )
 }

@@ -56,18 +56,18 @@ impl Collector for Node {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut encoder = Encoder::new(encoder);
         let version = env!("CARGO_PKG_VERSION");
-        encoder.info("build", "What runs here.", &[("version", version)])?;
+        encoder.info("build", "Build information.", &[("version", version)])?;
         let labels = [("node", self.id.as_str()), ("cluster", &self.cluster)];
-        encoder.info("node", "Which node this is, of which cluster.", &labels)?;
+        encoder.info("node", "Node id and cluster name.", &labels)?;
         encoder.states(
             "state",
-            "What this node announces of itself: 1 at its state.",
+            "State announced by this node: 1 for the current state.",
             AnnouncedState::ALL.map(AnnouncedState::as_str),
             self.announced.as_str(),
         )?;
         encoder.flag(
             "writes_refused",
-            "Whether this node takes no writes for the time being; status tells why.",
+            "Whether this node currently refuses writes; status shows why.",
             self.writes_refused,
         )?;
         encoder.flag(
@@ -80,7 +80,7 @@ impl Collector for Node {
         let members = self.members.iter().map(|member| member.state);
         encoder.gauges(
             "members",
-            "Members with an agent, this node among them, by the state that it sees them in.",
+            "Members with an agent, including this node, by observed state.",
             by_state(members),
         )?;
         encoder.gauges(
@@ -90,12 +90,12 @@ impl Collector for Node {
         )?;
         encoder.gauges(
             "member_up",
-            "Whether this node hears a member. Of more than 1024 members, the first by name have series of their own.",
+            "Whether this node receives a member's heartbeats. Limited to the first 1024 members by name.",
             self.per_member(|member| Some(u32::from(member.live))),
         )?;
         encoder.gauges(
             "member_app_healthy",
-            "Whether the app beside a member passes its health checks, by that member's own word.",
+            "Whether a member's app passes its health checks, as reported by that member.",
             self.per_member(|member| Some(u32::from(member.metadata.app.healthy))),
         )?;
         encoder.gauges(
@@ -114,7 +114,7 @@ impl Collector for Node {
 fn app(encoder: &mut Encoder<'_>, app: &AppHealth) -> fmt::Result {
     encoder.gauge_if_known(
         "app_healthy",
-        "Whether the app beside this agent passes its health checks; left out before the first of them.",
+        "Whether the local app passes its health checks; absent before the first check.",
         match app.state {
             AppState::Unknown => None,
             AppState::Healthy => Some(1u32),
@@ -123,7 +123,7 @@ fn app(encoder: &mut Encoder<'_>, app: &AppHealth) -> fmt::Result {
     )?;
     encoder.gauge_if_known(
         "app_check_seconds",
-        "How long the latest good health check of the app took.",
+        "Duration of the app's last successful health check.",
         app.latency.map(|latency| latency.as_secs_f64()),
     )
 }

@@ -81,22 +81,22 @@ impl Collector for Origins {
         let mut encoder = Encoder::new(encoder);
         encoder.gauge(
             "origins",
-            "Origins of the writes that this node has; each life of each store is one.",
+            "Write origins known to this node; each run of each store is one origin.",
             self.here,
         )?;
         encoder.gauge(
             "origins_lacking",
-            "Origins of which a peer has writes that this node lacks.",
+            "Origins for which this node is behind a peer.",
             self.lacking,
         )?;
         encoder.gauges(
             "origin_lacking_writes",
-            "How many writes of an origin those are. Of more than 64 such origins, those of which most is lacking have series.",
+            "Writes missing on this node, by origin. Limited to the 64 origins with the largest lag.",
             self.each(|lag| lag.lacking),
         )?;
         encoder.gauges(
             "origin_lacking_seconds",
-            "For how long this node has known of the oldest of them.",
+            "Time since this node learned of an origin's oldest missing write.",
             self.each(|lag| lag.lacking_for.as_secs_f64()),
         )
     }

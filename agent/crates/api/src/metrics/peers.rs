@@ -74,12 +74,12 @@ impl Peers {
     fn lags(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
         encoder.gauges(
             "peer_behind_writes",
-            "Writes that a peer has and this node lacks; left out before the peer has told what it has.",
+            "Writes that a peer has and this node lacks; absent until the peer reports its progress.",
             self.known(|known| known.heard.then_some(known.behind)),
         )?;
         encoder.gauges(
             "peer_behind_seconds",
-            "For how long this node has known of the oldest of them; 0 where it lacks none.",
+            "Time since this node learned of the oldest write missing from a peer; 0 if none is missing.",
             self.each(|lag| {
                 let known = lag.status.as_ref().filter(|known| known.heard)?;
                 match known.behind {
@@ -95,7 +95,7 @@ impl Peers {
         )?;
         encoder.gauges(
             "peer_unacknowledged_seconds",
-            "Age of the oldest of them; 0 where there is none, left out where it is from an earlier life of this node.",
+            "Age of the oldest unacknowledged write; 0 if there is none, absent if it predates this node's last restart.",
             self.each(|lag| match lag.status.as_ref()?.unacknowledged {
                 0 => Some(0.0),
                 _ => Some(lag.unacknowledged_for?.as_secs_f64()),
@@ -103,12 +103,12 @@ impl Peers {
         )?;
         encoder.gauges(
             "peer_silent_seconds",
-            "How long ago a peer last told what it has; one that is well does so every second.",
+            "Time since a peer last reported its progress; a healthy peer reports every second.",
             self.each(|lag| Some(lag.silent_for?.as_secs_f64())),
         )?;
         encoder.gauges(
             "peer_caught_up",
-            "Whether this node once had all that a peer had, since the two were linked.",
+            "Whether this node has caught up with a peer at least once since they connected.",
             self.known(|known| Some(u32::from(known.caught_up))),
         )
     }
@@ -116,7 +116,7 @@ impl Peers {
     fn links(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
         encoder.gauges(
             "peer_linked",
-            "Whether a peer is connected to.",
+            "Whether a peer is connected.",
             self.each(|lag| {
                 let up = lag.link.as_ref().map(|link| link.up);
                 let linked = up.or_else(|| Some(lag.status.as_ref()?.linked))?;
@@ -125,22 +125,22 @@ impl Peers {
         )?;
         encoder.gauges(
             "peer_queue_messages",
-            "Messages that wait to be sent to a peer.",
+            "Messages queued for a peer.",
             self.link(|link| link.queued.messages),
         )?;
         encoder.gauges(
             "peer_queue_bytes",
-            "Bytes of writes that wait to be pushed to a peer.",
+            "Bytes of writes queued for pushing to a peer.",
             self.link(|link| link.queued.ring_bytes),
         )?;
         encoder.counters(
             "peer_frames_lost",
-            "Frames that a peer was too slow for; it pulled their contents.",
+            "Frames dropped because a peer was too slow; it pulled their contents instead.",
             self.link(|link| link.frames_lost),
         )?;
         encoder.gauges(
             "peer_error",
-            "Whether the last attempt to connect to a peer failed; sync status tells why.",
+            "Whether the last attempt to connect to a peer failed; sync status shows why.",
             self.link(|link| u32::from(link.last_error.is_some())),
         )
     }
@@ -149,10 +149,10 @@ impl Peers {
 impl Collector for Peers {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut encoder = Encoder::new(encoder);
-        encoder.gauge("peers", "Peers that there are.", self.total)?;
+        encoder.gauge("peers", "Known peers.", self.total)?;
         encoder.gauge(
             "peers_listed",
-            "Those of them with series of their own: the ones that this node links to, at most 1024.",
+            "Peers with their own series: those that this node connects to directly, at most 1024.",
             self.near.len(),
         )?;
         self.lags(&mut encoder)?;
@@ -170,7 +170,7 @@ impl Collector for Peers {
         });
         encoder.gauges(
             "peer_trust",
-            "Whether anything is taken from a peer: 1 at how it stands.",
+            "Replica status of a peer, which determines whether its writes are accepted: 1 for the current status.",
             trusts,
         )
     }

@@ -33,17 +33,17 @@ impl Collector for Process {
         if let Some(usage) = usage {
             encoder.counter(
                 "process_cpu_seconds",
-                "Processor time that the process has taken, in user and in kernel mode.",
+                "User and system CPU time of the process.",
                 usage.processor.as_secs_f64(),
             )?;
             encoder.gauge(
                 "process_resident_memory_bytes",
-                "Memory of the process that is in RAM.",
+                "Resident memory of the process.",
                 usage.resident,
             )?;
             encoder.gauge(
                 "process_virtual_memory_bytes",
-                "Address space of the process.",
+                "Virtual memory of the process.",
                 usage.address_space,
             )?;
         }
@@ -51,17 +51,13 @@ impl Collector for Process {
         let began = began.and_then(|began| began.duration_since(UNIX_EPOCH).ok());
         encoder.gauge_if_known(
             "process_start_time_seconds",
-            "When the process started, since 1970; what is counted is counted since then.",
+            "Process start time since the Unix epoch; counters start at this time.",
             began.map(|began| began.as_secs_f64()),
         )?;
-        encoder.gauge_if_known(
-            "process_open_fds",
-            "Files and connections that the process has open.",
-            files.open,
-        )?;
+        encoder.gauge_if_known("process_open_fds", "Open file descriptors.", files.open)?;
         encoder.gauge_if_known(
             "process_max_fds",
-            "How many it may have open; left out where there is no limit.",
+            "Limit on open file descriptors; absent if unlimited.",
             files.soft,
         )
     }

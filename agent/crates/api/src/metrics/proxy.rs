@@ -43,37 +43,37 @@ impl Proxy {
     fn endpoints(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
         encoder.gauge(
             "endpoints",
-            "Apps that the proxy knows. Of more than 1024, the first have series of their own.",
+            "Endpoints known to the proxy. Only the first 1024 have their own series.",
             self.endpoints.len(),
         )?;
         encoder.gauges(
             "endpoint_in_rotation",
-            "Whether the app of a node is given new requests in the ordinary course.",
+            "Whether a node's app is in rotation for new requests.",
             self.each(|known| u32::from(known.in_rotation())),
         )?;
         encoder.gauges(
             "endpoint_ejected",
-            "Whether it is left alone for a while because it failed.",
+            "Whether an endpoint is temporarily ejected after failures.",
             self.each(|known| u32::from(known.ejected_for.is_some())),
         )?;
         encoder.gauges(
             "endpoint_in_flight",
-            "Requests with it now.",
+            "Requests in flight to an endpoint.",
             self.each(|known| known.in_flight),
         )?;
         encoder.gauges(
             "endpoint_idle_connections",
-            "Connections to it that wait for a request, counted every second.",
+            "Idle connections to an endpoint, sampled every second.",
             self.each(|known| known.idle),
         )?;
         encoder.counters(
             "endpoint_picked",
-            "Times that it was picked, for first attempts and repeats alike.",
+            "Times an endpoint was selected, including retries.",
             self.each(|known| known.picked),
         )?;
         encoder.counters(
             "endpoint_answered",
-            "Heads of responses that it sent, whatever their status.",
+            "Responses received from an endpoint, with any status.",
             self.each(|known| known.answered),
         )?;
         let listed = self.endpoints.iter().take(ENDPOINTS_MAX);
@@ -85,7 +85,7 @@ impl Proxy {
         });
         encoder.durations(
             "endpoint_response_duration_seconds",
-            "Until the head of a response came, connecting included, by the class of its status.",
+            "Time to response headers, including connecting, by status class.",
             classes,
         )?;
         let listed = self.endpoints.iter().take(ENDPOINTS_MAX);
@@ -96,12 +96,12 @@ impl Proxy {
         });
         encoder.counters(
             "endpoint_failures",
-            "Its failures: connections not made or reset, answers late, malformed or cut short.",
+            "Endpoint failures: failed or reset connections, and late, malformed or truncated responses.",
             failures,
         )?;
         encoder.counters(
             "endpoint_retries",
-            "Requests that were sent again, to it or to others, after it had failed them.",
+            "Requests retried, on any endpoint, after failing on this one.",
             self.each(|known| known.retries),
         )?;
         let listed = self.endpoints.iter().take(ENDPOINTS_MAX);
@@ -115,7 +115,7 @@ impl Proxy {
         });
         encoder.counters(
             "endpoint_ejections",
-            "Times that it was ejected, and why.",
+            "Ejections of an endpoint, by reason.",
             ejections,
         )
     }
@@ -167,13 +167,13 @@ fn counted(encoder: &mut Encoder<'_>, counted: &ProxyMetrics) -> fmt::Result {
     });
     encoder.durations(
         "route_response_duration_seconds",
-        "The same for the requests to a path that has rules of its own.",
+        "Time to response headers for a path with its own rules.",
         classes,
     )?;
     let under_way = routes.iter();
     encoder.gauges(
         "route_in_flight",
-        "Requests to such a path being served now.",
+        "Requests in flight on a route.",
         under_way.map(|route| {
             (
                 [("route", route.rule.path.as_str())],
@@ -184,78 +184,66 @@ fn counted(encoder: &mut Encoder<'_>, counted: &ProxyMetrics) -> fmt::Result {
     let unanswered = routes.iter();
     encoder.counters(
         "route_failed",
-        "Requests to such a path that no endpoint answered, so that this proxy did.",
+        "Requests on a route for which the proxy responded because no endpoint did.",
         unanswered.map(|route| ([("route", route.rule.path.as_str())], route.failed.value())),
     )?;
     let repeats = routes.iter();
     encoder.counters(
         "route_retries",
-        "Requests to such a path that were sent again after a failure.",
+        "Requests on a route that were retried after a failure.",
         repeats.map(|route| ([("route", route.rule.path.as_str())], route.retries.value())),
     )?;
     let reasons = refused.by_reason();
     encoder.counters(
         "proxy_refused",
-        "Requests refused because they had no single meaning, were too large or did not go on.",
+        "Requests rejected as ambiguous, too large or stalled.",
         reasons.map(|(reason, count)| ([("reason", reason.to_string())], count)),
     )?;
     encoder.gauge(
         "proxy_connections",
-        "Connections of clients that are open now.",
+        "Open client connections.",
         connections.value(),
     )?;
-    encoder.gauge(
-        "proxy_in_flight",
-        "Requests being served now.",
-        in_flight.value(),
-    )?;
+    encoder.gauge("proxy_in_flight", "Requests in flight.", in_flight.value())?;
     encoder.gauge(
         "proxy_waiting",
-        "Requests that wait now because every endpoint has as many as it may have.",
+        "Requests currently queued because every endpoint is at its concurrency limit.",
         waiting.value(),
     )?;
     for (name, help, counter) in [
-        (
-            "accepted",
-            "Connections of clients that were accepted.",
-            accepted,
-        ),
+        ("accepted", "Client connections accepted.", accepted),
         (
             "accept_failures",
-            "Times that accepting failed, mostly for lack of file descriptors.",
+            "Accept errors, usually from running out of file descriptors.",
             accept_failures,
         ),
         (
             "accept_pauses",
-            "Times that accepting waited because as many connections as are allowed were open.",
+            "Times accepting was paused at the connection limit.",
             accept_pauses,
         ),
         (
             "clients_over_limit",
-            "Connections closed at once because their client had as many as it may have.",
+            "Connections closed because of the per-client connection limit.",
             clients_over_limit,
         ),
-        ("requests", "Requests whose head was sound.", requests),
+        ("requests", "Requests with valid headers.", requests),
         (
             "queued",
-            "Requests that waited because every endpoint had as many as it may have.",
+            "Requests that were queued because every endpoint was at its concurrency limit.",
             queued,
         ),
         (
             "handshakes_failed",
-            "Clients with which no TLS came about.",
+            "Failed client TLS handshakes.",
             handshakes_failed,
         ),
         (
             "heads_timed_out",
-            "Connections closed because a request head took too long.",
+            "Connections closed after a request header timeout.",
             heads_timed_out,
         ),
-        (
-            "loops",
-            "Requests refused because they had passed through here before.",
-            loops,
-        ),
+        ("loops", "Requests rejected because of a proxy loop.", loops),
         (
             "no_endpoint",
             "Requests for which no endpoint was left to try.",
@@ -263,22 +251,22 @@ fn counted(encoder: &mut Encoder<'_>, counted: &ProxyMetrics) -> fmt::Result {
         ),
         (
             "shed",
-            "Requests refused because as many as are allowed were in flight.",
+            "Requests rejected at the limit of requests in flight.",
             shed,
         ),
         (
             "failed",
-            "Requests answered with an error of this proxy after an endpoint failed.",
+            "Error responses generated by the proxy after an endpoint failed.",
             failed,
         ),
         (
             "retries",
-            "Requests sent again after a failure, here or elsewhere.",
+            "Requests retried after a failure, on the same or another endpoint.",
             retries,
         ),
         (
             "retries_over_budget",
-            "Repeats that were allowed but for the budget.",
+            "Retries denied by the retry budget.",
             retries_over_budget,
         ),
         (
@@ -288,17 +276,17 @@ fn counted(encoder: &mut Encoder<'_>, counted: &ProxyMetrics) -> fmt::Result {
         ),
         (
             "upstream_reuses",
-            "Requests sent on a connection that was open already.",
+            "Requests sent on a reused connection.",
             upstream_reuses,
         ),
         (
             "responses_cut",
-            "Responses that broke off because those of endpoints did.",
+            "Responses aborted because the endpoint's response was truncated.",
             responses_cut,
         ),
         (
             "log_lines_lost",
-            "Lines of the access log that were lost, because the disk is too slow or fails.",
+            "Access log lines dropped because the disk is slow or failing.",
             log_lines_lost,
         ),
     ] {

@@ -42,7 +42,7 @@ impl Collector for Replica {
         let status = &self.status;
         encoder.flag(
             "filling",
-            "Whether a snapshot is being taken over.",
+            "Whether a snapshot is being installed.",
             status.filling,
         )?;
         let fenced = |fenced| {
@@ -51,7 +51,7 @@ impl Collector for Replica {
         };
         encoder.gauges(
             "roster_replicas",
-            "Replicas that this one knows of, by whether they were given up.",
+            "Known replicas, by whether they are fenced.",
             ["false", "true"].map(|word| ([("fenced", word)], fenced(word == "true"))),
         )?;
         let settled = Some(status.floor.millis()).filter(|millis| *millis > 0);
@@ -59,24 +59,20 @@ impl Collector for Replica {
         let settled = settled.map(|millis| millis as f64 / 1e3);
         encoder.gauge_if_known(
             "deletions_settled_timestamp_seconds",
-            "Deletions dated up to here, since 1970, are let go of; left out before the first.",
+            "Unix time up to which tombstones are garbage-collected; absent before the first collection.",
             settled,
         )?;
-        encoder.gauge(
-            "watches",
-            "Watches that are open, of documents and of events.",
-            self.watches,
-        )?;
+        encoder.gauge("watches", "Open document and event watches.", self.watches)?;
         if let Some(Scrubbed { at, differing }) = &self.scrubbed {
             encoder.gauge(
                 "differing_documents",
-                "Documents that were not the same on all nodes when this one last compared them.",
+                "Documents that differed between nodes in this node's last verification.",
                 *differing,
             )?;
             let at = at.duration_since(UNIX_EPOCH).unwrap_or_default();
             encoder.gauge(
                 "compared_timestamp_seconds",
-                "When this node last compared what all hold, since 1970.",
+                "Unix time of this node's last verification of all replicas.",
                 at.as_secs_f64(),
             )?;
         }
@@ -93,7 +89,7 @@ impl Collector for Replica {
         )?;
         encoder.gauge(
             "feed_past_bytes",
-            "Bytes that the feed keeps of documents which were superseded since.",
+            "Bytes of superseded documents retained by the change feed.",
             feed.past_bytes,
         )?;
         for (name, help, value) in status.counters.list() {

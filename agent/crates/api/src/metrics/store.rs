@@ -40,27 +40,27 @@ impl Collector for Store {
         let DiskStatus { stuck, failure } = &self.disk;
         encoder.flag(
             "store_stuck",
-            "Whether the disk of the store has not answered for too long.",
+            "Whether the store's disk is stalled.",
             stuck.is_some(),
         )?;
         encoder.gauge_if_known(
             "store_stuck_seconds",
-            "For how long it has not; left out while it does.",
+            "Duration of the current disk stall; absent if there is none.",
             stuck.map(|stuck| stuck.as_secs_f64()),
         )?;
         encoder.flag(
             "store_failing",
-            "Whether nothing could be written the last time that there was something to write.",
+            "Whether the last disk write failed.",
             failure.is_some(),
         )?;
         encoder.flag(
             "store_full",
-            "Whether that was for lack of room.",
+            "Whether the last disk write failed for lack of space.",
             failure.as_ref().is_some_and(|failure| failure.full),
         )?;
         encoder.gauge_if_known(
             "disk_free_bytes",
-            "Room on the file system of the data directory.",
+            "Free space on the file system of the data directory.",
             self.space.map(|space| space.free),
         )?;
         encoder.gauge_if_known(
@@ -70,7 +70,7 @@ impl Collector for Store {
         )?;
         encoder.gauge_if_known(
             "exported_writes",
-            "Writes that were kept aside, and wait for a decision.",
+            "Quarantined writes that need a decision.",
             self.exported,
         )
     }

@@ -48,30 +48,22 @@ impl Collector for Tasks {
         ];
         encoder.gauges(
             "sync_tasks_pending",
-            "Tasks that are not done, by state.",
+            "Unfinished tasks, by state.",
             states.map(|(state, count)| ([("state", state)], count)),
         )?;
         for (name, help, value) in [
             (
                 "sync_tasks",
-                "Tasks accepted, or found at the start.",
+                "Tasks accepted or recovered at startup.",
                 *total_sync_tasks,
             ),
             (
                 "sync_tasks_completed",
-                "Those that all targets have confirmed.",
+                "Tasks confirmed by all targets.",
                 *completed_sync_tasks,
             ),
-            (
-                "sync_tasks_failed",
-                "Those that have failed.",
-                *failed_sync_tasks,
-            ),
-            (
-                "sync_task_retries",
-                "Attempts beyond the first of a task.",
-                *retry_sync_tasks,
-            ),
+            ("sync_tasks_failed", "Failed tasks.", *failed_sync_tasks),
+            ("sync_task_retries", "Task retries.", *retry_sync_tasks),
             (
                 "sync_tasks_refused",
                 "Tasks refused because the queue was full.",

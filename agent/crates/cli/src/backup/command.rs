@@ -27,7 +27,7 @@ pub(crate) struct Backup {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Read all of a backup, check every sum, and say what is in it. No agent is needed.
+    /// Read a whole backup, verify its checksums and summarise its contents. Needs no agent.
     Verify(Verify),
 }
 
@@ -36,14 +36,14 @@ struct Take {
     /// The file to write, or - for standard output [default: CLUSTER-TIME.backup in the working directory]
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Encrypt it: a file with a line of 32 characters or more that nobody can guess, as `openssl rand -hex 32` makes.
-    /// Without this file the backup cannot be read.
+    /// Encrypt with the key in this file: one random line of at least 32 characters, such as the output of `openssl
+    /// rand -hex 32`. The backup cannot be read without it.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
     /// Only this collection; may be repeated.
     #[arg(long = "collection", value_name = "NAME")]
     collections: Vec<String>,
-    /// Put it in the place of a file that is there.
+    /// Overwrite an existing file.
     #[arg(long)]
     force: bool,
     #[command(flatten)]

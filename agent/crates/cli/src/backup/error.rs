@@ -17,10 +17,10 @@ pub enum ArchiveError {
         fault: BackupError,
     },
     /// What the agent sent is no whole backup.
-    #[error("the agent's backup is not whole: {0}; no file was written. The agent's log says why")]
+    #[error("the agent's backup is incomplete: {0}; no file was written. See the agent's log")]
     Stream(BackupError),
     /// There is no such collection.
-    #[error("there is no collection {name}; no file was written. There are: {known}")]
+    #[error("there is no collection {name}; no file was written. Collections: {known}")]
     NoCollection {
         /// Its name.
         name: String,
@@ -28,7 +28,7 @@ pub enum ArchiveError {
         known: String,
     },
     /// The file to write is there already.
-    #[error("{} exists; name another file, or give --force to put the backup in its place", .path.display())]
+    #[error("{} exists; choose another file, or pass --force to overwrite it", .path.display())]
     Exists {
         /// The file.
         path: PathBuf,
@@ -56,7 +56,7 @@ pub enum ArchiveError {
         source: io::Error,
     },
     /// The key's file cannot be used.
-    #[error("the key's file {} {fault}", .path.display())]
+    #[error("the key file {} {fault}", .path.display())]
     Key {
         /// The file.
         path: PathBuf,
@@ -64,10 +64,10 @@ pub enum ArchiveError {
         fault: &'static str,
     },
     /// The operating system has no random numbers.
-    #[error("no random numbers to encrypt with")]
+    #[error("cannot generate random bytes for encryption")]
     Random(#[source] getrandom::Error),
     /// The documents of the backup cannot be put together in a directory for a while.
-    #[error("the backup cannot be unpacked in {}; nothing was changed. TMPDIR names another directory", .path.display())]
+    #[error("the backup cannot be unpacked in {}; nothing was changed. Set TMPDIR to use another directory", .path.display())]
     Scratch {
         /// The directory.
         path: PathBuf,
@@ -75,7 +75,7 @@ pub enum ArchiveError {
         source: ScratchError,
     },
     /// The agent took some of the documents and refused others.
-    #[error("{count} documents could not be set back; the first is {first}")]
+    #[error("{count} documents could not be rolled back; the first is {first}")]
     NotAll {
         /// How many.
         count: usize,

@@ -22,26 +22,24 @@ pub(super) fn read(path: &Path) -> Result<BackupKey, ArchiveError> {
     };
     let file = File::open(path);
     let file = file.map_err(|_| {
-        unusable("cannot be read; `(umask 077; openssl rand -hex 32 > FILE)` makes one")
+        unusable("cannot be read; `(umask 077; openssl rand -hex 32 > FILE)` creates one")
     })?;
     let metadata = file.metadata().map_err(|_| unusable("cannot be read"))?;
     if metadata.mode() & 0o007 != 0 {
         return Err(unusable(
-            "can be read by every user of this host; run `chmod 600` on it, and use another key from now on if others may have seen it",
+            "is world-readable; run `chmod 600` on it, and switch to a new key if others may have seen it",
         ));
     }
     let mut text = String::new();
     let read = file.take(FILE_MAX + 1).read_to_string(&mut text);
-    read.map_err(|_| unusable("is no text; `openssl rand -hex 32` makes a key that is"))?;
+    read.map_err(|_| unusable("is not text; `openssl rand -hex 32` generates a valid key"))?;
     if text.len() as u64 > FILE_MAX {
-        return Err(unusable(
-            "is larger than 4096 bytes, so that it is hardly a key",
-        ));
+        return Err(unusable("is larger than 4096 bytes, the limit for a key"));
     }
     let text = text.trim();
     if text.chars().count() < CHARS_MIN {
         return Err(unusable(
-            "has fewer than 32 characters; `openssl rand -hex 32` makes a key",
+            "has fewer than 32 characters; `openssl rand -hex 32` generates a key",
         ));
     }
     Ok(BackupKey::derive(text))

@@ -32,27 +32,27 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Flags of `restore`.
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    /// The backup.
+    /// The backup file.
     #[arg(value_name = "FILE")]
     pub(super) file: PathBuf,
-    /// The file of the key that it was encrypted with.
+    /// The key file that the backup was encrypted with.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Merge: bring back what was lost, and write over nothing that is newer. This is what is done unless told otherwise.
+    /// Merge: restore missing data without overwriting newer data (the default).
     #[arg(long, conflicts_with = "as_new")]
     merge: bool,
-    /// Go back: write every document and database row as the backup has it, over what is there now. What was deleted since comes back;
-    /// what was made since stays.
+    /// Roll back: overwrite every document and database row with its version in the backup. Data deleted since the
+    /// backup is restored; data created since is kept.
     #[arg(long)]
     as_new: bool,
-    /// With --as-new: delete what was made since, in the collections and tables that the backup has.
+    /// With --as-new: delete data created since the backup, in the collections and tables that it contains.
     // What conflicts with --as-new would make clap forget that it is needed.
     #[arg(long, requires = "as_new", conflicts_with = "merge")]
     delete_newer: bool,
-    /// Why, for the record.
+    /// The reason, for the audit log.
     #[arg(long, value_name = "TEXT")]
     why: Option<String>,
-    /// Who decides, for the record [default: $USER or $LOGNAME]
+    /// The operator's name, for the audit log [default: $USER or $LOGNAME]
     #[arg(long, value_name = "NAME")]
     by: Option<String>,
     #[command(flatten)]
@@ -162,27 +162,29 @@ impl Restore {
             left_out,
         } = answer.json()?;
         output.text(&format!(
-            "{}: of {writes} writes {taken_in} were missing here and are back, {known} had been here before, {superseded} are older than what is here\n",
+            "{}: {writes} writes: {taken_in} restored, {known} already applied, {superseded} superseded by newer writes\n",
             Printable::plain(&self.file.to_string_lossy())
         ))?;
         if deleted > 0 {
             output.remark(format!(
-                "{deleted} of those that were here are of documents that were deleted since and stay so; --as-new brings them back"
+                "{deleted} already applied writes belong to documents that were deleted since and remain deleted; --as-new restores them"
             ));
         }
         if exported > 0 {
             output.remark(format!(
-                "{exported} writes are of a node that was given up, and may have been deleted since: they are kept aside, `basic-agent sync exported` lists them"
+                "{exported} writes from a fenced node are quarantined because their documents may have been deleted since; `basic-agent sync exported` lists them"
             ));
         }
         if left_out > 0 {
             output.remark(format!(
-                "{left_out} records about the nodes and keys of cluster {} were left out",
+                "{left_out} node and key records of cluster {} were skipped",
                 Printable::plain(&survey.manifest.cluster)
             ));
         }
         if taken_in == 0 && superseded == 0 {
-            output.remark("nothing was changed; --as-new writes the backup over what is there now");
+            output.remark(
+                "nothing was changed; --as-new overwrites the current data with the backup",
+            );
         }
         Ok(())
     }

@@ -126,7 +126,7 @@ pub(super) async fn execute(
     if let Err(error) = words.record(ended, client).await {
         // That it was begun is recorded, and what it did is done.
         output.remark(format_args!(
-            "how the restore ended is not in the audit record: {error}"
+            "cannot write the result of the restore to the audit log: {error}"
         ));
     }
     outcome?;
@@ -356,7 +356,7 @@ impl Done {
                 output.text(&format!("{tables} database tables restored\n"))?;
             }
             output.text(&format!(
-                "{written} documents set back, {deleted} made since deleted, {same} were as they should be, {kept} made since kept\n"
+                "{written} documents rolled back, {deleted} newer deleted, {same} unchanged, {kept} newer kept\n"
             ))?;
         }
         match refused.first() {

@@ -13,10 +13,10 @@ use super::source::Source;
 /// Flags of `backup verify`.
 #[derive(Debug, Args)]
 pub(super) struct Verify {
-    /// The backup.
+    /// The backup file.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// The file of the key that it was encrypted with.
+    /// The key file that the backup was encrypted with.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
     #[command(flatten)]

@@ -16,7 +16,7 @@ use super::sse::EventError;
 pub enum ClientError {
     /// Nothing could be connected to, so nothing was changed.
     #[error(
-        "no agent answers at {url}: {}. Is it running? Start it with `basic-agent run`, or name its API by --api", plain_cause(.cause)
+        "no agent responds at {url}: {}. Is it running? Start it with `basic-agent run`, or set its address with --api", plain_cause(.cause)
     )]
     Unreachable {
         /// Where an agent should be.
@@ -26,7 +26,7 @@ pub enum ClientError {
     },
     /// Something accepted the connection and said nothing. What was asked for may have been done all the same.
     #[error(
-        "the agent at {url} did not answer within {}{}; it may be stopped or overloaded", humantime::format_duration(*.waited), doubt(*.changes)
+        "the agent at {url} did not respond within {}{}; it may be stopped or overloaded", humantime::format_duration(*.waited), doubt(*.changes)
     )]
     Silent {
         /// The agent.
@@ -38,7 +38,7 @@ pub enum ClientError {
     },
     /// Something refused, and not in the way of an agent.
     #[error(
-        "what answers at {url} is no agent's API: it answered {status}. Name the API by --api; `basic-agent doctor` tells what has the ports that are configured"
+        "the server at {url} is not an agent API: it returned {status}. Set the address with --api; `basic-agent doctor` shows which processes hold the configured ports"
     )]
     NoAgent {
         /// Where an agent should be.
@@ -48,7 +48,7 @@ pub enum ClientError {
     },
     /// Something answered, and not by HTTP.
     #[error(
-        "what answers at {url} speaks no HTTP, so it is no agent's API. Name the API by --api; `basic-agent doctor` tells what has the ports that are configured"
+        "the server at {url} does not speak HTTP, so it is not an agent API. Set the address with --api; `basic-agent doctor` shows which processes hold the configured ports"
     )]
     NoHttp {
         /// Where an agent should be.
@@ -58,7 +58,7 @@ pub enum ClientError {
     },
     /// The connection ended before the answer did. What was asked for may have been done all the same.
     #[error(
-        "the answer of {url} broke off, so it is not known whether the agent did what was asked, if it is an agent"
+        "the response from {url} was interrupted; if it is an agent, the request may or may not have been applied"
     )]
     Broken {
         /// The agent.
@@ -70,18 +70,16 @@ pub enum ClientError {
     #[error("the request cannot be sent")]
     Request(#[source] http::Error),
     /// More than any answer of ours.
-    #[error("the answer is larger than {} MiB; ask for less, by --prefix or --limit", .max >> 20)]
+    #[error("the response is larger than {} MiB; narrow the request with --prefix or --limit", .max >> 20)]
     AnswerTooLarge {
         /// The limit in bytes.
         max: usize,
     },
     /// Not what the API answers.
-    #[error(
-        "the answer is not what an agent of this version says; is something else listening there?"
-    )]
+    #[error("unexpected response for an agent of this version; is something else listening there?")]
     Unintelligible(#[source] serde_json::Error),
     /// An answer without what is needed to go on.
-    #[error("the answer does not have the field \"{field}\"; is the agent of another version?")]
+    #[error("the response has no field \"{field}\"; is the agent a different version?")]
     Incomplete {
         /// The field.
         field: &'static str,
@@ -93,7 +91,7 @@ pub enum ClientError {
         refusal: Refusal,
     },
     /// Not a stream of events.
-    #[error("the agent's stream of changes cannot be read")]
+    #[error("the agent's change stream cannot be read")]
     Events(#[from] EventError),
 }
 
@@ -180,11 +178,13 @@ impl Refusal {
         }
         let step = match self.status.as_u16() {
             401 | 403 => "ask an administrator of the cluster for a token that allows it",
-            409 | 412 => "read the document again, and write what follows from it",
-            410 => "watch again with --from snapshot, and forget what does not come with it",
+            409 | 412 => "read the document again, and base the write on its current version",
+            410 => {
+                "restart the watch with --from snapshot, and discard documents that are not in the snapshot"
+            }
             413 => "split the document into several",
-            429 | 503 => "try again in a moment; `basic-agent status` says why",
-            500..=599 => "`basic-agent status` and the agent's log say more",
+            429 | 503 => "try again in a moment; `basic-agent status` shows why",
+            500..=599 => "see `basic-agent status` and the agent's log",
             _ => return None,
         };
         Some(step.to_owned())
@@ -195,14 +195,14 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.problem.detail.as_ref().or(self.problem.title.as_ref()) {
             Some(text) => write!(f, "{}", Printable::plain(text)),
-            None => write!(f, "the agent answered {}", self.status),
+            None => write!(f, "the agent returned {}", self.status),
         }
     }
 }
 
 fn doubt(changes: bool) -> &'static str {
     if changes {
-        ", so it is not known whether it did what was asked"
+        ", so the request may or may not have been applied"
     } else {
         ""
     }

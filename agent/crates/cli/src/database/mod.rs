@@ -27,10 +27,10 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 pub(super) struct Database {
     #[command(subcommand)]
     action: Action,
-    /// The reason for a change, for the audit record.
+    /// The reason for a change, for the audit log.
     #[arg(long, value_name = "TEXT")]
     why: Option<String>,
-    /// Who makes a change, for the audit record [default: $USER or $LOGNAME]
+    /// The operator's name, for the audit log [default: $USER or $LOGNAME]
     #[arg(long, value_name = "NAME")]
     by: Option<String>,
     #[command(flatten)]

@@ -29,11 +29,11 @@ fn judge(path: &Path) -> Check {
         opened => opened.map(drop),
     };
     match written {
-        Ok(()) => Check::ok(NAME, format!("{} can be written", path.display())),
+        Ok(()) => Check::ok(NAME, format!("{} is writable", path.display())),
         Err(error) => Check::failure(
             NAME,
             format!("{} cannot be written: {error}", path.display()),
-            "make its directory, give it to the user that runs the agent, or correct [proxy] access_log",
+            "create its directory, make it writable by the agent's user, or correct [proxy] access_log",
         ),
     }
 }

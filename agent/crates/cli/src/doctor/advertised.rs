@@ -29,7 +29,7 @@ pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
     let listen = subject.config.peer.listen;
     let address = subject.config.peer.advertised(listen);
     if address.port() == 0 {
-        let fact = "known once the agent runs: its port is picked at the start";
+        let fact = "unknown until the agent runs: its port is chosen at startup";
         return vec![Check::unknown(NAME, fact)];
     }
     let local = is_local(address);
@@ -42,14 +42,14 @@ pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
             Ok(listener) => judge_stopped(address, local, arrives(&listener, address).await),
             Err(error) => Check::unknown(
                 NAME,
-                format!("{address} cannot be tried: the peer port cannot be bound ({error})"),
+                format!("{address} cannot be tested: the peer port cannot be bound ({error})"),
             ),
         },
     };
     let whose = if local {
         "an address of this host"
     } else {
-        "not an address of this host, so something must map it"
+        "not an address of this host, so it needs NAT or port forwarding"
     };
     vec![check.seen(format!("{} is {whose}", address.ip()))]
 }
@@ -74,7 +74,7 @@ async fn arrives(listener: &TcpListener, address: SocketAddr) -> Arrival {
     let connected = match timeout(CONNECT_MAX, TcpStream::connect(address)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return Arrival::Nowhere(error.to_string()),
-        Err(_) => return Arrival::Nowhere("no answer".to_owned()),
+        Err(_) => return Arrival::Nowhere("no response".to_owned()),
     };
     let Ok(from) = connected.local_addr() else {
         return Arrival::Nowhere("the connection was lost".to_owned());
@@ -100,7 +100,7 @@ fn judge_stopped(address: SocketAddr, local: bool, arrival: Arrival) -> Check {
         Arrival::Here => Check::ok(NAME, format!("{address} leads to this node")),
         Arrival::Elsewhere => Check::failure(
             NAME,
-            format!("{address} leads to something else than this node's peer port"),
+            format!("{address} leads to something other than this node's peer port"),
             NEXT,
         ),
         Arrival::Nowhere(error) if local => Check::failure(
@@ -112,7 +112,7 @@ fn judge_stopped(address: SocketAddr, local: bool, arrival: Arrival) -> Check {
         Arrival::Nowhere(error) => Check::warning(
             NAME,
             format!("{address} cannot be reached from this host itself"),
-            "try it from another node, or look again once the agent runs: then it is known whether others reach it",
+            "test it from another node, or check again once the agent is running and can report whether others reach it",
         )
         .seen(error),
     }
@@ -128,13 +128,13 @@ fn judge_running(address: SocketAddr, local: bool, answer: &Answer, running: &Ru
                 Some(age) if reached => {
                     let age = humantime::format_duration(Duration::from_secs(age.as_secs()));
                     Check::ok(NAME, format!("{fact}, and others reach it"))
-                        .seen(format!("another node began an exchange {age} ago"))
+                        .seen(format!("another node initiated gossip {age} ago"))
                 }
                 _ if running.others_live() == 0 => Check::ok(NAME, fact),
                 _ => Check::warning(
                     NAME,
                     format!("{fact} from this host, and no other node has reached it lately"),
-                    "let UDP and TCP through to the peer port from the other nodes",
+                    "allow UDP and TCP to the peer port from the other nodes",
                 ),
             }
         }
@@ -157,7 +157,7 @@ fn judge_running(address: SocketAddr, local: bool, answer: &Answer, running: &Ru
                 | ConnectError::OtherCluster { .. }
                 | ConnectError::NotAnAgent { .. } => Check::failure(
                     NAME,
-                    format!("what answers at {address} is not this agent"),
+                    format!("the server at {address} is not this agent"),
                     NEXT,
                 ),
                 _ if local || running.others_live() > 0 => {
@@ -166,7 +166,7 @@ fn judge_running(address: SocketAddr, local: bool, answer: &Answer, running: &Ru
                 _ => Check::warning(
                     NAME,
                     format!("{address} cannot be reached from this host itself"),
-                    "try it from another node; without other members this agent cannot tell",
+                    "test it from another node; this agent cannot check it without other members",
                 ),
             };
             check.seen(seeds::described(error))

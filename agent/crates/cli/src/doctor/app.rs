@@ -37,7 +37,7 @@ pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
         .filter(|running| running.app.healthy == Some(false))
         .and_then(|running| running.app.reason.clone());
     let mut checks =
-        vec![own.seen_if(told.map(|reason| format!("the running agent says: {reason}")))];
+        vec![own.seen_if(told.map(|reason| format!("the running agent reports: {reason}")))];
     if let Some(advertised) = app.advertise.as_ref()
         && Some(advertised) != app.url.host_port()
         && let Some(address) = advertised.socket_address()
@@ -83,13 +83,13 @@ async fn examine_at(name: &str, target: Target, url: &AppUrl, app: &AppConfig) -
         (_, Some(agent)) => Check::failure(
             name,
             format!(
-                "{url} is the API of agent {} of cluster {}, not a server beside it",
+                "{url} is the API of agent {} of cluster {}, not an app",
                 agent.id, agent.cluster
             ),
-            "set [app] url to the server that this agent stands beside",
+            "set [app] url to this node's app",
         ),
         (Ok(answer), None) => {
-            let fact = format!("{url} answers {}", answer.status);
+            let fact = format!("{url} returns {}", answer.status);
             match (options.accepts(answer.status), answer.status.as_u16()) {
                 (true, 400..) if answer.header(BASIC_NODE).is_none() => {
                     Check::ok(name, format!("{fact}, which [app] probe_statuses accepts"))
@@ -112,16 +112,16 @@ async fn examine_at(name: &str, target: Target, url: &AppUrl, app: &AppConfig) -
 fn unanswered(name: &str, url: &str, error: &GetError) -> Check {
     let (fact, next) = match error {
         GetError::Refused { .. } => (
-            format!("the server does not run: nothing answers at {url}"),
+            format!("the server is not running: nothing responds at {url}"),
             "start it, or correct [app] url",
         ),
         GetError::NotHttp(_) | GetError::TooLarge => (
-            format!("what answers at {url} is no HTTP server, or not the one that is meant"),
+            format!("the service at {url} is not an HTTP server, or not the intended one"),
             "correct [app] url, or stop what has taken the server's port",
         ),
         GetError::TimedOut(_) => (
-            format!("the server at {url} accepts connections and does not answer"),
-            "look at its log; it may be stopped or overloaded",
+            format!("the server at {url} accepts connections but does not respond"),
+            "check its log; it may be stopped or overloaded",
         ),
         GetError::Connect { .. } | GetError::Request(_) => (
             format!("the server at {url} cannot be reached"),
@@ -138,39 +138,35 @@ fn judge(name: &str, url: &str, answer: &Answer, took: Duration) -> Check {
     let check = if let Some(node) = answer.header(BASIC_NODE) {
         Check::failure(
             name,
-            format!(
-                "{url} is an agent's proxy (node {node} answered): requests would go round in circles"
-            ),
+            format!("{url} is an agent's proxy (node {node} responded): requests would loop"),
             "set [app] url to the server itself",
         )
     } else if status.is_success() && is_page {
         Check::warning(
             name,
-            format!("{url} answers with a web page; is it the server that is meant?"),
-            "set [app] health to a path that tells the server's health, and [app] url to the right server",
+            format!("{url} returns a web page; is it the intended server?"),
+            "set [app] health to a path that reports the server's health, and [app] url to the right server",
         )
     } else if status.is_success() {
-        Check::ok(name, format!("{url} answers {status} in {took:.1?}"))
+        Check::ok(name, format!("{url} returns {status} in {took:.1?}"))
     } else if status.is_redirection() {
         Check::warning(
             name,
             format!(
-                "{url} answers {status}, which leads elsewhere and tells nothing of the server's health"
+                "{url} returns {status}, a redirect, which does not indicate the server's health"
             ),
-            "set [app] health to a path that answers 200 itself",
+            "set [app] health to a path that returns 200 directly",
         )
     } else if status.is_server_error() {
         Check::failure(
             name,
-            format!("the server says that it is not well: {status}"),
-            format!("`curl -i {url}` shows its words; its log says more"),
+            format!("the server reports that it is unhealthy: {status}"),
+            format!("`curl -i {url}` shows the response; see also the server's log"),
         )
     } else {
         Check::failure(
             name,
-            format!(
-                "{url} answers {status}: another server than the one that is meant, or another path"
-            ),
+            format!("{url} returns {status}: wrong server or wrong path"),
             match status {
                 StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                     "set [app] health to a path that needs no login, send credentials with [app] probe_headers, or correct [app] url"
@@ -261,6 +257,6 @@ mod tests {
         let refused = fetch::get(&address, "h", "/", limit).await.unwrap_err();
         assert!(matches!(refused, GetError::Refused { .. }), "{refused}");
         let check = unanswered(NAME, "u", &refused);
-        assert!(check.fact.contains("does not run"), "{check:?}");
+        assert!(check.fact.contains("is not running"), "{check:?}");
     }
 }

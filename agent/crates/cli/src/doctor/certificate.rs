@@ -23,7 +23,7 @@ fn judge(files: &ClientCertificate) -> Check {
         Err(error) => Check::failure(
             NAME,
             error.to_string(),
-            "correct the file, or [proxy] tls_cert and tls_key; the agent does not start like this",
+            "correct the file, or [proxy] tls_cert and tls_key; the agent cannot start otherwise",
         )
         .seen_if(error.source().map(ToString::to_string)),
     }

@@ -16,10 +16,7 @@ const OFFSET_ERROR_MS: u64 = 60_000;
 pub(super) fn examine(subject: &Subject) -> Check {
     match subject.own_agent() {
         Some(running) => judge(&running.members, &running.id),
-        None => Check::unknown(
-            NAME,
-            "not known while the agent does not run: it measures them",
-        ),
+        None => Check::unknown(NAME, "unknown: only a running agent measures clock offsets"),
     }
 }
 
@@ -37,12 +34,12 @@ fn judge(members: &[Member], own: &str) -> Check {
     let magnitude = offset.unsigned_abs();
     let direction = if *offset > 0 { "ahead of" } else { "behind" };
     let fact = format!("the clock of {id} is {magnitude} ms {direction} this one's");
-    let next = "set the clocks right on both machines (NTP; `timedatectl` shows the state)";
+    let next = "synchronise the clocks on both machines (NTP; `timedatectl` shows the state)";
     let check = if magnitude > OFFSET_ERROR_MS {
         Check::failure(
             NAME,
             format!(
-                "{fact}: of two writes at the same time that of the one ahead wins, and a node ahead of most others takes no writes"
+                "{fact}: the node that is ahead wins concurrent writes, and a node ahead of most others refuses writes"
             ),
             next,
         )

@@ -17,7 +17,7 @@ pub(super) fn refused(errors: &ConfigErrors) -> Vec<Check> {
         Check::failure(
             NAME,
             fact,
-            "correct it; nothing else was looked at, because all of it rests on the configuration",
+            "correct it; the other checks were skipped because they depend on the configuration",
         )
         .seen(problem.origin.to_string())
     });
@@ -28,7 +28,7 @@ pub(super) fn refused(errors: &ConfigErrors) -> Vec<Check> {
 pub(super) fn accepted(loaded: &Loaded) -> Check {
     let file = match &loaded.file {
         Some(path) => path.display().to_string(),
-        None => "no file, so defaults, environment and flags".to_owned(),
+        None => "no file; using defaults, environment and flags".to_owned(),
     };
     let cluster = &loaded.config.node.cluster;
     Check::ok(NAME, format!("valid, for cluster {cluster} ({file})"))
@@ -41,12 +41,12 @@ pub(super) fn secret(loaded: &Loaded, secret: &Result<Option<PeerSecret>, Secret
         Ok(Some(_)) => Check::ok(SECRET, format!("usable, from {place}")),
         Ok(None) => Check::ok(
             SECRET,
-            format!("none yet: it is made at the first start, in {place}"),
+            format!("none yet: it is generated on first start, in {place}"),
         ),
         Err(error) => Check::failure(
             SECRET,
             error.to_string(),
-            "do what the message says; without the secret the agent does not start",
+            "fix the reported error; the agent cannot start without the secret",
         )
         .seen(format!("looked for in {place}"))
         .seen_if(std::error::Error::source(error).map(ToString::to_string)),

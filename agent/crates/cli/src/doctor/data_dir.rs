@@ -135,15 +135,15 @@ fn judge_directory(directory: &Directory, path: &Path) -> Check {
             writable: Ok(()), ..
         } => Check::ok(
             NAME,
-            format!("{shown} does not exist yet; it is made at the first start"),
+            format!("{shown} does not exist yet; it is created on first start"),
         ),
         Directory::Missing {
             parent,
             writable: Err(error),
         } => Check::failure(
             NAME,
-            format!("{shown} does not exist and cannot be made"),
-            "make it and give it to the user that runs the agent, or name another by [node] data_dir",
+            format!("{shown} does not exist and cannot be created"),
+            "create it and make it writable by the agent's user, or change [node] data_dir",
         )
         .seen(format!("{}: {error}", parent.display())),
         Directory::Present {
@@ -151,8 +151,8 @@ fn judge_directory(directory: &Directory, path: &Path) -> Check {
             ..
         } => Check::failure(
             NAME,
-            format!("{shown} is no directory"),
-            "name another by [node] data_dir",
+            format!("{shown} is not a directory"),
+            "change [node] data_dir",
         ),
         Directory::Present {
             writable: Err(error),
@@ -161,17 +161,17 @@ fn judge_directory(directory: &Directory, path: &Path) -> Check {
         } => Check::failure(
             NAME,
             format!("{shown} cannot be written"),
-            format!("chown it to the user that runs the agent and `chmod 700 {shown}`, or name another by [node] data_dir"),
+            format!("chown it to the user that runs the agent and `chmod 700 {shown}`, or change [node] data_dir"),
         )
         .seen(format!("{error}; mode {mode:04o}")),
         Directory::Present { mode, .. } if mode & 0o022 != 0 => Check::warning(
             NAME,
-            format!("others than its owner may write in {shown}"),
+            format!("{shown} is writable by users other than its owner"),
             format!("chmod 700 {shown}"),
         )
         .seen(format!("mode {mode:04o}")),
         Directory::Present { mode, .. } => {
-            Check::ok(NAME, format!("{shown} can be written")).seen(format!("mode {mode:04o}"))
+            Check::ok(NAME, format!("{shown} is writable")).seen(format!("mode {mode:04o}"))
         }
     }
 }
@@ -191,13 +191,13 @@ fn judge_identity(
         (Ok(Some(kept)), Some(configured)) if kept.as_str() != configured => Check::failure(
             IDENTITY,
             format!(
-                "the data directory is that of node {kept}, and [node] id says {configured}: each agent needs its own"
+                "the data directory belongs to node {kept}, but [node] id is {configured}: each agent needs its own"
             ),
-            "name this node's own directory by [node] data_dir, or take [node] id away",
+            "set [node] data_dir to this node's own directory, or unset [node] id",
         ),
-        (Ok(Some(kept)), _) => Check::ok(IDENTITY, format!("{kept}, kept in the data directory")),
+        (Ok(Some(kept)), _) => Check::ok(IDENTITY, format!("{kept}, stored in the data directory")),
         (Ok(None), Some(configured)) => Check::ok(IDENTITY, format!("{configured}, as configured")),
-        (Ok(None), None) => Check::ok(IDENTITY, "none yet: one is made at the first start"),
+        (Ok(None), None) => Check::ok(IDENTITY, "none yet: one is generated on first start"),
     })
 }
 
@@ -209,31 +209,31 @@ fn judge_store(subject: &Subject) -> Option<Check> {
         (Store::Free, Some(running)) => Check::failure(
             STORE,
             format!(
-                "agent {} runs on this agent's API address, with another data directory than [node] data_dir",
+                "agent {} runs on this agent's API address, with a data directory other than [node] data_dir",
                 running.id
             ),
             "use the configuration that the running agent was started with",
         ),
-        (Store::Open(_), Some(_)) => Check::ok(STORE, "open in this agent, as it should be"),
+        (Store::Open(_), Some(_)) => Check::ok(STORE, "open in this agent, as expected"),
         (Store::Open(holder), None) => {
             let by = holder
                 .as_ref()
                 .map_or_else(|| "another process".to_owned(), ToString::to_string);
             let silent = matches!(subject.at_api, AtApi::Silent { .. });
             let cause = if silent {
-                "; perhaps it is this agent, which does not answer"
+                "; perhaps it is this agent, which is not responding"
             } else {
                 ""
             };
             Check::failure(
                 STORE,
                 format!("the store in the data directory is open in {by}{cause}"),
-                "two agents cannot share a data directory: stop the other one, or give this one its own by [node] data_dir",
+                "two agents cannot share a data directory: stop the other one, or give this one its own [node] data_dir",
             )
         }
         (Store::Unknown { reason }, _) => Check::unknown(
             STORE,
-            format!("it cannot be told whether another process has the store open: {reason}"),
+            format!("cannot determine whether another process has the store open: {reason}"),
         ),
     })
 }

@@ -38,10 +38,10 @@ pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
 fn judge_space(space: Result<DiskSpace, String>) -> Check {
     let space = match space {
         Ok(space) => space,
-        Err(error) => return Check::unknown(SPACE, format!("it cannot be told: {error}")),
+        Err(error) => return Check::unknown(SPACE, format!("cannot be determined: {error}")),
     };
     let fact = format!("{} of {} are free", bytes(space.free), bytes(space.total));
-    let next = "make room, or move the data directory to a larger disk";
+    let next = "free up space, or move the data directory to a larger disk";
     if space.is_critical() {
         Check::failure(
             SPACE,
@@ -81,13 +81,13 @@ fn judge_latency(measured: io::Result<Vec<Duration>>) -> Check {
         Err(error) => {
             return Check::unknown(
                 LATENCY,
-                format!("not measured: a file without a name could not be written ({error})"),
+                format!("not measured: a temporary file could not be written ({error})"),
             );
         }
     };
     took.sort_unstable();
     let (Some(median), Some(worst)) = (took.get(took.len() / 2), took.last()) else {
-        return Check::unknown(LATENCY, "not measured: no write ended in time");
+        return Check::unknown(LATENCY, "not measured: no write completed in time");
     };
     let fact = format!(
         "a durable write takes {median:.1?} (median of {})",

@@ -41,13 +41,13 @@ pub(super) enum GetError {
         source: io::Error,
     },
     /// It took too long.
-    #[error("no answer within {}", humantime::format_duration(*.0))]
+    #[error("no response within {}", humantime::format_duration(*.0))]
     TimedOut(Duration),
     /// What came is no HTTP, or ended too soon.
-    #[error("what answers does not speak HTTP: {0}")]
+    #[error("the server does not speak HTTP: {0}")]
     NotHttp(#[from] hyper::Error),
     /// More than is read.
-    #[error("the answer is longer than {} MiB", BODY_MAX >> 20)]
+    #[error("the response is larger than {} MiB", BODY_MAX >> 20)]
     TooLarge,
     /// The request cannot be written.
     #[error("the request cannot be written: {0}")]

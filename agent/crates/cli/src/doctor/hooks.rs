@@ -26,11 +26,11 @@ fn judge(program: &str, path: &OsStr) -> Check {
         std::env::split_paths(path).any(|directory| is_program(&directory.join(program)))
     };
     if found {
-        Check::ok(NAME, format!("{program} can be run"))
+        Check::ok(NAME, format!("{program} is executable"))
     } else {
         Check::failure(
             NAME,
-            format!("{program} is no program that can be run: nobody would be told of events"),
+            format!("{program} is not executable: events would not be delivered"),
             "correct [events] command, or make the file executable",
         )
     }

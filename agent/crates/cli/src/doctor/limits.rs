@@ -16,18 +16,18 @@ pub(super) fn examine(subject: &Subject) -> Check {
                 hard: process.open_files_hard,
                 open: process.open_files,
             };
-            judge(told).seen("as the running agent says")
+            judge(told).seen("reported by the running agent")
         }
         _ => {
             let raised = OpenFiles { open: None, ..here }.raised();
-            judge(raised).seen("as an agent started from here raises it")
+            judge(raised).seen("the limit that an agent started here would set")
         }
     }
 }
 
 fn judge(files: OpenFiles) -> Check {
     let Some(soft) = files.soft else {
-        return Check::ok(NAME, "there is none");
+        return Check::ok(NAME, "unlimited");
     };
     let hard = files
         .hard
@@ -48,7 +48,7 @@ fn judge(files: OpenFiles) -> Check {
         let clients = OpenFiles::clients(soft);
         Check::warning(
             NAME,
-            format!("{fact}: enough for some {clients} clients at once"),
+            format!("{fact}: enough for about {clients} concurrent clients"),
             next,
         )
     } else {

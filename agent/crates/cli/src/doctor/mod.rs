@@ -148,7 +148,7 @@ async fn limited(name: &str, check: impl Future<Output = Vec<Check>>) -> Vec<Che
         let waited = humantime::format_duration(CHECK_MAX);
         vec![Check::unknown(
             name,
-            format!("no result within {waited}; something that was asked does not answer"),
+            format!("no result within {waited}; the check timed out"),
         )]
     })
 }

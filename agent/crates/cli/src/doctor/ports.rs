@@ -82,7 +82,7 @@ fn judge(found: &Found, port: &Port, own_answers: bool, own_pid: Option<u32>) ->
     } = port;
     match found {
         Found::Free if address.port() == 0 => {
-            Check::ok(*name, format!("{address}: one is picked at the start"))
+            Check::ok(*name, format!("{address}: a port is chosen at startup"))
         }
         Found::Free => Check::ok(*name, format!("{address} is free")),
         Found::Taken(Some(holder)) if Some(holder.pid) == own_pid => {
@@ -101,7 +101,7 @@ fn judge(found: &Found, port: &Port, own_answers: bool, own_pid: Option<u32>) ->
             *name,
             format!("{address} is in use by a process that cannot be seen from here"),
             format!(
-                "as root, `ss -lnptu 'sport = :{}'` tells which; stop it, or set {key} to a free address",
+                "as root, `ss -lnptu 'sport = :{}'` shows which; stop it, or set {key} to a free address",
                 address.port()
             ),
         ),

@@ -28,7 +28,7 @@ fn judge(node: &str, removal: &Removal) -> Check {
             let why = why.as_ref();
             let why = why.map_or_else(String::new, |why| format!(": {why}"));
             let at = format_rfc3339_seconds(*at);
-            format!("{by} decided it on {on} at {at}{why}")
+            format!("decided by {by} on {on} at {at}{why}")
         }
         None => {
             let learned = format_rfc3339_seconds(removal.learned);
@@ -37,7 +37,7 @@ fn judge(node: &str, removal: &Removal) -> Check {
     };
     Check::failure(
         "removal",
-        format!("an operator removed {node} from the cluster: its agent does not start before it has joined again"),
+        format!("an operator removed {node} from the cluster: its agent cannot start until it rejoins"),
         "to bring it back, ask for a token on one of the other nodes (`basic-agent token`) and join here: `basic-agent join TOKEN`",
     )
     .seen(evidence)

@@ -121,7 +121,7 @@ pub(super) async fn ask(listen: SocketAddr) -> AtApi {
         Ok(answer) => match understood(&answer) {
             Some(running) => running,
             None => {
-                let answer = format!("it answered {} to GET /v1/status", answer.status);
+                let answer = format!("it returned {} for GET /v1/status", answer.status);
                 return AtApi::Stranger { answer };
             }
         },
@@ -156,25 +156,25 @@ pub(super) fn examine(at_api: &AtApi, config: &Config, id: Option<&str>) -> Chec
     match at_api {
         AtApi::Nobody => Check::ok(
             NAME,
-            format!("not running: nothing answers at http://{listen}"),
+            format!("not running: nothing responds at http://{listen}"),
         ),
         AtApi::Silent { reason } => Check::failure(
             NAME,
-            format!("something listens on {listen}, [api] listen, and does not answer"),
-            "if it is the agent, it is stopped or overloaded: look at its process and its log",
+            format!("a process listens on {listen} ([api] listen) but does not respond"),
+            "if it is the agent, it is stopped or overloaded: check its process and its log",
         )
         .seen(reason.clone()),
         AtApi::Stranger { answer } => Check::failure(
             NAME,
-            format!("what listens on {listen}, [api] listen, is no agent"),
-            "stop it, or choose another address by [api] listen",
+            format!("the process on {listen} ([api] listen) is not an agent"),
+            "stop it, or change [api] listen",
         )
         .seen(answer.clone()),
         AtApi::Agent(running) if running.is_of(config, id) => own(running, listen),
         AtApi::Agent(running) => Check::failure(
             NAME,
             format!(
-                "on {listen}, [api] listen, runs another agent: node {} of cluster {}",
+                "another agent is running on {listen} ([api] listen): node {} of cluster {}",
                 running.id, running.cluster
             ),
             "give this agent ports of its own ([peer], [api] and [proxy] listen), or stop the other one",

@@ -35,7 +35,7 @@ pub(super) enum Answer {
 pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
     let seeds = &subject.config.peer.seeds;
     if seeds.is_empty() {
-        let fact = "none configured: this node begins a cluster, or waits to be found";
+        let fact = "none configured: this node starts a cluster or waits for peers";
         return vec![Check::ok("seeds", fact)];
     }
     let tried = seeds.iter().take(SEEDS_MAX);
@@ -58,7 +58,7 @@ async fn examine_one(subject: &Subject, seed: &HostPort) -> Check {
             match timeout(RESOLVE_MAX, lookup).await {
                 Ok(Ok(found)) => found.collect(),
                 Ok(Err(error)) => return unresolved(name, seed, &error.to_string()),
-                Err(_) => return unresolved(name, seed, "the name server does not answer"),
+                Err(_) => return unresolved(name, seed, "the name server does not respond"),
             }
         }
     };
@@ -97,7 +97,7 @@ fn unresolved(name: String, seed: &HostPort, error: &str) -> Check {
     Check::failure(
         name,
         format!("the name {} does not resolve", seed.host()),
-        "correct [peer] seeds, or the name server; `getent hosts` asks as the agent does",
+        "correct [peer] seeds, or the name server; `getent hosts` resolves names as the agent does",
     )
     .seen(error)
 }
@@ -121,17 +121,17 @@ fn judge(name: String, answers: &[(SocketAddr, Answer)]) -> Check {
         (Some((fact, next)), _) => Check::failure(name, fact, next),
         (None, []) if unproven => Check::unknown(
             name,
-            "something listens there; without a secret it cannot be told whether it is an agent of this cluster",
+            "a process listens there; a secret is needed to check whether it is an agent of this cluster",
         ),
         (None, []) => Check::warning(
             name,
-            "no agent answers there; it is tried again and again, and any other seed leads to the cluster too",
-            "start the agent there, let TCP and UDP through to its peer port, or correct [peer] seeds",
+            "no agent responds there; it is retried periodically, and any other seed also leads to the cluster",
+            "start the agent there, allow TCP and UDP to its peer port, or correct [peer] seeds",
         ),
         (None, agents) => Check::ok(
             name,
             format!(
-                "answers over TLS, with the same secret: {}",
+                "responds over TLS, with the same secret: {}",
                 agents.join(", ")
             ),
         ),
@@ -149,19 +149,19 @@ fn judge(name: String, answers: &[(SocketAddr, Answer)]) -> Check {
 fn next_for_stranger(error: &ConnectError) -> Option<(&'static str, &'static str)> {
     match error {
         ConnectError::OtherSecret { .. } => Some((
-            "the agent there has another peer secret",
-            "give both the same: compare what BASIC_AGENT_PEER_SECRET or [peer] secret_file hold on the two nodes",
+            "the agent there has a different peer secret",
+            "use the same secret: compare BASIC_AGENT_PEER_SECRET or [peer] secret_file on the two nodes",
         )),
         ConnectError::OtherCluster { .. } => Some((
             "the agent there belongs to another cluster",
-            "set [node] cluster alike on both nodes, or take the seed out of [peer] seeds",
+            "set the same [node] cluster on both nodes, or remove the seed from [peer] seeds",
         )),
         ConnectError::Expired { .. } => Some((
             "a certificate is out of date, this node's or that of the agent there",
-            "look at the clocks of both nodes, and renew what [peer] tls_cert names",
+            "check the clocks of both nodes, and renew the certificate in [peer] tls_cert",
         )),
         ConnectError::NotAnAgent { .. } | ConnectError::NotServed { .. } => Some((
-            "what answers there is no agent",
+            "the service there is not an agent",
             "correct [peer] seeds: they name peer ports, not those of the API, the proxy or the app",
         )),
         _ => None,

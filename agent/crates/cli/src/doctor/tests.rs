@@ -103,7 +103,7 @@ async fn nothing_is_changed_and_no_secret_is_shown() {
         assert_eq!(check(&report, "clocks").verdict, Verdict::Unknown);
         assert_eq!(check(&report, "advertised address").verdict, Verdict::Ok);
         let app = check(&report, "app");
-        assert!(app.fact.contains("does not run"), "{app:?}");
+        assert!(app.fact.contains("is not running"), "{app:?}");
     }
 }
 
@@ -179,7 +179,7 @@ async fn a_seed_is_told_by_what_answers_there() {
     let found = |seed: &str| check(&report, &format!("seed {seed}"));
     let web = found(&stranger.to_string());
     assert_eq!(web.verdict, Verdict::Failure, "{web:?}");
-    assert!(web.fact.contains("no agent"), "{web:?}");
+    assert!(web.fact.contains("not an agent"), "{web:?}");
     assert_eq!(found(&gone.to_string()).verdict, Verdict::Warning);
     let name = found("no-such-host.invalid:9400");
     assert!(
@@ -209,7 +209,7 @@ async fn a_removed_node_is_told_first_who_did_it_until_it_joins_again() {
     assert!(first.fact.contains("removed n2"), "{first:?}");
     assert_eq!(
         first.evidence,
-        ["liang decided it on n1 at 2001-01-31T12:00:01Z: too slow"]
+        ["decided by liang on n1 at 2001-01-31T12:00:01Z: too slow"]
     );
     assert!(first.next.as_ref().unwrap().contains("basic-agent join"));
     Identity::rejoin(directory.path(), None, SystemTime::now()).unwrap();

@@ -40,7 +40,7 @@ pub(super) fn examine(
             let check = Check::failure(
                 NAME,
                 error.to_string(),
-                "do what the message says; the agent does not start like this",
+                "fix the reported error; the agent cannot start otherwise",
             );
             (None, Some(check.seen_if(cause)))
         }
@@ -75,11 +75,11 @@ fn judge(ring: &KeyRing, adoption: Adoption) -> Check {
         Adoption::Retired(_) => Check::warning(
             NAME,
             format!("{fact}; the configured secret was retired in the cluster and is not used"),
-            "put the new secret into the configuration, or take the old one away: `basic-agent keys list` on a running node shows what counts",
+            "configure the new secret, or remove the old one: `basic-agent keys list` on a running node shows the current keys",
         ),
         Adoption::NoRoom => Check::warning(
             NAME,
-            format!("{fact}; there is no room for the configured secret"),
+            format!("{fact}; the configured secret cannot be installed: key limit reached"),
             "retire keys that are no longer needed: `basic-agent keys retire ID`",
         ),
         Adoption::InUse | Adoption::Installed | Adoption::New => Check::ok(NAME, fact),

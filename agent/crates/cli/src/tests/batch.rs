@@ -20,7 +20,7 @@ fn a_batch_is_sent_as_it_is_and_the_versions_are_printed_in_its_order() {
     let api = server.url();
     let sent = run(&["data", "batch", path, "--acks", "2", "--api", &api]);
     assert_eq!((sent.code, sent.stdout.as_str()), (0, "v7\nv8\n"));
-    assert_eq!(sent.stderr, "on the disks of 2 peers too\n");
+    assert_eq!(sent.stderr, "also on disk on 2 peers\n");
     let request = &server.requests()[0];
     assert_eq!(request.line, "POST /v1/data:batch?acks=2");
     assert_eq!(request.body, BATCH);

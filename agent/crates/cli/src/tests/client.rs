@@ -39,7 +39,7 @@ fn an_agent_that_is_not_there_ends_every_command_with_code_3_and_advice() {
         assert_eq!(
             outcome.stderr,
             format!(
-                "error: no agent answers at {api}: connection refused. Is it running? Start it with `basic-agent run`, or name its API by --api"
+                "error: no agent responds at {api}: connection refused. Is it running? Start it with `basic-agent run`, or set its address with --api"
             )
         );
     }
@@ -127,7 +127,7 @@ fn a_server_that_does_not_speak_http_is_told_as_such() {
     assert_eq!(outcome.code, 3);
     assert!(
         outcome.stderr.starts_with(&format!(
-            "error: what answers at {} speaks no HTTP",
+            "error: the server at {} does not speak HTTP",
             server.url()
         )),
         "{}",
@@ -145,11 +145,11 @@ fn a_refusal_without_words_is_told_by_its_status() {
     for (status, told) in [
         (
             "500 Internal Server Error",
-            "error: the agent answered 500 Internal Server Error\n  next: `basic-agent status` and the agent's log say more",
+            "error: the agent returned 500 Internal Server Error\n  next: see `basic-agent status` and the agent's log",
         ),
         (
             "301 Moved Permanently",
-            "error: the agent answered 301 Moved Permanently",
+            "error: the agent returned 301 Moved Permanently",
         ),
     ] {
         let server = Server::answering(json(status, "<html>"));
@@ -163,7 +163,7 @@ fn who_does_not_know_what_every_agent_knows_is_none() {
     let server = Server::answering(json("404 Not Found", "<html>"));
     let outcome = run(&["members", "--api", &server.url()]);
     assert_eq!(outcome.code, 3);
-    let told = format!("error: what answers at {} is no agent's API", server.url());
+    let told = format!("error: the server at {} is not an agent API", server.url());
     assert!(outcome.stderr.starts_with(&told), "{}", outcome.stderr);
 }
 
@@ -182,7 +182,7 @@ fn a_refusal_of_any_size_is_told() {
     assert!(
         outcome
             .stderr
-            .starts_with("error: the agent answered 503 Service Unavailable"),
+            .starts_with("error: the agent returned 503 Service Unavailable"),
         "{}",
         outcome.stderr
     );

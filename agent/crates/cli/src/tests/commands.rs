@@ -70,14 +70,13 @@ fn status_says_that_all_is_well() {
     assert_eq!(status.code, 0);
     assert_eq!(
         status.stdout,
-        "n1 in cluster c1: all is well.\n\
-         \n\
+        "n1 in cluster c1: all is well.\n\n\
          members      3: 2 active, 1 joining\n\
          app          http://127.0.0.1:9413 is healthy\n\
          proxy        127.0.0.1:9412, 120 requests, 0 failed, 2 retried\n\
          \x20            n1 at 127.0.0.1:9413: admitted, 40 requests, 0 failures, 0 in flight\n\
          replication  caught up\n\
-         \x20            n2: connected, 3 changes of this node are not there yet (the oldest 4.2s old)\n\
+         \x20            n2: connected, 3 local changes not yet acknowledged (the oldest 4.2s old)\n\
          \x20            n3: not connected, last error: timed out\n\
          agent        version 0.1.0, up for 3m 12s\n"
     );
@@ -92,7 +91,8 @@ fn status_does_not_call_a_peer_connected_that_is_not_heard() {
             {"id":"n3","connected":false,"silent_ms":12340}]}}"#,
     ));
     let status = run(&["status", "--api", &server.url()]).stdout;
-    let told = "n2: nothing heard for 12.3s, 2 changes of this node are not there yet (the oldest 11.0s old)\n";
+    let told =
+        "n2: no contact for 12.3s, 2 local changes not yet acknowledged (the oldest 11.0s old)\n";
     assert!(status.contains(told), "{status}");
     assert!(status.contains("n3: not connected\n"), "{status}");
 }
@@ -109,13 +109,12 @@ fn status_shows_the_numbers_by_which_all_is_well() {
     let status = run(&["status", "--api", &server.url()]);
     assert_eq!(
         status.stdout,
-        "n1 in cluster c1: all is well.\n\
-         \n\
+        "n1 in cluster c1: all is well.\n\n\
          members      3: 3 active\n\
-         gossip       every live member was heard within 210 ms (phi at most 1.2, limit 8)\n\
+         gossip       every live member sent a heartbeat within 210 ms (phi at most 1.2, limit 8)\n\
          \x20            others reached this node at 10.0.0.1:9400 80 ms ago\n\
          \x20            clocks are within 3 ms\n\
-         \x20            its own ticks came at most 12 ms late\n\
+         \x20            local ticks ran at most 12 ms late\n\
          disk         1.0 GiB of 2.0 GiB are free\n"
     );
 }
@@ -142,7 +141,7 @@ fn members_tell_a_doubt_and_an_app_that_is_not_reached_from_here() {
     ));
     let listed = run(&["members", "--api", &server.url()]).stdout;
     assert!(listed.contains("suspect, phi 6.4"), "{listed}");
-    assert!(listed.contains("healthy, not reached"), "{listed}");
+    assert!(listed.contains("healthy, unreachable"), "{listed}");
 }
 
 #[test]
@@ -179,7 +178,10 @@ fn doctor_needs_no_agent_and_ends_with_1_if_a_check_fails() {
     assert!(fine.stdout.contains(&format!("{peer} is free")), "{fine:?}");
     let down = doctor(&format!("http://{}", free()), &[]);
     assert_eq!(down.code, 1, "{down:?}");
-    assert!(down.stdout.contains("the server does not run"), "{down:?}");
+    assert!(
+        down.stdout.contains("the server is not running"),
+        "{down:?}"
+    );
     assert!(down.stdout.contains("1 failure"), "{down:?}");
     let as_json = doctor(&app.url(), &["--json"]);
     let report: serde_json::Value = serde_json::from_str(&as_json.stdout).unwrap();
@@ -277,7 +279,7 @@ fn leave_says_when_the_agent_is_still_there() {
     let left = run(&["leave", "--timeout", "1ms", "--api", &server.url()]);
     assert_eq!(left.code, 1);
     assert!(
-        left.stderr.ends_with("error: n1 accepted to leave and was still there after 1ms; `basic-agent status` says what it waits for"),
+        left.stderr.ends_with("error: n1 accepted the leave request but was still running after 1ms; `basic-agent status` shows what it is waiting for"),
         "{}",
         left.stderr
     );
@@ -305,7 +307,7 @@ fn leave_of_an_agent_that_does_not_say_who_it_is_asks_for_nothing() {
     let left = run(&["leave", "--api", &server.url()]);
     assert_eq!(left.code, 1);
     assert!(
-        left.stderr.contains("does not have the field \"self\""),
+        left.stderr.contains("has no field \"self\""),
         "{}",
         left.stderr
     );

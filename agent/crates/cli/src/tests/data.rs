@@ -16,7 +16,7 @@ fn put_sends_the_document_and_prints_its_version() {
         &server.url(),
     ]);
     assert_eq!((put.code, put.stdout.as_str()), (0, "v7\n"));
-    assert_eq!(put.stderr, "on the disks of 2 peers too\n");
+    assert_eq!(put.stderr, "also on disk on 2 peers\n");
     let request = &server.requests()[0];
     assert_eq!(request.line, "PUT /v1/data/users/a%2Fb");
     assert_eq!(request.body, r#"{"name":"梁鑫"}"#);
@@ -209,7 +209,7 @@ fn an_answer_that_is_not_the_apis_is_told_as_such() {
     assert!(
         listed
             .stderr
-            .starts_with("error: the answer is not what an agent of this version says"),
+            .starts_with("error: unexpected response for an agent of this version"),
         "{}",
         listed.stderr
     );

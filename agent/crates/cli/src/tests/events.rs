@@ -83,7 +83,7 @@ fn following_begins_with_the_latest_and_goes_on_after_them_without_gap_or_repeat
     assert_eq!(nodes, ["n3", "n2", "n2"]);
     assert_eq!(
         followed.stderr,
-        "the agent ended the stream; connecting again\nstopping; connecting again\nto go on: --from 31\n"
+        "the agent closed the stream; reconnecting\nstopping; reconnecting\nto resume: --from 31\n"
     );
     assert_eq!(
         server.lines(),

@@ -35,7 +35,7 @@ fn writes_that_were_kept_aside_are_a_table_and_what_to_do() {
 
     let none = Server::answering(json("200 OK", r#"{"total":0,"items":[],"next":null}"#));
     let shown = run(&["sync", "exported", "--api", &none.url()]);
-    assert_eq!(shown.stdout, "no writes were kept aside on this node\n");
+    assert_eq!(shown.stdout, "no writes are quarantined on this node\n");
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn a_decision_names_documents_or_means_all_and_a_refusal_ends_with_1() {
     assert_eq!(server.lines(), ["POST /v1/sync/exported"]);
     assert_eq!(
         shown.stdout,
-        "1 writes made again, 0 forgotten, 1 refused; 1 are left\n"
+        "1 writes reapplied, 0 discarded, 1 refused; 1 are left\n"
     );
     assert!(
         shown.stderr.contains("users/u2: no list"),

@@ -24,7 +24,7 @@ fn a_join_that_the_configured_secret_forbids_does_not_count_as_one() {
     let refused = run(&["join", made.stdout.trim(), "--config", file]);
     assert_eq!(refused.code, 2, "{}", refused.stderr);
     assert!(
-        refused.stderr.contains("take that setting out"),
+        refused.stderr.contains("remove that setting"),
         "{}",
         refused.stderr
     );

@@ -57,12 +57,12 @@ fn rotate_shows_progress_and_ends_when_every_live_member_uses_the_key() {
     assert_eq!(
         rotated.stdout,
         "key new is in use on n1, n2\n\
-         the old one is still accepted; once nobody is away any more: basic-agent keys retire old\n\
-         still accepted from before, too: 0ld00000\n"
+         the old one is still accepted; once all nodes are online: basic-agent keys retire old\n\
+         older keys still accepted: 0ld00000\n"
     );
     assert_eq!(
         rotated.stderr,
-        "key new is made and recorded\nn1: uses it\nn2: has installed it\nn2: uses it\n"
+        "key new created\nn1: uses it\nn2: has installed it\nn2: uses it\n"
     );
     let order: serde_json::Value = serde_json::from_str(&server.requests()[0].body).unwrap();
     assert_eq!(order, json!({ "why": "yearly", "by": "liang" }));
@@ -74,7 +74,11 @@ fn a_rotation_that_outlasts_the_command_names_who_is_missing_and_goes_on() {
     let rotated = run(&["keys", "rotate", "--timeout", "1ms", "--api", &server.url()]);
     assert_eq!(rotated.code, 1);
     assert!(rotated.stdout.is_empty());
-    for words in ["not yet in use on n2;", "goes on by itself", "keys list"] {
+    for words in [
+        "not yet in use on n2;",
+        "continues automatically",
+        "keys list",
+    ] {
         assert!(rotated.stderr.contains(words), "{}", rotated.stderr);
     }
 }

@@ -72,7 +72,7 @@ fn a_decision_that_does_not_show_in_time_is_a_failure_that_says_what_was_awaited
     });
     let late = run(&["drain", "n2", "--timeout", "1ms", "--api", &server.url()]);
     assert_eq!(late.code, 1);
-    assert!(late.stderr.contains("list of members"), "{}", late.stderr);
+    assert!(late.stderr.contains("member list"), "{}", late.stderr);
     assert!(late.stderr.contains("is stored"), "{}", late.stderr);
 }
 
@@ -83,7 +83,7 @@ fn what_is_so_already_is_said_and_is_no_failure() {
     assert_eq!(undrained.code, 0);
     assert_eq!(
         undrained.stdout,
-        "nothing was changed: n2 is open to requests; its state is active\n"
+        "nothing was changed: n2 accepts requests; its state is active\n"
     );
 }
 
@@ -202,14 +202,14 @@ fn the_proxy_is_shown_with_who_decided_on_its_strategy_and_who_is_left_out() {
         lines[0],
         "127.0.0.1:9402, latency, as liang decided: a slow disk"
     );
-    assert!(lines[2].contains("100, 35 % of it yet"), "{}", lines[2]);
+    assert!(lines[2].contains("100, slow start at 35 %"), "{}", lines[2]);
     assert!(
-        lines[3].contains("ejected, stalled, tried again in 2 s"),
+        lines[3].contains("ejected, stalled, retry in 2 s"),
         "{}",
         lines[3]
     );
     let route: Vec<&str> = lines[6].split_whitespace().collect();
-    assert_eq!(route, ["/search", "as", "all", "others", "7", "1"]);
+    assert_eq!(route, ["/search", "inherited", "7", "1"]);
 }
 
 #[test]
@@ -232,11 +232,7 @@ fn a_strategy_is_one_of_those_there_are_or_the_default() {
         order("latency").stdout,
         "all proxies choose servers by latency\n"
     );
-    assert!(
-        order("default")
-            .stdout
-            .ends_with("the one here by latency\n")
-    );
+    assert!(order("default").stdout.ends_with("this one uses latency\n"));
     let bodies: Vec<String> = server.requests().into_iter().map(|r| r.body).collect();
     assert!(bodies[0].contains(r#""strategy":"latency""#), "{bodies:?}");
     assert!(bodies[1].contains(r#""strategy":null"#), "{bodies:?}");
@@ -251,7 +247,7 @@ fn a_strategy_is_one_of_those_there_are_or_the_default() {
     let lifted = run(&["strategy", "default", "--path", "/search", "--api", &url]);
     assert_eq!(
         lifted.stdout,
-        "nothing is decided for requests to /search alone; the proxy here chooses their servers by latency\n"
+        "there is no override for requests to /search; this proxy uses latency\n"
     );
     let hash = ["--hash", "header:X-Tenant", "--api", &url];
     let hashed = run(&[&["strategy", "ip-hash"], &hash[..]].concat());
@@ -286,10 +282,10 @@ fn without_a_strategy_those_in_force_are_listed_with_who_decided_them() {
     let listed = run(&["strategy", "--api", &server.url()]);
     assert_eq!(
         listed.stdout,
-        "REQUESTS    STRATEGY       HASH             PREFER         BY     WHY\n\
-         /pay        as all others  as all others    as all others  -      -\n\
-         /search     ip-hash        header:X-Tenant  as all others  liang  warm caches\n\
-         all others  round-robin    client           zone           -      -\n"
+        "REQUESTS    STRATEGY     HASH             PREFER     BY     WHY\n\
+         /pay        inherited    inherited        inherited  -      -\n\
+         /search     ip-hash      header:X-Tenant  inherited  liang  warm caches\n\
+         all others  round-robin  client           zone       -      -\n"
     );
     assert_eq!(server.lines(), ["GET /v1/proxy"]);
 }

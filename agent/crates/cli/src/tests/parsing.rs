@@ -120,10 +120,10 @@ fn check_says_ok_with_a_summary_and_makes_nothing() {
     assert_eq!(
         checked.stdout,
         format!(
-            "ok: no file, so defaults, environment and flags\n\
+            "ok: no file; using defaults, environment and flags\n\
              node   n1, in cluster jobfirst-cluster-1, data in {0}\n\
-             peer   127.0.0.1:9400; no seeds, so this node begins a cluster or waits to be found\n\
-             secret file {0}/peer.secret, made at the first start\n\
+             peer   127.0.0.1:9400; no seeds, so this node starts a cluster or waits for peers\n\
+             secret file {0}/peer.secret, generated on first start\n\
              app    http://127.0.0.1:8080, health /health, weight 100\n\
              api    http://127.0.0.1:9401\n\
              proxy  http://127.0.0.1:9402\n",

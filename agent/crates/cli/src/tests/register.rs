@@ -29,8 +29,7 @@ fn register_sends_what_was_said_and_tells_what_comes_next() {
     assert_eq!(registered.code, 0, "{}", registered.stderr);
     assert_eq!(
         registered.stdout,
-        "s1 is registered at 10.0.0.9:8080; its state is joining; an agent probes it now, and it gets requests once \
-         it is well\n"
+        "s1 is registered at 10.0.0.9:8080; its state is joining; an agent is probing it, and it gets requests once it is healthy\n"
     );
     assert_eq!(server.lines(), ["POST /v1/members"]);
     let body: Value = serde_json::from_str(&server.requests()[0].body).unwrap();

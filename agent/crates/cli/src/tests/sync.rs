@@ -32,10 +32,7 @@ fn peers_that_are_level_are_a_table_and_one_sentence() {
     assert!(lines[2].ends_with("2.0 KiB, 2 messages  3"), "{shown}");
     assert_eq!(
         lines[3..],
-        [
-            "",
-            "n1: 2 peers, 2 linked; every copy has all that is known of"
-        ]
+        ["", "n1: 2 peers, 2 linked; all replicas are up to date"]
     );
 }
 
@@ -52,10 +49,10 @@ fn what_is_late_is_told_in_words() {
         words,
         [
             "n1: 3 peers, 2 linked; 12 of its writes are not on every peer yet, 40 of theirs not here yet",
-            "n2 is linked but was last heard 9.0s ago: its agent is stopped, overloaded, or cannot send",
+            "n2 is connected but last reported 9.0s ago: its agent is stopped, overloaded, or cannot send",
             "n2 lacks 12 writes of this node, the oldest of them made 8.4s ago",
-            "n3 cannot be reached (connection refused); what it lacks goes to it when it can be",
-            "this node lacks 40 writes that n3 has, and has known so for 3m 12s",
+            "n3 cannot be reached (connection refused); it will catch up once it is reachable",
+            "this node lacks 40 writes that n3 has, and has been behind for 3m 12s",
         ],
         "{shown}"
     );
@@ -96,8 +93,8 @@ fn who_is_reached_through_others_only_is_not_taken_for_down() {
     assert_eq!(
         lines[5..],
         [
-            "n1: 3 peers, 1 linked, 1 reached through others; every copy has all that is known of",
-            "n4 cannot be reached; what it lacks goes to it when it can be"
+            "n1: 3 peers, 1 linked, 1 reached through others; all replicas are up to date",
+            "n4 cannot be reached; it will catch up once it is reachable"
         ],
         "{shown}"
     );
@@ -108,7 +105,7 @@ fn a_node_without_peers_says_so_and_json_is_the_agents_own() {
     let alone = r#"{"self":"n1","peers":[]}"#;
     assert_eq!(
         status(alone),
-        "n1: 0 peers, 0 linked; there is nobody to replicate with\n"
+        "n1: 0 peers, 0 linked; there are no peers to replicate with\n"
     );
     let server = Server::answering(json("200 OK", alone));
     let shown = run(&["sync", "status", "--json", "--api", &server.url()]);
@@ -126,16 +123,16 @@ fn replicas_trust_snapshots_and_what_was_kept_aside_are_told() {
                 {"replica":"00112233445566","node":"n3","own":false,"fenced":true,"absent_ms":9500}]}"#,
     );
     for line in [
-        "n1    aabbccdd (this one)  yes       -",
-        "n3    00112233             given up  9.5s",
-        "this node takes over a snapshot, in the order of the keys: up to users/u7 so far",
-        "3 writes were kept aside here and wait for a decision: `basic-agent sync exported` lists them",
+        "n1    aabbccdd (this one)  yes     -",
+        "n3    00112233             fenced  9.5s",
+        "this node is installing a snapshot, in key order: up to users/u7 so far",
+        "3 writes are quarantined here and need a decision: `basic-agent sync exported` lists them",
     ] {
         assert!(shown.lines().any(|shown| shown == line), "{line}:\n{shown}");
     }
     assert!(
-        shown.contains("nothing is taken from n3: it, or this node"),
+        shown.contains("not replicating from n3: it or this node"),
         "{shown}"
     );
-    assert!(!shown.contains("nothing is taken from n2"), "{shown}");
+    assert!(!shown.contains("not replicating from n2"), "{shown}");
 }

@@ -32,7 +32,7 @@ fn what_differs_is_a_table_and_ends_with_1() {
     );
     let expected = "\
 NODE  COMPARED  DOCUMENTS  TABLES
-n1    yes       7          40 rows, right
+n1    yes       7          40 rows, ok
 n2    no        0          -
 n3    yes       7          1 faults
 
@@ -43,7 +43,7 @@ users/u1  field age  n3    (removed) at v2
 n2 was not compared: connection refused
 n3 has 1 faults in its own tables: write-not-in-index users/u2 write ab:7
 7 documents on 2 of 3 nodes compared in 1.2s: 1 keys differ
-`basic-agent sync repair` says what would mend it
+`basic-agent sync repair` shows a repair plan
 ";
     assert_eq!(shown.stdout, expected);
 }
@@ -59,7 +59,7 @@ fn a_plan_says_what_would_change_where_and_why() {
     assert!(
         shown
             .stdout
-            .ends_with("nothing was changed; `basic-agent sync repair --apply` does it\n")
+            .ends_with("nothing was changed; `basic-agent sync repair --apply` applies the plan\n")
     );
 }
 
@@ -84,7 +84,7 @@ fn what_is_applied_is_asked_for_in_so_many_words_and_ends_with_0_when_all_is_men
     assert!(
         shown
             .stdout
-            .ends_with("2 keys differed, 2 of them were mended\n"),
+            .ends_with("2 keys differed, 2 of them were repaired\n"),
         "{}",
         shown.stdout
     );

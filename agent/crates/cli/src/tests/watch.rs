@@ -94,7 +94,7 @@ fn a_watch_that_was_cut_off_goes_on_after_the_last_change_it_printed() {
     assert_eq!(keys, ["users/u1", "users/u2", "users/u3"]);
     assert_eq!(
         watched.stderr,
-        "the agent ended the stream; connecting again\nstopping; connecting again\nto go on: --from 3\n"
+        "the agent closed the stream; reconnecting\nstopping; reconnecting\nto resume: --from 3\n"
     );
     for request in &server.requests()[1..] {
         assert_eq!(request.line, "GET /v1/watch?collection=users&from=1");
@@ -148,7 +148,7 @@ fn a_cursor_that_is_too_old_ends_the_watch_with_what_to_do() {
     assert_eq!(watched.code, 1);
     assert_eq!(
         watched.stderr,
-        "error: changes before 100 are gone\n  next: watch again with --from snapshot, and forget what does not come with it"
+        "error: changes before 100 are gone\n  next: restart the watch with --from snapshot, and discard documents that are not in the snapshot"
     );
     assert_eq!(server.lines(), ["GET /v1/watch?collection=users&from=7"]);
 }

@@ -29,8 +29,8 @@ pub(crate) static COLLECTIONS: Family = Family {
     tables_max: 1000,
     check_name: |name| Ok(collection::check_name(name)?),
     example: "users",
-    doc: "A collection of documents may have a policy of its own, in a table by its name. A name with a dot is put in \
-          quotation marks: [collections.\"a.b\"].",
+    doc: "Per-collection policy, in a table named after the collection. Quote a name that contains a dot: \
+          [collections.\"a.b\"].",
 };
 
 pub(crate) static COLLECTION_MERGE: Key<Merge> = Key::new(
@@ -39,8 +39,9 @@ pub(crate) static COLLECTION_MERGE: Key<Merge> = Key::new(
         name: "merge",
     },
     Initial::Default("lww"),
-    "What becomes of two writes to one document at the same time: lww, the later wins; fields, the later wins for each \
-     field; counter, additions add up; set, elements come and go one by one; the same on every node.",
+    "How concurrent writes to a document merge: lww (last writer wins), fields (last writer wins per \
+     field), counter (increments are summed) or set (elements are added and removed individually). Must \
+     be the same on every node.",
 );
 
 pub(crate) static COLLECTION_DOCUMENT_MAX: Key<ByteSize> = Key::new(
@@ -49,7 +50,7 @@ pub(crate) static COLLECTION_DOCUMENT_MAX: Key<ByteSize> = Key::new(
         name: "document_max",
     },
     Initial::Default("1MiB"),
-    "Largest document that is taken; what nodes note down beside it, such as who has added to a counter, does not count.",
+    "Maximum document size, excluding CRDT metadata such as a counter's per-node totals.",
 )
 .within(ByteSize::kib(1), ByteSize::b(VALUE_BYTES_MAX as u64));
 
@@ -59,7 +60,7 @@ pub(crate) static COLLECTION_TTL: Key<Duration> = Key::new(
         name: "ttl",
     },
     Initial::Unset { example: "30days" },
-    "How long a document lives after a put, or the patch that began it, that does not say so itself; without it, until it is deleted.",
+    "Default time to live, from a put or from the patch that creates a document. If unset, documents do not expire.",
 )
 .within(Duration::from_secs(1), TTL_MAX);
 
@@ -69,7 +70,7 @@ pub(crate) static COLLECTION_HISTORY: Key<u16> = Key::new(
         name: "history",
     },
     Initial::Default("0"),
-    "Older versions of a document that each node keeps, of those that it went through itself; at most 16MiB a document.",
+    "Number of older versions of a document that each node retains, among those it has applied; at most 16MiB per document.",
 )
 .within(0, 1000);
 
@@ -79,6 +80,6 @@ pub(crate) static COLLECTION_HISTORY_AGE: Key<Duration> = Key::new(
         name: "history_age",
     },
     Initial::Unset { example: "30days" },
-    "How long older versions are kept; without it, until later ones take their place.",
+    "How long older versions are retained. If unset, until newer versions displace them.",
 )
 .within(Duration::from_secs(1), TTL_MAX);

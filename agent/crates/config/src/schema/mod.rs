@@ -192,7 +192,7 @@ pub(super) static NODE_CLUSTER: Key<ClusterName> = Key::new(
 pub(super) static NODE_ID: Key<NodeName> = Key::new(
     KeyId { table: "node", name: "id" },
     Initial::Unset { example: "n1" },
-    "Name of this node in the cluster; without one, a random name is made at the first start and kept.",
+    "Name of this node in the cluster. If unset, a random name is generated on first start and stored.",
 )
 .with_flag("--id");
 
@@ -234,21 +234,21 @@ pub(super) static PEER_ADVERTISE: Key<SocketAddr> = Key::new(
     Initial::Unset {
         example: "10.0.0.1:9400",
     },
-    "Address that other agents are told; without one, the address listened on.",
+    "Address advertised to other agents; defaults to the listen address.",
 )
 .with_flag("--advertise");
 
 pub(super) static PEER_SEEDS: Key<Vec<Seed>> = Key::new(
     KeyId { table: "peer", name: "seeds" },
     Initial::Default(""),
-    "Peer ports of other agents, any one of which leads to the whole cluster; host:port, names are resolved again and again.",
+    "Peer addresses (host:port) of other agents; any one is enough to discover the cluster. Names are re-resolved periodically.",
 )
 .with_flag("--seed");
 
 pub(super) static PEER_SECRET_FILE: Key<PathBuf> = Key::new(
     KeyId { table: "peer", name: "secret_file" },
     Initial::Unset { example: "/etc/basic-agent/peer.secret" },
-    "File with the secret that all agents of the cluster share, 32 characters or more; BASIC_AGENT_PEER_SECRET goes before it, peer.secret in the data directory after it.",
+    "File with the cluster's shared secret, at least 32 characters. Overrides peer.secret in the data directory, and is overridden by BASIC_AGENT_PEER_SECRET.",
 )
 .with_flag("--secret-file");
 
@@ -260,7 +260,7 @@ pub(super) static PEER_TLS_CERT: Key<PathBuf> = Key::new(
     Initial::Unset {
         example: "/etc/basic-agent/n1.pem",
     },
-    "PEM file with this node's certificate, instead of one that follows from the secret; it names the node by the URI basic-agent://CLUSTER/NODE, or by its id as the first DNS name. A new file is put to use without a restart.",
+    "PEM file with this node's certificate, instead of one derived from the secret. It must identify the node by the URI basic-agent://CLUSTER/NODE, or by its id as the first DNS name. Reloaded without a restart.",
 );
 
 pub(super) static PEER_TLS_KEY: Key<PathBuf> = Key::new(
@@ -282,13 +282,16 @@ pub(super) static PEER_TLS_CA: Key<PathBuf> = Key::new(
     Initial::Unset {
         example: "/etc/basic-agent/ca.pem",
     },
-    "PEM file with the authorities that the certificates of all agents must come from.",
+    "PEM file with the certificate authorities used to verify all agents.",
 );
 
 pub(super) static PEER_INSECURE: Key<bool> = Key::new(
-    KeyId { table: "peer", name: "insecure" },
+    KeyId {
+        table: "peer",
+        name: "insecure",
+    },
     Initial::Default("false"),
-    "Allow addresses beyond loopback without a shared secret, and an API beyond loopback without a token.",
+    "Allow non-loopback addresses without a shared secret, and a non-loopback API without a token.",
 )
 .with_flag("--insecure");
 
@@ -298,7 +301,7 @@ pub(super) static GOSSIP_INTERVAL: Key<Duration> = Key::new(
         name: "interval",
     },
     Initial::Default("200ms"),
-    "Time between two rounds of gossip; the same on every node.",
+    "Interval between gossip rounds; must be the same on every node.",
 )
 .within(Duration::from_millis(50), Duration::from_secs(1));
 
@@ -308,7 +311,7 @@ pub(super) static GOSSIP_PHI: Key<f64> = Key::new(
         name: "phi",
     },
     Initial::Default("8.0"),
-    "Suspicion at which a silent agent counts as dead; higher is slower and surer.",
+    "Phi threshold of the failure detector; a higher value detects failures later, with fewer false positives.",
 )
 .within(1.0, 32.0);
 
@@ -318,7 +321,7 @@ pub(super) static APP_URL: Key<AppUrl> = Key::new(
         name: "url",
     },
     Initial::Default("http://127.0.0.1:8080"),
-    "The server beside this agent; by TLS as https://host:port, a socket file as unix:/path.",
+    "URL of the local app; https://host:port for TLS, unix:/path for a Unix socket.",
 )
 .with_flag("--app-url");
 
@@ -330,7 +333,7 @@ pub(super) static APP_TLS_CA: Key<PathBuf> = Key::new(
     Initial::Unset {
         example: "/etc/app/ca.pem",
     },
-    "PEM file with the certificates by which an https server is known; without it, any on this host, and elsewhere those that the system trusts.",
+    "PEM file with the certificates used to verify an https app. If unset, any certificate is accepted on this host, and the system roots are used for other hosts.",
 );
 
 pub(super) static APP_HTTP2: Key<bool> = Key::new(
@@ -339,7 +342,7 @@ pub(super) static APP_HTTP2: Key<bool> = Key::new(
         name: "http2",
     },
     Initial::Default("false"),
-    "The server speaks HTTP/2 alone, from the first byte or as TLS offers it; calls of gRPC go by HTTP/2 in any case.",
+    "Use only HTTP/2 with the app, by prior knowledge or ALPN. gRPC calls always use HTTP/2.",
 );
 
 pub(super) static APP_HEALTH: Key<HealthPath> = Key::new(
@@ -348,7 +351,7 @@ pub(super) static APP_HEALTH: Key<HealthPath> = Key::new(
         name: "health",
     },
     Initial::Default("/health"),
-    "Path that is asked to learn whether the server is healthy; /grpc.health.v1.Health/Check by gRPC.",
+    "Health check path; /grpc.health.v1.Health/Check uses gRPC.",
 )
 .with_flag("--app-health");
 
@@ -358,7 +361,7 @@ pub(super) static APP_WEIGHT: Key<u16> = Key::new(
         name: "weight",
     },
     Initial::Default("100"),
-    "Share of the requests relative to other nodes; 0 takes none.",
+    "Share of the requests relative to other nodes; 0 receives none.",
 )
 .within(0, u16::MAX)
 .with_flag("--weight");
@@ -371,7 +374,7 @@ pub(super) static APP_ADVERTISE: Key<HostPort> = Key::new(
     Initial::Unset {
         example: "10.0.0.1:8080",
     },
-    "host:port at which other nodes go straight to the server; without one, that of the url, or through this agent where that is this host's alone.",
+    "host:port at which other nodes connect directly to the app. Defaults to that of the url; if the url is local to this host, requests go through this agent.",
 )
 .with_flag("--app-advertise");
 
@@ -419,7 +422,7 @@ pub(super) static APP_PROBE_INTERVAL: Key<Duration> = Key::new(
         name: "probe_interval",
     },
     Initial::Default("1s"),
-    "Time between two health probes.",
+    "Interval between health probes.",
 )
 .within(Duration::from_millis(50), Duration::from_secs(60));
 
@@ -429,7 +432,7 @@ pub(super) static APP_PROBE_TIMEOUT: Key<Duration> = Key::new(
         name: "probe_timeout",
     },
     Initial::Default("1s"),
-    "Time after which a health probe without an answer has failed.",
+    "Timeout of a health probe.",
 )
 .within(Duration::from_millis(50), Duration::from_secs(60));
 
@@ -439,7 +442,7 @@ pub(super) static APP_PROBES_UP: Key<u16> = Key::new(
         name: "probes_up",
     },
     Initial::Default("1"),
-    "Good health probes in a row after which the server gets requests.",
+    "Consecutive successful probes before the app receives requests.",
 )
 .within(1, 100);
 
@@ -449,7 +452,7 @@ pub(super) static APP_PROBES_DOWN: Key<u16> = Key::new(
         name: "probes_down",
     },
     Initial::Default("2"),
-    "Failed health probes in a row after which it gets none.",
+    "Consecutive failed probes before the app stops receiving requests.",
 )
 .within(1, 100);
 
@@ -459,7 +462,7 @@ pub(super) static API_LISTEN: Key<SocketAddr> = Key::new(
         name: "listen",
     },
     Initial::Default("127.0.0.1:9401"),
-    "TCP address of the HTTP API and the page.",
+    "TCP address of the HTTP API and the dashboard.",
 )
 .with_flag("--api-listen");
 
@@ -469,7 +472,7 @@ pub(super) static API_WATCHES_MAX: Key<u16> = Key::new(
         name: "watches_max",
     },
     Initial::Default("16384"),
-    "Watches at once; they have room of their own, so that requests never wait for them.",
+    "Maximum concurrent watches. They have separate capacity, so they never block other requests.",
 )
 .within(1, u16::MAX);
 
@@ -489,7 +492,7 @@ pub(super) static PROXY_STRATEGY: Key<Strategy> = Key::new(
         name: "strategy",
     },
     Initial::Default("round-robin"),
-    "How the node for a request is chosen: round-robin (by weight), least-connections, two-choices (the less busy of two drawn at random), ip-hash (the same for the same client), latency (the faster of two).",
+    "Load-balancing strategy: round-robin (weighted), least-connections, two-choices (the less busy of two random nodes), ip-hash (the same node for the same client) or latency (the faster of two).",
 )
 .with_flag("--strategy");
 
@@ -499,7 +502,7 @@ pub(super) static PROXY_PREFER: Key<Preference> = Key::new(
         name: "prefer",
     },
     Initial::Default("none"),
-    "Who is asked before all others while not overloaded: none, local (the app beside this agent) or zone (nodes with the same label zone).",
+    "Nodes to prefer unless they are overloaded: none, local (this agent's app) or zone (nodes with the same zone label).",
 );
 
 pub(super) static PROXY_WORKERS: Key<u16> = Key::new(
@@ -508,7 +511,7 @@ pub(super) static PROXY_WORKERS: Key<u16> = Key::new(
         name: "workers",
     },
     Initial::Default("0"),
-    "Worker threads of the proxy; 0 stands for one per core.",
+    "Worker threads of the proxy; 0 means one per core.",
 )
 .within(0, 1024);
 
@@ -518,7 +521,7 @@ pub(super) static PROXY_CONNECT_TIMEOUT: Key<Duration> = Key::new(
         name: "connect_timeout",
     },
     Initial::Default("1s"),
-    "Time to connect to a server before another one is tried.",
+    "Timeout for connecting to a server, after which another is tried.",
 )
 .within(Duration::from_millis(10), Duration::from_secs(60));
 
@@ -530,7 +533,7 @@ pub(super) static PROXY_TLS_CERT: Key<PathBuf> = Key::new(
     Initial::Unset {
         example: "/etc/basic-agent/example.org.pem",
     },
-    "PEM file with the certificate for clients that speak TLS, at the same address. A new file is put to use without a restart.",
+    "PEM file with the certificate for TLS clients, served on the same address. Reloaded without a restart.",
 );
 
 pub(super) static PROXY_TLS_KEY: Key<PathBuf> = Key::new(
@@ -550,7 +553,7 @@ pub(super) static PROXY_HASH: Key<HashKey> = Key::new(
         name: "hash",
     },
     Initial::Default("client"),
-    "What requests have in common that ip-hash brings to the same node: client, their address; path; header:NAME; cookie:NAME.",
+    "Hash key for ip-hash: client (its address), path, header:NAME or cookie:NAME.",
 );
 
 pub(super) static PROXY_APP_NETWORKS: Key<Vec<IpNet>> = Key::new(
@@ -559,7 +562,7 @@ pub(super) static PROXY_APP_NETWORKS: Key<Vec<IpNet>> = Key::new(
         name: "app_networks",
     },
     Initial::Default(""),
-    "Networks in which a member's server may be besides that member's own host, such as 10.0.0.0/8.",
+    "Networks in which a member's app is allowed, in addition to that member's own host, such as 10.0.0.0/8.",
 );
 
 pub(super) static PROXY_TRUSTED: Key<Vec<IpNet>> = Key::new(
@@ -568,8 +571,8 @@ pub(super) static PROXY_TRUSTED: Key<Vec<IpNet>> = Key::new(
         name: "trusted",
     },
     Initial::Default(""),
-    "Networks of proxies in front of this one, such as [\"10.0.0.0/8\"]: what they say in X-Forwarded-For, -Proto and -Host \
-     about their clients is believed.",
+    "Networks of proxies in front of this one, such as [\"10.0.0.0/8\"], whose X-Forwarded-For, -Proto \
+     and -Host headers are trusted.",
 );
 
 pub(super) static PROXY_AFFINITY: Key<Affinity> = Key::new(
@@ -578,7 +581,7 @@ pub(super) static PROXY_AFFINITY: Key<Affinity> = Key::new(
         name: "affinity",
     },
     Initial::Default("none"),
-    "cookie: a client stays at the server that answered it first, for as long as that does well.",
+    "Session affinity. With cookie, a client stays on the server that first served it while that server is healthy.",
 );
 
 pub(super) static PROXY_REQUESTS_MAX: Key<u16> = Key::new(
@@ -587,7 +590,7 @@ pub(super) static PROXY_REQUESTS_MAX: Key<u16> = Key::new(
         name: "requests_max",
     },
     Initial::Default("16384"),
-    "Requests under way at once; more are told to come back in a second.",
+    "Maximum requests in flight; further requests are rejected with Retry-After: 1.",
 )
 .within(1, u16::MAX);
 
@@ -597,7 +600,7 @@ pub(super) static PROXY_APP_REQUESTS_MAX: Key<u16> = Key::new(
         name: "app_requests_max",
     },
     Initial::Default("0"),
-    "The same at one server, from this proxy; 0 for no limit.",
+    "Maximum requests in flight from this proxy to one server; 0 for no limit.",
 );
 
 pub(super) static PROXY_QUEUE_MAX: Key<u16> = Key::new(
@@ -606,7 +609,7 @@ pub(super) static PROXY_QUEUE_MAX: Key<u16> = Key::new(
         name: "queue_max",
     },
     Initial::Default("1024"),
-    "Requests that wait so at once; more are told to come back in a second.",
+    "Maximum requests queued for a server; further requests are rejected with Retry-After: 1.",
 );
 
 pub(super) static PROXY_QUEUE_TIMEOUT: Key<Duration> = Key::new(
@@ -615,7 +618,7 @@ pub(super) static PROXY_QUEUE_TIMEOUT: Key<Duration> = Key::new(
         name: "queue_timeout",
     },
     Initial::Default("5s"),
-    "How long a request waits while every server has as many as app_requests_max allows; 0s: not at all.",
+    "How long a request is queued while every server is at app_requests_max; 0s disables queueing.",
 )
 .within(Duration::ZERO, Duration::from_secs(3600));
 
@@ -625,7 +628,7 @@ pub(super) static PROXY_CLIENT_CONNECTIONS_MAX: Key<u16> = Key::new(
         name: "client_connections_max",
     },
     Initial::Default("0"),
-    "Open connections of one client, by its address; more are closed, but for those of trusted proxies. 0 for no limit.",
+    "Maximum open connections per client address; further ones are closed. Trusted proxies are exempt. 0 for no limit.",
 );
 
 pub(super) static PROXY_CONNECTION_REQUESTS_MAX: Key<u16> = Key::new(
@@ -634,7 +637,7 @@ pub(super) static PROXY_CONNECTION_REQUESTS_MAX: Key<u16> = Key::new(
         name: "connection_requests_max",
     },
     Initial::Default("0"),
-    "Requests that one connection of a client may bring before it is closed. 0 for no limit.",
+    "Maximum requests on a client connection before it is closed. 0 for no limit.",
 );
 
 pub(super) static PROXY_RESPONSE_TIMEOUT: Key<Duration> = Key::new(
@@ -643,7 +646,7 @@ pub(super) static PROXY_RESPONSE_TIMEOUT: Key<Duration> = Key::new(
         name: "response_timeout",
     },
     Initial::Default("60s"),
-    "Time from the end of a request to the head of its response.",
+    "Timeout from the end of a request to its response headers.",
 )
 .within(Duration::from_millis(100), Duration::from_secs(3600));
 
@@ -653,8 +656,8 @@ pub(super) static PROXY_BODY_TIMEOUT: Key<Duration> = Key::new(
         name: "body_timeout",
     },
     Initial::Default("60s"),
-    "How long a body may stand still, in either direction. An event stream that is silent for longer is cut, and an upload \
-     of known length that does not bring 500 bytes in this time.",
+    "Idle timeout for a body, in either direction. It also closes a silent event stream, and an upload of \
+     known length that sends fewer than 500 bytes in this time.",
 )
 .within(Duration::from_secs(1), Duration::from_secs(24 * 3600));
 
@@ -664,8 +667,9 @@ pub(super) static PROXY_APP_IDLE_TIMEOUT: Key<Duration> = Key::new(
         name: "app_idle_timeout",
     },
     Initial::Default("1s"),
-    "How long a connection to an app may have been idle and still carry a request that cannot be repeated, such as a POST. \
-     Keep it below the app's keep-alive timeout; 0s opens a new connection for each such request.",
+    "How long a connection to an app may have been idle and still carry a request that cannot be retried, \
+     such as a POST. Keep it below the app's keep-alive timeout; 0s opens a new connection for each such \
+     request.",
 )
 .within(Duration::ZERO, Duration::from_secs(3600));
 
@@ -685,7 +689,7 @@ pub(super) static PROXY_RETRY_BODY_MAX: Key<ByteSize> = Key::new(
         name: "retry_body_max",
     },
     Initial::Default("64KiB"),
-    "How much of a request body is kept so that the request can be sent again; 0B keeps none.",
+    "How much of a request body is buffered for retries; 0B disables buffering.",
 )
 .within(ByteSize::b(0), ByteSize::mib(16));
 
@@ -697,7 +701,7 @@ pub(super) static PROXY_ACCESS_LOG: Key<PathBuf> = Key::new(
     Initial::Unset {
         example: "/var/log/basic-agent/access.log",
     },
-    "A file with one line for each request. It may be moved away at any time: a new one follows.",
+    "Access log file, one line per request. It can be rotated at any time: a new file is created automatically.",
 );
 
 pub(super) static PROXY_ACCESS_LOG_FORMAT: Key<AccessLogFormat> = Key::new(
@@ -706,7 +710,7 @@ pub(super) static PROXY_ACCESS_LOG_FORMAT: Key<AccessLogFormat> = Key::new(
         name: "access_log_format",
     },
     Initial::Default("json"),
-    "json: with who answered, how long it took and the id of the request; combined: as Apache and nginx write it.",
+    "Access log format: json (includes the upstream node, duration and request id) or combined (as in Apache and nginx).",
 );
 
 pub(super) static PROXY_ACCESS_LOG_SAMPLE: Key<f64> = Key::new(
@@ -715,7 +719,7 @@ pub(super) static PROXY_ACCESS_LOG_SAMPLE: Key<f64> = Key::new(
         name: "access_log_sample",
     },
     Initial::Default("1.0"),
-    "Which share of requests is written down; those that failed always are.",
+    "Fraction of requests that are logged; failed requests are always logged.",
 )
 .within(0.0, 1.0);
 
@@ -725,7 +729,7 @@ pub(super) static REPLICATION_PULL_INTERVAL: Key<Duration> = Key::new(
         name: "pull_interval",
     },
     Initial::Default("1s"),
-    "Time between two comparisons with a peer, which find what live pushing missed.",
+    "Interval between anti-entropy rounds with a peer, which recover writes that live pushes missed.",
 )
 .within(Duration::from_millis(100), Duration::from_secs(10));
 
@@ -735,7 +739,7 @@ pub(super) static REPLICATION_PUSH_BUFFER: Key<ByteSize> = Key::new(
         name: "push_buffer",
     },
     Initial::Default("64MiB"),
-    "Memory for changes on their way to peers; a peer further behind is served from disk.",
+    "Memory for changes queued for peers; a peer that lags further is served from disk.",
 )
 .within(ByteSize::mib(8), ByteSize::gib(4));
 
@@ -745,7 +749,7 @@ pub(super) static REPLICATION_TOMBSTONE_AGE: Key<Duration> = Key::new(
         name: "tombstone_age",
     },
     Initial::Default("24h"),
-    "How long a deletion is remembered at least, also once every node has it; the longest of all nodes counts.",
+    "Minimum time a tombstone is retained, even after every node has it; the largest value in the cluster applies.",
 )
 .within(Duration::from_secs(1), Duration::from_secs(31_557_600));
 
@@ -755,7 +759,7 @@ pub(super) static REPLICATION_ABSENT_MAX: Key<Duration> = Key::new(
         name: "absent_max",
     },
     Initial::Default("7d"),
-    "How long a node may be away, while most are here, before deletions are no longer remembered for it; when it comes back it takes over a snapshot, and writes that only it had are kept aside.",
+    "How long a node may be offline, while a majority is online, before it is fenced and tombstones are no longer retained for it. On its return it installs a snapshot, and its unreplicated writes are quarantined.",
 )
 .within(Duration::from_secs(2), Duration::from_secs(315_576_000));
 
@@ -765,7 +769,7 @@ pub(super) static REPLICATION_VERIFY_INTERVAL: Key<Duration> = Key::new(
         name: "verify_interval",
     },
     Initial::Default("1d"),
-    "Time between two comparisons of what all nodes hold, as by `sync verify`; the first member makes them. 0s for none.",
+    "Interval between automatic runs of `sync verify`, performed by the first member. 0s disables them.",
 )
 .within(Duration::ZERO, Duration::from_secs(31_557_600));
 
@@ -775,7 +779,7 @@ pub(super) static SYNC_WORKERS: Key<u16> = Key::new(
         name: "workers",
     },
     Initial::Default("5"),
-    "How many tasks of POST /v1/sync/tasks are carried out at once.",
+    "Maximum sync tasks (POST /v1/sync/tasks) that run concurrently.",
 )
 .within(1, 256);
 
@@ -785,7 +789,7 @@ pub(super) static SYNC_QUEUE_MAX: Key<u16> = Key::new(
         name: "queue_max",
     },
     Initial::Default("2000"),
-    "How many tasks may wait; a tenth more is open to those that overtake others, and above it they are refused with 429.",
+    "Maximum queued tasks, plus a tenth for tasks of higher priority; further tasks are rejected with 429.",
 )
 .within(1, 20_000);
 
@@ -795,7 +799,7 @@ pub(super) static SYNC_RETRIES: Key<u16> = Key::new(
         name: "retries",
     },
     Initial::Default("3"),
-    "How often a task is tried again before it counts as failed; 0 for never.",
+    "Maximum retries before a task fails; 0 disables retries.",
 )
 .within(0, 100);
 
@@ -805,7 +809,7 @@ pub(super) static SYNC_RETRY_INTERVAL: Key<Duration> = Key::new(
         name: "retry_interval",
     },
     Initial::Default("5s"),
-    "Time before the first retry; doubled for each further one up to five minutes, and made up to half longer at random.",
+    "Backoff before the first retry. It doubles with each retry up to five minutes, plus up to 50% jitter.",
 )
 .within(Duration::from_millis(10), Duration::from_secs(300));
 
@@ -825,7 +829,7 @@ pub(super) static EVENTS_COMMAND: Key<CommandLine> = Key::new(
         name: "command",
     },
     Initial::Default(""),
-    "Program and arguments that are run for each event, whose JSON is on the standard input; run as they are, without a shell.",
+    "Program and arguments to run for each event, without a shell. The event's JSON is on standard input.",
 );
 
 pub(super) static EVENTS_WEBHOOK: Key<WebhookUrl> = Key::new(
@@ -847,7 +851,7 @@ pub(super) static EVENTS_ON: Key<EventKinds> = Key::new(
     Initial::Default(
         "failed,left,returned,restarted,removed,identity-conflict,gossip-restarted,operator,app-unhealthy,app-healthy",
     ),
-    "Kinds of events that command and webhook are told of; `basic-agent events` shows all.",
+    "Event kinds delivered to the command and webhook; `basic-agent events` shows all events.",
 );
 
 pub(super) static EVENTS_HOOKS_ON: Key<HooksOn> = Key::new(
@@ -856,13 +860,13 @@ pub(super) static EVENTS_HOOKS_ON: Key<HooksOn> = Key::new(
         name: "hooks_on",
     },
     Initial::Default("one-node"),
-    "Which agents tell of an event that all see: one-node, or every-node; the same on every node.",
+    "Which agents deliver an event that all of them observe: one-node or every-node. Must be the same on every node.",
 );
 
 pub(super) static LOG_LEVEL: Key<LogFilter> = Key::new(
     KeyId { table: "log", name: "level" },
     Initial::Default("info"),
-    "What is logged: off, error, warn, info, debug or trace, or directives such as \"info,basic_sync=debug\".",
+    "Log level: off, error, warn, info, debug or trace, or directives such as \"info,basic_sync=debug\".",
 )
 .with_flag("--log-level");
 
@@ -872,7 +876,7 @@ pub(super) static LOG_FORMAT: Key<LogFormat> = Key::new(
         name: "format",
     },
     Initial::Default("text"),
-    "How log lines are written: text for people, json for machines.",
+    "Log format: text or json.",
 )
 .with_flag("--log-format");
 

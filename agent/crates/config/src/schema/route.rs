@@ -26,8 +26,8 @@ pub(crate) static ROUTES: Family = Family {
     tables_max: 100,
     check_name: route::check_path,
     example: "/search",
-    doc: "Requests to a path, and to all that is below it, may be carried by rules of their own. Of several the longest \
-          path holds. It is compared as clients send it, so that this is no place to forbid anything.",
+    doc: "Rules for requests to a path and everything below it. The longest matching path wins. Paths are \
+          matched without normalisation, so do not use routes for access control.",
 };
 
 pub(crate) static ROUTE_STRATEGY: Key<Strategy> = Key::new(
@@ -36,7 +36,7 @@ pub(crate) static ROUTE_STRATEGY: Key<Strategy> = Key::new(
         name: "strategy",
     },
     Initial::Unset { example: "latency" },
-    "How the node for a request is chosen; without it, as for all others.",
+    "Load-balancing strategy; defaults to the proxy's.",
 );
 
 pub(crate) static ROUTE_HASH: Key<HashKey> = Key::new(
@@ -47,7 +47,7 @@ pub(crate) static ROUTE_HASH: Key<HashKey> = Key::new(
     Initial::Unset {
         example: "header:X-Tenant",
     },
-    "What requests have in common that ip-hash brings to the same node; without it, as for all others.",
+    "Hash key for ip-hash; defaults to the proxy's.",
 );
 
 pub(crate) static ROUTE_RESPONSE_TIMEOUT: Key<Duration> = Key::new(
@@ -56,7 +56,7 @@ pub(crate) static ROUTE_RESPONSE_TIMEOUT: Key<Duration> = Key::new(
         name: "response_timeout",
     },
     Initial::Unset { example: "5m" },
-    "How long a server may take until it begins to answer; without it, as for all others.",
+    "Timeout for the response headers; defaults to the proxy's.",
 )
 .within(Duration::from_millis(10), Duration::from_secs(86_400));
 
@@ -66,8 +66,8 @@ pub(crate) static ROUTE_REPEAT: Key<Repeat> = Key::new(
         name: "repeat",
     },
     Initial::Default("idempotent"),
-    "Which requests are sent again after a failure if a server may have carried them out: idempotent, those that do no \
-     harm by their method, such as GET; never; always, where it is known that none does harm.",
+    "Which failed requests are retried when a server may already have processed them: idempotent (by \
+     method, such as GET), never, or always (if every request is safe to repeat).",
 );
 
 pub(crate) static ROUTE_ACCESS: Key<Access> = Key::new(

@@ -39,7 +39,7 @@ fn a_name_that_no_collection_can_have_is_refused_with_the_rule() {
 
 #[test]
 fn a_name_that_belongs_to_the_agents_is_refused() {
-    let belongs = "belongs to the agents, and so does every name that begins with \"agent.\"; choose another name";
+    let belongs = "is reserved for the agents, like every name that begins with \"agent.\"; choose another name";
     for name in ["agent.members", "agent.x", "agent."] {
         file_is_refused(
             &format!("[collections.\"{name}\"]"),
@@ -162,7 +162,7 @@ fn everything_that_is_wrong_is_told_at_once() {
     file_is_refused(
         "[collections.\"agent.x\"]\nmerge = 1\n[collections.b]\nttl = 1\n[gossip]\nphi = 0\n",
         &[
-            "agent.toml:1:1: [collections]: \"agent.x\" belongs to the agents, and so does every name that begins with \"agent.\"; choose another name",
+            "agent.toml:1:1: [collections]: \"agent.x\" is reserved for the agents, like every name that begins with \"agent.\"; choose another name",
             "agent.toml:2:1: [collections.\"agent.x\"] merge: expected \"lww\", \"fields\", \"counter\" or \"set\", found an integer",
             "agent.toml:4:1: [collections.b] ttl: expected a duration such as \"200ms\" or \"1m 30s\", found an integer",
             "agent.toml:6:1: [gossip] phi: 0.0 is out of range: from 1.0 to 32.0",
@@ -180,7 +180,7 @@ fn more_than_a_thousand_collections_are_refused() {
     assert_eq!(config.collections.len(), 1000);
     file_is_refused(
         &file(1001),
-        &["agent.toml:2:1: [collections]: 1001 entries are more than the 1000 allowed"],
+        &["agent.toml:2:1: [collections]: 1001 entries exceed the limit of 1000"],
     );
 }
 

@@ -90,7 +90,7 @@ fn a_value_of_another_type_is_refused() {
     for (line, fault) in [
         (
             "[node]\ncluster = 5",
-            "[node] cluster: expected a name of 1 to 64 letters, digits, \".\", \"_\" or \"-\" of ASCII, found an integer",
+            "[node] cluster: expected a name of 1 to 64 ASCII letters, digits, \".\", \"_\" or \"-\", found an integer",
         ),
         (
             "[node]\ndata_dir = []",
@@ -162,7 +162,7 @@ fn labels_that_are_too_long_together_are_refused() {
     assert_eq!(config.node.labels.len(), 7);
     file_is_refused(
         &file(9),
-        &["agent.toml:2:1: [node] labels: its entries take 1153 bytes together, 1024 are allowed"],
+        &["agent.toml:2:1: [node] labels: its entries total 1153 bytes; the limit is 1024"],
     );
 }
 
@@ -171,17 +171,17 @@ fn a_value_that_means_nothing_is_refused() {
     for (assignment, fault) in [
         (
             "node.cluster=a b",
-            "\"a b\" is not a name of 1 to 64 letters, digits, \".\", \"_\" or \"-\" of ASCII",
+            "\"a b\" is not a name of 1 to 64 ASCII letters, digits, \".\", \"_\" or \"-\"",
         ),
         (
             "node.id=",
-            "\"\" is not a name of 1 to 64 letters, digits, \".\", \"_\" or \"-\" of ASCII",
+            "\"\" is not a name of 1 to 64 ASCII letters, digits, \".\", \"_\" or \"-\"",
         ),
         ("node.data_dir=", "\"\" is not a path"),
         ("node.labels=zone", "\"zone\" is not a label such as zone=a"),
         (
             "node.labels=a b=c",
-            "\"a b\" is not a label name of 1 to 63 letters, digits, \".\", \"_\", \"-\" or \"/\" of ASCII",
+            "\"a b\" is not a label name of 1 to 63 ASCII letters, digits, \".\", \"_\", \"-\" or \"/\"",
         ),
         (
             "peer.listen=localhost",
@@ -204,7 +204,7 @@ fn a_value_that_means_nothing_is_refused() {
         ),
         (
             "app.url=http://a/b",
-            "\"http://a/b\" has a path, but only host and port are wanted; leave it out",
+            "\"http://a/b\" has a path, but only host and port are allowed; remove it",
         ),
         (
             "app.health=a b",
@@ -273,7 +273,7 @@ fn a_value_beyond_its_limits_is_refused_with_the_limits() {
         ),
         (
             "replication.absent_max=24h",
-            "1day is not more than [replication] tombstone_age, 1day; a node that was away must have at least as long as deletions are remembered",
+            "1day must be greater than [replication] tombstone_age, 1day; a node must be allowed to stay offline for at least as long as tombstones are retained",
         ),
     ] {
         let (path, _) = assignment.split_once('=').unwrap();
@@ -294,12 +294,12 @@ fn too_many_entries_are_refused() {
     let labels: Vec<_> = (0..17).map(|i| format!("l{i}=x")).collect();
     set_is_refused(
         &format!("node.labels={}", labels.join(",")),
-        "flag --set node.labels: [node] labels: 17 entries are more than the 16 allowed",
+        "flag --set node.labels: [node] labels: 17 entries exceed the limit of 16",
     );
     let seeds: Vec<_> = (1..=257).map(|port| format!("a:{port}")).collect();
     set_is_refused(
         &format!("peer.seeds={}", seeds.join(",")),
-        "flag --set peer.seeds: [peer] seeds: 257 entries are more than the 256 allowed",
+        "flag --set peer.seeds: [peer] seeds: 257 entries exceed the limit of 256",
     );
 }
 
@@ -345,12 +345,12 @@ fn a_file_that_cannot_be_read_is_refused() {
     given.sources.file = Some(given.dir.path().join("missing.toml"));
     assert_eq!(
         given.problems(),
-        ["missing.toml: no such file; `basic-agent config default` prints one to begin with"]
+        ["missing.toml: no such file; `basic-agent config default` prints a template"]
     );
     given.sources.file = Some(given.dir.path().to_owned());
     let problem = given.load().unwrap_err().problems()[0].to_string();
     assert!(
-        problem.ends_with(": is a directory; name the file in it"),
+        problem.ends_with(": is a directory; specify a file"),
         "{problem}"
     );
 
@@ -363,7 +363,7 @@ fn a_file_that_cannot_be_read_is_refused() {
     let given = Given::nothing().file(vec![b'#'; 1024 * 1024 + 1]);
     assert_eq!(
         given.problems(),
-        ["agent.toml: larger than 1 MiB, so it is hardly a configuration file"]
+        ["agent.toml: larger than 1 MiB, the limit for a configuration file"]
     );
 }
 
@@ -375,7 +375,7 @@ fn the_file_named_by_the_environment_has_to_exist() {
     given.sources.environment = [variable].into_iter().collect();
     assert_eq!(
         given.problems(),
-        ["missing.toml: no such file; `basic-agent config default` prints one to begin with"]
+        ["missing.toml: no such file; `basic-agent config default` prints a template"]
     );
 }
 
@@ -464,7 +464,7 @@ fn an_app_that_is_the_agent_itself_is_refused() {
     file_is_refused(
         "[app]\nurl = \"http://localhost:9402\"\n",
         &[
-            "agent.toml:2:1: [app] url: http://localhost:9402 is this agent's own [proxy] listen; name the server beside it",
+            "agent.toml:2:1: [app] url: http://localhost:9402 is this agent's own [proxy] listen; use the address of the app",
         ],
     );
 }
@@ -477,7 +477,7 @@ fn listening_everywhere_without_an_address_to_tell_is_refused() {
     assert_eq!(
         given.problems(),
         [
-            "agent.toml:2:1: [peer] listen: 0.0.0.0:9400 stands for every interface, which other agents cannot be told; set [peer] advertise to the address at which they reach this node"
+            "agent.toml:2:1: [peer] listen: 0.0.0.0:9400 is a wildcard address and cannot be advertised; set [peer] advertise to the address at which peers reach this node"
         ]
     );
 }
@@ -491,7 +491,7 @@ fn an_advertised_address_that_nobody_can_connect_to_is_refused() {
         assert_eq!(
             given.problems(),
             [format!(
-                "flag --advertise: [peer] advertise: {address} cannot be connected to; give the address and port at which other agents reach this node"
+                "flag --advertise: [peer] advertise: {address} is not a connectable address; give the address and port at which other agents reach this node"
             )]
         );
     }
@@ -503,7 +503,7 @@ fn a_peer_port_beyond_loopback_without_a_shared_secret_is_refused() {
     file_is_refused(
         file,
         &[
-            "agent.toml:2:1: [peer] listen: 10.0.0.1:9400 can be reached from other hosts, and no shared secret protects it; put the same string of 32 characters or more on every node into BASIC_AGENT_PEER_SECRET or into a file named by [peer] secret_file, or pass --insecure where nobody else is on the network",
+            "agent.toml:2:1: [peer] listen: 10.0.0.1:9400 can be reached from other hosts, and no shared secret protects it; set the same secret of at least 32 characters on every node with BASIC_AGENT_PEER_SECRET or [peer] secret_file, or pass --insecure on a trusted network",
         ],
     );
     Given::nothing()
@@ -537,7 +537,7 @@ fn an_api_beyond_loopback_is_refused() {
     file_is_refused(
         file,
         &[
-            "agent.toml:2:1: [api] listen: 0.0.0.0:9401 can be reached from other hosts, and the API asks nobody who they are; listen on 127.0.0.1, or pass --insecure where nobody else is on the network",
+            "agent.toml:2:1: [api] listen: 0.0.0.0:9401 can be reached from other hosts, and the API has no authentication; listen on 127.0.0.1, or pass --insecure on a trusted network",
         ],
     );
     Given::nothing()
@@ -551,7 +551,7 @@ fn seeds_that_a_loopback_socket_cannot_reach_are_refused() {
     file_is_refused(
         "[peer]\nseeds = [\"127.0.0.1:9410\", \"10.0.0.2:9400\"]\n",
         &[
-            "agent.toml:2:1: [peer] seeds: 10.0.0.2:9400 cannot be reached from 127.0.0.1:9400, which is this host alone; set [peer] listen to an address of this node that other hosts reach",
+            "agent.toml:2:1: [peer] seeds: 10.0.0.2:9400 cannot be reached from 127.0.0.1:9400, which is a loopback address; set [peer] listen to an address of this node that other hosts reach",
         ],
     );
 }
@@ -566,7 +566,7 @@ fn an_app_that_other_nodes_would_take_for_their_own_is_not_announced() {
     assert_eq!(
         problems,
         [
-            "flag --app-advertise: [app] advertise: other nodes would be told 127.0.0.1:8080, which is themselves; leave it out, and they reach this node's server through this agent"
+            "flag --app-advertise: [app] advertise: other nodes would connect to their own host at 127.0.0.1:8080; unset it to route them to this node's app through this agent"
         ]
     );
 }
@@ -652,7 +652,7 @@ fn others_are_not_sent_to_an_app_that_speaks_tls() {
     file_is_refused(
         "[app]\nurl = \"https://127.0.0.1:8443\"\nadvertise = \"127.0.0.1:8443\"\n",
         &[
-            "agent.toml:3:1: [app] advertise: others speak plain HTTP/1.1 with 127.0.0.1:8443, and [app] url is an https URL; leave [app] advertise out, and they go through this agent",
+            "agent.toml:3:1: [app] advertise: other nodes would use plain HTTP/1.1 with 127.0.0.1:8443, but [app] url is an https URL; unset [app] advertise to route them through this agent",
         ],
     );
 }
@@ -662,7 +662,7 @@ fn others_are_not_sent_to_an_app_that_speaks_http_2_alone() {
     file_is_refused(
         "[app]\nhttp2 = true\nadvertise = \"127.0.0.1:8080\"\n",
         &[
-            "agent.toml:3:1: [app] advertise: others speak plain HTTP/1.1 with 127.0.0.1:8080, and [app] http2 is set; leave [app] advertise out, and they go through this agent",
+            "agent.toml:3:1: [app] advertise: other nodes would use plain HTTP/1.1 with 127.0.0.1:8080, but [app] http2 is set; unset [app] advertise to route them through this agent",
         ],
     );
 }
@@ -672,7 +672,7 @@ fn a_certificate_without_its_key_and_authorities_is_refused() {
     file_is_refused(
         "[peer]\ntls_cert = \"n1.pem\"\ntls_ca = \"ca.pem\"\n",
         &[
-            "agent.toml:2:1: [peer] tls_cert: a certificate of your own needs [peer] tls_cert, tls_key and tls_ca together; [peer] tls_key is not set",
+            "agent.toml:2:1: [peer] tls_cert: a custom certificate needs [peer] tls_cert, tls_key and tls_ca together; [peer] tls_key is not set",
         ],
     );
 }

@@ -67,7 +67,7 @@ fn a_node_that_is_to_join_others_makes_no_secret_of_its_own() {
     assert_eq!(
         given.secret().unwrap_err().to_string(),
         format!(
-            "[peer] seeds names other agents, whose secret this node does not have: there is no {}/peer.secret. Run `basic-agent token` on one of them and `basic-agent join` with it here, or give every node the same by BASIC_AGENT_PEER_SECRET or [peer] secret_file",
+            "[peer] seeds names other agents, whose secret this node does not have: there is no {}/peer.secret. Run `basic-agent token` on one of them and `basic-agent join` with it here, or give every node the same secret with BASIC_AGENT_PEER_SECRET or [peer] secret_file",
             dir.display()
         )
     );
@@ -133,7 +133,7 @@ fn characters_are_counted_and_not_bytes() {
     assert_eq!(
         given.secret().unwrap_err().to_string(),
         format!(
-            "the peer secret in {path} has 31 characters; it needs 32 or more (`openssl rand -hex 32` makes one)"
+            "the peer secret in {path} has 31 characters; it needs 32 or more (`openssl rand -hex 32` generates one)"
         )
     );
 }
@@ -143,7 +143,7 @@ fn an_empty_variable_is_no_secret() {
     let given = Given::nothing().environment(&[("BASIC_AGENT_PEER_SECRET", "")]);
     assert_eq!(
         given.secret().unwrap_err().to_string(),
-        "the peer secret in BASIC_AGENT_PEER_SECRET has 0 characters; it needs 32 or more (`openssl rand -hex 32` makes one)"
+        "the peer secret in BASIC_AGENT_PEER_SECRET has 0 characters; it needs 32 or more (`openssl rand -hex 32` generates one)"
     );
 }
 
@@ -153,7 +153,7 @@ fn a_secret_that_is_not_text_is_refused() {
     assert_eq!(
         given.secret().unwrap_err().to_string(),
         format!(
-            "the peer secret in {path} is not UTF-8 (`openssl rand -hex 32` makes one that is)"
+            "the peer secret in {path} is not UTF-8 (`openssl rand -hex 32` generates a valid one)"
         )
     );
     let mut given = Given::nothing();
@@ -174,7 +174,7 @@ fn a_file_that_everyone_can_read_is_refused() {
     assert_eq!(
         given.secret().unwrap_err().to_string(),
         format!(
-            "the peer secret's file {path} can be read by every user of this host (mode 0644); run `chmod 600 {path}`, and make a new secret if others may have seen it. For a Kubernetes Secret volume, set `defaultMode: 0440` and the pod's `fsGroup` instead"
+            "the peer secret file {path} is world-readable (mode 0644); run `chmod 600 {path}`, and make a new secret if others may have seen it. For a Kubernetes Secret volume, set `defaultMode: 0440` and the pod's `fsGroup` instead"
         )
     );
 }
@@ -187,7 +187,7 @@ fn a_file_that_is_missing_is_refused_and_not_made() {
     assert_eq!(
         given.secret().unwrap_err().to_string(),
         format!(
-            "the peer secret's file {path} does not exist; where there is a cluster, `basic-agent token` on a node of it and `basic-agent join` here bring the secret that it uses now. For a first node make one: `(umask 077; openssl rand -hex 32 > {path})`"
+            "the peer secret file {path} does not exist; to get an existing cluster's secret, run `basic-agent token` on one of its nodes and `basic-agent join` here. For a first node, generate one: `(umask 077; openssl rand -hex 32 > {path})`"
         )
     );
     assert!(!PathBuf::from(path).exists());
@@ -198,7 +198,7 @@ fn a_file_that_is_too_large_or_no_file_is_refused() {
     let (given, path) = Given::nothing().secret_file("x".repeat(4097), 0o600);
     assert_eq!(
         given.secret().unwrap_err().to_string(),
-        format!("{path} holds more than 4096 bytes, so it is hardly a secret; name another file")
+        format!("{path} holds more than 4096 bytes, the limit for a secret; specify another file")
     );
     let given = Given::nothing();
     let dir = given.dir.path().display().to_string();

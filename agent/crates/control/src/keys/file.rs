@@ -45,7 +45,7 @@ pub enum KeyFileError {
     },
     /// Everyone on the host can read it.
     #[error(
-        "the keys in {} can be read by every user of this host (mode {mode:04o}); run `chmod 600 {0}`, and if others may have seen them, give every node a new secret (BASIC_AGENT_PEER_SECRET or [peer] secret_file, or `basic-agent join` with a token): `basic-agent keys rotate` is no help then, because whoever has a key can open the next", .path.display()
+        "the keys in {} are world-readable (mode {mode:04o}); run `chmod 600 {0}`, and if others may have seen them, give every node a new secret (BASIC_AGENT_PEER_SECRET or [peer] secret_file, or `basic-agent join` with a token): `basic-agent keys rotate` does not help, because anyone with a key can decrypt the next", .path.display()
     )]
     Exposed {
         /// The file.
@@ -55,7 +55,7 @@ pub enum KeyFileError {
     },
     /// It is not what was written.
     #[error(
-        "the keys in {} are damaged ({reason}); restore the file from a backup. Without one, move it away and run `basic-agent join` with a token from `basic-agent token` on another node", .path.display()
+        "the keys in {} are corrupt ({reason}); restore the file from a backup. Without one, move it away and run `basic-agent join` with a token from `basic-agent token` on another node", .path.display()
     )]
     Damaged {
         /// The file.
@@ -65,7 +65,7 @@ pub enum KeyFileError {
     },
     /// A later version wrote it.
     #[error(
-        "the keys in {} were written by a newer agent (format {format}, this one knows {FORMAT}); run that version", .path.display()
+        "the keys in {} were written by a newer agent (format {format}, this one supports {FORMAT}); run that version", .path.display()
     )]
     Newer {
         /// The file.
@@ -74,7 +74,7 @@ pub enum KeyFileError {
         format: u32,
     },
     /// It cannot be written durably.
-    #[error("the keys cannot be kept in {}; check free space and permissions", .path.display())]
+    #[error("the keys cannot be stored in {}; check free space and permissions", .path.display())]
     Unwritable {
         /// The file.
         path: PathBuf,
@@ -182,8 +182,8 @@ impl KeyFile {
         if bytes.len() as u64 > FILE_MAX {
             return Err(damaged("it is too large"));
         }
-        let FormatOnly { format } = serde_json::from_slice(bytes)
-            .map_err(|_| damaged("it is not the JSON it should be"))?;
+        let FormatOnly { format } =
+            serde_json::from_slice(bytes).map_err(|_| damaged("it is not the expected JSON"))?;
         if format > FORMAT {
             return Err(KeyFileError::Newer {
                 path: self.path.clone(),
@@ -191,7 +191,7 @@ impl KeyFile {
             });
         }
         if format < FORMAT {
-            return Err(damaged("no version has written this format"));
+            return Err(damaged("its format version is unknown"));
         }
         let envelope: Envelope =
             serde_json::from_slice(bytes).map_err(|_| damaged("a part of it is missing"))?;
@@ -201,7 +201,7 @@ impl KeyFile {
         }
         let stored: StoredRing =
             serde_json::from_str(text).map_err(|_| damaged("a part of it is missing"))?;
-        restore(stored).ok_or_else(|| damaged("its keys do not go together"))
+        restore(stored).ok_or_else(|| damaged("its keys are inconsistent"))
     }
 }
 
@@ -311,7 +311,7 @@ mod tests {
         fs::write(&file.path, &good[..good.len() / 2]).unwrap();
         let error = file.open(&secret("old")).unwrap_err().to_string();
         assert!(
-            error.contains("damaged") && error.contains("keys.json"),
+            error.contains("corrupt") && error.contains("keys.json"),
             "{error}"
         );
         assert!(error.contains("basic-agent join"), "{error}");

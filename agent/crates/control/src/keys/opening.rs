@@ -100,11 +100,11 @@ fn tell(ring: &KeyRing, configured: &PeerSecret, adoption: Adoption) {
         Adoption::InUse => {}
         Adoption::Installed => info!(
             configured = %id, %in_use,
-            "the configured peer secret was rotated; the newer key in keys.json is in use and goes before it"
+            "the configured peer secret was rotated; the newer key in keys.json takes precedence"
         ),
         Adoption::Retired(_) => warn!(
             configured = %id, %in_use,
-            "the configured peer secret was retired and is not used; take it out of the configuration"
+            "the configured peer secret was retired and is not used; remove it from the configuration"
         ),
         Adoption::New => warn!(
             configured = %id,
@@ -112,7 +112,7 @@ fn tell(ring: &KeyRing, configured: &PeerSecret, adoption: Adoption) {
         ),
         Adoption::NoRoom => warn!(
             configured = %id, %in_use,
-            "the configured peer secret is not used: there is no room for another key; retire one by `basic-agent keys retire`"
+            "the configured peer secret is not used: key limit reached; retire a key with `basic-agent keys retire`"
         ),
     }
 }

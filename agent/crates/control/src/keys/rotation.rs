@@ -81,7 +81,7 @@ pub enum RotateError {
         way: Way,
     },
     /// As many keys as there may be are installed.
-    #[error("{count} keys are installed, which is the most there may be; retire one first")]
+    #[error("limit of {count} installed keys reached; retire one first")]
     Full {
         /// How many.
         count: usize,
@@ -90,7 +90,7 @@ pub enum RotateError {
     #[error(transparent)]
     Secret(#[from] SecretError),
     /// It could not be sealed.
-    #[error("no random numbers for the new key")]
+    #[error("cannot generate random bytes for the new key")]
     Random(#[source] getrandom::Error),
     /// It could not be recorded.
     #[error(transparent)]
@@ -101,7 +101,7 @@ pub enum RotateError {
 #[derive(Debug, thiserror::Error)]
 pub enum RetireError {
     /// This node does not have it.
-    #[error("no key {id} is installed here; there are {}", names(.installed))]
+    #[error("no key {id} is installed here; installed keys: {}", names(.installed))]
     Unknown {
         /// The key asked for.
         id: KeyId,
@@ -125,7 +125,7 @@ pub enum RetireError {
         way: Way,
     },
     /// Members that are away could not come back.
-    #[error("{} may have no newer key and could not come back by themselves", names(.members))]
+    #[error("{} may have no newer key and could not rejoin automatically", names(.members))]
     Away {
         /// Those members.
         members: Vec<NodeId>,
@@ -285,10 +285,10 @@ impl Keys {
         loop {
             if let Err(error) = self.apply(&mut told).await {
                 let cause = std::error::Error::source(&error).map(ToString::to_string);
-                error!(%error, cause, "the keys cannot be brought up to date; the ones before stay in use");
+                error!(%error, cause, "cannot update the keys; the previous ones stay in use");
             }
             if let Err(error) = self.sweep().await {
-                warn!(%error, "what was sealed under a retired key is still in the records; it will be tried again");
+                warn!(%error, "cannot remove secrets encrypted under a retired key from the records; will retry");
             }
             sleep(LOOK_PAUSE).await;
             tokio::select! {
@@ -307,12 +307,12 @@ impl Keys {
             self.lacking(|keys| keys.contains(&id)).is_empty()
         });
         for key in told.lacks_room(&changes) {
-            warn!(%key, "there is no room for a new key, and its rotation waits for this node; retire an old one by `basic-agent keys retire`");
+            warn!(%key, "key limit reached, so this node blocks the rotation; retire an old key with `basic-agent keys retire`");
         }
         for key in told.not_understood(&recorded) {
             warn!(
                 key,
-                "a record of a key is not understood; did a newer agent write it?"
+                "cannot parse a key record; did a newer agent write it?"
             );
         }
         if next == before {
@@ -402,13 +402,13 @@ impl fmt::Debug for Keys {
 /// Why the ring was not brought up to date; it is as it was, and is looked at again soon.
 #[derive(Debug, thiserror::Error)]
 enum ApplyError {
-    #[error("the records of keys cannot be read")]
+    #[error("cannot read the key records")]
     Records(#[from] RecordError),
     #[error(transparent)]
     File(#[from] KeyFileError),
     #[error("writing the keys was interrupted")]
     Interrupted(#[source] tokio::task::JoinError),
-    #[error("the certificates cannot be made")]
+    #[error("cannot generate the certificates")]
     Credentials(#[from] basic_agent_peer::CredentialsError),
     #[error(transparent)]
     Keyring(#[from] basic_membership::KeyringError),
@@ -469,9 +469,9 @@ fn log(change: &Change) {
         }
         // Said by `Told`, because it changes nothing and is found at every look.
         Change::NoRoom(_) => {}
-        Change::Used { id, instead_of } => info!(key = %id, %instead_of, "another key is in use"),
+        Change::Used { id, instead_of } => info!(key = %id, %instead_of, "the active key changed"),
         Change::Retired(id) => {
-            info!(key = %id, "a key was retired; who has no other is refused from now on");
+            info!(key = %id, "a key was retired; nodes with no other key are now refused");
         }
         Change::LastRetired(id) => warn!(
             key = %id,

@@ -53,16 +53,14 @@ pub enum TokenError {
     NotAToken,
     /// A later version made it.
     #[error(
-        "this token was made by a newer agent ({found}, this one knows ba1); install that version here too"
+        "this token was made by a newer agent ({found}, this one supports ba1); install that version here too"
     )]
     Newer {
         /// What it begins with.
         found: String,
     },
     /// Its end is missing.
-    #[error(
-        "the token is cut off: {found} of {expected} characters are there; copy all of the line"
-    )]
+    #[error("the token is truncated: {found} of {expected} characters; copy the whole line")]
     Cut {
         /// How many characters there are.
         found: usize,
@@ -80,7 +78,7 @@ pub enum TokenError {
     Mistyped,
     /// A character that no token has.
     #[error(
-        "the token contains {found:?}, which no token does; copy it again, without quotes or line breaks"
+        "the token contains the invalid character {found:?}; copy it again, without quotes or line breaks"
     )]
     Character {
         /// The character.
@@ -88,7 +86,7 @@ pub enum TokenError {
     },
     /// What is in it makes no sense, though no character is wrong.
     #[error(
-        "the token holds {what} that this agent cannot use; make another by `basic-agent token`"
+        "the token holds {what} that this agent cannot use; create another with `basic-agent token`"
     )]
     Content {
         /// What is wrong.
@@ -356,21 +354,21 @@ mod tests {
                 good.replacen("ba1.", "ba2.", 1),
                 "newer agent (ba2",
             ),
-            ("half of it", good[..good.len() / 2].to_owned(), "cut off"),
+            ("half of it", good[..good.len() / 2].to_owned(), "truncated"),
             (
                 "without the last character",
                 good[..good.len() - 1].to_owned(),
-                "cut off",
+                "truncated",
             ),
-            ("the prefix alone", "ba1.".to_owned(), "cut off"),
-            ("a part of the prefix", "ba".to_owned(), "cut off"),
-            ("twice", format!("{good}{good}"), "no token does"),
+            ("the prefix alone", "ba1.".to_owned(), "truncated"),
+            ("a part of the prefix", "ba".to_owned(), "truncated"),
+            ("twice", format!("{good}{good}"), "invalid character"),
             (
                 "something appended",
                 format!("{good}AAAA"),
                 "4 characters too many",
             ),
-            ("in quotes", format!("{good}\""), "no token does"),
+            ("in quotes", format!("{good}\""), "invalid character"),
             (
                 "endless",
                 format!("ba1.{}", "A".repeat(1 << 20)),

@@ -56,7 +56,7 @@ pub async fn keep_applying(cluster: Cluster, records: Records) {
         match apply(&cluster, &records) {
             Ok(misread) => mention(misread, &mut mentioned),
             // What was in force stays so; the next change is tried again.
-            Err(error) => error!(%error, "decisions of operators cannot be read"),
+            Err(error) => error!(%error, "cannot read operator decisions"),
         }
         changes.changed().await;
     }
@@ -74,11 +74,11 @@ pub async fn keep_giving_up(cluster: Cluster, records: Records, replica: Handle)
         match removed_nodes(&cluster, &records, &replica) {
             Ok(removed) => {
                 for node in unfenced(&replica, &removed) {
-                    info!(%node, "the data of a removed node is no longer waited for");
+                    info!(%node, "fencing the replica of a removed node");
                     replica.give_up(node).await;
                 }
             }
-            Err(error) => error!(%error, "decisions of operators cannot be read"),
+            Err(error) => error!(%error, "cannot read operator decisions"),
         }
         tokio::select! {
             () = decisions.changed() => {}
@@ -174,8 +174,7 @@ fn mention(misread: Vec<Misread>, mentioned: &mut HashSet<(String, String)>) {
         if mentioned.insert((key.clone(), reason.clone())) {
             warn!(
                 key,
-                reason,
-                "a decision is not understood and has no effect; did a newer agent write it?"
+                reason, "ignoring a decision that cannot be parsed; did a newer agent write it?"
             );
         }
     }

@@ -36,7 +36,7 @@ pub struct Actor {
 
 /// Words for the record that are too long for it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("\"{field}\" has {count} characters; at most {most} are kept, so say it shorter")]
+#[error("\"{field}\" has {count} characters; at most {most} are allowed")]
 pub struct ActorError {
     /// Which words.
     pub field: &'static str,
@@ -152,7 +152,7 @@ impl AuditLog {
             by,
             from,
             why,
-            "an operator decided"
+            "operator decision recorded"
         );
         if let Err(error) = self.prune(ENTRIES_MAX).await {
             // The entry is safe; the next one tries again.

@@ -45,8 +45,8 @@ impl fmt::Display for TwoNodes {
         let Self { id, own, rival, .. } = self;
         write!(
             f,
-            "two nodes have the id {id}, one at {own} (this one) and one at {rival}, so neither takes writes; stop the \
-             one that shall not go on, then run `basic-agent revive {id}` on the other"
+            "two nodes have the id {id}, one at {own} (this one) and one at {rival}, so neither accepts \
+             writes; stop the duplicate, then run `basic-agent revive {id}` on the other"
         )
     }
 }
@@ -102,7 +102,7 @@ impl ConflictLatch {
         }
         *closed = None;
         self.replica.allow_writes(HOLDER);
-        info!(node = %conflict.id, rival = %conflict.rival, "an operator decided that this node goes on; it takes writes again");
+        info!(node = %conflict.id, rival = %conflict.rival, "an operator chose this node to keep its id; it accepts writes again");
         Ok(Some(conflict))
     }
 
@@ -120,7 +120,7 @@ impl ConflictLatch {
             None => *closed = Some(conflict.clone()),
         }
         self.replica.refuse_writes(HOLDER, &conflict.to_string());
-        error!(node = %conflict.id, %own, %rival, "two nodes have one id; this one takes no writes until an operator decides");
+        error!(node = %conflict.id, %own, %rival, "duplicate node id; this node refuses writes until an operator resolves the conflict");
     }
 
     /// Closes the latch as it was before [`ConflictLatch::open`], because the decision to open it was not recorded.
@@ -129,7 +129,7 @@ impl ConflictLatch {
         // Another rival that has been heard meanwhile is the better known one.
         let conflict = closed.get_or_insert(conflict);
         self.replica.refuse_writes(HOLDER, &conflict.to_string());
-        error!(node = %conflict.id, rival = %conflict.rival, "the decision that this node goes on could not be recorded; it takes no writes");
+        error!(node = %conflict.id, rival = %conflict.rival, "cannot record the decision that this node keeps its id; it still refuses writes");
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<TwoNodes>> {

@@ -63,7 +63,7 @@ pub struct Outcome {
 #[derive(Debug, thiserror::Error)]
 pub enum OperationError {
     /// There is no such node.
-    #[error("no node is called \"{node}\"{}; known are {}", did_you_mean(.nearest.as_deref()), .known.join(", "))]
+    #[error("unknown node \"{node}\"{}; known nodes: {}", did_you_mean(.nearest.as_deref()), .known.join(", "))]
     Unknown {
         /// What was asked for.
         node: String,
@@ -73,37 +73,35 @@ pub enum OperationError {
         known: Vec<String>,
     },
     /// It was removed.
-    #[error(
-        "{node} was removed; it comes back by `basic-agent join TOKEN` on its own machine, and then it can be decided about"
-    )]
+    #[error("{node} was removed; run `basic-agent join TOKEN` on its machine first")]
     Removed {
         /// Which.
         node: NodeId,
     },
     /// No other node takes requests.
     #[error(
-        "{node} is the only node that takes requests now: without it, clients get errors; bring another one up first, or insist (--force, or ?force=true of a request)"
+        "{node} is the only node that accepts requests: without it, clients get errors; bring another one up first, or override this check (--force, or ?force=true in the API)"
     )]
     LastOne {
         /// Which.
         node: NodeId,
     },
     /// It has left in good order.
-    #[error("{node} has left, so it cannot be called failed; remove it if it shall not come back")]
+    #[error("{node} has left, so it cannot be marked as failed; remove it if it should not return")]
     HasLeft {
         /// Which.
         node: NodeId,
     },
     /// Nobody has said that it failed.
     #[error(
-        "no operator called {node} failed: its heartbeats have stopped, and it returns by itself when its agent runs again and can be reached"
+        "no operator marked {node} as failed: its heartbeats have stopped, and it returns automatically once its agent is running and reachable"
     )]
     NotByOperator {
         /// Which.
         node: NodeId,
     },
     /// Another process with this node's id is still there.
-    #[error("{0}; the other is still heard")]
+    #[error("{0}; the other is still sending heartbeats")]
     RivalHeard(TwoNodes),
     /// Too many words.
     #[error(transparent)]
@@ -318,10 +316,10 @@ impl Operations {
         match timeout(RECORD_MAX, self.audit.write(Batch::default(), &entry)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
-                warn!(%error, "that this node was asked to leave is not in the audit record");
+                warn!(%error, "cannot write the leave request to the audit log");
             }
             Err(_) => warn!(
-                "that this node was asked to leave may not be in the audit record: the disk does not answer"
+                "the leave request may be missing from the audit log: the disk is not responding"
             ),
         }
     }

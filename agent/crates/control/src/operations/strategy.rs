@@ -95,15 +95,13 @@ pub enum StrategyError {
     #[error("{} is not a path such as \"/search\"", Printable::quoted(.0))]
     Path(String),
     /// It would have no effect.
-    #[error("{0} does not hash requests: leave out what to hash by, or choose ip-hash")]
+    #[error("{0} does not hash requests: omit the hash key, or choose ip-hash")]
     HashUnused(Strategy),
     /// There is one preference.
-    #[error(
-        "who is preferred is the same for the requests to all paths: leave out the preference, or the path"
-    )]
+    #[error("the preference applies to all paths: omit the preference or the path")]
     PreferenceOfPath,
     /// As many paths as can be have one.
-    #[error("{PATHS_MAX} paths have a decision, and no more can: take one back before")]
+    #[error("limit of {PATHS_MAX} path overrides reached; remove one first")]
     TooManyPaths,
     /// The decision could not be stored, or what was decided before not be read.
     #[error(transparent)]
@@ -245,7 +243,7 @@ impl Strategies {
             let deciding = self.deciding.lock().await;
             if let Err(error) = self.apply() {
                 // What was in force stays so; the next change is tried again.
-                error!(%error, "the strategy that operators decided on cannot be read");
+                error!(%error, "cannot read the strategy override");
             }
             drop(deciding);
             changes.changed().await;
@@ -257,13 +255,13 @@ impl Strategies {
         let all = all.map(|order| order.choice);
         let strategy = all.as_ref().map_or(self.strategy, |all| all.strategy);
         if strategy != self.balancer.strategy() {
-            info!(%strategy, "the proxy spreads requests in another way");
+            info!(%strategy, "proxy strategy changed");
             self.balancer.set_strategy(strategy);
         }
         let prefer = all.as_ref().and_then(|all| all.prefer);
         let prefer = prefer.unwrap_or(self.prefer);
         if prefer != self.balancer.preference() {
-            info!(%prefer, "the proxy prefers other servers");
+            info!(%prefer, "proxy preference changed");
             self.balancer.set_preference(prefer);
         }
         // Two operators may have decided on the last one at the same time. All agents pass over the same.
@@ -277,13 +275,10 @@ impl Strategies {
         let rules: Vec<_> = rules.collect();
         if self.routes.decide(all.and_then(|all| all.hash), &rules) {
             let (hash, paths) = (self.routes.hash(), rules.len());
-            info!(%hash, paths, "the proxy hashes requests, or spreads those to some paths, in another way");
+            info!(%hash, paths, "proxy hash key or path overrides changed");
         }
         if over > 0 {
-            warn!(
-                over,
-                "more paths have a decision than can; the last have no effect"
-            );
+            warn!(over, "too many path overrides; the last ones are ignored");
         }
         Ok(())
     }

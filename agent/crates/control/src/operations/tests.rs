@@ -150,7 +150,7 @@ async fn an_unknown_node_is_answered_with_the_nearest_name() {
     let error = node.decide("shpo", Action::Drain).await.unwrap_err();
     assert_eq!(
         error.to_string(),
-        "no node is called \"shpo\"; did you mean \"shop\"?; known are n1, shop"
+        "unknown node \"shpo\"; did you mean \"shop\"?; known nodes: n1, shop"
     );
     for name in ["", "a/b", "n1/drain", &"x".repeat(10_000)] {
         let error = node.decide(name, Action::Drain).await.unwrap_err();
@@ -536,7 +536,7 @@ async fn a_strategy_that_makes_no_sense_is_refused_and_so_is_one_for_a_path_too_
         ..latency()
     };
     let said = refused(Some("/search"), preferring).await;
-    assert!(said.contains("leave out the preference"), "{said}");
+    assert!(said.contains("omit the preference"), "{said}");
     assert_eq!(node.audited(), [""; 0]);
 
     let document = json!({ "strategy": "latency" });
@@ -547,7 +547,7 @@ async fn a_strategy_that_makes_no_sense_is_refused_and_so_is_one_for_a_path_too_
     }
     node.records.write(batch).await.unwrap();
     let said = refused(Some("/search"), latency()).await;
-    assert!(said.contains("take one back"), "{said}");
+    assert!(said.contains("remove one first"), "{said}");
     // One that has a decision can get another.
     let other = choice(Strategy::TwoChoices);
     let decided = strategies.decide(Some("/0"), Some(other), &actor()).await;

@@ -85,7 +85,7 @@ pub enum RecordError {
         source: serde_json::Error,
     },
     /// The document is not what it should be; another version of the agent may have written it.
-    #[error("the record {collection}/{key} is not understood; did a newer agent write it?")]
+    #[error("the record {collection}/{key} cannot be parsed; did a newer agent write it?")]
     Unintelligible {
         /// The name of the collection.
         collection: &'static str,
@@ -340,7 +340,7 @@ impl Records {
             mentioned.clear();
         }
         if mentioned.insert((format!("{key:?}"), version)) {
-            warn!(record = ?key, %error, "a record is not understood and has no effect; did a newer agent write it?");
+            warn!(record = ?key, %error, "ignoring a record that cannot be parsed; did a newer agent write it?");
         }
     }
 }

@@ -21,22 +21,20 @@ pub const CLOUD_METADATA: [IpAddr; 2] = [
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AddressFault {
     /// It stands for every interface, or for none.
-    #[error("{0} is no address of one server; give the address that agents connect to")]
+    #[error("{0} does not identify a server; give the address that agents connect to")]
     Unspecified(IpAddr),
     /// It is that of a group, or of everybody.
-    #[error("{0} is an address of many; give that of one server")]
+    #[error("{0} is a multicast or broadcast address; give the address of one server")]
     Many(IpAddr),
     /// It is of the local link.
-    #[error(
-        "{0} is a link-local address, which is another one on every link; give one that is routed"
-    )]
+    #[error("{0} is a link-local address, valid on one link only; give a routable address")]
     LinkLocal(IpAddr),
     /// It is one of [`CLOUD_METADATA`].
-    #[error("{0} is where a cloud hands out a machine's credentials; give the address of a server")]
+    #[error("{0} is a cloud metadata address; give the address of a server")]
     CloudMetadata(IpAddr),
     /// It is loopback, and not all agents are on that host.
     #[error(
-        "{ip} is another machine for the agent of {node}, which is at {host}; give an address that every agent reaches"
+        "{ip} refers to a different machine for the agent of {node}, which is at {host}; give an address that every agent reaches"
     )]
     Loopback {
         /// The address.
@@ -57,7 +55,7 @@ pub enum AddressFault {
         node: NodeId,
     },
     /// The app of an agent listens there.
-    #[error("{address} is the app of {node}, which has an agent and is balanced to already")]
+    #[error("{address} is the app of {node}, which has an agent and is already load-balanced")]
     App {
         /// The address.
         address: SocketAddr,
@@ -198,20 +196,20 @@ mod tests {
             member("n2", "10.0.0.2", false),
         ];
         for (target, expected) in [
-            ("0.0.0.0:80", "no address of one server"),
-            ("[::]:80", "no address of one server"),
-            ("[::ffff:0.0.0.0]:80", "no address of one server"),
-            ("224.0.0.1:80", "address of many"),
-            ("[ff02::1]:80", "address of many"),
-            ("255.255.255.255:80", "address of many"),
+            ("0.0.0.0:80", "does not identify a server"),
+            ("[::]:80", "does not identify a server"),
+            ("[::ffff:0.0.0.0]:80", "does not identify a server"),
+            ("224.0.0.1:80", "multicast or broadcast"),
+            ("[ff02::1]:80", "multicast or broadcast"),
+            ("255.255.255.255:80", "multicast or broadcast"),
             ("169.254.169.254:80", "link-local"),
             ("[::ffff:169.254.169.254]:80", "link-local"),
             ("[fe80::1]:80", "link-local"),
-            ("[fd00:ec2::254]:80", "credentials"),
-            ("100.100.100.200:80", "credentials"),
-            ("[::ffff:100.100.100.200]:80", "credentials"),
-            ("127.0.0.1:8080", "another machine for the agent of n1"),
-            ("[::1]:8080", "another machine for the agent of n1"),
+            ("[fd00:ec2::254]:80", "cloud metadata"),
+            ("100.100.100.200:80", "cloud metadata"),
+            ("[::ffff:100.100.100.200]:80", "cloud metadata"),
+            ("127.0.0.1:8080", "a different machine for the agent of n1"),
+            ("[::1]:8080", "a different machine for the agent of n1"),
             ("10.0.0.2:9400", "the peer port of the agent of n2"),
             ("[::ffff:10.0.0.2]:9401", "the API of the agent of n2"),
             ("10.0.0.2:8080", "the app of n2"),

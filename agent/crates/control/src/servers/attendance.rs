@@ -79,7 +79,7 @@ pub(super) async fn give_signs(
             let written = records.put(System::Probers, own.as_str(), &sign);
             if let Err(error) = written.await {
                 // Why it takes no writes is said where that was decided.
-                debug!(%error, "other agents have to probe the servers without an agent");
+                debug!(%error, "cannot write a liveness record; other agents must probe the registered servers");
             }
         }
         sleep(SIGN_INTERVAL).await;

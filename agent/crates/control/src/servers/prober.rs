@@ -132,7 +132,7 @@ impl Prober {
                 let agents = owner::agents(members);
                 self.attendance.observe(agents, &signs, Instant::now());
             }
-            Err(error) => warn!(%error, "it cannot be read which agents can write"),
+            Err(error) => warn!(%error, "cannot determine which agents can write"),
         }
     }
 
@@ -187,7 +187,7 @@ impl Prober {
     /// Deletes verdicts on what is registered no longer, where this agent would be the owner.
     async fn forget_unregistered(&self, members: &Members) {
         if let Err(error) = self.try_forget_unregistered(members).await {
-            warn!(%error, "verdicts on servers that were unregistered cannot be deleted");
+            warn!(%error, "cannot delete the health records of unregistered servers");
         }
     }
 
@@ -292,7 +292,7 @@ impl Publisher {
             && !self.was_refused
         {
             let node = &self.duty.server;
-            warn!(%node, %error, "what was found of a server cannot be written; the other agents go by its last verdict");
+            warn!(%node, %error, "cannot store a server's probe result; other agents use its previous health record");
         }
         self.was_refused = result.is_err();
     }
@@ -317,7 +317,7 @@ impl Publisher {
         let Verdict {
             healthy, reason, ..
         } = verdict;
-        info!(node = %server, address, healthy, reason, "new verdict on a server without an agent");
+        info!(node = %server, address, healthy, reason, "health of a registered server changed");
         Ok(())
     }
 

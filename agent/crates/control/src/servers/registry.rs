@@ -63,15 +63,13 @@ pub enum RegisterError {
         wanted: HostPort,
     },
     /// What is registered under that id is not understood, so it is not known what would be overwritten.
-    #[error(
-        "what is registered as {id} is not understood by this agent; a newer one may have written it"
-    )]
+    #[error("this agent cannot parse the registration of {id}; a newer one may have written it")]
     Unintelligible {
         /// The id.
         id: NodeId,
     },
     /// Another server is there.
-    #[error("{address} is registered as {id}, and a server needs only one name")]
+    #[error("{address} is already registered as {id}")]
     Taken {
         /// The address.
         address: HostPort,
@@ -79,7 +77,7 @@ pub enum RegisterError {
         id: NodeId,
     },
     /// There are too many.
-    #[error("{SERVERS_MAX} servers are registered, and no more can be")]
+    #[error("limit of {SERVERS_MAX} registered servers reached")]
     Full,
     /// The host has no address.
     #[error("the host of {0} does not resolve on this agent")]
@@ -88,9 +86,7 @@ pub enum RegisterError {
     #[error(transparent)]
     Address(#[from] AddressFault),
     /// An agent's proxy answers at the address.
-    #[error(
-        "the proxy of an agent answers at {0}, and requests would go round in a circle; give the address of a server"
-    )]
+    #[error("{0} is an agent's proxy, so requests would loop; give the address of a server")]
     Proxy(SocketAddr),
     /// The records could not be read or written.
     #[error(transparent)]
@@ -313,7 +309,7 @@ async fn follow(registry: Registry) {
     loop {
         if let Err(error) = registry.refresh() {
             // What is known stays so; the next change is tried again.
-            error!(%error, "the servers without an agent cannot be read");
+            error!(%error, "cannot read the registered servers");
         }
         tokio::select! {
             () = members.changed() => {}
@@ -334,7 +330,7 @@ fn registrations(documents: &[(String, Value)]) -> Vec<(NodeId, Registration, Jo
         match read {
             Ok((registration, registered)) => Some((id, registration, registered)),
             Err(error) => {
-                debug!(node = %id, error, "a registered server is not understood and gets no requests");
+                debug!(node = %id, error, "cannot parse a server's registration; it gets no requests");
                 None
             }
         }

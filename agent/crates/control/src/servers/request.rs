@@ -77,7 +77,7 @@ pub enum RegistrationError {
         example: &'static str,
     },
     /// Two fields say the same thing in different ways.
-    #[error("\"{one}\" and \"{other}\" do not say the same; leave one of them out")]
+    #[error("\"{one}\" and \"{other}\" conflict; omit one of them")]
     Contradiction {
         /// The one field.
         one: &'static str,
@@ -114,7 +114,7 @@ pub enum RegistrationError {
         min: u16,
     },
     /// A label is no text.
-    #[error("\"{field}\": the value of {} is not a text; a label is a name and a text", Printable::quoted(.name))]
+    #[error("\"{field}\": the value of {} is not a string; label values must be strings", Printable::quoted(.name))]
     LabelKind {
         /// The field.
         field: &'static str,
@@ -171,7 +171,7 @@ impl Request {
         let known = either(("address", &known), ("host", &parts))?.cloned();
         known.ok_or(RegistrationError::Missing {
             field: "address",
-            example: "say where the server is, such as \"10.0.0.9:8080\"",
+            example: "give the server's address, such as \"10.0.0.9:8080\"",
         })
     }
 
@@ -283,11 +283,7 @@ mod tests {
         for (field, value, expected) in [
             ("id", json!("a b"), "\"id\": the name contains ' '"),
             ("id", json!(""), "\"id\": the name is empty"),
-            (
-                "node_id",
-                json!("s2"),
-                "\"id\" and \"node_id\" do not say the same",
-            ),
+            ("node_id", json!("s2"), "\"id\" and \"node_id\" conflict"),
             (
                 "address",
                 json!("10.0.0.9"),
@@ -311,7 +307,7 @@ mod tests {
             (
                 "url",
                 json!("http://a:1"),
-                "\"address\" and \"url\" do not say the same",
+                "\"address\" and \"url\" conflict",
             ),
             ("host", json!("a"), "the field \"port\" is missing"),
             ("port", json!(80), "the field \"host\" is missing"),
@@ -331,12 +327,12 @@ mod tests {
             (
                 "labels",
                 json!({"a": []}),
-                "\"labels\": the value of \"a\" is not a text",
+                "\"labels\": the value of \"a\" is not a string",
             ),
             (
                 "metadata",
                 json!({"a": {}}),
-                "\"metadata\": the value of \"a\" is not a text",
+                "\"metadata\": the value of \"a\" is not a string",
             ),
             ("status", json!("maintenance"), "`basic-agent drain`"),
             ("wieght", json!(1), "unknown field `wieght`"),

@@ -48,7 +48,7 @@ pub(super) async fn carry_out(shared: Arc<Shared>, id: Id, job: Job) {
         Outcome::Missing if was_not_stored(&shared, &id) => {
             info!(
                 task = &*id,
-                "a task that may have been stored was not, and is dropped"
+                "dropping a task whose write turned out not to be stored"
             );
             shared.board().drop_task(&id);
         }
@@ -114,7 +114,7 @@ async fn write(shared: &Shared, id: &Id, job: &Job) -> Result<(Dot, Option<Strin
     let revisions = revisions.map_err(|error| failed(&error))?;
     let revision = revisions
         .first()
-        .ok_or_else(|| Outcome::HeldUp("the store says no version".to_owned()))?;
+        .ok_or_else(|| Outcome::HeldUp("the store returned no version".to_owned()))?;
     Ok((revision.version.dot, Some(revision.to_string())))
 }
 
@@ -224,7 +224,7 @@ async fn keep(shared: &Shared, batch: Result<Batch, RecordError>) {
         Err(error) => Err(error),
     };
     if let Err(error) = kept {
-        warn!(%error, "what has become of a task could not be recorded");
+        warn!(%error, "cannot record the result of a task");
     }
 }
 

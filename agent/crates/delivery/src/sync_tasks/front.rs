@@ -72,7 +72,7 @@ impl SyncTasks {
         let own = cluster.identity().id.clone();
         let found = runner::find(&mut board, &records, &own)?;
         if found > 0 {
-            info!(tasks = found, "tasks of an earlier life go on");
+            info!(tasks = found, "resuming tasks from a previous run");
         }
         let tasks = Self(Arc::new(Shared {
             records,

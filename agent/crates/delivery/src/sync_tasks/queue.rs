@@ -21,7 +21,7 @@ pub const AGED_EVERY: u64 = 8;
 
 /// There is no room for a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{waiting} tasks wait already, {before} of them with this priority or a higher one")]
+#[error("{waiting} tasks are already queued, {before} of them with this priority or a higher one")]
 pub struct Full {
     /// How many wait.
     pub waiting: usize,

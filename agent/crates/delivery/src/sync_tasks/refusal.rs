@@ -8,7 +8,7 @@ use basic_agent_control::records::RecordError;
 #[derive(Debug, thiserror::Error)]
 pub enum SubmitError {
     /// There is no such node.
-    #[error("no node is called \"{node}\"{}; known are {}", did_you_mean(.nearest.as_deref()), .known.join(", "))]
+    #[error("unknown node \"{node}\"{}; known nodes: {}", did_you_mean(.nearest.as_deref()), .known.join(", "))]
     Unknown {
         /// What was asked for.
         node: String,
@@ -18,16 +18,14 @@ pub enum SubmitError {
         known: Vec<String>,
     },
     /// Another task has its id.
-    #[error(
-        "the task \"{0}\" exists and says something else; give a new task an id of its own, or none"
-    )]
+    #[error("the task \"{0}\" already exists with different content; use a new id, or omit it")]
     OtherContents(String),
     /// The queue is full.
-    #[error("the queue of this node is full: {0}; nothing was taken")]
+    #[error("the queue of this node is full: {0}; the task was not accepted")]
     Full(#[from] Full),
     /// The collection holds no documents that can be put.
     #[error(
-        "the collection \"{collection}\" merges as a {merge}, and takes no objects; give the data another data_type"
+        "the collection \"{collection}\" merges as a {merge} and does not accept objects; use another data_type"
     )]
     Merge {
         /// Which.
@@ -51,7 +49,7 @@ pub enum SubmitError {
     #[error(transparent)]
     Task(#[from] TaskError),
     /// The system gave no random numbers for an id.
-    #[error("the system gives no random numbers")]
+    #[error("cannot generate random bytes")]
     Random,
     /// It could not be stored, or it is not known whether it was.
     #[error(transparent)]

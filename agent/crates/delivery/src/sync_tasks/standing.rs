@@ -62,9 +62,9 @@ impl Known {
     /// Where it stands while it has not confirmed.
     pub fn unconfirmed(&self) -> Standing {
         match self {
-            Self::No => Standing::Gone("it is no member of the cluster any longer".to_owned()),
+            Self::No => Standing::Gone("it is no longer a member of the cluster".to_owned()),
             Self::Away => {
-                Standing::Down("it has not been heard since this agent started".to_owned())
+                Standing::Down("it has not been seen since this agent started".to_owned())
             }
             Self::Member(member) => by_state(member.state, member.is_present()),
         }

@@ -104,7 +104,7 @@ async fn take_over(shared: &Shared, nodes: &BTreeSet<NodeId>) -> Result<(), Reco
         }
     }
     if taken > 0 {
-        info!(tasks = taken, from = ?nodes, "tasks are taken over from the store");
+        info!(tasks = taken, from = ?nodes, "recovering tasks from the store");
     }
     Ok(())
 }

@@ -75,15 +75,15 @@ pub enum TaskError {
     #[error("task_id must have 1 to {ID_BYTES_MAX} bytes without control characters")]
     Id,
     /// The source is too long.
-    #[error("source_node has {0} bytes; at most {SOURCE_BYTES_MAX} are kept")]
+    #[error("source_node has {0} bytes; at most {SOURCE_BYTES_MAX} are allowed")]
     Source(usize),
     /// There are too many targets.
     #[error(
-        "the task names {0} targets; at most {TARGETS_MAX} are taken, and an empty list stands for all nodes"
+        "the task names {0} targets; at most {TARGETS_MAX} are allowed, and an empty list means all nodes"
     )]
     Targets(usize),
     /// The time is not one.
-    #[error("timestamp must be a time by RFC 3339, such as 2025-09-19T08:15:47Z")]
+    #[error("timestamp must be in RFC 3339 format, such as 2025-09-19T08:15:47Z")]
     Timestamp,
     /// The data cannot be read.
     #[error("\"data\" cannot be read: {0}")]
@@ -92,14 +92,10 @@ pub enum TaskError {
     #[error("\"data\" must be an object")]
     NotAnObject,
     /// The data has no key.
-    #[error(
-        "\"data\" has no key: give it \"id\", \"{0}_id\" or \"uuid\", a string or a whole number"
-    )]
+    #[error("\"data\" has no key: give it \"id\", \"{0}_id\" or \"uuid\", a string or an integer")]
     NoKey(String),
     /// What should be the key cannot be one.
-    #[error(
-        "\"{0}\" of \"data\" is the key of the document, and must be a string or a whole number"
-    )]
+    #[error("\"{0}\" of \"data\" is the key of the document, and must be a string or an integer")]
     OddKey(String),
     /// The collection or the key has a name that cannot be.
     #[error(transparent)]

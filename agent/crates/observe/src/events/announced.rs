@@ -117,7 +117,7 @@ impl Known {
         } else {
             format!("{node} uses key {in_use} now")
         };
-        let cause = Cause::new(CauseCode::Announced, "it announced other keys");
+        let cause = Cause::new(CauseCode::Announced, "it announced different keys");
         let mut fact = Fact::new(now, Kind::KeysChanged, node.clone(), cause, message);
         fact.incarnation = Some(member.incarnation);
         fact.evidence.keys = self.keys.clone();
@@ -137,7 +137,7 @@ impl Known {
             CauseCode::Announced,
             format!("its settings changed: {changes}"),
         );
-        let message = format!("{node} announces other settings: {changes}");
+        let message = format!("{node} changed its settings: {changes}");
         let mut fact = Fact::new(now, Kind::Updated, node.clone(), cause, message);
         fact.incarnation = Some(member.incarnation);
         Some(fact)

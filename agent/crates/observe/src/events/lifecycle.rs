@@ -38,7 +38,7 @@ pub(super) fn started(identity: &Identity, last: Option<&Record>, now: SystemTim
     let version = env!("CARGO_PKG_VERSION");
     let message = match crashed {
         Some(true) => {
-            format!("the agent of {id} started; its last run ended without being stopped in order")
+            format!("the agent of {id} started after an unclean shutdown")
         }
         _ => format!("the agent of {id} started"),
     };
@@ -59,7 +59,7 @@ pub(super) fn stopping(identity: &Identity, reason: &StopReason, now: SystemTime
         StopReason::Defect(what) => Cause::new(CauseCode::Defect, text(what)),
     };
     let id = &identity.id;
-    let message = format!("the agent of {id} stops: {}", cause.text);
+    let message = format!("the agent of {id} is stopping: {}", cause.text);
     let mut fact = Fact::new(now, Kind::NodeStopped, id.clone(), cause, message);
     fact.incarnation = Some(identity.incarnation);
     fact

@@ -19,12 +19,12 @@ pub(super) fn line(record: &Record) {
     let reason = evidence.reason.as_deref();
     match fact.kind {
         Kind::Joined => info!(%node, incarnation, state = to, "member joined"),
-        Kind::Updated => info!(%node, incarnation, cause, "member announces other settings"),
+        Kind::Updated => info!(%node, incarnation, cause, "member changed its settings"),
         Kind::StateChanged => {
             info!(%node, incarnation, from, to, cause, "member changed its state");
         }
         Kind::Suspected => {
-            info!(%node, incarnation, from, silent_ms, phi, held = evidence.held, "member is doubted");
+            info!(%node, incarnation, from, silent_ms, phi, held = evidence.held, "member is suspect");
         }
         Kind::Failed => {
             warn!(%node, incarnation, from, silent_ms, phi, "member failed: its heartbeats stopped");
@@ -45,12 +45,12 @@ pub(super) fn line(record: &Record) {
             error!(%node, other, address, "another process announces this node's id; stop one of them");
         }
         Kind::GossipRestarted => {
-            error!(%node, incarnation, reason, "gossip failed and was started again");
+            error!(%node, incarnation, reason, "gossip failed and was restarted");
         }
-        Kind::AppUnhealthy => warn!(%node, reason, "the server beside a member is unhealthy"),
-        Kind::AppHealthy => info!(%node, "the server beside a member is healthy again"),
+        Kind::AppUnhealthy => warn!(%node, reason, "a member's app is unhealthy"),
+        Kind::AppHealthy => info!(%node, "a member's app is healthy again"),
         Kind::KeysChanged => info!(%node, keys = ?evidence.keys, "member changed its keys"),
-        Kind::Operator => info!(%node, decision = fact.message, "an operator has decided"),
+        Kind::Operator => info!(%node, decision = fact.message, "operator decision observed"),
         // Said with more detail where the agent starts and stops.
         Kind::NodeStarted | Kind::NodeStopped => debug!(%node, "{}", fact.message),
         Kind::Missed => warn!(

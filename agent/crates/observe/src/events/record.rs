@@ -259,7 +259,7 @@ mod rfc3339 {
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap_or_default();
         if since >= END {
-            return Err(ser::Error::custom("a moment after the year 9999"));
+            return Err(ser::Error::custom("a timestamp after the year 9999"));
         }
         let time = SystemTime::UNIX_EPOCH + since;
         serializer.collect_str(&humantime::format_rfc3339_millis(time))

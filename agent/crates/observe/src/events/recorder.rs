@@ -83,7 +83,7 @@ fn note_decisions(events: &Events, records: &Records, decisions: &mut Decisions)
                 events.note(fact);
             }
         }
-        Err(error) => warn!(%error, "the audit cannot be read; decisions make no events"),
+        Err(error) => warn!(%error, "cannot read the audit log; decisions produce no events"),
     }
 }
 
@@ -110,7 +110,7 @@ async fn verdicts_of(events: Events, records: Records) {
                 }
             }
             Err(error) => {
-                warn!(%error, "the verdicts on servers cannot be read; they make no events");
+                warn!(%error, "cannot read server health records; they produce no events");
             }
         }
         changes.changed().await;
@@ -130,10 +130,7 @@ fn missed(events: &Events, lagged: Lagged) -> Fact {
         "they came faster than they could be recorded",
     );
     let missed = lagged.missed;
-    let message = format!(
-        "{missed} events of members are missing here: {}",
-        cause.text
-    );
+    let message = format!("{missed} membership events were dropped: {}", cause.text);
     let own = events.identity.id.clone();
     let mut fact = Fact::new(SystemTime::now(), Kind::Missed, own, cause, message);
     fact.evidence.missed = Some(missed);

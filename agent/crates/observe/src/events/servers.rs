@@ -60,12 +60,12 @@ fn fact(id: &NodeId, before: Option<bool>, verdict: &Verdict, now: SystemTime) -
     let cause = |finds| Cause::new(CauseCode::Probe, format!("the agent of {by} {finds}"));
     Some(if healthy {
         let message = format!("the server {id} is healthy again");
-        let cause = cause("finds that it passes the health checks");
+        let cause = cause("reports that it passes the health checks");
         Fact::new(now, Kind::AppHealthy, id.clone(), cause, message)
     } else {
         let reason = verdict.reason.as_deref().map(text).unwrap_or_default();
         let message = format!("the server {id} is unhealthy: {reason}");
-        let cause = cause("finds that it fails the health checks");
+        let cause = cause("reports that it fails the health checks");
         let mut fact = Fact::new(now, Kind::AppUnhealthy, id.clone(), cause, message);
         fact.evidence.reason = Some(reason);
         fact

@@ -58,7 +58,7 @@ fn account(node: &impl Display, kind: &EventKind) -> Option<(Kind, Cause, String
     Some(match kind {
         EventKind::Joined { state } => (
             Kind::Joined,
-            cause(CauseCode::Heard, "its first heartbeats were heard"),
+            cause(CauseCode::Heard, "its first heartbeats were received"),
             format!("{node} joined; it is {state}"),
         ),
         EventKind::Updated => return None,
@@ -76,10 +76,10 @@ fn account(node: &impl Display, kind: &EventKind) -> Option<(Kind, Cause, String
             Kind::Suspected,
             cause(
                 CauseCode::Silence,
-                "its heartbeats stopped, and this agent, late itself, may not judge yet",
+                "its heartbeats stopped, but this agent stalled and has suspended failure detection",
             ),
             format!(
-                "{node} is doubted: {}; no verdict yet, because this agent was late itself",
+                "{node} is suspect: {}; not yet marked as failed because this agent stalled",
                 silence(*heartbeat_age, *phi)
             ),
         ),
@@ -88,7 +88,7 @@ fn account(node: &impl Display, kind: &EventKind) -> Option<(Kind, Cause, String
         } => (
             Kind::Suspected,
             cause(CauseCode::Silence, "its heartbeats are late"),
-            format!("{node} is doubted: {}", silence(*heartbeat_age, *phi)),
+            format!("{node} is suspect: {}", silence(*heartbeat_age, *phi)),
         ),
         EventKind::Failed {
             heartbeat_age, phi, ..
@@ -99,18 +99,18 @@ fn account(node: &impl Display, kind: &EventKind) -> Option<(Kind, Cause, String
         ),
         EventKind::Left { .. } => (
             Kind::Left,
-            cause(CauseCode::Announced, "it left in order"),
-            format!("{node} left in order"),
+            cause(CauseCode::Announced, "it left gracefully"),
+            format!("{node} left gracefully"),
         ),
         EventKind::Returned { to, away, .. } => (
             Kind::Returned,
-            cause(CauseCode::Heard, "its heartbeats are heard again"),
+            cause(CauseCode::Heard, "its heartbeats resumed"),
             format!("{node} is back after {}; it is {to}", short(*away)),
         ),
         EventKind::Restarted { state, .. } => (
             Kind::Restarted,
-            cause(CauseCode::Restart, "a newer incarnation took its place"),
-            format!("{node} restarted before it was missed; it is {state}"),
+            cause(CauseCode::Restart, "a newer incarnation replaced it"),
+            format!("{node} restarted before a failure was detected; it is {state}"),
         ),
         EventKind::Removed { .. } => (
             Kind::Removed,
@@ -119,8 +119,8 @@ fn account(node: &impl Display, kind: &EventKind) -> Option<(Kind, Cause, String
         ),
         EventKind::Forgotten => (
             Kind::Forgotten,
-            cause(CauseCode::Age, "it was away for too long"),
-            format!("{node} is forgotten: it was away for too long"),
+            cause(CauseCode::Age, "it was offline for too long"),
+            format!("{node} is forgotten: it was offline for too long"),
         ),
         EventKind::IdentityConflict { address, .. } => (
             Kind::IdentityConflict,
@@ -134,7 +134,7 @@ fn account(node: &impl Display, kind: &EventKind) -> Option<(Kind, Cause, String
             Kind::GossipRestarted,
             cause(CauseCode::Defect, "gossip failed"),
             format!(
-                "gossip failed on {node} and was started again: {}",
+                "gossip failed on {node} and was restarted: {}",
                 text(reason)
             ),
         ),
@@ -161,19 +161,19 @@ fn states(kind: &EventKind) -> (Option<MemberState>, Option<MemberState>) {
 fn transition_cause(cause: basic_membership::Cause, to: MemberState) -> Cause {
     use basic_membership::Cause as Of;
     match cause {
-        Of::Announced => Cause::new(CauseCode::Announced, "it announced it"),
-        Of::Operator => Cause::new(CauseCode::Operator, "an operator decided it"),
+        Of::Announced => Cause::new(CauseCode::Announced, "announced by the node"),
+        Of::Operator => Cause::new(CauseCode::Operator, "operator decision"),
         Of::Heard if to == MemberState::Maintenance => {
             Cause::new(CauseCode::Silence, "its heartbeats stopped")
         }
-        Of::Heard => Cause::new(CauseCode::Heard, "its heartbeats are heard"),
+        Of::Heard => Cause::new(CauseCode::Heard, "its heartbeats are arriving"),
     }
 }
 
 /// Such as `no heartbeat for 1.3 s (phi 9.1)`.
 fn silence(age: Option<Duration>, phi: Option<f64>) -> String {
     let age = age.map_or_else(
-        || "no heartbeat was ever heard".to_owned(),
+        || "no heartbeat was ever received".to_owned(),
         |age| format!("no heartbeat for {}", short(age)),
     );
     match phi {
@@ -241,7 +241,7 @@ mod tests {
         let announced = by(basic_membership::Cause::Announced, MemberState::Leaving);
         assert_eq!(
             announced.message,
-            "n3 went from active to leaving: it announced it"
+            "n3 went from active to leaving: announced by the node"
         );
         let decided = by(basic_membership::Cause::Operator, MemberState::Draining);
         assert_eq!(decided.cause.code, CauseCode::Operator);
@@ -261,7 +261,7 @@ mod tests {
         assert_eq!(held.evidence.phi, None);
         assert_eq!(
             held.message,
-            "n3 is doubted: no heartbeat was ever heard; no verdict yet, because this agent was late itself"
+            "n3 is suspect: no heartbeat was ever received; not yet marked as failed because this agent stalled"
         );
     }
 

@@ -35,7 +35,7 @@ pub(super) enum ReadError {
     #[error("the first frame is not the address of its sender")]
     Hello,
     /// The stream broke, perhaps within a frame.
-    #[error("the stream broke")]
+    #[error("the stream failed")]
     Io(#[from] io::Error),
 }
 

@@ -110,7 +110,7 @@ async fn is_believed_by_what_it_shows(made: CertifiedKey<KeyPair>) {
         let refused = hear(host, address, Some(file)).await.unwrap_err();
         let said = refused.to_string();
         assert!(
-            said.contains("does not agree on TLS: invalid peer certificate"),
+            said.contains("TLS handshake with the app failed: invalid peer certificate"),
             "{said}"
         );
     }

@@ -140,11 +140,11 @@ fn what_makes_no_sense_is_refused_with_the_reason() {
         ),
         (
             &with_data("user", json!({"id": 1.5})),
-            "must be a string or a whole number",
+            "must be a string or an integer",
         ),
         (
             &with_data("user", json!({"id": {}})),
-            "must be a string or a whole number",
+            "must be a string or an integer",
         ),
         (&with_data("user", json!({"id": ""})), "cannot be empty"),
         (

@@ -45,13 +45,13 @@ pub(super) enum CommandError {
         status: ExitStatus,
         last_line: String,
     },
-    #[error("{program} did not end within {} and was killed{}", humantime::format_duration(*.limit), said(.last_line))]
+    #[error("{program} did not exit within {} and was killed{}", humantime::format_duration(*.limit), said(.last_line))]
     TimedOut {
         program: String,
         limit: Duration,
         last_line: String,
     },
-    #[error("{program} could not be waited for")]
+    #[error("failed to wait for {program}")]
     Wait { program: String, source: io::Error },
 }
 
@@ -207,7 +207,7 @@ fn said(last_line: &str) -> String {
     if last_line.is_empty() {
         String::new()
     } else {
-        format!("; it said: {last_line}")
+        format!("; last output: {last_line}")
     }
 }
 
@@ -248,7 +248,7 @@ mod tests {
         let error = failing.deliver(&payload()).await.unwrap_err();
         assert_eq!(
             error.to_string(),
-            "sh ended with exit status: 3; it said: no such person"
+            "sh ended with exit status: 3; last output: no such person"
         );
     }
 
@@ -270,7 +270,7 @@ mod tests {
         );
         let slow = hook(&["sh", "-c", &script]).with_time_limit(Duration::from_secs(1));
         let error = slow.deliver(&payload()).await.unwrap_err().to_string();
-        assert!(error.contains("killed; it said: waiting"), "{error}");
+        assert!(error.contains("killed; last output: waiting"), "{error}");
         let pid = fs::read_to_string(file).unwrap();
         let status = format!("/proc/{}/stat", pid.trim());
         // It is gone, or about to be collected by whoever inherits it.

@@ -31,7 +31,7 @@ pub(super) struct Lane {
 /// Why an event could not be delivered.
 #[derive(Debug, thiserror::Error)]
 enum DeliveryError {
-    #[error("the event has no JSON form")]
+    #[error("cannot serialise the event as JSON")]
     Encode(#[from] serde_json::Error),
     #[error(transparent)]
     Command(#[from] CommandError),
@@ -80,7 +80,7 @@ impl Lane {
             warn!(
                 hook = self.hook.name(),
                 dropped,
-                "too many events wait for the hook; the oldest are dropped for it, and stay in the journal"
+                "the hook's queue is full; the oldest events are dropped from it but stay in the journal"
             );
         }
     }
@@ -96,11 +96,11 @@ impl Lane {
                 Ok(()) => {
                     counters.delivered += 1;
                     counters.last_delivered = Some(SystemTime::now());
-                    debug!(hook, %event, "the hook was told of an event");
+                    debug!(hook, %event, "event delivered to the hook");
                 }
                 Err(error) => {
                     let reason = chain(&error);
-                    warn!(hook, %event, kind = %job.record.fact.kind, reason, "the hook could not be told of an event");
+                    warn!(hook, %event, kind = %job.record.fact.kind, reason, "cannot deliver an event to the hook");
                     counters.failed += 1;
                     counters.last_failed = Some(SystemTime::now());
                     counters.last_error = Some(reason);

@@ -137,7 +137,7 @@ impl Hooks {
     /// Waits until nothing is to be delivered any more, or `limit` has passed.
     pub(super) async fn idle(&self, limit: Duration) {
         if timeout(limit, self.0.open.closed()).await.is_err() {
-            tracing::warn!("the agent stops before its hooks have been told of all events");
+            tracing::warn!("stopping before all events were delivered to the hooks");
         }
     }
 
@@ -156,7 +156,7 @@ impl Hooks {
                     match self.duty(&job.record, members.iter()) {
                         Duty::Ours => self.deliver(&job),
                         Duty::Of(owner, incarnation) => {
-                            debug!(event = %job.record.id, %owner, "another agent tells the hooks");
+                            debug!(event = %job.record.id, %owner, "another agent runs the hooks");
                             standby.truncate(QUEUE_MAX - 1);
                             standby.push_front(Standby {
                                 record: job.record,

@@ -61,11 +61,11 @@ pub(super) struct Webhook {
 pub enum TlsError {
     /// The system has no certificates.
     #[error(
-        "[events] webhook is an https URL, and whom to trust cannot be told; use http if it must be"
+        "[events] webhook is an https URL, but no trusted root certificates could be loaded; use http if necessary"
     )]
     NoRoots(#[from] NoRoots),
     /// The host is no name that a certificate could have.
-    #[error("[events] webhook: its host is no name that a certificate could have")]
+    #[error("[events] webhook: its host is not a valid TLS server name")]
     Name(#[from] InvalidDnsNameError),
     /// The TLS library.
     #[error("[events] webhook: TLS cannot be set up")]
@@ -75,18 +75,18 @@ pub enum TlsError {
 /// Why a webhook has not been told of an event, as far as is known.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WebhookError {
-    #[error("{target} cannot be connected to")]
+    #[error("cannot connect to {target}")]
     Connect { target: String, source: io::Error },
     #[error("TLS with {target} failed")]
     Tls { target: String, source: io::Error },
     #[error("the request cannot be sent; correct [events] webhook")]
     Request(#[from] http::Error),
-    #[error("the exchange with {target} broke off")]
+    #[error("the request to {target} was interrupted")]
     Broken {
         target: String,
         source: hyper::Error,
     },
-    #[error("{target} did not answer within {}", humantime::format_duration(*.limit))]
+    #[error("{target} did not respond within {}", humantime::format_duration(*.limit))]
     TimedOut { target: String, limit: Duration },
     #[error("{target} answered {status}")]
     Refused {

@@ -44,7 +44,7 @@ pub struct Journal(Arc<Shared>);
 pub enum ReadError {
     /// Some of the records after it are no longer kept.
     #[error(
-        "events right after {cursor} are no longer kept; what there is begins after {first}: go on from there, or from \"first\""
+        "events right after {cursor} are no longer retained; the journal starts after {first}: resume from there, or from \"first\""
     )]
     Gone {
         /// The place that was asked for.
@@ -54,7 +54,7 @@ pub enum ReadError {
     },
     /// No event of this node has had that number.
     #[error(
-        "this node has recorded no event {cursor}; its last is {newest}. A cursor belongs to the node that gave it, and to its data directory: go on from {newest}, or from \"first\""
+        "this node has recorded no event {cursor}; its last is {newest}. A cursor is valid only for the node and data directory that issued it: resume from {newest}, or from \"first\""
     )]
     Unknown {
         /// The place that was asked for.

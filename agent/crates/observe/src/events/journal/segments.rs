@@ -91,11 +91,11 @@ impl Segments {
         let mut found = Vec::new();
         for path in paths(directory)? {
             let Some(segment) = Segment::read(&path)? else {
-                warn!(file = %path.display(), "a file among the events is none of this version's; it is passed over");
+                warn!(file = %path.display(), "skipping an event file in an unknown format");
                 continue;
             };
             if segment.damaged_lines > 0 || segment.rest > 0 {
-                warn!(file = %path.display(), lines = segment.damaged_lines, cut_bytes = segment.rest, "events that were damaged or cut off are dropped");
+                warn!(file = %path.display(), lines = segment.damaged_lines, cut_bytes = segment.rest, "dropping corrupt or truncated events");
             }
             found.push(segment);
         }

@@ -114,7 +114,7 @@ impl Writer {
         drop(disk);
         warn!(
             missing,
-            "events left memory before the disk took them; they are lost to the journal"
+            "events were evicted from memory before they were written; they are missing from the journal"
         );
     }
 
