@@ -1,5 +1,4 @@
-//! The program `basic-agent`: reads the command line, does what it says, and ends with an exit code that tells how
-//! it went. 0 done, 1 failed, 2 usage or configuration, 3 no agent reached.
+//! The `basic-agent` binary. Exit codes: 0 success, 1 failure, 2 usage or configuration error, 3 agent unreachable.
 
 #![forbid(unsafe_code)]
 

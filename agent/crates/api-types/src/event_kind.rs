@@ -1,4 +1,4 @@
-//! Kinds of events: their names, who can see them, which are worth a person's attention.
+//! Event kinds: their names, which nodes observe them, and which need an operator's attention.
 
 use std::fmt;
 

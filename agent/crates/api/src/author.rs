@@ -1,9 +1,9 @@
-//! The cluster in the JSON of Basic Server's own author, for pages and scripts that know it: `/api/v1/cluster/status` and
+//! JobFirst-compatible routes for existing Basic Server pages and scripts: `/api/v1/cluster/status` and
 //! `/api/v1/cluster/nodes`.
 //!
-//! Field names and types are his; what they mean here stands with each. Counts of requests, and what an app took to answer,
-//! are those of this agent's proxy: they differ from agent to agent, everything else does not for long. He knows four states
-//! where we have ten ([`Status`]). Nodes that have left or were removed are not told of.
+//! Field names and types are JobFirst's; each field documents its meaning here. Request counts and response times
+//! come from this agent's proxy and differ between agents; everything else converges. Our ten states map to
+//! JobFirst's four ([`Status`]). Nodes that left or were removed are omitted.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

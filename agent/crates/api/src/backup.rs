@@ -1,17 +1,16 @@
-//! `GET /v1/backup`: a consistent copy of all documents as it is read, and `POST /v1/restore`: one that is merged.
+//! `GET /v1/backup` streams a consistent copy of all documents, and `POST /v1/restore` merges one.
 //!
-//! Owns what of a backup goes into a cluster and what is said of it. A backup goes out as the store is read, no quicker
-//! than the client takes it, and holds nothing open while the client takes its time. It comes in frame by frame: each
-//! is checked before any of it is merged, so that what is damaged has changed nothing, and what came before it has been
-//! merged as from a peer. That is safe to leave, and to repeat from the beginning; the answer says how far it came.
+//! A backup is streamed from the store with backpressure, and holds nothing open while waiting for the client. A
+//! restore verifies each frame before merging it, so a corrupt frame changes nothing. Earlier frames stay merged,
+//! as if a peer had sent them. A partial restore is safe to leave or to retry from the start, and the response
+//! reports its progress.
 //!
-//! Not restored is what the agents keep about the nodes and secrets of one cluster ([`System::is_bound`]): "n2 is
-//! removed" would end a new n2, and a key would be one that nobody here can open. Of these writes nothing is claimed
-//! either, so that a node of the old cluster that comes back brings them itself.
+//! Records about one cluster's nodes and secrets ([`System::is_bound`]) are not restored: "n2 is removed" would
+//! stop a new n2, and no node could decrypt the keys. These writes are not marked as seen either, so a returning
+//! node of the old cluster still replicates them.
 //!
-//! The audit has a record of who restores what before anything is changed, and of what came out after, also when nobody
-//! waits for the answer any more. A client that goes back to a backup by ordinary writes has both put there
-//! (`/v1/restore/as-new`).
+//! The audit log records the request before any change and the result afterwards, even if the client disconnects. A
+//! client that rolls back with ordinary writes records both through `/v1/restore/as-new`.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,4 +1,4 @@
-//! `POST /v1/data:batch`: several operations that take effect together or not at all.
+//! `POST /v1/data:batch`: applies several operations atomically.
 
 use axum::Json;
 use axum::body::Body;

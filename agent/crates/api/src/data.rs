@@ -1,6 +1,7 @@
 //! Documents: get, put, patch, delete, list.
 //!
-//! The agents' own collections (`agent.…`) can be read, but for the sealed secrets; they are written by commands only.
+//! The reserved collections (`agent.…`) are readable, except for the encrypted secrets. Only commands write to
+//! them.
 
 use std::time::Duration;
 

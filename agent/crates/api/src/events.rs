@@ -1,7 +1,7 @@
-//! `GET /v1/events`: what happened, as a page or as a stream.
+//! `GET /v1/events`: the event journal, paginated or streamed.
 //!
-//! The stream reads the journal at the pace of its client: nothing is queued for a client that is slow. One that is so
-//! slow that the journal no longer keeps what comes next is told so in a comment, and the stream ends.
+//! The stream reads the journal at the client's pace, so nothing is queued for a slow client. If a client falls
+//! behind the journal's retention, the stream ends with a comment that explains why.
 
 use std::convert::Infallible;
 use std::sync::Arc;

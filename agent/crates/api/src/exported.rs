@@ -1,9 +1,9 @@
-//! Writes that were kept aside, because their documents may have been deleted meanwhile: a list of them, and decisions.
+//! Lists and resolves quarantined writes, whose documents may have been deleted in the meantime.
 //!
-//! They are on the node that made them and nowhere else, so both ask this node's own store. A decision names documents,
-//! or means all there are when it is made; it is carried out a batch at a time, each of which is durable as a whole, and
-//! goes on when nobody waits for the answer any more. One that a collection refuses stays, and the answer says why. The
-//! audit has a record of who asked before, and of what came out after.
+//! These writes exist only on the node that made them, so both routes use the local store. A decision covers named
+//! documents, or everything quarantined at that time. It runs in atomic, durable batches and continues if the
+//! client disconnects. A write that its collection rejects stays quarantined, and the response gives the reason.
+//! The audit log records the request beforehand and the result afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};

@@ -1,5 +1,4 @@
-//! What handlers take out of a request's path and query; what does not fit is a
-//! [`Problem`] like every other error.
+//! Path and query extractors that report invalid input as a [`Problem`].
 
 use axum::extract::{FromRequestParts, Path, Query};
 use axum::http::request::Parts;

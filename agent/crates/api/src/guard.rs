@@ -1,12 +1,10 @@
-//! Turns away requests that a browser might be tricked into sending.
+//! Protects against cross-site request forgery and DNS rebinding.
 //!
-//! The API listens on loopback and trusts whoever can reach it. A web page on some
-//! other site can reach it too, through the visitor's browser: by a name that it lets
-//! resolve to 127.0.0.1 (DNS rebinding), or by a form or script that posts to it. So
-//! `Host` must be a name of this machine's loopback, a foreign `Origin` is refused,
-//! and writes must say that they are JSON, which a form cannot. Where an operator has
-//! opened the API to other hosts, `Host` may be any address, but still no name: a
-//! rebinding attack needs one.
+//! The API listens on loopback and trusts any client that reaches it. Another site's page can reach it through the
+//! visitor's browser, with a name that resolves to 127.0.0.1 (DNS rebinding) or with a form or script. So `Host`
+//! must name the loopback interface, a foreign `Origin` is rejected, and writes need a JSON content type, which a
+//! form cannot send. If the API is exposed to other hosts, `Host` may be any IP address, but not a name, which a
+//! rebinding attack needs.
 
 use std::net::IpAddr;
 

@@ -1,8 +1,8 @@
 //! Older versions of documents: `GET /v1/data/{collection}/{key}/history`, and
 //! `GET /v1/data/{collection}/{key}?version=V` for one of them.
 //!
-//! What is there is what this node went through while the collection asked for a history
-//! (`[collections.NAME] history`); another node may hold other versions.
+//! A node retains the versions that it applied while `[collections.NAME] history` was enabled. Other nodes may hold
+//! different versions.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! The keys of the cluster: which there are, who has which, rotate, retire.
+//! Lists, rotates and retires cluster keys.
 
 use axum::body::Body;
 use axum::extract::State;

@@ -1,4 +1,4 @@
-//! Members: list, one.
+//! Lists the members, or returns one.
 
 use std::collections::BTreeMap;
 use std::time::{Instant, SystemTime};

@@ -1,4 +1,4 @@
-//! Decisions of operators about nodes, and the record of them.
+//! Operator decisions about nodes, and the audit log.
 
 use std::net::IpAddr;
 

@@ -1,9 +1,8 @@
-//! A connection that is given up when its peer takes nothing for too long.
+//! Write timeout for API connections.
 //!
-//! Who asks and then does not read would hold the connection, the answer under way and what
-//! the kernel has taken of it for as long as it likes. So a write that makes no progress
-//! for [`PATIENCE`] fails, which ends the connection. Time counts only while something
-//! waits to be taken: a watch without changes may last.
+//! A client that stops reading could hold its connection, the response and the kernel's buffers indefinitely. A
+//! write that makes no progress for [`PATIENCE`] therefore fails and closes the connection. The timer runs only
+//! while a write is pending, so an idle watch stays open.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! The proxy for clients: how it spreads requests, and what it knows of the servers.
+//! The proxy's load-balancing strategy and endpoint status.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Whether this node's proxy reaches a member's app: evidence of its own, beside what gossip and the member's agent say.
+//! Whether this node's proxy can reach a member's app, independently of what gossip and that member report.
 
 use std::time::SystemTime;
 

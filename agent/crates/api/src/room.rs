@@ -1,14 +1,12 @@
-//! Room for connections: so many for requests, and so many more for watches.
+//! Separate connection limits for requests and watches.
 //!
-//! A watch holds its connection for hours, a request for moments. If both shared one bound,
-//! watchers would sooner or later be all that an agent serves. So a connection takes a
-//! place among those for requests when it is accepted, and when it becomes a watch it takes
-//! one of the [`Watches`] and gives the other back; a watch that finds none free is
-//! refused, and the client told to come back. The connection ends with the watch, since it
-//! has no place any more.
+//! A watch holds its connection for hours, so under a shared limit watches would eventually starve requests. A
+//! connection takes a request permit when it is accepted. When it becomes a watch, it exchanges that permit for one
+//! from [`Watches`]; if none is free, the client is asked to retry. The connection closes when the watch ends,
+//! because it no longer holds a permit.
 //!
-//! In: connections as they come ([`Places`]), requests that want to become watches
-//! ([`Door`]). Out: permits. Nothing waits here but the acceptor.
+//! [`Places`] issues permits to new connections, and [`Door`] upgrades them to watches. Only the acceptor ever
+//! waits.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,6 +1,5 @@
-//! Serves the API's connections, within bounds: so many at once (`room.rs`), so long for a
-//! request head, so long without taking an answer (`patience.rs`), so long to end when the
-//! agent stops. What `guard.rs` refuses never comes to the routes.
+//! Serves API connections with a connection limit (`room.rs`), a request header timeout, a write timeout
+//! (`patience.rs`) and a shutdown timeout. Requests that `guard.rs` rejects never reach the routes.
 
 use std::convert::Infallible;
 use std::future::ready;

@@ -1,8 +1,8 @@
-//! `Basic-Session`: a request that carries a token is done once this node has what its client has written and read
-//! elsewhere; its answer carries the token for the next one.
+//! `Basic-Session`: a request with a session token runs once this node has everything that the client wrote or read
+//! elsewhere. The response carries the next token.
 //!
-//! `Basic-Session: new` begins a session. What a token holds stands in [`basic_agent_control::sessions`]. A request waits before it
-//! does anything, so that a write too follows all that its client has seen.
+//! `Basic-Session: new` starts a session. [`basic_agent_control::sessions`] describes the token. A request waits
+//! before it does anything, so writes are also ordered after everything that the client has seen.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Status: alive, ready, and the whole in one document.
+//! Liveness, readiness and the full status document.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,4 @@
-//! Replication: how far each peer is behind, and this node behind it, and what the replica has done.
+//! Replication status: lag to and from each peer, and replica statistics.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Tasks: `ClusterSyncTask` in the author's JSON, and what has become of it.
+//! Submits JobFirst-compatible `ClusterSyncTask`s and reports their status.
 
 use axum::Json;
 use axum::body::Body;

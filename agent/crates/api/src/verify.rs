@@ -1,8 +1,8 @@
-//! Comparing what all nodes hold, and mending it.
+//! Verifies and repairs the replicas of all nodes.
 //!
-//! Both answer when they are done, or at the end of `timeout` with what was found until then; a report says what it
-//! leaves open. How far one has come is at `GET /v1/sync/verify`. Only with `dry_run=false` is anything changed, and then
-//! the audit has a record of who asked before and of what came out after.
+//! Both routes respond on completion, or after `timeout` with a partial report that states what is missing.
+//! `GET /v1/sync/verify` shows the progress. Data changes only with `dry_run=false`; the audit log then records the
+//! request beforehand and the result afterwards.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
-//! How this node itself does: its process, its disk, its gossip, its clock against the others', its record of events.
+//! This node's health measurements: process, disk, gossip, clock offsets and event journal.
 //!
-//! The numbers behind the findings, and those that show that nothing is wrong.
+//! Findings are based on these values, which are also reported when nothing is wrong.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,8 +1,7 @@
-//! `GET /v1/watch`: changes as server-sent events, one event a change.
+//! `GET /v1/watch`: changes as server-sent events, one event per change.
 //!
-//! With `from=snapshot` the documents that there are come first, as events without an id: who
-//! breaks off among them begins again. Then an event named [`SNAPSHOT_END`] gives the id to go
-//! on from, and the changes follow.
+//! With `from=snapshot`, the current documents come first, as events without an id, so a client that disconnects
+//! during the snapshot starts over. A [`SNAPSHOT_END`] event then gives the id to resume from, and changes follow.
 
 use std::convert::Infallible;
 use std::fmt::Display;

@@ -1,4 +1,4 @@
-//! `data batch`: several writes that are done together or not at all.
+//! `data batch`: applies several writes atomically.
 
 use std::io::{self, Read};
 

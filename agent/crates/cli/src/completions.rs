@@ -1,4 +1,4 @@
-//! `completions`: what a shell needs to complete our commands.
+//! `completions`: prints shell completion scripts.
 
 use clap::{Args, CommandFactory as _};
 use clap_complete::Shell;

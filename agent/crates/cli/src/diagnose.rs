@@ -1,4 +1,4 @@
-//! `doctor`: what keeps an agent from running well here. It needs no agent that runs, and changes nothing.
+//! `doctor`: checks this host for problems. It needs no running agent and changes nothing.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! Why a command was not done, and with which exit code the process ends.
+//! Command errors and their exit codes.
 
 use std::error::Error;
 use std::ffi::OsString;

@@ -1,4 +1,4 @@
-//! `events`: what happened to the nodes, why, and by which evidence; on demand as it happens.
+//! `events`: lists or streams node events with their cause and evidence.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;

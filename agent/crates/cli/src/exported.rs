@@ -1,7 +1,7 @@
-//! `sync exported`: writes that a node had to keep aside when it had been away for too long, and what becomes of them.
+//! `sync exported`: lists and resolves writes quarantined after a node was offline for too long.
 //!
-//! Without a decision it lists them, page by page as the agent gives them. A decision is carried out by the agent, and
-//! ends with 1 where a collection refused some of it.
+//! By default the command lists them page by page. The agent applies a decision, and the exit code is 1 if a
+//! collection rejected any write.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Flags that several commands share: where the agent is, and how its answer is printed.
+//! Shared flags: the agent's address and the output format.
 
 use std::path::PathBuf;
 

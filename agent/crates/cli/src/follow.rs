@@ -1,4 +1,4 @@
-//! Following a stream of events: read it, and go on where it was when the connection breaks.
+//! Follows an event stream and resumes it after a disconnect.
 
 use std::num::NonZeroU64;
 use std::ops::ControlFlow;

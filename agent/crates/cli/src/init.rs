@@ -1,4 +1,4 @@
-//! `init`: sets up the first node of a cluster, and prints the token by which others join.
+//! `init`: sets up the first node of a cluster, and prints a join token.
 
 use std::time::SystemTime;
 

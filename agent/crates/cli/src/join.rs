@@ -1,7 +1,7 @@
-//! `join`: sets up a further node of a cluster by a token, and tries whether the cluster can be reached.
+//! `join`: sets up a node from a join token and checks that the cluster is reachable.
 //!
-//! On a node that is set up already, as after its removal, the configuration stays; the secret in the data directory
-//! becomes that of the token, and the node counts as joined anew.
+//! A node that is already set up, such as a removed one, keeps its configuration. The token's secret replaces the
+//! one in the data directory, and the node counts as newly joined.
 
 use std::io::{self, Read as _};
 use std::net::SocketAddr;

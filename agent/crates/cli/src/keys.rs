@@ -1,8 +1,8 @@
 //! `keys list|rotate|retire`: the secrets of the cluster, by their ids.
 //!
-//! `rotate` starts a rotation and watches it until every live member uses the new key. The cluster needs nobody to
-//! watch: a rotation that outlasts the command goes on by itself. Where another rotation was ordered at the same time,
-//! all nodes end at the later of the two keys, and the command for the other one says so.
+//! `rotate` starts a rotation and waits until every live member uses the new key. The rotation continues if the
+//! command exits. With two concurrent rotations, all nodes converge on the later key, and the other command reports
+//! that it was superseded.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

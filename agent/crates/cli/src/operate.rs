@@ -1,9 +1,9 @@
-//! `drain`, `undrain`, `fail`, `revive`, `weight` and `remove`: decides about a node, and waits until the decision
-//! shows.
+//! `drain`, `undrain`, `fail`, `revive`, `weight` and `remove`: records a decision about a node and waits for it to
+//! take effect.
 //!
-//! The agent that is asked stores the decision; every node applies it. What is waited for is what can be seen from
-//! here: that the decision shows in this agent's list of members, and for `drain` that its proxy has no request in
-//! flight to the node. Other agents follow within the time of replication.
+//! The contacted agent stores the decision, and every node applies it. The command waits only for that agent: until
+//! its member list reflects the decision and, for `drain`, until its proxy has no request in flight to the node.
+//! Other agents follow after the replication delay.
 
 use std::fmt::Write as _;
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};

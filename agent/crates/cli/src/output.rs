@@ -1,4 +1,4 @@
-//! Where a command writes: data to standard output, remarks to standard error, colours only for people.
+//! Command output: data on standard output, diagnostics on standard error, colours only on a terminal.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write};

@@ -1,4 +1,4 @@
-//! `proxy` and `strategy`: how requests are spread over the servers, and how these do.
+//! `proxy` and `strategy`: load balancing and server status.
 
 use basic_balancer::{HashKey, Preference};
 use clap::Args;

@@ -1,7 +1,8 @@
 //! `register`: adds a server without an agent to the cluster.
 //!
-//! The agent that is asked checks and stores it; then some agent probes it, and all send requests to it once it is
-//! well. Nothing is waited for: what its probe finds shows in `members`. It is taken out again by `remove`.
+//! The contacted agent validates and stores the registration. One agent then probes the server, and all route to it
+//! once it is healthy. The command does not wait; `members` shows the probe result, and `remove` unregisters the
+//! server.
 
 use clap::Args;
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! The flags that set keys of the configuration, made from its schema.
+//! Configuration flags, generated from the schema.
 
 use std::path::PathBuf;
 

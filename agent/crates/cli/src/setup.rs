@@ -1,9 +1,8 @@
-//! What `init` and `join` have in common: the configuration file of a new node, and the way to its first start.
+//! Shared by `init` and `join`: writes a new node's configuration file and prepares its first start.
 //!
-//! The flags are those of `run`; whatever is given is written into the file, and what follows from it too: where to
-//! listen from what is advertised, and the secret's file in the data directory. Variables of the environment are left
-//! out, because they hold for this shell and not for the node. The result is checked as `run` would check it before
-//! anything is written.
+//! The flags are those of `run`. The file gets the given values and derived ones: the listen address from the
+//! advertised one, and the secret file in the data directory. Environment variables are ignored, because they
+//! belong to this shell rather than the node. The result is validated as by `run` before anything is written.
 
 use std::fs::{self, DirBuilder};
 use std::io;

@@ -1,8 +1,7 @@
-//! `status`: whether all is well, and if not, what is wrong, since when, how that is known and what to do.
+//! `status`: shows cluster health, and each problem with its start time, evidence and next step.
 //!
-//! The exit code tells it to scripts: 1 if something does not work (a finding of severity error), 0 otherwise, be there
-//! warnings or not. `etcdctl endpoint health` and `systemctl status` do likewise; a warning that ended a script would
-//! soon be silenced, and with it the errors.
+//! The exit code is 1 if a finding has severity error, and 0 otherwise, as with `etcdctl endpoint health` and
+//! `systemctl status`. If warnings failed scripts, users would ignore the exit code and miss errors too.
 
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};

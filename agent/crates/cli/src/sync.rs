@@ -1,8 +1,8 @@
-//! `sync`: how far the copies of the data are apart. `verify` and `repair` are in `verify.rs`, `task` in `sync_task.rs`,
-//! and `exported` in `exported.rs`.
+//! `sync`: shows replication lag. `verify` and `repair` are in `verify.rs`, `task` in `sync_task.rs`, and
+//! `exported` in `exported.rs`.
 //!
-//! `status` ends with 0 whatever it finds: copies are always a little apart while there are writes. The command `status`, and
-//! `sync verify`, judge.
+//! `sync status` exits with 0 regardless of lag, because replicas always lag slightly under writes. Use `status` or
+//! `sync verify` as a health check.
 
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};

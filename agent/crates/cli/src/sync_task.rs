@@ -1,6 +1,6 @@
-//! `sync task put|get|list`: data to be brought to nodes, and what has become of it.
+//! `sync task put|get|list`: submits and inspects sync tasks.
 //!
-//! They end with 0 if the agent answered, whatever has become of the task: `get --json` has its status.
+//! The exit code is 0 if the agent responded, whatever the task's outcome; `get --json` shows its status.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! Tables for people: columns aligned by what a terminal shows, which for 梁 is two places.
+//! Text tables, aligned by display width (梁 takes two columns).
 
 use unicode_width::UnicodeWidthStr as _;
 

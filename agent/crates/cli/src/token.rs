@@ -1,4 +1,4 @@
-//! `token`: prints the token by which further nodes join the cluster of this one.
+//! `token`: prints a join token for this node's cluster.
 
 use clap::Args;
 use serde_json::json;

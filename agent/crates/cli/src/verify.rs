@@ -1,7 +1,7 @@
-//! `sync verify` and `sync repair`: whether all nodes hold the same, and what makes them.
+//! `sync verify` and `sync repair`: compare and repair the replicas.
 //!
-//! The agent that is asked does the work; this waits for its report, prints it, and ends with 1 unless all is known to
-//! be well: a node that was not compared may be the one that differs. etcd's `endpoint hashkv` ends the same way.
+//! The agent does the work, and the command prints its report. The exit code is 1 unless all replicas are known to
+//! match, because a node that was not compared may differ. etcd's `endpoint hashkv` behaves the same way.
 
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _};

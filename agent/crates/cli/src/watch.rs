@@ -1,4 +1,4 @@
-//! `data watch`: prints changes as they come, and goes on where it was when the connection breaks.
+//! `data watch`: streams changes and resumes after a disconnect.
 
 use std::num::NonZeroU64;
 

@@ -1,4 +1,4 @@
-//! Values that are fine alone and wrong together.
+//! Validation across settings.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;

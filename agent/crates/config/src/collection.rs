@@ -1,4 +1,4 @@
-//! Collections in the configuration: what may be the name of one.
+//! Validation of collection names.
 
 use basic_sync::model::document::Merge;
 use basic_sync::model::{Collection, InvalidName};

@@ -1,4 +1,4 @@
-//! Durations as people write them: `200ms`, `1h 30m`.
+//! Human-readable durations: `200ms`, `1h 30m`.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Tables whose names the user chooses: `[collections.users]`, `[routes."/search"]`.
 //!
-//! All tables of a family have the same keys, each with values of its own. They stand in the file only: the name
-//! of a variable or a flag cannot tell where a name ends that may hold dots, slashes and underscores.
+//! All tables of a family have the same keys. They can be set only in the file: their names may contain dots,
+//! slashes and underscores, which would be ambiguous in a variable or flag.
 
 use super::printable::Printable;
 use super::problem::Fault;

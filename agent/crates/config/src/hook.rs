@@ -1,4 +1,4 @@
-//! What the hooks of events are told by: a command, a URL, the kinds of events, and on which nodes.
+//! Event hook settings: the command, the URL, the event kinds, and which nodes deliver.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,6 +1,6 @@
-//! Labels of a node: a small table of texts that other nodes see.
+//! Node labels: a small string map visible to other nodes.
 //!
-//! They travel by gossip, where every byte is sent to every node; membership sets the limits.
+//! Gossip sends every byte of them to every node, so membership limits their size.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! One source read: the values that it gives to keys, and what is wrong with it.
+//! The values and errors read from one configuration source.
 
 use std::collections::BTreeMap;
 

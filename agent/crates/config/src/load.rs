@@ -1,4 +1,4 @@
-//! Loading: the layers laid over each other, every key read once, all problems collected.
+//! Merges the sources, reads each key once and collects all errors.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! What is logged: a level, or directives for parts of the program.
+//! The log filter: a level, or per-module directives.
 
 use tracing_subscriber::EnvFilter;
 

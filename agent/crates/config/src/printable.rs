@@ -1,7 +1,7 @@
-//! Text from elsewhere made fit for one line of a terminal: no control characters, not too long.
+//! Sanitises untrusted text for one terminal line: no control characters, limited length.
 //!
-//! A key, a value or a server's answer may hold an escape sequence that moves the cursor or rewrites the title; shown
-//! as it is, it could make a message say something else.
+//! A key, value or server response may contain an escape sequence that moves the cursor or changes the title.
+//! Printed as is, it could falsify a message.
 
 use std::fmt::{self, Write as _};
 

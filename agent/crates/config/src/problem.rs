@@ -1,4 +1,4 @@
-//! What can be wrong with a configuration, and how it is told.
+//! Configuration errors and their formatting.
 
 use std::fmt;
 

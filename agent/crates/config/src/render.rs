@@ -1,4 +1,4 @@
-//! The configuration written out: what is in force, and a file to begin with.
+//! Renders the effective configuration and the default template.
 
 use std::fmt::Write as _;
 

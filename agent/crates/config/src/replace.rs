@@ -1,7 +1,7 @@
-//! Replacing a small private file.
+//! Atomically replaces a small private file.
 //!
-//! What is at the path is, at every moment and after every crash, the whole file before or the whole file after: it is
-//! written beside, made durable, and renamed into place. Only the owner may read it (mode 0600).
+//! The new content is written to a temporary file, synced and renamed into place. The path always holds the
+//! complete old or new file, even after a crash. Only the owner may read it (mode 0600).
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};

@@ -1,4 +1,4 @@
-//! Routes in the configuration: what may be the path of one, and how its keys are written.
+//! Route settings: path validation and value syntax.
 
 use basic_balancer::{Access, HashKey, Repeat};
 

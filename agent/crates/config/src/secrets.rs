@@ -1,7 +1,7 @@
-//! Secrets: where the secret that all agents of a cluster share comes from, and what makes a good one.
+//! Loads and validates the cluster's shared secret.
 //!
-//! This is the only place that reads one. There is no flag for it and no key with the secret itself, so that it shows
-//! neither in a list of processes nor in `config show`; [`PeerSecret`] does not show it in logs either.
+//! Only this module reads the secret. No flag or key holds it directly, so it appears neither in process listings
+//! nor in `config show`. [`PeerSecret`] keeps it out of logs.
 
 use std::ffi::{OsStr, OsString};
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Suggestions: the valid name nearest to one that is not.
+//! Suggests the closest valid name for a misspelt one.
 
 use std::fmt;
 

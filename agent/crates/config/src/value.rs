@@ -1,4 +1,4 @@
-//! The kinds of values: how each is written in a file, a variable or a flag, and why one may be refused.
+//! Value types: their syntax in files, variables and flags, and their errors.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,29 +1,24 @@
-//! A node whose clock is ahead takes no writes.
+//! Refuses writes while this node's clock is ahead.
 //!
-//! A clock decides between writes that did not know of each other, and the one that is
-//! ahead wins (`basic_sync`, `protocol/ahead.rs`). A node that is far ahead of the others
-//! would win over what they wrote later, so it takes no writes until it is right again; it
-//! goes on reading, replicating and carrying requests. A node that is behind only loses
-//! such races, until it has seen what it lost to: that is a finding, and no reason to stop.
+//! Timestamps order concurrent writes, so the clock that is ahead wins (`basic_sync`, `protocol/ahead.rs`). A node
+//! far ahead would override later writes of other nodes, so it refuses writes until its clock is corrected. It
+//! still reads, replicates and proxies. A node that is behind only loses such races until it has seen the winning
+//! write, which merits a finding but no refusal.
 //!
-//! In go the live members' clocks against this one's, as gossip measures them. This clock
-//! is ahead where **more than half** of all clocks, its own among them, are more than
-//! 500 ms behind it, and right where more than half are not more than
-//! 250 ms behind it. Between the two, and where there is nobody to compare with,
-//! nothing is known, and what was decided stays. Hence:
+//! The input is the clock offset of each live member, measured by gossip. This clock is ahead if **more than half**
+//! of all clocks, its own included, are over 500 ms behind it. It is correct if more than half are at most 250 ms
+//! behind it. In between, or without peers, the previous verdict stands. Hence:
 //!
-//! - Of two nodes that differ neither refuses: the one ahead cannot be told from one that
-//!   is behind, and a cluster that takes no writes anywhere is worse than a race that the
-//!   wrong one may win. Both say so. The same holds for two equal halves.
-//! - A node that starts alone believes its clock.
-//! - A node that refuses and then loses sight of the others knows by how much it was ahead,
-//!   and that its clock is right once it has been set back by as much.
+//! - If two nodes disagree, both report it and neither refuses writes. Either could be wrong, and refusing all
+//!   writes is worse than a race with the wrong winner. The same holds for two equal halves.
+//! - A node that starts alone trusts its clock.
+//! - A node that refuses writes and then loses its peers remembers its offset, and resumes once its clock has been
+//!   set back by that much.
 //!
-//! A verdict counts after four looks in a row, and not while this process has been
-//! stalled: then frames have waited for it, and every other clock seems behind. (Membership
-//! goes by the frames that waited least.) The same is seen where all frames are long on their way, but **by every node**. Therefore a node
-//! first announces that it finds itself ahead, and refuses only if it is not one of more
-//! than half that do: more than half of the clocks cannot be ahead of more than half.
+//! A verdict needs four consecutive samples, and does not count after a process stall, when queued frames make
+//! every other clock seem behind. (Membership uses the least delayed frames.) High network latency has the same
+//! effect, but **on every node**. A node therefore first announces that it seems ahead, and refuses writes only if
+//! no majority announces the same: a majority of clocks cannot be ahead of a majority.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};

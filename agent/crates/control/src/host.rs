@@ -1,10 +1,8 @@
-//! The machine that the agent runs on, as far as it limits the agent.
+//! Host resources that limit the agent.
 //!
-//! Facts, each read afresh when asked: how much room there is where the data lies
-//! ([`DiskSpace`]), and how many files and connections the process may have open
-//! ([`OpenFiles`]). `status` and `doctor` judge them by the same limits, which are here
-//! too. What the process uses ([`Usage`]) is for graphs. Reading one is a system call or two and changes nothing; what can fail is only
-//! that the system does not tell.
+//! Free space on the data disk ([`DiskSpace`]) and the file descriptor limit ([`OpenFiles`]) are read on demand.
+//! `status` and `doctor` share the thresholds defined here. [`Usage`] is for metrics. Each reading takes one or two
+//! system calls, has no side effects, and fails only if the system does not provide the value.
 
 mod usage;
 

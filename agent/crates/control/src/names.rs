@@ -1,8 +1,8 @@
-//! Names of hosts, resolved aside.
+//! Background host name resolution.
 //!
-//! In go addresses as people write them, `host:port`; out come socket addresses. What is an address already needs no
-//! look-up. Names are resolved one task each, so that a slow name server delays nothing else, and again every half
-//! minute. The last good address stays in use while a name does not resolve; that it does not is said once a time.
+//! Resolves `host:port` to socket addresses; IP addresses need no lookup. Each name has its own task, so a slow
+//! name server delays nothing else, and is re-resolved every 30 seconds. While resolution fails, the last good
+//! address stays in use, and the outage is logged once.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

@@ -1,13 +1,12 @@
-//! The data of all nodes is compared from time to time, also when nobody asks.
+//! Periodic background verification of all replicas.
 //!
-//! Replication makes copies equal, and then takes them for equal: it does not see what a disk, a restored file or
-//! a defect has changed since. Storage systems scrub for that reason (Ceph, ZFS). Here the first of the live
-//! members, by name, compares all of them as `sync verify` does, digests first, and keeps what came out until the
-//! next time: it goes to the log, to the findings of `status` and to the metrics. Nothing is changed, since which
-//! copy counts may be for people to say. A comparison that somebody has asked for meanwhile stands for its own.
+//! Replication does not detect later changes caused by a disk fault, a restored file or a bug. Storage systems such
+//! as Ceph and ZFS scrub for that reason. The first live member by name compares all members as `sync verify` does,
+//! digests first. It reports the result in the log, `status` findings and metrics until the next run. It repairs
+//! nothing, because an operator may have to choose the correct copy. A manual verification counts as a run.
 //!
-//! One that not all took part in to the end can only tell of more that differs, never of less. While something
-//! differs the next one comes soon, so that a repair, from whichever node, ends the alarm.
+//! An incomplete run can only raise the reported number of differences. While there are differences, runs are more
+//! frequent, so that a repair from any node clears the finding.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};

@@ -1,8 +1,7 @@
-//! Session tokens: what a client rests on, carried by the client from node to node.
+//! Session tokens: a client's causal dependencies, which it carries from node to node.
 //!
-//! A client that writes on one node and reads on another wants to find what it wrote; one that has read something wants
-//! not to read anything older, anywhere. No node remembers clients for that: the token says which writes the client has
-//! made and seen, as a [`Frontier`], and any node can wait until it has them.
+//! Sessions provide read-your-writes and monotonic reads across nodes without per-client state. The token holds the
+//! writes that the client has made or seen, as a [`Frontier`], and any node can wait until it has them.
 //!
 //! The text is base64url, without padding, of these bytes, numbers big-endian:
 //!
@@ -13,8 +12,8 @@
 //! | 32 × n | an origin (replica 16, epoch 8) and a number (8); ascending by origin, n ≤ [`ORIGINS_MAX`] |
 //! | 4 | the first bytes of blake3 of all before |
 //!
-//! The last four keep a token that was cut or garbled on its way from being waited for in vain; they are no secret. Who
-//! makes up a token makes only its own requests wait.
+//! The checksum avoids waiting on a truncated or corrupt token. It does not authenticate: a forged token only
+//! delays its sender's requests.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

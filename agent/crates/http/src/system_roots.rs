@@ -1,4 +1,4 @@
-//! The certificates that this system trusts, for whoever the agent speaks TLS with that is no agent.
+//! The system's root certificates, for TLS to servers other than agents.
 
 use std::fmt;
 

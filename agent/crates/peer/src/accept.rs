@@ -1,12 +1,10 @@
 //! The listening side: from a TCP connection to an authenticated stream in the
 //! queue of its protocol.
 //!
-//! Three bounds hold at any load. Handshakes under way: at the bound no
-//! connection is accepted, and the kernel's backlog holds the rest. Connections
-//! in use: only authenticated ones count, so that a stranger can never take a
-//! peer's place, and those to the app apart, so that requests never take that of
-//! replication; at the bound a new one is closed. Connections waiting in a
-//! protocol's queue: likewise. A peer that is turned away tries again.
+//! Three limits apply at any load. At the limit of concurrent handshakes, accepting pauses and the kernel's backlog
+//! holds new connections. At the limit of open connections, or of a protocol's queue, a new connection is closed
+//! and the peer retries. Only authenticated connections count as open, so other clients cannot displace peers. App
+//! connections are counted separately, so requests cannot displace replication.
 
 use std::future::Future;
 use std::io;

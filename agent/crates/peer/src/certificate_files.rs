@@ -1,12 +1,9 @@
-//! Certificates that an operator gives: `[peer] tls_cert`, `tls_key`, `tls_ca`.
+//! Operator-provided certificates: `[peer] tls_cert`, `tls_key`, `tls_ca`.
 //!
-//! They take the place of those derived from the secret for everything that goes
-//! over TLS; gossip stays sealed by the secret. Three PEM files: this node's
-//! certificate with what its authority needs between it and the root, its private
-//! key, and the authorities that a peer's certificate must come from. Whatever is
-//! wrong with them is found before anything starts, and by the same rules a peer
-//! would apply. While the agent runs the files are looked at again and again: new
-//! ones are put to use without a restart, bad ones are named and change nothing.
+//! They replace the certificates derived from the secret for all peer TLS; gossip still uses the secret. The three
+//! PEM files hold this node's certificate with its intermediates, its private key, and the authorities that verify
+//! peers. They are validated before startup by the rules that a peer would apply. The files are then polled: valid
+//! changes apply without a restart, and invalid ones are logged and ignored.
 
 use std::fs::File;
 use std::io::{self, Read as _};

@@ -1,14 +1,12 @@
-//! Certificates that follow from a secret.
+//! Certificates derived from a secret.
 //!
-//! Every agent with the same secret makes the same certificate authority and
-//! signs its own leaf with it, under a key that lives as long as the process.
-//! So whoever shows a certificate of this authority knows the secret. The
-//! authority's name carries a fingerprint of its key: an agent with another
-//! secret is then told "unknown CA", not "bad signature".
+//! Agents with the same secret derive the same certificate authority. Each signs its own leaf, whose key lasts for
+//! the life of the process. A certificate from this authority therefore proves knowledge of the secret. The
+//! authority's name includes its key's fingerprint, so a different secret gives "unknown CA" rather than "bad
+//! signature".
 //!
-//! Certificates are valid for ever on paper: an agent whose clock is wrong must
-//! still be able to join, and a certificate is worth no more than the secret
-//! with which anybody can make one.
+//! Certificates effectively never expire. An agent with a wrong clock must still be able to join, and anyone with
+//! the secret can issue a new certificate anyway.
 
 use basic_membership::KeyId;
 use rcgen::{

@@ -1,9 +1,8 @@
 //! The certificate that clients of the proxy see: `[proxy] tls_cert` and `tls_key`.
 //!
-//! Two PEM files: the certificate with what its authority needs between it and the root, and its private
-//! key. What is wrong with them is found before anything starts, but for whether a client will trust them,
-//! which only clients know. While the agent runs the files are looked at again and again: new ones are put
-//! to use without a restart, bad ones are named and change nothing.
+//! The two PEM files hold the certificate with its intermediates, and its private key. They are validated before
+//! startup, except for whether clients will trust them. The files are then polled: valid changes apply without a
+//! restart, and invalid ones are logged and ignored.
 
 use std::path::PathBuf;
 use std::sync::Arc;

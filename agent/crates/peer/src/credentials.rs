@@ -1,12 +1,9 @@
-//! What an agent shows and what it demands on the peer port, changeable while it
-//! is in use.
+//! The peer port's TLS identity and trust roots, replaceable at run time.
 //!
-//! Two sources: certificates derived from the installed secrets, one for each,
-//! or one given by files. Either gives both TLS configurations. They are swapped
-//! as a whole: connections that are open, and handshakes under way, keep what
-//! they began with, until a key is retired: that ends them all ([`Generation`]),
-//! because nobody knows which of them come from a peer that has only that key. TLS 1.3 only, both sides verify, and no session is resumed,
-//! so that every connection proves its peer anew.
+//! Certificates are either derived, one per installed secret, or loaded from files. Both TLS configurations are
+//! built from them and swapped atomically. Open connections and handshakes keep their original credentials until a
+//! key is retired. That closes them all ([`Generation`]), because any of them may belong to a peer with only that
+//! key. Only mutual TLS 1.3 is used, without session resumption, so every connection authenticates its peer.
 
 use std::fmt;
 use std::sync::Arc;

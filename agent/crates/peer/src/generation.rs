@@ -1,9 +1,9 @@
-//! How long what let a peer in is good: until a key is retired.
+//! Closes peer connections when a key is retired.
 //!
-//! A connection is authenticated once, at its beginning. To retire a key would therefore leave those alone who have
-//! nothing but that key and are connected. So every connection belongs to the generation of keys that it was made
-//! under, a generation ends when one of its keys is retired, and its connections end with it. Whoever has another key
-//! connects again at once; installing a key or using another one ends nothing.
+//! A connection is authenticated only when it opens, so a peer with only a retired key would otherwise stay
+//! connected. Each connection therefore belongs to a key generation. Retiring a key ends the generation and closes
+//! its connections, and peers with another key reconnect immediately. Installing or activating a key closes
+//! nothing.
 
 use std::fmt;
 use std::future::{Future, pending};

@@ -1,9 +1,8 @@
-//! What a TLS handshake can end in, seen from either side.
+//! Classifies TLS handshake failures on either side.
 //!
-//! rustls says what was wrong in the terms of TLS; this module says it in the
-//! terms of a cluster: another secret, another cluster, not an agent at all.
-//! Both sides come to the same answer, because the side that finds a fault
-//! sends an alert and the other reads its own fault out of that alert.
+//! Translates rustls errors into cluster terms: a different secret, a different cluster, or not an agent. Both
+//! sides reach the same diagnosis, because the side that detects the fault sends an alert that the other
+//! interprets.
 
 use std::io;
 use std::time::Duration;

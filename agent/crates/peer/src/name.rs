@@ -1,14 +1,13 @@
-//! Who a peer is: the names that its certificate carries.
+//! Peer identity: the names in its certificate.
 //!
 //! A leaf certificate names its agent by one URI in the subject alternative
 //! name, `basic-agent://CLUSTER/NODE`. Both parts keep to characters that need
 //! no escaping in a URI, so that there is exactly one spelling of each name.
 //!
-//! Certificates that an operator gives may lack such a URI, since many issuers
-//! write DNS names only. Then the first DNS name of the subject alternative name
-//! must be the node id, letter for letter. Such a certificate tells no cluster:
-//! the authority stands for it, so clusters that must not mix need an authority
-//! each, or URIs. The common name means nothing, as everywhere in TLS today.
+//! Operator-provided certificates may lack this URI, since many issuers support only DNS names. The first DNS
+//! subject alternative name must then match the node id exactly. Such a certificate identifies its cluster only by
+//! its authority, so separate clusters need separate authorities, or URIs. The common name is ignored, as is
+//! standard in TLS.
 
 use std::fmt;
 

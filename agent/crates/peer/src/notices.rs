@@ -1,10 +1,8 @@
-//! How often the log speaks about one address.
+//! Per-address log rate limiting.
 //!
-//! Anybody can connect to the peer port a thousand times a second, and an agent
-//! with a wrong secret does so for ever. Each address is spoken about once an
-//! interval, together with how often it was silent in between. The table is
-//! bounded: while it is full of addresses of this interval, all further ones
-//! share one entry.
+//! Anyone can connect to the peer port a thousand times a second, and an agent with the wrong secret retries
+//! forever. Each address is logged once per interval, with the number of suppressed messages. The table is bounded:
+//! while it is full for the current interval, further addresses share one entry.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

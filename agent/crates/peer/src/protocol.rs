@@ -1,4 +1,4 @@
-//! What a connection to the peer port is for, told by ALPN (RFC 7301).
+//! The peer port's protocols, negotiated by ALPN (RFC 7301).
 
 use std::fmt;
 use std::time::Duration;

@@ -1,9 +1,8 @@
-//! The keys that follow from the one cluster secret.
+//! Keys derived from the cluster secret.
 //!
-//! Each key has its own context in BLAKE3's key derivation mode (BLAKE3 paper,
-//! section 6.2), so that knowing one key tells nothing about another or about
-//! the secret. The contexts are a promise between versions: an agent with
-//! another context is an agent with another secret.
+//! Each key has its own context in BLAKE3's key derivation mode (BLAKE3 paper, section 6.2), so that knowing one
+//! key reveals nothing about another or about the secret. The contexts must stay the same across versions: changing
+//! one is equivalent to changing the secret.
 
 use std::fmt;
 

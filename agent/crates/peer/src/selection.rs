@@ -1,12 +1,10 @@
-//! Which certificate is shown to whom, while several secrets are installed.
+//! Certificate selection when several secrets are installed.
 //!
-//! During a rotation two agents may have only one secret in common, and not the
-//! one that either prefers. Each side therefore says what it can verify before
-//! the other shows anything. A client names its keys in the server name (SNI):
-//! `KEY.KEY.peer.basic-agent.internal`, the one in use first. A server names its
-//! authorities in the certificate request (RFC 8446, section 4.2.4). Whoever
-//! finds nothing in common shows what it prefers, so that the other side can say
-//! that the secrets differ.
+//! During a rotation two agents may have only one secret in common, and not the one that either prefers. Each side
+//! therefore announces what it can verify before the other presents a certificate. A client names its keys in the
+//! server name (SNI): `KEY.KEY.peer.basic-agent.internal`, the one in use first. A server names its authorities in
+//! the certificate request (RFC 8446, section 4.2.4). With no key in common, a side presents its preferred
+//! certificate, so that the other side can report that the secrets differ.
 //!
 //! A peer is found by address, and its name is read out of its certificate
 //! afterwards; so a certificate is verified against the authorities alone.

@@ -1,4 +1,4 @@
-//! Counts of what came to the peer port's listener.
+//! Counters for the peer port's listener.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

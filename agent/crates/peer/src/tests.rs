@@ -1,4 +1,4 @@
-//! Agents that meet over the peer port, and strangers that try to.
+//! Peer port connections from agents and from unauthorised clients.
 
 use std::future::pending;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -1,10 +1,9 @@
-//! The way to the app of another node: through the agent beside it.
+//! Connects to another node's app through that node's agent.
 //!
-//! Each request needs a connection of its own to that app, and all of them share few to its
-//! agent ([`tunnel`]): one more handshake of TLS would cost more than most
-//! requests. A further connection to the agent is opened when all have as many streams as they
-//! may, and closed when it has none; the first one stays. Whoever needs one that is being opened
-//! waits for it. What can fail is connecting, for each who asks: the request goes elsewhere.
+//! Each request needs its own connection to the app. These are multiplexed over a few connections to the agent
+//! ([`tunnel`]), because a TLS handshake costs more than most requests. Another connection is opened when all are
+//! at their stream limit, and closed when it has no streams; the first stays open. Callers wait for a connection
+//! that is being opened. If it fails, each of their requests goes to another endpoint.
 
 use std::collections::HashMap;
 use std::io;

@@ -1,16 +1,16 @@
 //! An app that speaks TLS (`[app] url = "https://…"`).
 //!
-//! Only the agent beside it does: the proxies of other nodes come through that agent, as to any app that
-//! others do not reach by themselves (`relay.rs`). So the certificate matters to one machine alone, and in most
-//! cases nothing of it leaves that. Hence whom the agent believes that it is the app:
+//! Only the local agent uses TLS to the app. Other nodes' proxies go through that agent, as for any app that they
+//! cannot reach directly (`relay.rs`). The certificate therefore matters on one machine only, and the traffic
+//! usually stays there. The agent accepts:
 //!
-//! - with `[app] tls_ca`, who has a certificate that is in that file or signed by one that is;
-//! - without one, whoever answers on this very host: nobody can get between, and such certificates are mostly made
-//!   out to the names that clients use, or by whoever set up the server;
-//! - anywhere else, who has a certificate that the system trusts.
+//! - with `[app] tls_ca`, a certificate that is in that file or signed by one in it;
+//! - otherwise, on this host, any certificate: the connection cannot be intercepted, and such certificates are
+//!   usually self-signed or issued for public names;
+//! - on other hosts, a certificate that the system trusts.
 //!
-//! The handshake says what will be spoken inside: HTTP/1.1, or HTTP/2 for calls of gRPC, which an app has to agree
-//! to. A connection that ends without the farewell of TLS is told as broken, so that an answer cut short is not taken for a whole one.
+//! ALPN selects HTTP/1.1, or HTTP/2 for gRPC, which the app must accept. A connection that closes without
+//! `close_notify` is reported as an error, so that a truncated response is not mistaken for a complete one.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Why the agent could not start, or had to stop: each with what to do about it.
+//! Startup and fatal errors, each with a suggested fix.
 
 use std::io;
 use std::net::SocketAddr;

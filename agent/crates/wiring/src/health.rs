@@ -1,4 +1,4 @@
-//! What the probe of the app finds becomes metadata: every node's proxy learns it.
+//! Publishes the app's probe result as member metadata for every node's proxy.
 
 use std::time::Duration;
 

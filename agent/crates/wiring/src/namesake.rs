@@ -1,7 +1,7 @@
-//! Whether the id by which a node is to join is that of another that lives.
+//! Checks whether a joining node's id belongs to a live member.
 //!
-//! Who connects by [`Protocol::Join`] has the id in its certificate, so that the connection is the whole question. The
-//! answer is one JSON value: where the member with this id has its peer port, or `null` where none of that id lives.
+//! A [`Protocol::Join`] client has the id in its certificate, so it sends no request. The response is one JSON
+//! value: the peer address of the live member with that id, or `null`.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,14 +1,12 @@
-//! When a node that starts has caught up with the others.
+//! Determines when a starting node has caught up.
 //!
-//! It must not take traffic while its data is older than what its peers have shown to
-//! clients. So it first looks for the others, and then waits until it has heard from
-//! every running member what that member has, and has it too. These may keep it from
-//! that for ever, and bound the wait; each is said aloud:
-//! - no other member is there: it is alone, or the others are down;
-//! - a member is alive in gossip, but its peer port cannot be reached by TCP;
-//! - what a member sends is refused, its clock being far off, while another member
-//!   has been caught up with. If all are refused it is this node's clock that is wrong,
-//!   and it does not become ready.
+//! A node must not serve data older than what its peers have served. It first discovers the other members, then
+//! waits until every running member has reported its progress and this node has caught up with it. The wait is
+//! bounded, and the reason logged, if:
+//! - there is no other member: the node is alone, or the others are down;
+//! - a member is alive in gossip, but its peer port is unreachable over TCP;
+//! - a member's writes are rejected for clock skew, and this node has caught up with another member. If all are
+//!   rejected, this node's clock is wrong, and it does not become ready.
 //!
 //! A running member that shares no protocol version with this node is waited for without limit.
 

@@ -1,14 +1,13 @@
-//! Requests for the app beside this agent that come from the proxies of other nodes.
+//! Relays requests from other nodes' proxies to the local app.
 //!
-//! They reach an app that only its own host does. A peer opens a stream (`tunnel.rs`)
-//! for each connection that it needs. This agent connects to its own app, never to anything that a
-//! peer names, says whether the app has accepted, and from then on carries bytes both ways
-//! ([`Relay`]). An end in one direction is passed on as one; what breaks ends otherwise, so that
-//! the other side does not take it for an end. What one client does not read holds back no other.
+//! This serves apps that are reachable only from their own host. A peer opens one stream (`tunnel.rs`) per
+//! connection. The agent connects to its own app, never to an address from the peer, reports the result, and copies
+//! bytes both ways ([`Relay`]). A half-close is forwarded, and an error is kept distinct from a clean close. A slow
+//! client does not block others.
 //!
-//! Connections of peers are bounded by the peer port ([`Limits`](basic_agent_peer::Limits)), their
-//! streams in all here, their memory by a buffer for each direction and by the windows of the
-//! streams, and their idleness here. What fails is told to the proxy that asks.
+//! The peer port limits peer connections ([`Limits`](basic_agent_peer::Limits)). This module limits the total
+//! number of streams and their idle time. Memory is bounded by one buffer per direction and the stream windows.
+//! Failures are reported to the requesting proxy.
 
 use std::io;
 use std::pin::pin;

@@ -1,13 +1,12 @@
 //! Members become endpoints of the balancer and peers of replication.
 //!
-//! Who takes requests: nodes that are active and whose app is healthy; doubt about a
-//! node takes nothing from it. A node that is draining, unreachable or unhealthy is used
-//! when nothing else is left. One that is catching up never is, because it would answer
-//! with old data, nor is one that an operator took out. One that was away without a restart
-//! is a last resort until it has caught up (`routing/returns.rs`).
+//! Active nodes with a healthy app receive requests, even while suspect. Draining, unreachable and unhealthy nodes
+//! are a last resort. A node that is catching up is never used, because it would serve stale data, nor is one that
+//! an operator took out. A node that returns without a restart is a last resort until it has caught up
+//! (`routing/returns.rs`).
 //!
-//! Who replicates: everyone who is or may soon be there again, and a removed node for as
-//! long as it lives, so that it learns of its removal.
+//! Replication includes every node that is online or may soon return. It includes a removed node while that is
+//! running, so that it learns of its removal.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

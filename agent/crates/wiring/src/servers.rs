@@ -1,7 +1,7 @@
 //! Servers without an agent become endpoints of the balancer.
 //!
-//! A server takes requests by the verdict of its probe and by what operators have decided, as a node does. One on
-//! which there is no verdict yet takes none, also when nothing else is left.
+//! As with a node, routing depends on the probe result and operator decisions. A server without a result receives
+//! no requests, even as a last resort.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! The agent's configuration in the words of the crates that it configures.
+//! Converts the agent's settings to each crate's configuration.
 
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;

@@ -1,14 +1,11 @@
-//! Where requests for an app may go.
+//! Chooses and validates the target address for each app.
 //!
-//! The one beside this agent: straight there. A member's: to the address that the member
-//! announces for it, and only if that is on the member's own host or in a network that was
-//! allowed: otherwise one faulty member could make every proxy of the cluster send its
-//! clients' requests anywhere. Each member is judged by itself; what one announces never
-//! changes the verdict on another. One that announces no address has an app that only its own
-//! host reaches: then through its agent (`behind.rs`).
+//! The local app is reached directly. A member's app is reached at its announced address, but only if that is on
+//! the member's host or in an allowed network. Otherwise one faulty member could redirect every proxy's requests
+//! anywhere. Each member is validated independently. If a member announces no address, its app is local to its host
+//! and is reached through its agent (`behind.rs`).
 //!
-//! A server's without an agent: to the address that a person registered, if that is one
-//! where a server may be (`servers/address.rs`).
+//! A server without an agent is reached at its registered address, if that is allowed (`servers/address.rs`).
 
 use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr};

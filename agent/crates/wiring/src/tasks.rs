@@ -1,8 +1,7 @@
 //! The background tasks of the agent, by name.
 //!
-//! A task runs for as long as the agent does. One that ends by itself, or panics, is
-//! a defect: the agent says which one it was and stops in order, rather than going on
-//! with a part missing.
+//! Tasks run for the life of the agent. An early exit or panic is a bug: the agent reports the task and shuts down
+//! gracefully rather than continuing without it.
 
 use std::collections::HashMap;
 use std::future::Future;

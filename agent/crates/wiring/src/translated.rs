@@ -1,10 +1,10 @@
-//! An app that speaks HTTP/2 alone (`[app] http2 = true`).
+//! Adapts an HTTP/2-only app (`[app] http2 = true`).
 //!
-//! Requests of all but gRPC pass the proxies as HTTP/1.1. Here each connection of theirs to the app becomes
-//! one by HTTP/2: hyper reads what comes, asks the app on a stream of its own, and writes the answer. In: the way
-//! to the app. Out: a way on which HTTP/1.1 is spoken. When the app ends its connection, as with GOAWAY, another is
-//! opened and a request that it did not process is sent again. If that fails, the HTTP/1.1 side closes too, so that no
-//! proxy keeps a connection to a dead app. The proxies of other nodes come through this agent.
+//! The proxies forward everything except gRPC as HTTP/1.1. This module wraps the app's connector and maps each such
+//! connection to an HTTP/2 one: hyper reads a request, sends it on its own stream and writes the response. If the
+//! app closes the connection, as with GOAWAY, a new one is opened and an unprocessed request is resent. If that
+//! fails, the HTTP/1.1 side closes too, so that no proxy keeps a connection to a dead app. Other nodes' proxies go
+//! through this agent.
 
 mod replay;
 

@@ -1,13 +1,11 @@
-//! Many connections inside one: streams of HTTP/2 that carry whatever bytes come.
+//! Multiplexes byte streams over one HTTP/2 connection between agents.
 //!
-//! Each is opened by CONNECT (RFC 9113, 8.5), and named to lead to the app: a peer cannot ask
-//! for anything else. In: a connection to another agent. Out: the two ends of HTTP/2 on it, and
-//! a stream of it as something to read and write ([`Tunnel`]). An end in one direction is one
-//! here; a stream that is dropped before both have ended breaks, and the other side learns that.
+//! Each stream is opened with CONNECT (RFC 9113, 8.5) and can only target the app. This module provides the HTTP/2
+//! client and server, and [`Tunnel`] for reading and writing a stream. Half-close is supported. Dropping a stream
+//! before both directions have closed resets it, which the peer sees as an error.
 //!
-//! What one stream is sent and nobody takes holds back no other: the connection has room for
-//! all that its streams may hold. So the memory for it is that of [`WINDOW`] and
-//! [`SENDING_MAX`] for each stream that stands still.
+//! A stalled stream does not block others, because the connection window covers all stream windows. Each stalled
+//! stream uses up to [`WINDOW`] plus [`SENDING_MAX`] of memory.
 
 use std::io;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! What is read as a batch, and what is refused, in which words.
+//! Batch parsing and its error messages.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The servers beside the agents: healthy, the right ones, reachable from here.
+//! Findings about apps that are unhealthy, misconfigured or unreachable from this node.
 
 use std::time::{Duration, SystemTime};
 

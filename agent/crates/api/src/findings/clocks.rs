@@ -1,4 +1,4 @@
-//! Clocks that differ, and what replication makes of it.
+//! Findings about clock skew and its effect on replication.
 
 use std::time::{Duration, UNIX_EPOCH};
 

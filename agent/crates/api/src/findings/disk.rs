@@ -1,4 +1,4 @@
-//! The disk under the data directory: whether it answers, whether it can be written, how much room it has.
+//! Findings about the data disk: stalls, write failures and free space.
 
 use basic_sync::net::DiskFailure;
 

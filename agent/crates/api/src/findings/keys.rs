@@ -1,4 +1,4 @@
-//! Keys: a rotation that is not through.
+//! Findings about an unfinished key rotation.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Members: failed, in doubt, or out of rotation because an operator wants it so.
+//! Findings about members that are failed, suspect, or taken out of rotation by an operator.
 
 use std::time::Duration;
 

@@ -1,9 +1,8 @@
-//! What is wrong, as far as this node can tell: fact, since when, cause, evidence, next command.
+//! Findings: the problems that this node detects, each with start time, cause, evidence and next command.
 //!
-//! Pure: [`Facts`] go in, [`Finding`]s come out, the most urgent first. Each file has the findings
-//! of one subject, each finding is one function of the facts. An error is something that does not
-//! work now; a warning works and deserves a look, or is as an operator wants it and should not be
-//! forgotten. A finding has a [`Code`] that stays the same from version to version, for scripts.
+//! Pure functions turn [`Facts`] into [`Finding`]s, most urgent first. There is one file per subject and one
+//! function per finding. An error means that something is not working. A warning needs a look, or is a reminder of
+//! an operator's decision. Each finding has a [`Code`] that is stable across versions, for scripts.
 
 mod apps;
 mod clocks;

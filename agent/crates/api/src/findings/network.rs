@@ -1,4 +1,4 @@
-//! The network between agents: seeds, strangers, whether this node is reached, replication links.
+//! Findings about the peer network: seeds, rejected agents, reachability and replication links.
 
 use std::time::Duration;
 

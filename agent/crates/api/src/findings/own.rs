@@ -1,4 +1,4 @@
-//! This node and its machine: processor, files, its record of events, and how its start goes on.
+//! Findings about this node: CPU time, file descriptors, the event journal and startup progress.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A cluster of three in which nothing is wrong, for tests that change one thing.
+//! A healthy three-node cluster, for tests that change one thing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

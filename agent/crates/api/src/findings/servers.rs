@@ -1,4 +1,4 @@
-//! The servers without an agent: probed, healthy, where requests may go.
+//! Findings about servers without an agent: probes, health and addresses.
 
 use basic_membership::MemberState;
 

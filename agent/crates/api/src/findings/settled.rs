@@ -1,4 +1,4 @@
-//! Copies of the data that are not trusted, snapshots, writes that were kept aside, and what there is to tell of all.
+//! Findings about untrusted replicas, snapshots, quarantined writes and replication metadata limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,8 +1,7 @@
-//! Which of the two text formats a client wants.
+//! Content negotiation between the two metrics text formats.
 //!
-//! Prometheus asks for OpenMetrics first and takes the older format too. The older one is what
-//! everything else understands, `promtool check metrics` among it, so it is for whoever does not
-//! ask.
+//! Prometheus prefers OpenMetrics and also accepts the older format. The older one is the default because all other
+//! tools understand it, including `promtool check metrics`.
 
 use axum::http::{HeaderMap, header};
 use prometheus_client::encoding::prometheus_text;

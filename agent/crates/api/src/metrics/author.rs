@@ -1,9 +1,8 @@
-//! The same under the names of Basic Server's author: `cluster_nodes_total`, `cluster_nodes_active`,
-//! `cluster_requests_total`, `cluster_request_duration_seconds`, `sync_tasks_total`, `sync_tasks_failed`.
+//! JobFirst-compatible metrics: `cluster_nodes_total`, `cluster_nodes_active`, `cluster_requests_total`,
+//! `cluster_request_duration_seconds`, `sync_tasks_total`, `sync_tasks_failed`.
 //!
-//! Nodes are counted as in `/api/v1/cluster/status`. Two of his names promise another type than
-//! the number has (`cluster_nodes_total` goes down, `sync_tasks_failed` only up), so their type is
-//! left open, which breaks no rule of the formats and no linter's.
+//! Nodes are counted as in `/api/v1/cluster/status`. Two names suggest the wrong type (`cluster_nodes_total` can
+//! decrease, `sync_tasks_failed` only increases), so they are untyped, which both formats and their linters accept.
 
 use std::fmt;
 use std::time::Instant;

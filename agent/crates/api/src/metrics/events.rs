@@ -1,4 +1,4 @@
-//! The journal of events, and the hooks that are told of them.
+//! Event journal and hook metrics.
 
 use std::fmt;
 

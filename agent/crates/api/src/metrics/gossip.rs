@@ -1,4 +1,4 @@
-//! Gossip and the peer port: what came, what went, what was refused.
+//! Gossip and peer port metrics: traffic sent, received and rejected.
 
 use std::fmt;
 

@@ -1,14 +1,12 @@
-//! `GET /metrics`: the numbers of this agent for Prometheus and whoever reads its formats.
+//! `GET /metrics`: this agent's Prometheus metrics.
 //!
-//! Everything is read at the moment of the scrape from what the agent knows anyway; nothing is
-//! counted for it, and nothing runs between two scrapes. Each file has the families of one
-//! subject: a struct of facts, and a collector that writes them down on a metrics encoder. Their
-//! names begin with `basic_agent_`, but for those that everybody knows ([`process`]) and those of
-//! Basic Server's author ([`author`]).
+//! Values are read from existing state at scrape time; nothing is counted specially, and nothing runs between
+//! scrapes. Each file covers one subject, with a struct of values and a collector that writes them to a metrics
+//! encoder. Names start with `basic_agent_`, except for the standard [`process`] metrics and the
+//! JobFirst-compatible ones ([`author`]).
 //!
-//! A number that is not known is left out: none is better than a zero that looks like one. Labels
-//! hold names of nodes, origins and fixed words, never text from an error; and where there may be
-//! many series, there is a bound, and a family that tells how many there would be.
+//! Unknown values are omitted rather than reported as zero. Labels contain node names, origins and fixed words,
+//! never error text. High-cardinality families are capped, and a separate family reports the uncapped count.
 
 mod accept;
 mod author;

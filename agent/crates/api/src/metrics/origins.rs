@@ -1,4 +1,4 @@
-//! Whose writes this node lacks, by origin: each life of each node's store is one.
+//! Replication lag by origin. Each run of each node's store is one origin.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! The peers: what has not arrived there and here, and how the connections stand.
+//! Per-peer metrics: replication lag in both directions, and connection state.
 
 use std::fmt;
 

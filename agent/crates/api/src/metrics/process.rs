@@ -1,4 +1,4 @@
-//! The process, under the names that every process has: `process_…`.
+//! The standard `process_…` metrics.
 
 use std::fmt;
 use std::time::UNIX_EPOCH;

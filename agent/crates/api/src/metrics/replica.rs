@@ -1,4 +1,4 @@
-//! The replica: what it has done, and what it knows to be settled.
+//! Replica metrics: activity and causal stability.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The tasks that the agent was given.
+//! Sync task metrics.
 
 use std::fmt;
 

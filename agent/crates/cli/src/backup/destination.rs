@@ -1,4 +1,4 @@
-//! A file that appears under its name when it is whole.
+//! An output file that gets its final name only when it is complete.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Write as _};

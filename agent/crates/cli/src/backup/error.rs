@@ -1,4 +1,4 @@
-//! Why a backup was not taken, cannot be used, or was not restored.
+//! Backup and restore errors.
 
 use std::io;
 use std::path::PathBuf;

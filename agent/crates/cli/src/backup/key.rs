@@ -1,4 +1,4 @@
-//! The key of a backup, from a file.
+//! Reads a backup's encryption key from a file.
 
 use std::fs::File;
 use std::io::Read as _;

@@ -1,10 +1,10 @@
 //! `backup`, `backup verify` and `restore`.
 //!
-//! Owns the files: where a backup is written, that it is whole before it has its name, the key that it is sealed with,
-//! which never leaves this process. In: the agent's stream (`GET /v1/backup`), or a file. Out: a file, or the agent's
-//! stream (`POST /v1/restore`), or ordinary writes (`restore --as-new`, see [`rollback`]). The frames' contents go
-//! through as they are: only the seal is put on or taken off here. Every byte is checked on its way, in both
-//! directions, and a file to be restored is read to its end before anything is sent. What can fail is in [`error`].
+//! This module owns backup files and their encryption key, which never leaves the process. A backup streams from
+//! `GET /v1/backup` to a file that gets its final name only when complete. A restore streams a file to
+//! `POST /v1/restore`, or turns it into ordinary writes (`restore --as-new`, see [`rollback`]). Frame contents pass
+//! through unchanged apart from encryption. Every byte is verified in both directions, and a restore reads the
+//! whole file before sending anything. Errors are in [`error`].
 
 mod command;
 mod destination;

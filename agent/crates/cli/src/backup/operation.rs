@@ -1,4 +1,4 @@
-//! Operations of a rollback, and other ways to do one that was refused.
+//! Rollback operations, and fallbacks for rejected ones.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! `restore`: brings back what a backup holds, into a cluster that runs.
+//! `restore`: restores a backup into a running cluster.
 //!
-//! By default the agent merges the backup as if a peer had sent it: what was lost comes back under its old versions,
-//! and nothing newer is written over, deletions included. With `--as-new` what the backup holds is written anew, over
-//! what is there now ([`super::rollback`]). In both, the whole file is read and checked before anything is sent.
+//! By default the agent merges the backup as if a peer had sent it: lost data returns with its original versions,
+//! and newer writes and deletions are kept. With `--as-new`, the backup overwrites the current data
+//! ([`super::rollback`]). Both modes verify the whole file before sending anything.
 
 use std::path::PathBuf;
 use std::pin::pin;

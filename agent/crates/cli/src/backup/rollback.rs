@@ -1,14 +1,13 @@
-//! `restore --as-new`: goes back to what a backup holds, by ordinary writes.
+//! `restore --as-new`: rolls back to a backup using ordinary writes.
 //!
-//! The backup's writes are put together to documents in a store of their own, in a directory that nobody else can read
-//! and that is removed at the end (TMPDIR says where). Then the documents of each collection are gone through beside
-//! those that the agent has, both in the order of their keys, and what differs is written in batches: it is newer than
-//! everything, replicates as any write does, and can be watched. The agents' own collections are not written.
+//! The backup's writes are merged into documents in a temporary store, in a private directory under TMPDIR that is
+//! removed afterwards. Each collection is then compared with the agent's in key order, and differences are written
+//! in batches. These writes supersede all earlier ones, replicate normally and are visible to watches. Reserved
+//! collections are skipped.
 //!
-//! What others write meanwhile may be written over or not. A document that the agent refuses is left as it is and told
-//! at the end; when the agent cannot be reached, what has been written stays, and the command may be repeated: it then
-//! finds less to do. To the agent these are writes like any others, so it is told before the first and after the last, for
-//! the audit record.
+//! Concurrent writes may or may not be overwritten. A document that the agent rejects is left unchanged and
+//! reported at the end. If the agent becomes unreachable, completed writes remain, and a rerun does the rest. The
+//! agent cannot distinguish these writes from others, so the command reports its start and end for the audit log.
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;

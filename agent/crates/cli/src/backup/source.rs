@@ -1,4 +1,4 @@
-//! A backup in a file, read to its end.
+//! Reads a whole backup file.
 
 use std::fs::File;
 use std::io::{self, Read as _};

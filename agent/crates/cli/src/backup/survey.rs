@@ -1,4 +1,4 @@
-//! What is in a backup, counted while it is read, and printed.
+//! Counts and prints the contents of a backup.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};

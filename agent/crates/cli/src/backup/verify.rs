@@ -1,4 +1,4 @@
-//! `backup verify`: reads all of a backup and says what is in it.
+//! `backup verify`: reads a whole backup and summarises its contents.
 
 use std::path::PathBuf;
 

@@ -1,7 +1,7 @@
-//! The API's answers as the commands read them.
+//! API response types for the commands.
 //!
-//! These types are lenient where the API's own are exact: a field may be missing or null, because the agent that is
-//! asked may be older or newer than this client, and an operator needs an answer most when something is odd.
+//! These types are more lenient than the API's own: any field may be missing or null. The agent may be older or
+//! newer than this client, and operators need output most when something is wrong.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};

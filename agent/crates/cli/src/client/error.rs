@@ -1,4 +1,4 @@
-//! Why an agent did not do what it was asked, or could not be asked.
+//! API client errors.
 
 use std::fmt;
 use std::io;

@@ -1,9 +1,9 @@
 //! A small HTTP client of an agent's API.
 //!
-//! One connection a request, to loopback as a rule, so a pool would gain nothing. In goes a method, a path made by
-//! [`Target`], perhaps a document; out comes an [`Answer`] with a status below 400, or an [`EventStream`]. Everything
-//! has a time limit and a size limit, because what answers at an address may be something else than an agent. Errors
-//! tell apart an agent that cannot be reached, one that refused, and an answer that makes no sense.
+//! Each request uses its own connection, usually over loopback, where a pool would gain nothing. A request has a
+//! method, a path built by [`Target`] and an optional document. It returns an [`Answer`] with a status below 400,
+//! or an [`EventStream`]. Time and size are always limited, because the server may not be an agent. Errors
+//! distinguish an unreachable agent, a rejected request and an invalid response.
 
 mod answers;
 mod error;

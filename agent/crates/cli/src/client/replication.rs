@@ -1,4 +1,4 @@
-//! What `GET /v1/sync/peers` and `/v1/sync/exported` answer. As with all answers, every field may be missing.
+//! Responses of `GET /v1/sync/peers` and `/v1/sync/exported`. Every field is optional.
 
 use serde::Deserialize;
 use serde_json::value::RawValue;

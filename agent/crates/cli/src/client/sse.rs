@@ -1,7 +1,6 @@
 //! Server-sent events: bytes in, events out (WHATWG HTML, section 9.2.6 "Interpreting an event stream").
 //!
-//! Pure: it does no reading of its own, so that it can be fed any cut of any stream. Lines and events have a size
-//! limit, above which the stream is given up.
+//! The parser does no IO and accepts input split at any point. It fails if a line or event exceeds its size limit.
 
 use std::collections::VecDeque;
 

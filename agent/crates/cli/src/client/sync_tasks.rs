@@ -1,4 +1,4 @@
-//! What `/v1/sync/tasks` answers. As with all answers, every field may be missing.
+//! Responses of `/v1/sync/tasks`. Every field is optional.
 
 use std::collections::BTreeMap;
 

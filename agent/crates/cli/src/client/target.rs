@@ -1,4 +1,4 @@
-//! Request targets: paths and queries of the API, with everything escaped that is not plain.
+//! Request targets: percent-encoded API paths and queries.
 
 /// The path and query of a request (RFC 9112, section 3.2.1).
 #[derive(Debug, Clone, PartialEq, Eq)]

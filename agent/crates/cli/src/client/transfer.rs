@@ -1,4 +1,4 @@
-//! Bodies of any length, in both directions: there is no limit to the whole, only to a pause.
+//! Streams bodies of any length in both directions, with only an idle timeout.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What `POST /v1/sync/verify` and `repair` answer. As with all answers, every field may be missing.
+//! Responses of `POST /v1/sync/verify` and `repair`. Every field is optional.
 
 use serde::Deserialize;
 

@@ -1,4 +1,4 @@
-//! The access log of the proxy: can it be written? The agent does not start otherwise.
+//! Checks that the proxy's access log is writable. The agent does not start otherwise.
 
 use std::fs::OpenOptions;
 use std::io;

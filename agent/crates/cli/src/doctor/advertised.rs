@@ -1,10 +1,9 @@
-//! The address that other agents are told: whether it leads here.
+//! Checks that the advertised address leads to this node.
 //!
-//! If the agent runs, whoever answers there over TLS says its name, which must be this
-//! node's. If it does not, the peer port is bound for a moment and a connection to the
-//! advertised address must arrive at it. An address that is not this host's own (mapped by
-//! a router or a container) cannot always be reached from inside; then the running agent
-//! knows whether others have reached it.
+//! If the agent is running, the TLS peer at that address must identify itself as this node. Otherwise the check
+//! briefly binds the peer port and expects a connection to the advertised address to arrive there. An address
+//! mapped by a router or container may be unreachable from inside; a running agent then reports whether peers have
+//! reached it.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The server beside the agent: whether it answers, and whether it is the one that is meant.
+//! Checks that the local app responds and is the intended server.
 
 use std::time::{Duration, Instant};
 

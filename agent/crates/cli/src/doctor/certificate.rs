@@ -1,4 +1,4 @@
-//! The certificate for clients of the proxy: can it be used? The agent does not start otherwise.
+//! Checks the proxy's TLS certificate. The agent does not start if it is unusable.
 
 use std::error::Error as _;
 

@@ -1,4 +1,4 @@
-//! The clocks of the peers against this one's, as the running agent has measured them.
+//! Checks the peer clock offsets measured by the running agent.
 
 use std::cmp::Reverse;
 

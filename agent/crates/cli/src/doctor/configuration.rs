@@ -1,4 +1,4 @@
-//! The configuration and the secret: whether `run` would take them.
+//! Checks that `run` would accept the configuration and the secret.
 
 use super::report::Check;
 use basic_agent_config::{ConfigErrors, Loaded, PeerSecret, SecretError};

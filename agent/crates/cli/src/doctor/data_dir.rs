@@ -1,4 +1,4 @@
-//! The data directory: whether it can be written, whose it is, and who has it open.
+//! Checks that the data directory is writable, which node it belongs to, and which process has it open.
 
 use std::fs;
 use std::io;

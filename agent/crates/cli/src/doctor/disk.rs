@@ -1,4 +1,4 @@
-//! The disk under the data directory: room, and how long it takes to make a write durable.
+//! Checks the data disk's free space and durable write latency.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};

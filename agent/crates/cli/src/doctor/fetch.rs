@@ -1,4 +1,4 @@
-//! One GET, for checks: everything bounded, every way to fail told apart.
+//! A single GET request for checks, with time and size limits and distinct errors.
 
 use std::io;
 use std::time::Duration;

@@ -1,10 +1,9 @@
-//! Who has a port, or the store: the process id and the name of its program, from `/proc`.
+//! Finds the id and name of the process that holds a port or the store, using `/proc`.
 //!
-//! `/proc/net/{tcp,tcp6,udp,udp6}` tell the inode of each socket, `/proc/PID/fd` which
-//! process has it (proc(5), proc_pid_net(5)); `/proc/locks` tells who holds a lock on a
-//! file. A process of another user, or of another namespace, keeps its files to itself:
-//! then the holder is not known, which is no error. Only the program's name is read and
-//! never its arguments, which may hold secrets.
+//! `/proc/net/{tcp,tcp6,udp,udp6}` give each socket's inode, `/proc/PID/fd` its process (proc(5), proc_pid_net(5)),
+//! and `/proc/locks` the holder of a file lock. Files of processes in another namespace or of another user are
+//! hidden; the holder is then unknown, which is not an error. Only the program name is read, because arguments may
+//! contain secrets.
 
 use std::fmt;
 use std::fs;

@@ -1,6 +1,6 @@
-//! The command that is told of events: is there a program to run?
+//! Checks that the event hook command is executable.
 //!
-//! A webhook is not asked, because it would take the question for an event.
+//! The webhook is not tested, because it would treat the request as an event.
 
 use std::ffi::OsStr;
 use std::fs;

@@ -1,17 +1,14 @@
-//! `doctor`: what keeps an agent from running well here, whether it runs or not.
+//! `doctor`: checks this host for problems, whether or not the agent is running.
 //!
-//! In goes what `run` would be given; out comes a [`Report`]: for each check a verdict, the
-//! evidence and the next step. Looked at are whether an operator has removed the node, the
-//! configuration and the secret, the ports and who has them, the server beside the agent, the
-//! seeds and the advertised address over TLS, the clocks of the peers, the disk and the limits
-//! of the process, the program that is told of events, the access log and the certificate for
-//! clients, and whether anything of it belongs to another agent.
+//! It takes the same input as `run` and produces a [`Report`] with a verdict, evidence and a next step for each
+//! check. The checks cover node removal, the configuration and secret, ports and their holders, the local app, the
+//! seeds and advertised address (over TLS), peer clocks, the disk, process limits, the hook command, the access
+//! log, the proxy's certificate, and conflicts with another agent.
 //!
-//! Nothing that it does stays: ports are bound for a moment, the disk is measured with a
-//! file that has no name, the store is locked shared and let go. An agent that starts in
-//! that very moment could find a port taken; one that runs notices a few connections.
-//! Each check has [`CHECK_MAX`]; those that do not need one another run side by side. No
-//! check can fail otherwise than by its verdict, and none shows a secret.
+//! Checks have no lasting effect: they bind ports briefly, measure the disk with an unnamed file, and briefly take
+//! a shared lock on the store. An agent that starts at that moment could find a port in use; a running one sees a
+//! few connections. Each check times out after [`CHECK_MAX`], and independent checks run concurrently. A check
+//! reports failure only through its verdict and never prints a secret.
 
 mod access_log;
 mod advertised;

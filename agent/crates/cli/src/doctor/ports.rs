@@ -1,4 +1,4 @@
-//! The agent's ports: free, its own, or somebody else's.
+//! Checks whether each port is free, held by this agent, or held by another process.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};

@@ -1,7 +1,7 @@
-//! Whether an operator has removed this node: its agent does not start then, however well all else is.
+//! Checks whether an operator has removed this node, which prevents its agent from starting.
 //!
-//! The node's own events tell, so that neither its store nor another node has to be asked. One that was removed while
-//! its agent was down learns of it at the next start, and stops.
+//! The check reads the local event journal, so it needs neither the store nor a peer. A node removed while it was
+//! down finds out on its next start, and stops.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};

@@ -1,4 +1,4 @@
-//! What an examination found, check by check.
+//! The results of the checks.
 
 use serde::Serialize;
 

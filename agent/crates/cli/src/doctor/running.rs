@@ -1,4 +1,4 @@
-//! The agent that may be running already: what answers where this configuration has its API.
+//! Detects a running agent at the configured API address.
 
 use std::net::SocketAddr;
 use std::time::Duration;

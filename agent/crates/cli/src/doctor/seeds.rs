@@ -1,4 +1,4 @@
-//! The seeds: whether their names resolve, and whether agents of this cluster answer there.
+//! Checks that the seeds resolve and are agents of this cluster.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

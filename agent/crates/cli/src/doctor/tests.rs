@@ -1,4 +1,4 @@
-//! The whole examination, of an agent that does not run.
+//! All checks together, with no agent running.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

@@ -1,7 +1,6 @@
-//! How this node would prove itself to others: the keys that it has installed, its certificate.
+//! Checks this node's credentials: its installed keys and its certificate.
 //!
-//! Read as the agent reads them at its start, and written nowhere: what `run` would take up for
-//! good is taken up here in memory only.
+//! They are loaded as at startup, but changes that `run` would persist stay in memory.
 
 use std::error::Error;
 

@@ -1,4 +1,4 @@
-//! `backup` and `restore` against agents that are none, or that break off.
+//! `backup` and `restore` against servers that are not agents or that disconnect.
 
 use std::fs;
 

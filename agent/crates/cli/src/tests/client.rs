@@ -1,4 +1,4 @@
-//! What becomes of agents that are not there, say nothing, or are something else.
+//! The client against servers that are down, unresponsive, or not agents.
 
 use std::io::{self, Write};
 use std::net::TcpListener;

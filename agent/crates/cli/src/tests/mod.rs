@@ -1,4 +1,4 @@
-//! The commands as a person uses them, against an agent that is played by a few lines of a test.
+//! Runs the commands against a mock agent.
 
 mod backup;
 mod batch;

@@ -1,4 +1,4 @@
-//! Decisions about nodes, and the record of them.
+//! Operator decisions and the audit log.
 
 use clap::Parser as _;
 

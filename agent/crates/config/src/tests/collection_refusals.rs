@@ -1,4 +1,4 @@
-//! `[collections.NAME]`: every refusal with its exact words.
+//! `[collections.NAME]`: exact error messages.
 
 use super::Given;
 use super::collections::names;

@@ -1,4 +1,4 @@
-//! `[collections.NAME]`: what is taken, and how it is shown.
+//! `[collections.NAME]`: accepted values and their rendering.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What is taken, which source wins, and where a value is said to come from.
+//! Accepted values, source precedence and reported origins.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The configuration as a whole: what is refused and in which words, and which source wins.
+//! Configuration tests: error messages and source precedence.
 
 mod collection_refusals;
 mod collections;

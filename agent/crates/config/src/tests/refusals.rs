@@ -1,4 +1,4 @@
-//! Every refusal with its exact words.
+//! Exact error messages.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;

@@ -1,4 +1,4 @@
-//! `[routes."/PATH"]`: what is taken, how it is shown, and what is refused.
+//! `[routes."/PATH"]`: accepted values, rendering and errors.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What this process uses of the machine.
+//! Resource usage of this process.
 
 use std::fs;
 use std::io;

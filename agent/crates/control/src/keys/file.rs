@@ -1,8 +1,8 @@
-//! `keys.json` in the data directory: the key ring, as it survives a restart.
+//! `keys.json` in the data directory: the persisted key ring.
 //!
-//! Mode 0600. The file is replaced whole (temporary file, fsync, rename, fsync of the directory), so that a crash
-//! leaves the old or the new one. A checksum covers every byte of the ring: a file that was damaged or edited is an
-//! error, because a node that silently began with fewer keys would be shut out, or let in whom it should not.
+//! The file has mode 0600 and is replaced atomically (temporary file, fsync, rename, directory fsync). A checksum
+//! covers the whole ring. A corrupt or edited file is an error, because a node that silently started with fewer
+//! keys could be locked out or admit the wrong peers.
 
 use std::collections::BTreeMap;
 use std::fs::File;

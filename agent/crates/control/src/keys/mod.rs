@@ -1,32 +1,32 @@
-//! The secrets of the cluster: which are known here, which is in use, and how all nodes come to use another.
+//! Cluster keys: the installed secrets, the active one, and rotation.
 //!
-//! Owns the file `keys.json` of the data directory and the records of `agent.keys` in the replicated store. In go the
-//! secret from the configuration, what operators ask for (rotate, retire), and which keys every member announces; out
-//! come the keys of gossip and TLS, put to use while everything runs, and the token by which a further node joins.
+//! This module owns `keys.json` in the data directory and the replicated `agent.keys` records. Its inputs are the
+//! configured secret, operator requests (rotate, retire) and the keys that members announce. It provides the gossip
+//! and TLS keys, which change at run time, and the join token.
 //!
-//! A rotation has no coordinator. The node that is asked makes a secret and stores it sealed under the one in use, so
-//! that neither the store nor a backup of it gives anything away. Every node that has the old secret opens the new
-//! one, writes it down, accepts it in gossip and TLS, and announces so. A node that sees it announced by every live
-//! member begins to use it, on its own; of two rotations at once the later one is used by all. A node that was away
-//! gets in with the old key for as long as that is installed, and does the same. Retiring the old key ends that, and
-//! with it every connection of the peer port, once: who has another key connects anew, who has not stays out.
+//! Rotation has no coordinator. The contacted node generates a secret and stores it encrypted under the active one,
+//! so neither the store nor a backup reveals it. Every node with the old secret decrypts the new one, persists it,
+//! accepts it for gossip and TLS, and announces it. Each node switches once every live member has announced it; of
+//! two concurrent rotations, the later wins. A node that was offline can connect with the old key while it is
+//! installed, and then follows the same steps. Retiring the old key closes every peer connection once, and only
+//! peers with another key can reconnect.
 //!
-//! A rotation is hygiene and no eviction. Whoever has a secret of the cluster and reads its records can open the next
-//! one too. If somebody has got a secret who should not have it, every node needs one that was not handed on by the
-//! cluster: by its configuration, or by `join` with the token of a node that has it; then the old ones are retired.
+//! Rotation does not revoke access: anyone with a cluster secret and the records can decrypt the next secret. After
+//! a compromise, give every node a new secret out of band, through its configuration or `join` with a token from a
+//! node that has it. Then retire the old keys.
 //!
-//! | module | what lives there |
+//! | module | contents |
 //! |---|---|
 //! | [`ring`] | [`KeyRing`]: the installed secrets and the rules of their order, pure |
-//! | [`file`](self) | `keys.json`: durable, checked, never silently made anew |
-//! | [`sealed`](self) | a secret sealed under another |
-//! | [`record`] | what is replicated, and what follows from it for a ring |
-//! | `opening` | from the configuration to keys that are ready for use |
-//! | [`rotation`] | the task that follows the records, and what operators ask of it |
+//! | [`file`](self) | `keys.json`: durable, checked, never silently recreated |
+//! | [`sealed`](self) | a secret encrypted under another |
+//! | [`record`] | replicated key records and their effect on a ring |
+//! | `opening` | loading keys at startup |
+//! | [`rotation`] | the task that follows the records, and operator requests |
 //! | [`token`] | the join token |
 //!
-//! What can fail: the file ([`KeyFileError`]), a rotation or a retirement ([`RotateError`], [`RetireError`]), a token
-//! ([`TokenError`]). None of them takes a key away that is in use.
+//! The errors are [`KeyFileError`], [`RotateError`], [`RetireError`] and [`TokenError`]. No failure removes the
+//! active key.
 
 mod file;
 mod opening;

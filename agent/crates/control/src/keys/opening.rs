@@ -1,4 +1,4 @@
-//! From the configuration and the data directory to keys that are ready for use.
+//! Loads the keys from the configuration and the data directory.
 
 use basic_balancer::AffinityKeys;
 use basic_membership::{Cluster, Keyring};

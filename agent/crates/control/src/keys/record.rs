@@ -1,9 +1,10 @@
-//! What is replicated about keys, and what follows from it for the ring of one node.
+//! Replicated key records and their effect on a node's key ring.
 //!
-//! Two records for each key in `agent.keys`, so that making and retiring one never overwrite each other: `{id}/made`
-//! with the sealed secret, `{id}/retired` with who ended it. The secret is sealed under every key that the node that
-//! made it had installed, because a node that was away may have any one of them; a box under a key that is retired is
-//! taken out: by who retires it, and where both happened at once, by who made the key. What follows is a function of the records, the ring, and which keys are everywhere; no IO.
+//! Each key has two records in `agent.keys`, so that creation and retirement never overwrite each other:
+//! `{id}/made` holds the encrypted secret, and `{id}/retired` who retired it. The secret is encrypted under every
+//! key installed on the creating node, because an offline node may have any of them. The ciphertext under a retired
+//! key is removed by the retiring node, or by the creating node if the two were concurrent. The result is a pure
+//! function of the records, the ring and the keys that all members have.
 
 use std::collections::{BTreeMap, BTreeSet};
 

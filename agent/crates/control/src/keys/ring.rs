@@ -1,8 +1,8 @@
-//! The secrets that this node knows, and the rules by which one of them is in use.
+//! This node's installed secrets and the rules for choosing the active one.
 //!
-//! Secrets are ordered by when they were made, then by id: the same order on every node. The one in use only moves
-//! up in that order, to the greatest secret that every live member has, so that all nodes end at the same one
-//! whatever each saw first. The ring is a value: no file, no network, no clock.
+//! Every node orders secrets by creation time, then id. The active secret only advances in that order, to the
+//! greatest one that every live member has, so nodes converge whatever they saw first. The ring uses no IO and no
+//! clock.
 
 use std::collections::BTreeMap;
 use std::fmt;

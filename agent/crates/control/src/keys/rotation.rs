@@ -1,9 +1,9 @@
-//! The running side: follows the records, puts keys to use, and does what operators ask.
+//! Watches the key records, activates keys and handles operator requests.
 //!
-//! One task per node ([`Keys::follow`]) owns every change of the ring. It looks when a record or a member has changed,
-//! writes the new ring to disk before anything uses it, and then gives it to gossip and TLS, which take it up without
-//! dropping a connection; gossip announces what is installed. An operator's order only writes records, so that the
-//! node that is asked does nothing that the others would not do.
+//! One task per node ([`Keys::follow`]) makes every change to the ring. When a record or member changes, it
+//! persists the new ring and only then passes it to gossip and TLS, which switch without dropping connections.
+//! Gossip announces the installed keys. An operator request only writes records, so the contacted node behaves like
+//! every other.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,8 +1,8 @@
-//! A secret sealed under another, as it lies in the replicated store.
+//! A secret encrypted under another, as kept in the replicated store.
 //!
 //! XChaCha20-Poly1305 with a random nonce, under a key derived from the older secret for this purpose alone. The
-//! associated data bind the cluster and both ids, so that a box cannot be passed off as another. Whoever has the
-//! store and not the older secret learns nothing but the length.
+//! associated data bind the cluster and both ids, so that one ciphertext cannot be passed off as another. Without
+//! the older secret, the store reveals only the length.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

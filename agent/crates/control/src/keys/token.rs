@@ -1,6 +1,6 @@
-//! The join token: everything that a new node needs to find a cluster and be let in, on one line.
+//! The join token: one line with everything that a new node needs to find a cluster and authenticate.
 //!
-//! `ba1.` and the base64url of these bytes; lengths come before what they measure, numbers are big-endian:
+//! `ba1.` and the base64url of these bytes; fields are length-prefixed and numbers are big-endian:
 //!
 //! ```text
 //! 2  length of everything that follows, checksum included
@@ -10,8 +10,8 @@
 //! 8  blake3 of all bytes before, the first 8 of it
 //! ```
 //!
-//! The length tells a token that was cut from one with a typing error, which the checksum finds. A token holds the
-//! secret: whoever sees it can join.
+//! The length detects truncation, and the checksum detects typing errors. A token contains the secret, so anyone
+//! who sees it can join.
 
 use std::fmt;
 use std::str::FromStr;

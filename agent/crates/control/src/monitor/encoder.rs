@@ -1,7 +1,7 @@
-//! What families are written on, one call for each.
+//! The metrics encoder: one call per metric family.
 //!
-//! The library writes names, escaping and types. What it leaves to its callers is here: a family
-//! without a series is left out with its description, and a unit that a name ends in is declared.
+//! The library handles names, escaping and types. This wrapper omits empty families with their descriptions, and
+//! declares the unit that a name ends in.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Keeps membership in step with the decisions, and notices that they remove this very node.
+//! Applies operator decisions to membership and detects this node's own removal.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::{Duration, UNIX_EPOCH};

@@ -1,7 +1,7 @@
-//! Who decided what, when, from where and why.
+//! The audit log: who decided what, when, from where and why.
 //!
-//! One document a decision in `agent.audit`, on every node. Its key begins with the time, so that the order of keys is
-//! the order of events. The newest [`ENTRIES_MAX`] are kept: whoever adds one deletes what is over.
+//! Each decision is one replicated document in `agent.audit`. Keys start with the time, so key order is
+//! chronological. The newest [`ENTRIES_MAX`] are retained; the node that adds an entry deletes the excess.
 
 use std::fmt;
 use std::net::IpAddr;

@@ -1,10 +1,9 @@
-//! Two nodes with one id: this one takes no writes until an operator decides.
+//! Refuses writes after a duplicate node id is detected, until an operator resolves it.
 //!
-//! A data directory that was copied, or an id given twice, makes two processes that number their writes alike. Once
-//! membership has heard the other, the latch closes: writes are refused here, reads go on, and the other process, which
-//! hears this one, does the same. It stays closed when the other falls silent, because silence does not tell which of
-//! the two should go on. An operator opens it with `basic-agent revive ID`, once the other is gone; so does a restart,
-//! which finds no rival or finds it again.
+//! A copied data directory or a reused id gives two processes the same write sequence numbers. When membership
+//! detects the duplicate, a latch closes in both processes: writes are refused and reads continue. It stays closed
+//! if the other process goes silent, because that does not determine which should keep the id. Once the other is
+//! gone, `basic-agent revive ID` opens the latch. So does a restart, unless the duplicate is detected again.
 
 use std::fmt;
 use std::net::SocketAddr;

@@ -1,8 +1,8 @@
-//! The documents of decisions, and what they mean taken together.
+//! Decision documents and their combined effect.
 //!
-//! One document for each decision about a node, so that two operators who decide different things at the same time do
-//! not overwrite each other: `{id}/drain`, `{id}/fail`, `{id}/weight`, `{id}/removed`. Lifting a decision deletes its
-//! document. Every document says who gave the order. Pure: documents in, directives out.
+//! One document for each decision about a node, so that two operators who decide different things at the same time
+//! do not overwrite each other: `{id}/drain`, `{id}/fail`, `{id}/weight`, `{id}/removed`. Lifting a decision
+//! deletes its document. Every document records who requested it. Pure: documents in, directives out.
 
 use basic_membership::{Directive, Directives, JoinMark, NodeId};
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,4 @@
-//! The front door: an operator's decision is checked, stored here with its audit record, and from then on applied by
-//! every node.
+//! Validates an operator's decision and stores it with its audit record. Every node then applies it.
 
 use std::fmt;
 use std::sync::Arc;

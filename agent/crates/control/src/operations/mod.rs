@@ -1,17 +1,17 @@
-//! What operators decide about nodes, on every node, with a record of who did it.
+//! Replicated operator decisions about nodes, with an audit log.
 //!
-//! A decision (drain, fail, weight, removal) is a document in `agent.members`, so it reaches every node by replication,
-//! outlives restarts, and holds for nodes that are away. Each node applies the same documents to its own view; none
-//! acts for another. In go what an operator asks for ([`Action`], [`Actor`]) and the documents as they change; out come
-//! the directives for membership ([`apply`]) and one audit record a decision ([`AuditLog`]).
+//! A decision (drain, fail, weight, removal) is a document in `agent.members`, so it replicates, survives restarts
+//! and applies to offline nodes. Each node applies the documents to its own view only. The inputs are operator
+//! requests ([`Action`], [`Actor`]) and document changes. The outputs are membership directives ([`apply`]) and one
+//! audit record per decision ([`AuditLog`]).
 //!
-//! - [`Operations`]: the front door: checks that a decision makes sense, stores it with its audit record.
-//! - [`decision`]: the documents, and what they mean taken together; pure.
-//! - [`apply`]: keeps membership in step with them; notices that this node itself was removed.
-//! - [`Strategies`]: how all proxies spread requests, which is about no single node.
-//! - [`conflict`]: two nodes with one id: this one takes no writes until an operator decides.
+//! - [`Operations`]: the entry point; validates a decision and stores it with its audit record.
+//! - [`decision`]: the documents and their combined effect; pure.
+//! - [`apply`]: applies them to membership and detects this node's removal.
+//! - [`Strategies`]: cluster-wide load-balancing overrides.
+//! - [`conflict`]: refuses writes while the node id is duplicated.
 //!
-//! What is asked for in vain says why, and changes nothing. A document that is not understood has no effect.
+//! A rejected request returns the reason and changes nothing. Documents that cannot be parsed are ignored.
 
 pub mod apply;
 mod audit;

@@ -1,9 +1,9 @@
-//! How all proxies of the cluster spread requests, as operators decide it while everything runs.
+//! Cluster-wide load-balancing overrides, set by operators at run time.
 //!
-//! One document, `agent.proxy/strategy`, which every agent applies to its own proxy, and one for each path whose requests
-//! are spread by a rule of their own, such as `agent.proxy/strategy/search`, whether the configuration has one for it or
-//! not. As there, the longest path holds. What a document does not say is as each agent is configured, and so is all
-//! while there is none. One that an agent does not understand has no effect there, and it says so once.
+//! Every agent applies `agent.proxy/strategy` to its proxy. Each path override has its own document, such as
+//! `agent.proxy/strategy/search`, and needs no configured route. As with routes, the longest matching path wins.
+//! Anything not overridden falls back to each agent's configuration. An agent ignores a document that it cannot
+//! parse, and logs that once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

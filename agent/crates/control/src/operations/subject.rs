@@ -1,4 +1,4 @@
-//! What a decision is about: a node that is known here in any way.
+//! The subject of a decision: any node known to this agent.
 
 use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -1,4 +1,4 @@
-//! Decisions about a cluster of one node, in which membership runs for real.
+//! Decisions in a one-node cluster with real membership.
 
 use std::net::UdpSocket;
 use std::path::Path;

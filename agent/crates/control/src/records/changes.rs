@@ -1,6 +1,7 @@
 //! Signals that a collection of records has changed.
 //!
-//! One watch for each collection serves all who wait. A signal carries no data: whoever waits reads the records again, and several changes may come as one signal.
+//! All subscribers of a collection share one watch. A signal carries no data, so subscribers reread the records.
+//! Several changes may be coalesced into one signal.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,13 +1,13 @@
 //! The agents' own records: typed documents in reserved collections of the replicated store.
 //!
-//! What operators decide, who did it, which keys there are, what probes have found: each is a JSON document in a
-//! collection whose name begins with [`RESERVED_PREFIX`]. They replicate, merge and survive like everything else in
-//! the store; the data API keeps clients from writing them. In go serialisable values, out come the same, and a
-//! signal ([`Changes`]) when anything of a collection has changed here, whoever wrote it.
+//! Operator decisions, audit entries, keys and probe results are JSON documents in collections whose names start
+//! with [`RESERVED_PREFIX`]. They replicate, merge and persist like other documents, but the data API does not let
+//! clients write them. This module reads and writes them as serialisable values, and signals local and replicated
+//! changes ([`Changes`]).
 //!
-//! A write can be refused as any other can; nothing has changed then. A document that cannot be read as what it
-//! should be, because a newer agent wrote it, is [`RecordError::Unintelligible`] where it is asked for by its key, and
-//! passed over with one warning where a whole collection is read.
+//! A write can be refused like any other, and then changes nothing. A document that cannot be parsed, because a
+//! newer agent wrote it, gives [`RecordError::Unintelligible`] when read by key. A collection scan skips it with
+//! one warning.
 
 mod batch;
 mod changes;

@@ -1,10 +1,9 @@
-//! Where a server without an agent may be.
+//! Validates the address of a server without an agent.
 //!
-//! Every proxy sends its clients' requests there, so an address is refused that no server has (unspecified,
-//! multicast, broadcast), that is of the machine's own link, where a cloud hands out the machine's credentials
-//! ([`CLOUD_METADATA`]), or that is another machine for every agent (loopback, unless all agents are on it). A port of
-//! an agent would send requests round in a circle, and the app of an agent is in the cluster already. Pure; an address is judged when it is
-//! registered, and again whenever its name has been resolved.
+//! Every proxy sends client requests to this address. Unspecified, multicast, broadcast, link-local and cloud
+//! metadata ([`CLOUD_METADATA`]) addresses are therefore rejected, as is loopback unless all agents are on it. So
+//! are an agent's ports, which would create a loop, and its app, which is already in the cluster. The check is
+//! pure, and runs at registration and after each name resolution.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 

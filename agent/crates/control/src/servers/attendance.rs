@@ -1,10 +1,9 @@
-//! Which agents can publish what they find.
+//! Tracks which agents can publish probe results.
 //!
-//! An agent may live and be unable to write: its disk is full, or two nodes have its id and neither takes writes. If it
-//! owned a server, nobody would learn what becomes of that one. So, while there are servers, each agent writes a
-//! [`Sign`] every [`SIGN_INTERVAL`] the way it writes verdicts, and one whose signs have not arrived for [`SIGN_MAX`]
-//! is passed over as an owner until they do again. Each agent judges by its own clock; that two of them judge
-//! differently for a moment does no harm, as with all that concerns owners. Pure, but for the writing.
+//! A live agent may be unable to write, because of a full disk or a duplicate node id. The health of its servers
+//! would then go unreported. So while servers are registered, each agent writes a [`Sign`] every [`SIGN_INTERVAL`],
+//! the same way it writes verdicts. An agent with none for [`SIGN_MAX`] is skipped as an owner until they resume.
+//! Each agent uses its own clock; brief disagreement about owners is harmless. Pure, except for the write.
 
 use std::collections::HashMap;
 use std::time::{Duration, SystemTime};

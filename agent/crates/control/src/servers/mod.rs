@@ -1,20 +1,19 @@
-//! Servers without an agent: registered by a person, probed by one agent, balanced to by all.
+//! Servers without an agent: an operator registers them, one agent probes them, and all route to them.
 //!
-//! A server here is a member of the cluster in the eyes of clients and operators, and nothing but an address in those
-//! of gossip. Three kinds of records make it, all in the replicated store, so that every agent knows the same: its
-//! registration, what operators decided about it, and what its probe has found. In go these records and the list of
-//! agents; out come [`Servers`], each with its state, for the API and for the balancer.
+//! Clients and operators see such a server as a member, but it takes no part in gossip. Three replicated records
+//! describe it: its registration, operator decisions, and its probe result. From these and the list of agents, this
+//! module derives [`Servers`] and their states for the API and the balancer.
 //!
-//! - [`registry`]: the front door: register, unregister, see.
-//! - [`request`]: what is asked for, in either of its two shapes. [`registration`]: what is registered, checked.
-//! - [`address`]: where a server may be. `preflight`: what answers there already.
-//! - [`server`]: a server as its records make it, and the states it goes through.
-//! - [`owner`]: which agent probes which server. `attendance`: which can publish what it finds. [`prober`]: doing so.
-//!   [`verdict`]: what was found.
+//! - [`registry`]: the entry point: register, unregister, list.
+//! - [`request`]: the two request formats. [`registration`]: the validated form.
+//! - [`address`]: address validation. `preflight`: proxy loop detection.
+//! - [`server`]: a server's states, derived from its records.
+//! - [`owner`]: which agent probes which server. `attendance`: which agents can publish results. [`prober`]: runs
+//!   the probes. [`verdict`]: their results.
 //!
-//! What is wrong with a request is told before anything is stored. A record of a newer agent that is not understood
-//! has no effect. A server whose owner dies, or can no longer write, is probed by the next one; until that has its own finding, the last
-//! verdict stands.
+//! Requests are validated before anything is stored. Records of a newer agent that cannot be parsed are ignored. If
+//! a server's owner dies or cannot write, the next agent takes over, and the last verdict stands until it has a
+//! result.
 
 pub mod address;
 mod attendance;

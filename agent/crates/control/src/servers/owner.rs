@@ -1,9 +1,9 @@
 //! Which agent probes which server.
 //!
 //! Rendezvous hashing (Thaler and Ravishankar, "Using name-based mappings to increase hit rates", 1998): each agent
-//! has a score for each server, and the highest wins. Agents need not talk about it, and when one comes or goes, only
-//! what it wins or had changes hands. While agents see different members two may believe to be the owner, which does
-//! no harm: they ask the same server the same question.
+//! has a score for each server, and the highest wins. This needs no coordination, and when an agent joins or
+//! leaves, only its own servers are reassigned. While membership views differ, a server may have two owners, which
+//! only duplicates probes.
 
 use basic_membership::{MemberState, Members, NodeId};
 

@@ -1,8 +1,8 @@
-//! A look at what answers at an address before it is registered.
+//! Checks that an address is not an agent's proxy before it is registered.
 //!
-//! Where the proxies of other agents listen is not known; one that was registered would send requests round in a
-//! circle. A proxy of ours names a node in every response ([`NODE_HEADER`]), which no server does. A server that does
-//! not answer yet is none of this module's business: its probe will tell.
+//! Other agents' proxy addresses are unknown, and registering one would create a loop. Our proxies add
+//! [`NODE_HEADER`] to every response, which servers do not. A server that does not respond yet passes, and is left
+//! to its probe.
 
 use std::net::SocketAddr;
 use std::time::Duration;

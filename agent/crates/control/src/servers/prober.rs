@@ -1,10 +1,9 @@
-//! Probes the servers that this agent owns, and publishes what it finds.
+//! Probes the servers that this agent owns, and publishes the results.
 //!
-//! In: the servers, the members, names as they resolve. Out: verdicts in `agent.probes`, one document a server, for
-//! every agent to go by. An agent that becomes the owner of a server begins to ask at once and writes its first
-//! verdict over the last owner's; one that is no longer the owner stops asking and leaves the verdict where it is. An
-//! agent that cannot write is passed over as an owner. A server whose name does not resolve, or leads where no server
-//! may be, is not well, for that reason. A verdict that cannot be written is written as soon as it can be.
+//! The inputs are the servers, the members and resolved names. The output is one verdict per server in
+//! `agent.probes`, used by all agents. A new owner probes immediately and overwrites the previous verdict; a former
+//! owner stops and leaves its verdict in place. Agents that cannot write are skipped as owners. A server is
+//! unhealthy if its name does not resolve or resolves to a forbidden address. Failed verdict writes are retried.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

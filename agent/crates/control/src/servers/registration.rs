@@ -1,7 +1,7 @@
-//! What is registered of a server: where it is, how it is asked for its health, and its share of the requests.
+//! A server's registration: address, health check and weight.
 //!
-//! [`Registration`] is the checked form that the agent computes with, [`Record`] the promise that it keeps on disk and
-//! towards other agents. Reading a record checks it again, because another version may have written it. Pure.
+//! [`Registration`] is the validated in-memory form, and [`Record`] the stable stored and replicated format.
+//! Records are validated again on read, because another version may have written them. Pure.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
-//! The front door: register a server, and see all that are registered.
+//! Registers and lists servers.
 //!
-//! Owns the records `{id}/server` in `agent.members`. Everything about a server that is not registered here comes from
-//! other records: decisions of operators, who also unregister it ([`crate::operations`]), and verdicts of its probe.
-//! All of them are read anew whenever one has changed, on this node or on another. What is registered is checked, also
-//! against the members and by a look at its address; what is refused changes nothing.
+//! This module owns the `{id}/server` records in `agent.members`. The rest of a server's state comes from probe
+//! verdicts and operator decisions, including removal ([`crate::operations`]). All are reread after any local or
+//! replicated change. A registration is validated, checked against the members and tested with a preflight request;
+//! a rejected one changes nothing.
 
 use std::fmt;
 use std::net::SocketAddr;

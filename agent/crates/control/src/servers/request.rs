@@ -1,9 +1,9 @@
-//! What is asked for when a server is registered, in either of its two shapes.
+//! Parses a server registration request in either of two formats.
 //!
-//! Ours: `{"id","address":"host:port" or "url":"http://host:port","health","weight","labels"}`. That of `NodeConfig`
-//! in the original plan: `{"node_id","host","port","weight","metadata"}`, with `status` and dates that it carries
-//! along. The two may be mixed; what is said twice must be said alike. Out comes a checked [`Registration`], or the
-//! first thing that is wrong, by the name of its field. Pure.
+//! The native format is `{"id","address":"host:port" or "url":"http://host:port","health","weight","labels"}`. The
+//! JobFirst-compatible `NodeConfig` is `{"node_id","host","port","weight","metadata"}`, plus `status` and dates.
+//! The two may be mixed; equivalent fields must agree. The result is a validated [`Registration`], or the first
+//! error with its field name. Pure.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,6 @@
-//! A server without an agent, as its records make it, and the states it goes through.
+//! The state of a server without an agent, derived from its records.
 //!
-//! Of the states of members, these apply. Nobody announces anything here: the verdict of the probe stands for what a
-//! node would say of itself and for its heartbeats.
+//! A subset of the member states applies. The probe's verdict replaces a node's announcements and heartbeats.
 //!
 //! ```text
 //!  registered          the verdict of its probe           operators
@@ -14,9 +13,9 @@
 //!                      └────────┘                      └─────────────┘
 //! ```
 //!
-//! An operator's `fail` makes it `failed`, from any state, until taken back. A removal of its id that is not older than
-//! its registration makes it `removed` until it is registered anew; one of a node that had the id before does not. While there is no verdict on its present address it is `joining` and takes
-//! no requests. Pure.
+//! An operator's `fail` makes it `failed` from any state, until reverted. A removal that is not older than the
+//! registration makes it `removed` until it is registered again; the removal of an earlier node with the same id
+//! does not. Until its current address has a verdict, it is `joining` and receives no requests. Pure.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

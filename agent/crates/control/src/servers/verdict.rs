@@ -1,7 +1,7 @@
-//! What the probe of a server has found, as the record that all agents go by.
+//! A server's probe result, as the record that all agents use.
 //!
-//! One document a server, written by its owner and only when it says something new: another verdict, or the same by
-//! another owner. That a server is well since noon stays true when it changes hands. Pure.
+//! Each server has one document, which its owner writes only when the verdict or the owner changes. The time of the
+//! last health change is preserved across owners. Pure.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

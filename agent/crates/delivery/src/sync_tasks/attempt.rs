@@ -1,8 +1,8 @@
-//! One attempt at a task: its data becomes a document, unless it has already; then its targets are waited for.
+//! One attempt at a task: writes its document if that is not yet done, then waits for the targets.
 //!
-//! **Exactly once.** Document, record and the end of the kept data are one commit, under the condition that the record
-//! is as it was read just before. So a write of which nobody knows whether it was done is found by the next attempt,
-//! and not made again.
+//! **Exactly once.** One commit writes the document, updates the record and deletes the staged data, on condition
+//! that the record is unchanged since it was read. If a write's outcome is unknown, the next attempt detects it and
+//! does not repeat it.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

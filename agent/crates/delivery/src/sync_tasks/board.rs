@@ -1,8 +1,8 @@
-//! All tasks of this node: those that wait, run, and are done.
+//! The task table: this node's queued, running and finished tasks.
 //!
-//! Pure: moments come in as text for people and as time since the start for the queue. Memory is bounded: the
-//! [`Queue`] bounds what is not done, [`FINISHED_MAX`] what is; the data itself is not here. Each change is told what
-//! the store says already, or what is to be written to it next.
+//! Pure: callers pass the time, as text for display and as uptime for the queue. Memory is bounded by [`Queue`] for
+//! unfinished tasks and by [`FINISHED_MAX`] for finished ones; task data is stored elsewhere. Each update reflects
+//! what is already stored or is about to be.
 
 mod entry;
 

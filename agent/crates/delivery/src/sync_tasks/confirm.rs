@@ -1,4 +1,4 @@
-//! Waiting until all targets of a task have it on their disks, for as long as that is worth it.
+//! Waits until all targets have a task's write on disk, or further waiting is pointless.
 
 use std::time::{Duration, SystemTime};
 

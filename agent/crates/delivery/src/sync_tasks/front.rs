@@ -1,4 +1,4 @@
-//! The door: a task is checked, stored here, and queued; and all of them can be seen.
+//! The entry point: validates, stores, queues and lists tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

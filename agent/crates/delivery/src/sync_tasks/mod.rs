@@ -1,31 +1,28 @@
-//! Tasks: data to be brought to nodes that are named, in the author's own JSON (`ClusterSyncTask`).
+//! Sync tasks: deliver data to named nodes, using the JobFirst-compatible `ClusterSyncTask`.
 //!
-//! A task is accepted once it is on disk here, waits by priority, and is carried out: its data becomes a document of
-//! the replicated store, and then the nodes that it names are waited for until each has that on its disk. In go
-//! requests, the members, and what the replica knows of its peers' disks; out come writes, one record a task in
-//! `agent.tasks`, and [`Statistics`].
+//! A task is accepted once it is on the local disk, and is queued by priority. A worker writes its data as a
+//! replicated document and waits until each target has it on disk. The inputs are requests, the members and peer
+//! acknowledgements. The outputs are writes, one record per task in `agent.tasks`, and [`Statistics`].
 //!
-//! - [`task`]: a request in the author's JSON, and what it means. [`timestamp`]: its moments.
-//! - [`queue`]: which task is next, and which no longer fits in. [`retry`]: whether and when to try again, for whatever
-//!   is delivered. [`standing`]: which targets have it. [`board`]: all tasks of this node. These are pure.
-//! - [`record`]: a task as it is kept and shown. [`front`]: the door: submit, see. `refusal`: why not. `targets`: for which
-//!   nodes.
-//! - `runner`, `attempt`, `confirm`: carrying out. `takeover`: the same for nodes that were removed.
+//! - [`task`]: request parsing. [`timestamp`]: its timestamps.
+//! - [`queue`]: ordering and capacity. [`retry`]: retry policy for any delivery. [`standing`]: the status of each
+//!   target. [`board`]: the task table. These are pure.
+//! - [`record`]: the stored and displayed form. [`front`]: submit and list. `refusal`: errors. `targets`: target
+//!   selection.
+//! - `runner`, `attempt`, `confirm`: execution. `takeover`: tasks of removed nodes.
 //!
-//! **What is promised.** A task that was answered with 202 survives `kill -9`: its data lies in `agent.task-data` until
-//! one commit turns it into the document and notes so in the task's record. So it takes effect exactly once, whenever
-//! the agent dies; after a restart the agent goes on with what it finds. While this node cannot write, its tasks wait
-//! without using up retries.
+//! **Guarantees.** A task accepted with 202 survives `kill -9`. Its data is staged in `agent.task-data` until one
+//! commit writes the document and updates the task's record. It therefore takes effect exactly once, and the agent
+//! resumes unfinished tasks after a restart. While this node cannot write, tasks wait without using up retries.
 //!
-//! **Why the data waits too**, and is not written at once: a priority means nothing to data that is on its way
-//! already. Only `workers` tasks are under way at a time, so that what is urgent finds the line to the peers free.
-//! Tasks about one document keep their order whatever their priorities, or the older data would win; a task lends its
-//! priority to those before it.
+//! **Why data is staged.** Priority cannot affect data that is already replicating. Only `workers` tasks run at a
+//! time, which keeps peer links free for urgent ones. Tasks for one document keep their order regardless of
+//! priority, or older data would win; earlier tasks inherit a later one's priority.
 //!
-//! **What can fail.** A request can be refused, and nothing has changed. A task whose targets do not confirm in time,
-//! or are known to be down, is tried again, and in the end failed; its data is written all the same and reaches them
-//! when they return. A target that was removed, and data that the store refuses, fail it at once. Only the node that
-//! accepted a task carries it out, or one that takes it over when that node was removed; the others show its record.
+//! **Failures.** A rejected request changes nothing. If targets time out or are known to be down, the task is
+//! retried and eventually fails, but its data is still written and reaches them when they return. A removed target,
+//! or data that the store rejects, fails it immediately. Only the accepting node runs a task, or its successor
+//! after removal; other nodes just show the record.
 
 mod attempt;
 pub mod board;

@@ -1,15 +1,14 @@
-//! Which task is next, and which no longer fits in.
+//! Task ordering and queue capacity.
 //!
-//! A pure queue of numbers, which tasks bear in the order in which they were accepted. The highest priority is next,
-//! and of those that are equal the lowest number; but
-//! - every [`AGED_EVERY`]th time the oldest is, so that none starves under a steady stream of more urgent ones;
-//! - tasks about the same document form a line, in which none overtakes those before it, until it says that it is
-//!   [`written`](Queue::written): who is next by priority lets the head of its line go first.
+//! A pure queue of sequence numbers, assigned in order of acceptance. The highest priority goes first, then the
+//! lowest number, with two exceptions:
+//! - every [`AGED_EVERY`]th pick takes the oldest task, to prevent starvation;
+//! - tasks for one document stay in order until they are [`written`](Queue::written): a task picked by priority
+//!   yields to the earliest task for its document.
 //!
-//! **Room.** A task is refused if as many tasks as there are places wait with its priority or a higher one: those with
-//! a lower one are not in its way. So that more urgent ones find room in a queue that is full, there is a tenth more
-//! than the places, and that is the bound. A place is held from before the task is stored until it is taken, and
-//! again while it waits for a retry.
+//! **Capacity.** A task is rejected if queued tasks of equal or higher priority fill the capacity. An extra tenth
+//! lets urgent tasks enter a full queue, and is the hard limit. A task holds a slot from before it is stored until
+//! it is dequeued, and again while it waits for a retry.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};

@@ -1,6 +1,6 @@
 //! A task as it is kept in `agent.tasks` under its id, and as it is shown.
 //!
-//! What is written here is read by other agents and by later versions: members are added, never changed.
+//! Other agents and later versions read this format: fields may be added but never changed.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;

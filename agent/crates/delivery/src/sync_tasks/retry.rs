@@ -1,13 +1,11 @@
-//! Whether and when to try again, for anything that is delivered somewhere.
+//! Retry policy for any kind of delivery.
 //!
-//! Owns the count of attempts of one delivery and nothing else. In goes how each attempt ended and a random number;
-//! out comes [`Next`]: done, again after a delay, or given up. No clock, no IO. A failure that may pass
-//! ([`Failure::Passing`]) is retried, at most as often as the [`RetryPolicy`] says; one that will not
-//! ([`Failure::Lasting`]) ends the delivery at once.
+//! Tracks the attempt count of one delivery, without a clock or IO. From an attempt's outcome and a random number
+//! it returns [`Next`]: done, retry after a delay, or fail. A transient failure ([`Failure::Passing`]) is retried
+//! up to the limit of the [`RetryPolicy`]. A permanent one ([`Failure::Lasting`]) ends the delivery immediately.
 //!
-//! The delay doubles with each retry up to a longest one, so that what is overloaded is asked ever less. At random it
-//! is made up to half longer, and never shorter: those who failed together do not come back together, and an operator
-//! who says five seconds gets five.
+//! The backoff doubles up to a maximum, to relieve an overloaded target. Up to 50% jitter is added so that
+//! simultaneous failures do not retry together. It is never subtracted, so the configured delay is a minimum.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Keeps the workers busy, from the start of the agent to its end.
+//! Dispatches tasks to the workers while the agent runs.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

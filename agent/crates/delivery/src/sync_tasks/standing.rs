@@ -1,8 +1,8 @@
 //! Which targets have a write, and whether the others are worth waiting for.
 //!
-//! Pure: in goes what the replica knows of its peers' disks and membership of the nodes; out comes one [`Standing`] a
-//! target. A target that is up and merely late is waited for; one that is known to be down is not, so that a worker is
-//! not kept; one that is no member any longer will never confirm.
+//! A pure function from peer acknowledgements and membership to one [`Standing`] per target. A task waits for a
+//! live but slow target. It does not tie up a worker for a target known to be down. A target that is no longer a
+//! member will never confirm.
 
 use basic_membership::{Cluster, Member, MemberState, NodeId};
 use basic_sync::model::{Dot, PeerId};

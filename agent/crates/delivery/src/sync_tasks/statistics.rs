@@ -1,4 +1,4 @@
-//! What has become of the tasks since the agent started, under the author's names.
+//! Task counters since startup, with JobFirst-compatible names.
 
 use std::collections::BTreeMap;
 

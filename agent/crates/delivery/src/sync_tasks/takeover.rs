@@ -1,15 +1,14 @@
-//! Tasks of nodes that were removed: another node goes on with them.
+//! Takes over the tasks of removed nodes.
 //!
-//! Records and data of all tasks are on every node, but each node carries out only its own. Once an operator has removed
-//! one, and it runs no longer, those that it has not finished fall to the first node, by id, that takes traffic. That one
-//! writes itself into their records, under the condition that they are as it has read them, and has them in its queue
-//! from then on: under their ids, with their priorities, and in the order in which they were accepted.
+//! Task records and data replicate everywhere, but each node runs only its own tasks. Once a removed node has
+//! stopped, its unfinished tasks pass to the first serving node by id. That node claims each record with a
+//! conditional write, and queues the tasks with their original ids, priorities and order.
 //!
-//! A node that lost its disk finds its own tasks in the same way, when the others have told it of them.
+//! A node that lost its disk recovers its own tasks the same way, once they have replicated back.
 //!
-//! What can fail: while nodes see different members, two may take over the same task. The later record counts, and the
-//! other node drops the task when it comes to it; at worst both have written the same data by then. Where the first node
-//! cannot write, the tasks wait until it can.
+//! While membership views differ, two nodes may claim one task. The later record wins, and the other node drops the
+//! task when it reaches it; at worst both write the same data. If the first node cannot write, the tasks wait until
+//! it can.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};

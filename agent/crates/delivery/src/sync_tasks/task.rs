@@ -1,14 +1,14 @@
-//! A request in the author's JSON, and what it means here.
+//! Parses a JobFirst-compatible task request.
 //!
-//! All that the author's Go type marshals to is taken: lists and maps that are `null`, and the zero time, stand for
-//! nothing. No other members are, because what is misspelt would silently mean nothing. There is no member for a
-//! deletion: a task puts a whole document.
+//! Anything that the Go type marshals to is accepted: `null` lists and maps and the zero time mean unset. Unknown
+//! fields are rejected, so that typos are not silently ignored. A task always puts a whole document and cannot
+//! delete one.
 //!
-//! **The collection** is that of the type of data: `user` is `users`, as everywhere else; any other type is the
-//! collection of that name (`config`, `state`, `business`, …). **The key** is the first of `id`, `TYPE_id` and `uuid`
-//! that `data` has, a string or a whole number. Data without one is refused: under an invented key nobody would find
-//! it. (Numbers that each node's database counts out for itself collide; such data should bring its `uuid` as `id`.)
-//! If that key is a Go zero value, a `uuid` or else a `TYPE_id` that is set takes its place.
+//! **The collection** follows from the data type: `user` is `users`, as everywhere else; any other type is the
+//! collection of that name (`config`, `state`, `business`, …). **The key** is the first of `id`, `TYPE_id` and
+//! `uuid` that `data` has, a string or an integer. Data without one is refused: clients could not find it under a
+//! generated key. (Per-node auto-increment ids collide; such data should use its `uuid` as `id`.) If that key is a
+//! Go zero value, a `uuid` or else a `TYPE_id` that is set takes its place.
 
 use basic_sync::model::document::canonical_json;
 use basic_sync::model::{Collection, InvalidName, Key};

@@ -1,6 +1,6 @@
-//! Moments as Go writes them: RFC 3339 with up to nine digits of a second and any offset.
+//! Go-style timestamps: RFC 3339 with up to nine fractional digits and any offset.
 //!
-//! They are checked and kept as text. No decision rests on them: clocks of clients are not trusted.
+//! They are validated and stored as text. Nothing depends on them, because client clocks are not trusted.
 
 /// Go's `time.Time{}`, which stands for no moment at all.
 pub const ZERO: &str = "0001-01-01T00:00:00Z";

@@ -1,9 +1,8 @@
-//! Facts that follow from what members announce: the health of the servers beside them, their keys, and what else has
-//! changed.
+//! Events derived from member metadata: app health, keys and other settings.
 //!
-//! Membership tells that a member's metadata changed, not what of it. This compares with what was announced before.
-//! A server that has not been probed yet is neither healthy nor unhealthy, so a node that starts makes no events; nor
-//! does a first view of members that are all well.
+//! Membership reports only that metadata changed, so this module compares it with the previous value. An unprobed
+//! app is neither healthy nor unhealthy, so a starting node produces no events. Nor does the first view of healthy
+//! members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

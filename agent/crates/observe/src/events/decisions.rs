@@ -1,8 +1,8 @@
-//! Decisions of operators, from the audit, as facts.
+//! Events derived from operator decisions in the audit log.
 //!
-//! The audit is replicated, so a decision may come late, out of order, or have been seen by an earlier run of this
-//! agent. A decision becomes an event once: if no event of it is in the journal, and it is not older than what the
-//! journal keeps. That way a new node does not tell of decisions from before its time.
+//! The audit log is replicated, so a decision may arrive late, out of order, or have been seen before a restart. It
+//! produces an event only if the journal has none for it and reaches back far enough. A new node therefore does not
+//! report decisions that predate it.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;

@@ -1,4 +1,4 @@
-//! Which events are wanted.
+//! Event filters.
 
 use std::time::SystemTime;
 

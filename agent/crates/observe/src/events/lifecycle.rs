@@ -1,4 +1,4 @@
-//! Facts about this node's own agent: that it started, that it stops; and, read again, that it was removed.
+//! Events for this agent's start and stop, and detection of its removal from past events.
 
 use std::sync::Arc;
 use std::time::SystemTime;

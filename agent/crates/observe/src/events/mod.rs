@@ -1,19 +1,18 @@
 //! Events: what happened, to whom, why, on which evidence.
 //!
-//! In go the transitions that membership concludes, what follows from members' announcements (the health of their
-//! servers, their keys), verdicts on servers without an agent, decisions of operators from the audit, and the agent's
-//! own start and stop. Each becomes one [`Record`] in the [`Journal`], one log line, and where configured one delivery
-//! to the [`Hooks`]. Every node records what it sees itself; two nodes may see things differently or in another order,
-//! and a record says whose it is.
+//! Events come from membership transitions, member metadata (app health, keys), probes of servers without an agent,
+//! operator decisions in the audit log, and the agent's own start and stop. Each produces one [`Record`] in the
+//! [`Journal`], one log line and, if configured, one delivery to the [`Hooks`]. Every node records its own
+//! observations, which may differ in content or order, so each record names its observer.
 //!
-//! - [`record`], [`kind`]: what is kept. [`filter`]: which of it is wanted.
-//! - `transition`, `announced`, `servers`, `decisions`, `lifecycle`: where it comes from, as pure functions.
-//! - [`journal`]: in order, numbered, bounded, on disk, read from any place that is still kept.
+//! - [`record`], [`kind`]: the stored types. [`filter`]: selection.
+//! - `transition`, `announced`, `servers`, `decisions`, `lifecycle`: the sources, as pure functions.
+//! - [`journal`]: in order, numbered, bounded, on disk, readable from any retained position.
 //! - [`hooks`]: a command and a webhook.
 //! - `recorder`: the task that brings these together.
 //!
-//! Nothing here can stop the agent, except a webhook by https on a system that trusts nobody, which is said at the
-//! start: a disk that is full or a hook that fails is said and counted, and everything else goes on.
+//! The only fatal error is an https webhook on a system without root certificates, reported at startup. A full disk
+//! or a failing hook is logged and counted, and the agent continues.
 
 mod announced;
 mod decisions;

@@ -1,7 +1,7 @@
 //! Records of events, as they are kept, served and handed to hooks.
 //!
-//! A promise: the same JSON goes to the journal's files, to clients and to hooks. Fields may be added and are never
-//! renamed. What does not apply to an event is left out.
+//! The format is stable: the journal, clients and hooks get the same JSON. Fields may be added but never renamed.
+//! Fields that do not apply are omitted.
 
 use std::fmt;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! The task that records what happens.
+//! The task that records events.
 
 use std::time::SystemTime;
 

@@ -1,8 +1,8 @@
-//! Facts that follow from the verdicts on servers without an agent.
+//! Events derived from probes of servers without an agent.
 //!
-//! A verdict is a document that every agent has; it says something new when the server's health is another than that of
-//! the document before. The same verdict by another agent is no news, nor is a first one that is good. A server that
-//! has moved to another address, or was registered anew, begins anew.
+//! A replicated verdict produces an event when the server's health differs from the previous verdict. A change of
+//! owner does not, nor does a healthy first verdict. Tracking restarts when a server changes address or is
+//! registered again.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;

@@ -1,4 +1,4 @@
-//! Events of membership as facts: the cause, the evidence, and a sentence for people.
+//! Converts membership transitions to events with a cause, evidence and a message.
 
 use std::fmt::Display;
 use std::time::Duration;

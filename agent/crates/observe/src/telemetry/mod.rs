@@ -1,12 +1,12 @@
-//! Telemetry: where the agent's own log lines go, and how they look.
+//! Telemetry: log output and formatting.
 //!
-//! Owns the process-wide subscriber of `tracing`. In goes [`LogConfig`]; out come lines on standard error, one per
-//! event, for a service manager to keep: text for people, coloured only on a terminal (and not where `NO_COLOR` is
-//! set), or one JSON object a line. Times are RFC 3339 in UTC. It can fail only if a subscriber is installed already.
+//! Installs the global `tracing` subscriber from [`LogConfig`]. It writes one line per event to standard error, for
+//! a service manager to collect, as JSON or text. Text is coloured only on a terminal and without `NO_COLOR`. Times
+//! are RFC 3339 in UTC. Setup fails only if a subscriber is already installed.
 //!
-//! What may be logged: changes of state, once, where they are decided, with fields rather than prose. Never a secret
-//! and never a document or a body of a request: types that hold a secret have a `Debug` without it, and nobody writes
-//! `expose()` into an event. One event costs 13,000 to 22,000 instructions, so the path of a request has none.
+//! Log a state change once, where it is decided, with fields rather than prose. Never log secrets, documents or
+//! request bodies: secret types redact their `Debug` output, and `expose()` must not appear in an event. An event
+//! costs 13,000 to 22,000 instructions, so the request path has none.
 
 use std::env;
 use std::io::{self, IsTerminal as _};

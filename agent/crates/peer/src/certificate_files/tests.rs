@@ -1,4 +1,4 @@
-//! Certificates that were given as files: good ones, and each way to be bad.
+//! Valid and invalid certificate files.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,15 +1,11 @@
 //! Gossip frames that are too large for a datagram, over the peer port's TLS.
 //!
-//! A datagram above the path's MTU is cut into fragments, and with one fragment
-//! the whole is lost. Such frames go over a `basic-gossip/1` stream instead: one
-//! connection to each peer, opened by the first frame, used for all that follow,
-//! and closed when none came for a while. In goes a frame and an address, at any
-//! time and without waiting; out comes, at the other agent, the same frame with
-//! the address that its sender advertises.
+//! A datagram above the path MTU is fragmented, and losing one fragment loses it all. Such frames use a
+//! `basic-gossip/1` stream instead. Each peer has one connection, opened on the first frame and closed when idle.
+//! Sending never blocks. The receiver gets the frame with the sender's advertised address.
 //!
-//! Delivery is as with datagrams: a try. Frames for a peer that cannot be
-//! reached, or that is slow, are dropped oldest first, and counted. Every bound
-//! is a constant below: frames waiting, peers, connections, bytes in a frame.
+//! Delivery is best effort, as with datagrams. Frames for an unreachable or slow peer are dropped oldest first, and
+//! counted. The constants below limit queued frames, peers, connections and frame size.
 
 mod queue;
 #[cfg(test)]

@@ -1,7 +1,6 @@
-//! The frames that wait for one peer.
+//! The send queue for one peer.
 //!
-//! Gossip says the newest state again every round, so when a peer is slow the
-//! oldest frame is the one worth least: a full queue drops it for the new one.
+//! Gossip resends the latest state every round, so a full queue drops its oldest frame.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,12 +1,12 @@
-//! How frames lie on a `basic-gossip/1` stream.
+//! The wire format of a `basic-gossip/1` stream.
 //!
 //! ```text
 //! stream = hello frame*        frame = length: u32 big-endian, then that many bytes
 //! hello  = frame               whose bytes are the sender's advertised address as text
 //! ```
-//! The hello is there because the connection comes from a port that nobody can
-//! answer to. It is taken at its word: what a frame may change is decided by
-//! whoever opens its seal. A length of 0 or above [`FRAME_BYTES_MAX`] is refused
+//! The hello is needed because the connection's source port cannot receive
+//! replies. It is not verified: what a frame may change is decided by
+//! the code that authenticates it. A length of 0 or above [`FRAME_BYTES_MAX`] is refused
 //! before anything is allocated for it.
 
 use std::io;

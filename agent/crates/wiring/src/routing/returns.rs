@@ -1,18 +1,15 @@
-//! Nodes that were away and are back, with data from before.
+//! Tracks nodes that return with stale data.
 //!
-//! A node that starts says itself that it is catching up. One whose process was stopped, or
-//! whose network was cut, says nothing: it lived all the time. But for a second or two it
-//! would answer with what it had when it went, so others are preferred to it until it has
-//! caught up. It stays the last resort, since old data is better than none.
+//! A starting node announces that it is catching up. A node that was paused or partitioned does not, because it
+//! never restarted, yet it would serve stale data for a second or two. Other nodes are preferred until it has
+//! caught up. It remains a last resort, since stale data is better than none.
 //!
-//! Each node judges by its own view. Whoever saw another fail waits until that one has what
-//! it had itself when the other came back. Who was cut off from most is the one that was
-//! away, and waits for itself. Of two halves of the same size each serves its own and waits
-//! for the other.
+//! Each node uses its own view. A node that saw a peer fail waits until the peer has everything that the node had
+//! at the peer's return. A node cut off from the majority treats itself as stale. After an even split, each half
+//! uses its own nodes and waits for the other.
 //!
-//! In go the members and how replication stands, out come the names of those that are behind.
-//! That takes as long as there is something to catch up with; but who is not connected, or
-//! not to be caught up with, is waited for no longer than [`WAIT_MAX`].
+//! The members and replication progress determine which nodes are behind. The wait lasts until they have caught up,
+//! but at most [`WAIT_MAX`] if a node is disconnected or catching up is impossible.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Who takes requests, state by state.
+//! Which member states receive requests.
 
 use std::sync::Arc;
 use std::time::SystemTime;

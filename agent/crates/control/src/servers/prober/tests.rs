@@ -1,4 +1,4 @@
-//! A server of a few lines, attended to.
+//! Probes against a minimal test server.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! What is written, and what it means where it is not.
+//! An attempt's writes, and how their failures are classified.
 
 use basic_sync::model::Collection;
 

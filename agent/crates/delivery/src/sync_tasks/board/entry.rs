@@ -1,4 +1,4 @@
-//! One task on the board, and what is told of it.
+//! One entry of the task table, and its reported status.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The life of a task on the board.
+//! A task's lifecycle in the task table.
 
 use basic_sync::model::{Collection, Epoch, Origin, ReplicaId};
 

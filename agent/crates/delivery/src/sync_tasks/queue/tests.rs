@@ -1,4 +1,4 @@
-//! The order of tasks, and the room for them.
+//! Task ordering and queue capacity.
 
 use proptest::prelude::*;
 

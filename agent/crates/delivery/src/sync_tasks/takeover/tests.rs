@@ -1,4 +1,4 @@
-//! A cluster of one node, and what another has left behind that was removed from it.
+//! A one-node cluster with tasks left by a removed node.
 
 use basic_membership::{Directive, JoinMark};
 use basic_sync::model::document::Action;

@@ -1,4 +1,4 @@
-//! The plan's JSON, and what comes near it.
+//! JobFirst-compatible task JSON and its variations.
 
 use proptest::prelude::*;
 use serde_json::json;

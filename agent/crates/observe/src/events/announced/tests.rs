@@ -1,4 +1,4 @@
-//! What is news about a member's server, keys and settings, and what is not.
+//! Which changes to a member's app, keys and settings produce events.
 
 use std::sync::Arc;
 

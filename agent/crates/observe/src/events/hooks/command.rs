@@ -1,8 +1,8 @@
 //! A command that is run for each event, with the event's JSON on its standard input.
 //!
-//! It is run as it is configured, without a shell, in a process group of its own and without the agent's secrets in
-//! its environment. It has [`TIME_LIMIT`]; then its group is killed. It has been told if it ends with 0; of what it
-//! says, the last line of its standard error goes into the error.
+//! The command runs without a shell, in its own process group, with the agent's secrets removed from its
+//! environment. The group is killed after [`TIME_LIMIT`]. Exit code 0 means delivered; otherwise the error includes
+//! the last line of standard error.
 
 use std::io;
 use std::process::{ExitStatus, Stdio};

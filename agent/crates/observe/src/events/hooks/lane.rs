@@ -1,4 +1,4 @@
-//! One hook with what waits for it: a delivery at a time, in order.
+//! One hook and its queue, delivered in order, one event at a time.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;

@@ -1,14 +1,13 @@
-//! Hooks: a command or a webhook that is told of chosen events.
+//! Hooks: deliver selected events to a command or a webhook.
 //!
-//! In go records, as they are made; out comes one delivery for each, of the record's JSON, in order and one at a time
-//! for each hook. What waits is bounded by [`QUEUE_MAX`]; when that is full the oldest is dropped, counted and said.
-//! A delivery can fail; it is then logged and counted, and the next one begins.
+//! Each hook receives each record's JSON in order, one at a time. Its queue holds [`QUEUE_MAX`] events; on overflow
+//! the oldest is dropped, counted and logged. A failed delivery is logged and counted, and the next one starts.
 //!
-//! Every agent sees the events of the cluster. Under [`HooksOn::OneNode`] the agent that `owner` names for an event
-//! delivers it, and if that one fails within `STANDBY`, the next one does, so the hook must be configured alike on
-//! all. Delivery is at least once: while agents see different members, or when an owner fails after its delivery, an
-//! event may be delivered by two; a receiver that minds compares node, kind and incarnation. What waits in an agent
-//! that is killed is lost to the hooks of that agent, and never to its journal.
+//! Every agent observes cluster events. With [`HooksOn::OneNode`], the agent chosen by `owner` delivers an event,
+//! and the next agent does if that one fails within `STANDBY`. All agents therefore need the same hook
+//! configuration. Delivery is at least once: duplicates occur when membership views differ or an owner fails after
+//! delivering. Receivers can deduplicate by node, kind and incarnation. A killed agent loses its hook queues, but
+//! the events stay in its journal.
 
 mod command;
 mod lane;

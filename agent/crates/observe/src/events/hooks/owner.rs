@@ -1,8 +1,8 @@
-//! Which agent tells the hooks of an event.
+//! Chooses the agent that delivers an event to the hooks.
 //!
 //! Rendezvous hashing (Thaler and Ravishankar, "Using name-based mappings to increase hit rates", 1998) over the
-//! agents that take traffic: each has a score for the event's node and kind, and the highest wins. The node that the
-//! event is about is never its messenger: it may be down, or about to stop.
+//! agents that serve traffic: each has a score for the event's node and kind, and the highest wins. The node that
+//! the event is about never delivers it: it may be down, or about to stop.
 
 use basic_membership::{Member, MemberState, NodeId};
 

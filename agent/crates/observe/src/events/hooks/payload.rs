@@ -1,4 +1,4 @@
-//! What a hook is handed: the JSON of a record, and a name for the delivery.
+//! A hook's payload: the record's JSON and a delivery id.
 
 use crate::events::record::Record;
 

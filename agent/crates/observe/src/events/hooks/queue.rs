@@ -1,4 +1,4 @@
-//! A bounded queue that makes room by dropping its oldest.
+//! A bounded queue that drops its oldest entry when full.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};

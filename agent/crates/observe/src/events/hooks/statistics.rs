@@ -1,4 +1,4 @@
-//! What a hook has done, counted.
+//! Hook delivery counters.
 
 use std::time::SystemTime;
 

@@ -1,10 +1,10 @@
 //! A webhook: a POST of each event's JSON.
 //!
-//! It has been told if it answers with a status from 200 to 299 within [`TIME_LIMIT`]. No answer, a 5xx, 408, 425 or
-//! 429 may pass, and it is tried again after each of [`PAUSES`], or later if `Retry-After` says so, for about a
-//! day; any other status is its last word. Redirects are not followed. `https` trusts what the system trusts.
+//! A 2xx response within [`TIME_LIMIT`] means delivered. No response, 5xx, 408, 425 and 429 are transient: they are
+//! retried with the backoff in [`PAUSES`], or after a longer `Retry-After`, for about a day. Any other status is a
+//! permanent failure. Redirects are not followed. `https` uses the system's root certificates.
 //!
-//! Its URL may hold a token, so no error and no log line has more of it than host and port.
+//! The URL may contain a token, so errors and logs show only its host and port.
 
 mod proxy;
 

@@ -1,15 +1,14 @@
 //! The journal: every event of this node, in order, bounded, and on disk.
 //!
-//! In go facts, which get their number ([`EventId`]) here; out come records, from any place that is still kept. The
-//! latest [`MEMORY_RECORDS`] are in memory; older ones are read from the files that `segments` describes. Appending
-//! never waits: one task writes what is new behind it, at once, and makes it durable at most once a second. So a
-//! crash of the agent loses what a millisecond brought, and a power cut a second.
+//! The journal assigns each event an [`EventId`] and serves records from any retained position. The latest
+//! [`MEMORY_RECORDS`] are in memory; older ones are read from files (see `segments`). Appending never blocks: a
+//! background task writes new records immediately and syncs at most once a second. A process crash loses about a
+//! millisecond of events, and a power failure a second.
 //!
-//! Numbers only grow: the first of a run is the time of its start in milliseconds, or one more than the last on disk.
-//! A number that was given out and lost is therefore not given out again, and a reader that resumes from it misses
-//! nothing and sees nothing twice. If the files cannot be written, as on a full disk, that is said once, and the
-//! journal goes on in memory; it is also said when they can be written again, which they then are, as far back as
-//! memory goes.
+//! Ids only increase: a run starts at its start time in milliseconds, or one past the last id on disk. A lost id is
+//! never reused, so a reader that resumes from it sees no gaps or duplicates. If writes fail, as on a full disk,
+//! the journal logs that once and continues in memory. On recovery it logs again and writes out what is still in
+//! memory.
 
 mod segments;
 mod writer;

@@ -1,13 +1,12 @@
 //! The files of the journal.
 //!
-//! A directory of at most [`SEGMENTS_MAX`] segments of about [`SEGMENT_BYTES`], named by when they were begun. Each is
-//! text in lines of JSON: first a head `{"journal":1,"after":N}`, then records, whose numbers grow and all of which
-//! come after N; nothing is missing between N and the first. A segment continues the one before it if its N is the
-//! last number there; otherwise records between the two were lost, and what is older is not given out any more.
+//! The directory holds at most [`SEGMENTS_MAX`] segments of about [`SEGMENT_BYTES`], named by creation time. Each
+//! is JSON Lines: a header `{"journal":1,"after":N}`, then records with increasing ids above N, with none missing
+//! between N and the first. A segment continues its predecessor if N is that segment's last id. Otherwise records
+//! were lost in between, and older ones are no longer served.
 //!
-//! The last line may be cut off by a crash; it is dropped when the journal is opened. A write that fails half way is
-//! taken back at once. Lines that cannot be read, and files without a head of this format, are passed over with a word
-//! and no harm to the rest.
+//! A last line truncated by a crash is dropped on open. A partial write is rolled back immediately. Unreadable
+//! lines, and files without a valid header, are logged and skipped.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};

@@ -1,7 +1,7 @@
-//! The task that writes the journal behind the agent's back.
+//! The background task that writes the journal to disk.
 //!
-//! It takes what memory has and the files lack, so there is no queue between the two: if the disk is slow or full for
-//! long, the oldest leave memory unwritten, are counted, and the files go on after the gap.
+//! It reads unwritten records directly from memory, without a queue. If the disk stays slow or full, the oldest
+//! records are evicted unwritten and counted, and the files continue after the gap.
 
 use std::io;
 use std::sync::Arc;

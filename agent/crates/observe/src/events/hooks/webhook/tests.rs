@@ -1,4 +1,4 @@
-//! Webhooks against a listener that answers as it is told.
+//! Webhooks against a listener with scripted responses.
 
 use std::sync::Mutex;
 
