@@ -18,7 +18,7 @@ use crate::outliers::{Record, Tally, Verdict};
 use crate::preference::Preference;
 use crate::stall::Silence;
 use crate::strategy::Strategy;
-use crate::table::{Eligible, Entry, Learned, Review, Standing, Table};
+use crate::table::{Eligible, Entry, Learned, Review, Table, Tier};
 
 /// In how many steps a newcomer gets its full share.
 const SLOW_START_STEPS: u32 = 20;
@@ -295,12 +295,12 @@ impl Roster {
         let probes_fail = self.probes_fail();
         let eligible = self.members.iter().filter_map(|member| {
             let standing = match member.standing()? {
-                Standing::Draining | Standing::Doubtful
+                Tier::Draining | Tier::Doubtful
                     if probes_fail && member.entry.endpoint.admission == Admission::Draining =>
                 {
-                    Standing::Drained
+                    Tier::Drained
                 }
-                Standing::Doubtful if panics => Standing::Serving,
+                Tier::Doubtful if panics => Tier::Serving,
                 standing => standing,
             };
             let endpoint = &member.entry.endpoint;
@@ -351,12 +351,8 @@ impl Roster {
         let fails = |member: &Member| {
             member.entry.endpoint.admission == Admission::Refusing(Refusal::Unhealthy)
         };
-        let passes = |member: &Member| {
-            matches!(
-                member.standing(),
-                Some(Standing::Serving | Standing::Returning)
-            )
-        };
+        let passes =
+            |member: &Member| matches!(member.standing(), Some(Tier::Serving | Tier::Returning));
         self.members.iter().any(fails) && !self.members.iter().any(passes)
     }
 
@@ -368,10 +364,10 @@ impl Roster {
         let (mut serving, mut all) = (0u32, 0u32);
         for standing in standings {
             match standing {
-                Standing::Serving => serving += 1,
-                Standing::Doubtful | Standing::Dead => {}
+                Tier::Serving => serving += 1,
+                Tier::Doubtful | Tier::Dead => {}
                 // They will be gone soon, or are not back yet.
-                Standing::Draining | Standing::Drained | Standing::Returning => continue,
+                Tier::Draining | Tier::Drained | Tier::Returning => continue,
             }
             all += 1;
         }
@@ -516,7 +512,7 @@ impl Member {
     }
 
     fn is_serving(&self) -> bool {
-        self.standing() == Some(Standing::Serving)
+        self.standing() == Some(Tier::Serving)
     }
 
     /// Whether nothing suggests that it still answers what it was asked. Whose answers are errors does.
@@ -536,16 +532,16 @@ impl Member {
     /// A judgement about health can be wrong about all endpoints at once (a cut network, a bad probe
     /// path); trying is then better than refusing. An operator's word, and data known to be stale,
     /// are not such judgements.
-    fn standing(&self) -> Option<Standing> {
+    fn standing(&self) -> Option<Tier> {
         let ejected = self.health.ejection().map(|ejection| ejection.reason);
         Some(match (self.entry.endpoint.admission, ejected) {
             (Admission::Refusing(Refusal::CatchingUp | Refusal::Administrative), _) => return None,
             (Admission::Refusing(Refusal::Unreachable), _)
-            | (_, Some(EjectionReason::Unreachable)) => Standing::Dead,
-            (Admission::Refusing(Refusal::Unhealthy), _) | (_, Some(_)) => Standing::Doubtful,
-            (Admission::Refusing(Refusal::Returning), None) => Standing::Returning,
-            (Admission::Draining, None) => Standing::Draining,
-            (Admission::Accepting, None) => Standing::Serving,
+            | (_, Some(EjectionReason::Unreachable)) => Tier::Dead,
+            (Admission::Refusing(Refusal::Unhealthy), _) | (_, Some(_)) => Tier::Doubtful,
+            (Admission::Refusing(Refusal::Returning), None) => Tier::Returning,
+            (Admission::Draining, None) => Tier::Draining,
+            (Admission::Accepting, None) => Tier::Serving,
         })
     }
 

@@ -57,7 +57,7 @@ impl Entry {
 /// How willingly an endpoint is picked, the most willing first. Only while nobody of one standing is
 /// left does the next get requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Standing {
+pub(crate) enum Tier {
     /// It accepts requests and does well.
     Serving,
     /// It is well, and would rather finish.
@@ -76,7 +76,7 @@ pub(crate) enum Standing {
 #[derive(Clone, Debug)]
 pub(crate) struct Eligible {
     pub(crate) entry: Arc<Entry>,
-    pub(crate) standing: Standing,
+    pub(crate) standing: Tier,
     /// Its share now; only the ratio to those of others counts.
     pub(crate) weight: u64,
     /// Whether it is asked before others of its standing.

@@ -36,7 +36,7 @@ use crate::seeds::{self, Seeds};
 use crate::stall::StallGuard;
 use crate::transport::endpoint::Endpoint;
 use crate::transport::keyring::{KeyId, Keyring};
-use crate::view::{Observation, Patience, Settings, View};
+use crate::view::{FailureThresholds, Observation, Settings, View};
 
 mod memory;
 mod neighbourhood;
@@ -174,19 +174,19 @@ impl Driver {
         let mut keys = keyring.watch();
         // What was installed since the metadata was made is announced too.
         keys.mark_changed();
-        let patience = Patience {
+        let thresholds = FailureThresholds {
             phi_threshold: config.phi_threshold,
             silence_min: config.gossip_interval * SILENT_ROUNDS_MIN,
         };
         let mut driver = Driver {
             view: View::new(Settings {
-                patience,
+                thresholds,
                 introduce_after: config.max_interval,
                 forget_after: config.dead_node_grace,
             }),
             stall: StallGuard::new(
                 tick_period(&config),
-                config.stall_threshold.min(patience.silence_min / 2),
+                config.stall_threshold.min(thresholds.silence_min / 2),
                 config.stall_hold,
                 Instant::now(),
             ),

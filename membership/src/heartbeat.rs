@@ -95,7 +95,7 @@ struct Entry {
 /// The entries of a digest that must not reach chitchat, by their place in the
 /// message.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct LeftOut {
+pub(crate) struct Excluded {
     /// Their heartbeats leap.
     pub(crate) implausible: Vec<Range<usize>>,
     /// There is no room for so many members.
@@ -121,9 +121,9 @@ impl HeartbeatTable {
         message: &Inspected,
         own: &ChitchatId,
         now: Moment,
-    ) -> Result<LeftOut, Refusal> {
+    ) -> Result<Excluded, Refusal> {
         self.check_delta(message, own)?;
-        let mut left_out = LeftOut::default();
+        let mut left_out = Excluded::default();
         for named in message.digest.iter().filter(|named| named.member != *own) {
             let (plausible, known) = match self.entries.get(&named.member) {
                 Some(entry) => (named.heartbeat <= entry.highest_plausible(now), true),
@@ -384,7 +384,7 @@ mod tests {
         assert_eq!(left_out.implausible.len(), 1);
         let hour = later(now, Duration::from_secs(3600));
         let left_out = table.admit(&digest(&[(1, 100_000)]), &own, hour).unwrap();
-        assert_eq!(left_out, LeftOut::default());
+        assert_eq!(left_out, Excluded::default());
     }
 
     #[test]
@@ -415,7 +415,7 @@ mod tests {
         let left_out = table
             .admit(&digest(&[(1, 576_000)]), &member(0), woken)
             .unwrap();
-        assert_eq!(left_out, LeftOut::default());
+        assert_eq!(left_out, Excluded::default());
     }
 
     #[test]
@@ -427,7 +427,7 @@ mod tests {
         let many: Vec<_> = (1..=full).map(|n| (n, 1)).collect();
         assert_eq!(
             table.admit(&digest(&many), &own, now),
-            Ok(LeftOut::default())
+            Ok(Excluded::default())
         );
         let left_out = table
             .admit(&digest(&[(full + 1, 1), (1, 2)]), &own, now)
@@ -443,7 +443,7 @@ mod tests {
         );
         table.retain(|known| *known != member(7), now.instant + ON_ITS_WAY);
         let left_out = table.admit(&digest(&[(full + 1, 1)]), &own, now).unwrap();
-        assert_eq!(left_out, LeftOut::default());
+        assert_eq!(left_out, Excluded::default());
     }
 
     #[test]
@@ -465,7 +465,7 @@ mod tests {
             Err(Refusal::OwnState)
         );
         let echo = table.admit(&delta(0, 0..11), &own, now);
-        assert_eq!(echo, Ok(LeftOut::default()));
+        assert_eq!(echo, Ok(Excluded::default()));
         table.admit(&digest(&[(1, 1)]), &own, now).unwrap();
         table.admit(&delta(1, 0..20), &own, now).unwrap();
         table.admit(&delta(1, 10..32), &own, now).unwrap();

@@ -81,14 +81,14 @@ pub(crate) struct View {
 /// The times and limits of a [`View`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Settings {
-    pub(crate) patience: Patience,
+    pub(crate) thresholds: FailureThresholds,
     pub(crate) introduce_after: Duration,
     pub(crate) forget_after: Duration,
 }
 
 /// How long a node may be silent.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Patience {
+pub(crate) struct FailureThresholds {
     /// Above it a node is dead to the failure detector; a part of it is doubt.
     pub(crate) phi_threshold: f64,
     /// A shorter silence is a doubt, whatever phi is: where heartbeats come often,
@@ -96,7 +96,7 @@ pub(crate) struct Patience {
     pub(crate) silence_min: Duration,
 }
 
-impl Patience {
+impl FailureThresholds {
     /// The age at which a silence is too long; `None` where only chitchat can
     /// tell, because no interval was measured yet.
     fn limit(&self, observation: &Observation) -> Option<Duration> {
@@ -123,7 +123,7 @@ impl View {
     pub(crate) fn judge(&self, observations: &mut [Observation], now: Instant) -> Option<Instant> {
         let mut look_at = None;
         for observation in observations {
-            let limit = self.settings.patience.limit(observation);
+            let limit = self.settings.thresholds.limit(observation);
             let Some((silence, limit)) = observation.silence.zip(limit) else {
                 continue;
             };
@@ -150,7 +150,7 @@ impl View {
         let mut outcome = Outcome::default();
         let mut counting = self.choose(observations, held, now.instant);
         let Settings {
-            patience,
+            thresholds,
             forget_after,
             ..
         } = self.settings;
@@ -158,7 +158,7 @@ impl View {
             directive: directives.get(id).copied().unwrap_or_default(),
             held,
             now,
-            patience,
+            thresholds,
         };
         self.known.retain(|id, known| match counting.remove(id) {
             Some(observation) => {

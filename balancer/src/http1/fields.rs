@@ -12,12 +12,12 @@ use super::HEADERS_MAX;
 use super::field::Field;
 
 /// Room for the header lines of one head, to be lent to a parser. Making it costs next to nothing.
-pub(crate) struct Room<'b, const LINES: usize = HEADERS_MAX> {
+pub(crate) struct HeaderSlots<'b, const LINES: usize = HEADERS_MAX> {
     lines: [MaybeUninit<Header<'b>>; LINES],
     known: [Field; LINES],
 }
 
-impl<'b, const LINES: usize> Room<'b, LINES> {
+impl<'b, const LINES: usize> HeaderSlots<'b, LINES> {
     pub(crate) fn new() -> Self {
         Self {
             lines: [const { MaybeUninit::uninit() }; LINES],

@@ -21,7 +21,7 @@ mod trailers;
 
 pub(crate) use body::{Body, BodyRefusal, Keep};
 pub(crate) use field::Field;
-pub(crate) use fields::{Fields, Room};
+pub(crate) use fields::{Fields, HeaderSlots};
 pub(crate) use request::{HeadRefusal, Request, encode_target, is_host, percent_encode};
 pub(crate) use response::{Response, Unfit};
 

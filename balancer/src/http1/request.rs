@@ -5,7 +5,7 @@
 //! servers in the field disagree about the reading.
 
 use super::field::Field;
-use super::fields::{Fields, Room};
+use super::fields::{Fields, HeaderSlots};
 use super::{Framing, HEAD_BYTES_MAX, TARGET_BYTES_MAX};
 
 /// A request head with one meaning.
@@ -83,7 +83,7 @@ impl<'r, 'b> Request<'r, 'b> {
     /// Reads the head at the front of `bytes`, and says where it ends. `None` if it has not all come.
     pub(crate) fn parse(
         bytes: &'b [u8],
-        room: &'r mut Room<'b>,
+        room: &'r mut HeaderSlots<'b>,
     ) -> Result<Option<(Self, usize)>, HeadRefusal> {
         match bytes {
             [] => return Ok(None),
@@ -325,7 +325,7 @@ mod tests {
     use super::*;
 
     fn judge(bytes: &[u8]) -> Result<Option<Framing>, HeadRefusal> {
-        let mut room = Room::new();
+        let mut room = HeaderSlots::new();
         let parsed = Request::parse(bytes, &mut room)?;
         Ok(parsed.map(|(request, _)| request.framing))
     }

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::field::Field;
-use super::fields::{Fields, Room};
+use super::fields::{Fields, HeaderSlots};
 use super::{Framing, HEAD_BYTES_MAX, RESPONSE_HEADERS_MAX};
 
 /// A response head that may be passed on.
@@ -45,7 +45,7 @@ impl<'r, 'b> Response<'r, 'b> {
     /// Reads the head at the front of `bytes`, and says where it ends. `None` if it has not all come.
     pub(crate) fn parse(
         bytes: &'b [u8],
-        room: &'r mut Room<'b, RESPONSE_HEADERS_MAX>,
+        room: &'r mut HeaderSlots<'b, RESPONSE_HEADERS_MAX>,
         to_head_request: bool,
     ) -> Result<Option<(Self, usize)>, Unfit> {
         let (lines, known) = room.parts();
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     fn read(head: &str, to_head_request: bool) -> Result<Option<(u16, Framing, bool)>, Unfit> {
-        let mut room = Room::new();
+        let mut room = HeaderSlots::new();
         let parsed = Response::parse(head.as_bytes(), &mut room, to_head_request)?;
         Ok(parsed.map(|(response, end)| {
             assert_eq!(end, head.len());
@@ -256,7 +256,7 @@ mod tests {
         #[test]
         fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             let bytes = [b"HTTP/1.1 200 OK\r\n", &bytes[..]].concat();
-            let mut room = Room::new();
+            let mut room = HeaderSlots::new();
             let _ = Response::parse(&bytes, &mut room, false);
         }
     }

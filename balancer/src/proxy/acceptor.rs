@@ -19,7 +19,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 
-use super::guests::{Guests, Place};
+use super::client_connections::{ClientConnections, Place};
 use crate::metrics::ProxyMetrics;
 
 /// How long to wait after accepting failed, so that a lack of file descriptors does not spin.
@@ -64,7 +64,7 @@ pub(super) struct Colleague {
 pub(super) struct Acceptor {
     listener: TcpListener,
     permits: Arc<Semaphore>,
-    guests: Arc<Guests>,
+    client_connections: Arc<ClientConnections>,
     metrics: Arc<ProxyMetrics>,
     own_load: Arc<AtomicUsize>,
     others: Vec<Colleague>,
@@ -99,7 +99,7 @@ impl Acceptor {
     /// The system cannot watch the listener.
     pub(super) fn new(
         listener: net::TcpListener,
-        (permits, guests): (Arc<Semaphore>, Arc<Guests>),
+        (permits, client_connections): (Arc<Semaphore>, Arc<ClientConnections>),
         metrics: Arc<ProxyMetrics>,
         own_load: Arc<AtomicUsize>,
         others: Vec<Colleague>,
@@ -107,7 +107,7 @@ impl Acceptor {
         Ok(Self {
             listener: TcpListener::from_std(listener)?,
             permits,
-            guests,
+            client_connections,
             metrics,
             own_load,
             others,
@@ -187,7 +187,7 @@ impl Acceptor {
 
     /// Closes the connection of a client that has as many as it may have.
     fn let_in(&self, stream: TcpStream, peer: SocketAddr) -> Option<Connected> {
-        let place = self.guests.enter(peer.ip());
+        let place = self.client_connections.enter(peer.ip());
         if place.is_none() {
             self.metrics.clients_over_limit.add_one();
         }
@@ -271,7 +271,7 @@ mod tests {
         };
         let limits = (
             Arc::new(Semaphore::new(1000)),
-            Guests::new(None, Vec::new()),
+            ClientConnections::new(None, Vec::new()),
         );
         let acceptor = Acceptor::new(listener, limits, Arc::default(), Arc::default(), vec![idle]);
         (acceptor.unwrap(), address, inbox)

@@ -93,7 +93,7 @@ fn value(key: &[u8; 32], id: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http1::{Request, Room};
+    use crate::http1::{HeaderSlots, Request};
 
     fn of(keys: &[[u8; 32]]) -> Affinity {
         Affinity::new(AffinityKeys::new(keys.to_vec()))
@@ -109,7 +109,7 @@ mod tests {
 
     fn read(affinity: &Affinity, cookies: &str) -> Option<Stay> {
         let head = format!("GET / HTTP/1.1\r\nHost: a\r\n{cookies}\r\n");
-        let mut room = Room::new();
+        let mut room = HeaderSlots::new();
         let (request, _) = Request::parse(head.as_bytes(), &mut room).unwrap().unwrap();
         affinity.read(&request.fields)
     }

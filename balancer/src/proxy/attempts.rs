@@ -9,10 +9,10 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use super::patience::{Interrupt, Lane, Patience};
 use super::problem::{Failure, Unanswered};
 use super::recipient::Recipient;
-use super::wishes::Wishes;
+use super::request_options::RequestOptions;
+use super::timeouts::{Interrupt, Lane, Timers};
 use super::worker::Worker;
 use super::writes::Write;
 use crate::balancer::{Ask, Outcome, Picked, Prospect};
@@ -56,10 +56,10 @@ pub(super) enum AttemptError {
 /// Whoever asks endpoints for the answer to one request.
 pub(super) trait Asker {
     /// What an attempt that got through brings.
-    type Answer;
+    type Response;
 
     /// Asks one endpoint.
-    async fn attempt(&mut self, attempt: Attempt<'_>) -> Result<Self::Answer, AttemptError>;
+    async fn attempt(&mut self, attempt: Attempt<'_>) -> Result<Self::Response, AttemptError>;
 
     /// The client between two attempts, where it can be seen to leave.
     fn client(&mut self) -> Option<&mut impl Recipient>;
@@ -75,8 +75,8 @@ struct Next {
 #[derive(Clone, Copy)]
 struct Search<'a> {
     worker: &'a Worker,
-    patience: &'a Patience,
-    wishes: &'a Wishes,
+    timers: &'a Timers,
+    options: &'a RequestOptions,
     request: retry::Request,
     tried: &'a [EndpointId],
     /// The only endpoint that will do, for a pinned write.
@@ -85,18 +85,18 @@ struct Search<'a> {
 
 impl Search<'_> {
     fn pick(&self, now: Instant, stay: Option<&EndpointId>) -> Option<Picked> {
-        let (worker, wishes) = (self.worker, self.wishes);
+        let (worker, options) = (self.worker, self.options);
         if let Some(writer) = self.writer {
             return worker.balancer.pick_pinned(writer);
         }
         worker.balancer.next_attempt(Ask {
             now,
             tried: self.tried,
-            key: Some(wishes.key),
+            key: Some(options.key),
             random: worker.draw(),
             stay,
             is_repeatable: self.request.idempotent && self.request.body_kept,
-            spread: wishes.spread.as_deref(),
+            spread: options.spread.as_deref(),
         })
     }
 
@@ -113,7 +113,7 @@ impl Search<'_> {
         // Nobody passes those who wait already, but for who has waited once.
         let queue = self.worker.balancer.queue();
         let may_pass = !self.tried.is_empty() || queue.is_none_or(Queue::is_empty);
-        let picked = may_pass.then(|| self.pick(now, self.wishes.stay.as_ref()))??;
+        let picked = may_pass.then(|| self.pick(now, self.options.stay.as_ref()))??;
         Some(Next { picked, at: now })
     }
 
@@ -133,7 +133,7 @@ impl Search<'_> {
         if config.timeouts.queue.is_zero() || worker.metrics.waiting.value() >= config.queue_max {
             // Writes that fill the queue must not shed reads for which other endpoints have capacity.
             let may_pass = worker.gate.is_some() && self.writer.is_none();
-            let picked = may_pass.then(|| self.pick(now, self.wishes.stay.as_ref()));
+            let picked = may_pass.then(|| self.pick(now, self.options.stay.as_ref()));
             let picked = picked.flatten().ok_or(Failure::Overload)?;
             return Ok(Next { picked, at: now });
         }
@@ -144,12 +144,12 @@ impl Search<'_> {
             Needs::Some
         };
         let turn = queue.join(now, needs);
-        let limit = turn.patience(worker.config.timeouts.queue);
+        let limit = turn.timers(worker.config.timeouts.queue);
         let found = poll_fn(|cx| {
             if turn.poll_first(cx).is_ready() {
                 let at = Instant::now();
                 // While all are full, who stays somewhere tries one that may be well again, as others do.
-                let stay = self.wishes.stay.as_ref();
+                let stay = self.options.stay.as_ref();
                 let picked = self.pick(at, stay).or_else(|| self.pick(at, None));
                 if let Some(picked) = picked {
                     return Poll::Ready(Ok(Next { picked, at }));
@@ -168,7 +168,7 @@ impl Search<'_> {
             Poll::Pending
         });
         let left = left.unwrap_or(Duration::MAX);
-        let found = self.patience.within(Lane::Response, limit.min(left), found);
+        let found = self.timers.within(Lane::Response, limit.min(left), found);
         match found.await {
             Ok(found) => found,
             Err(Interrupt::Overdue) if left < limit => Err(Failure::Deadline),
@@ -199,20 +199,20 @@ impl Drop for Waiting<'_> {
 /// exhausted. The request came at `begin`.
 pub(super) async fn attempt_until_answered<A: Asker>(
     worker: &Worker,
-    patience: &Patience,
-    wishes: &Wishes,
+    timers: &Timers,
+    options: &RequestOptions,
     begin: Instant,
     request: retry::Request,
     asker: &mut A,
-) -> Result<(A::Answer, Picked), Failure> {
+) -> Result<(A::Response, Picked), Failure> {
     if worker.metrics.in_flight.value() > worker.config.in_flight_max {
         return Err(Failure::Overload);
     }
-    let limit = worker.guide.route(wishes);
+    let limit = worker.guide.route(options);
     let limit = limit.and_then(|route| route.config.response_head);
     let limit = limit.unwrap_or(worker.config.timeouts.response_head);
     let time_left = |now: Instant| {
-        let limit = wishes.timeout?;
+        let limit = options.timeout?;
         Some(limit.saturating_sub(now.saturating_duration_since(begin)))
     };
     let mut attempts = Attempts::default();
@@ -221,8 +221,8 @@ pub(super) async fn attempt_until_answered<A: Asker>(
     let gate = worker
         .gate
         .as_deref()
-        .filter(|_| worker.guide.is_write(wishes));
-    let write = gate.map(|gate| Box::new(Write::new(gate, patience)));
+        .filter(|_| worker.guide.is_write(options));
+    let write = gate.map(|gate| Box::new(Write::new(gate, timers)));
     let write = write.as_deref();
     let mut now = begin;
     // The endpoint to try again, after a stale connection.
@@ -238,8 +238,8 @@ pub(super) async fn attempt_until_answered<A: Asker>(
         let next = {
             let search = Search {
                 worker,
-                patience,
-                wishes,
+                timers,
+                options,
                 request,
                 tried: &tried,
                 writer: writer.as_ref(),
@@ -271,7 +271,7 @@ pub(super) async fn attempt_until_answered<A: Asker>(
         };
         if let Some(last) = last_failure.take() {
             last.1.add_retry();
-            count_retry(worker, wishes);
+            count_retry(worker, options);
         }
         let left = time_left(at);
         if left == Some(Duration::ZERO) {
@@ -307,7 +307,7 @@ pub(super) async fn attempt_until_answered<A: Asker>(
         if decision == Ok(Decision::SamePlaceNewConnection) {
             via = Via::New;
             picked.prospect().add_retry();
-            count_retry(worker, wishes);
+            count_retry(worker, options);
             // A write's next permit may name another endpoint.
             same = write.is_none().then_some(Next { picked, at: now });
             continue;
@@ -340,9 +340,9 @@ fn has_others(worker: &Worker, tried: &[EndpointId], picked: &Picked) -> bool {
     worker.balancer.has_others(&all)
 }
 
-fn count_retry(worker: &Worker, wishes: &Wishes) {
+fn count_retry(worker: &Worker, options: &RequestOptions) {
     worker.metrics.retries.add_one();
-    if let Some(route) = worker.guide.route(wishes) {
+    if let Some(route) = worker.guide.route(options) {
         worker.metrics.routes[route.index].retries.add_one();
     }
 }

@@ -23,10 +23,10 @@ use super::buffer::Buffer;
 use super::exchange::{After, Exchange};
 use super::headers::{Client, Manner};
 use super::http2;
-use super::order::{Lookout, Order};
-use super::patience::{Interrupt, Lane, Patience};
 use super::problem::{Asked, Problem};
+use super::request::{ClientRequest, Lookout};
 use super::secure;
+use super::timeouts::{Interrupt, Lane, Timers};
 use super::worker::{Open, Worker};
 use crate::http1::HeadRefusal;
 
@@ -80,15 +80,15 @@ async fn serve_as(
     manner: Manner,
 ) -> Ended {
     let client = worker.hop.client(address, manner);
-    let patience = worker.sweep.patience();
+    let timers = worker.sweep.timers();
     let mut buffer = worker.buffers.small();
     let mut notes = Notes::default();
-    let mut order = Order::default();
+    let mut order = ClientRequest::default();
     let mut requests = 0;
     loop {
         let next = next_order(
             &worker,
-            &patience,
+            &timers,
             &mut stream,
             &client,
             &mut notes,
@@ -119,7 +119,7 @@ async fn serve_as(
         let (from_client, to_client) = stream.split();
         let mut exchange = Exchange {
             worker: &worker,
-            patience: &patience,
+            timers: &timers,
             from_client,
             to_client,
             notes: &notes,
@@ -133,7 +133,7 @@ async fn serve_as(
             After::Close { lingers: false } if !is_last => return Ended::default(),
             After::Close { .. } => {
                 if !order.payload.is_whole() {
-                    discard_upload(&patience, &mut stream, worker.buffers.large()).await;
+                    discard_upload(&timers, &mut stream, worker.buffers.large()).await;
                 }
                 close_gently(stream, worker.buffers.small()).await;
                 return Ended::default();
@@ -155,15 +155,15 @@ async fn serve_as(
 /// Waits for the next request, which `order` becomes.
 async fn next_order(
     worker: &Worker,
-    patience: &Patience,
+    timers: &Timers,
     stream: &mut TcpStream,
     client: &Client,
     notes: &mut Notes,
     buffer: &mut Buffer,
-    order: &mut Order,
+    order: &mut ClientRequest,
 ) -> Result<(), NoRequest> {
     if buffer.is_empty() {
-        await_bytes(worker, patience, stream, buffer).await?;
+        await_bytes(worker, timers, stream, buffer).await?;
     }
     // Most heads come whole, and then there is nothing to wait for.
     let mut lookout = Lookout::default();
@@ -182,7 +182,7 @@ async fn next_order(
             }
         }
     };
-    match patience.within(Lane::Request, limit, pin!(rest)).await {
+    match timers.within(Lane::Request, limit, pin!(rest)).await {
         Ok(found) => found,
         Err(Interrupt::Overdue) => Err(NoRequest::Late),
         Err(Interrupt::Lifecycle) => Err(NoRequest::Ended),
@@ -192,7 +192,7 @@ async fn next_order(
 /// Waits while there is no request.
 async fn await_bytes(
     worker: &Worker,
-    patience: &Patience,
+    timers: &Timers,
     stream: &mut TcpStream,
     buffer: &mut Buffer,
 ) -> Result<(), NoRequest> {
@@ -210,7 +210,7 @@ async fn await_bytes(
             }
             polled
         });
-        match patience.idle(limit, read).await {
+        match timers.idle(limit, read).await {
             Ok(Ok(1..)) => return Ok(()),
             Ok(Ok(0) | Err(_)) | Err(Interrupt::Overdue) => return Err(NoRequest::Ended),
             Err(Interrupt::Lifecycle) => {}
@@ -224,7 +224,7 @@ fn look(
     client: &Client,
     notes: &mut Notes,
     buffer: &mut Buffer,
-    order: &mut Order,
+    order: &mut ClientRequest,
     lookout: &mut Lookout,
 ) -> Result<bool, NoRequest> {
     let is_first = notes.id.as_bytes().is_empty();
@@ -332,13 +332,13 @@ async fn part(worker: &Worker, mut stream: TcpStream, answer: Vec<u8>) {
 }
 
 /// Discards the rest of an upload, because many clients read the response only after sending all of it.
-async fn discard_upload(patience: &Patience, stream: &mut TcpStream, mut buffer: Buffer) {
+async fn discard_upload(timers: &Timers, stream: &mut TcpStream, mut buffer: Buffer) {
     // If the client is gone, the first read fails too.
     let _ = stream.shutdown().await;
-    let deadline = patience.now() + DISCARD_TIME_MAX;
-    while patience.now() < deadline {
+    let deadline = timers.now() + DISCARD_TIME_MAX;
+    while timers.now() < deadline {
         let read = poll_fn(|cx| buffer.poll_read(cx, stream));
-        match patience.idle(DISCARD_IDLE_MAX, read).await {
+        match timers.idle(DISCARD_IDLE_MAX, read).await {
             Ok(Ok(length @ 1..)) => buffer.consume(length),
             _ => return,
         }

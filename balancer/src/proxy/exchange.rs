@@ -1,6 +1,6 @@
 //! One request of a client, from its head to the end of its response.
 //!
-//! In: an `Order` with its bytes. Out: what becomes of the client's connection ([`After`]); the client
+//! In: an `ClientRequest` with its bytes. Out: what becomes of the client's connection ([`After`]); the client
 //! has been answered by then, by an endpoint or by a problem of our own, unless it has left. Between
 //! them the request is sent, on a pooled or a new connection, to whom `attempts.rs` says.
 
@@ -15,13 +15,13 @@ use tokio::io::AsyncRead;
 
 use super::Lifecycle;
 use super::access_log::{Account, End, Notes};
-use super::answer::{Answer, AnswerError, Answered, Progress};
 use super::attempts::{Asker, Attempt, AttemptError, Via, attempt_until_answered};
 use super::buffer::Buffer;
-use super::order::{Payload, Terms};
-use super::patience::{Lane, Patience};
 use super::problem::{Asked, Failure, Problem};
 use super::recipient::Recipient;
+use super::request::{Payload, Terms};
+use super::response::{Progress, RelayError, Relayed, ResponseRelay};
+use super::timeouts::{Lane, Timers};
 use super::transfer::{self, Trouble};
 use super::tunnel::tunnel;
 use super::upload::{self, UploadError};
@@ -48,7 +48,7 @@ pub(super) enum After {
 /// One request of a client.
 pub(super) struct Exchange<'a, R, W> {
     pub(super) worker: &'a Worker,
-    pub(super) patience: &'a Patience,
+    pub(super) timers: &'a Timers,
     pub(super) from_client: R,
     pub(super) to_client: W,
     pub(super) notes: &'a Notes,
@@ -60,7 +60,7 @@ pub(super) struct Exchange<'a, R, W> {
 impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
     /// Answers the request.
     pub(super) async fn run(&mut self) -> After {
-        let route = self.worker.guide.route(&self.terms.wishes);
+        let route = self.worker.guide.route(&self.terms.options);
         let _in_flight = InFlight::new(&*self.worker.metrics, route);
         let account = Account::default();
         let began = self.worker.journal.as_ref().map(|_| Instant::now());
@@ -96,14 +96,14 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             idempotent: self.terms.is_idempotent,
             body_kept: self.payload.is_whole(),
         };
-        let wishes = &self.terms.wishes;
-        let patience = self.patience;
+        let options = &self.terms.options;
+        let timers = self.timers;
         let mut asker = Asking {
             exchange: self,
             request,
             account,
         };
-        let answered = attempt_until_answered(worker, patience, wishes, now, request, &mut asker);
+        let answered = attempt_until_answered(worker, timers, options, now, request, &mut asker);
         answered.await.map(|(after, _)| after)
     }
 
@@ -117,7 +117,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         self.tell_to_continue().await?;
         while !self.payload.is_whole() && !self.payload.is_longer_than(bytes_max) {
             upload::read_body(
-                self.patience,
+                self.timers,
                 &config.timeouts,
                 &mut self.from_client,
                 self.payload,
@@ -136,7 +136,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         let limit = self.worker.config.timeouts.body_idle;
         let mut line: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
         let client = &mut self.to_client;
-        transfer::write(self.patience, Lane::Response, limit, client, &mut line)
+        transfer::write(self.timers, Lane::Response, limit, client, &mut line)
             .await
             .map_err(|trouble| match trouble {
                 Trouble::Stopped => Failure::Stopped,
@@ -165,7 +165,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             account.attempts.set(account.attempts.get() + 1);
             account.node.replace(Some(picked.id().clone()));
         }
-        if let Some(left) = self.terms.wishes.time_to_tell(time_left) {
+        if let Some(left) = self.terms.options.time_to_tell(time_left) {
             self.payload.tell_time_left(self.buffer, left);
         }
         let (mut upstream, reused) = match self.pooled(picked, began, via, request) {
@@ -187,9 +187,9 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             self.payload.sent(self.buffer);
         }
         let (mut from_endpoint, mut to_endpoint) = upstream.stream.split();
-        let answer = Answer {
+        let answer = ResponseRelay {
             worker,
-            patience: self.patience,
+            timers: self.timers,
             terms: self.terms,
             id: &self.notes.id,
             account,
@@ -207,7 +207,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         } else {
             let answered = pin!(answer.relay(&mut from_endpoint, &mut self.to_client));
             let upload = pin!(upload::upload(
-                self.patience,
+                self.timers,
                 timeouts,
                 &worker.buffers,
                 &mut self.from_client,
@@ -215,10 +215,10 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
                 self.payload,
                 self.buffer,
             ));
-            alongside(upload, answered, self.patience, &progress).await
+            alongside(upload, answered, self.timers, &progress).await
         };
         match answered {
-            Ok(Answered::Whole {
+            Ok(Relayed::Whole {
                 endpoint_stays,
                 idle_max,
                 client_closes,
@@ -241,29 +241,29 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
                 }
                 Ok(After::Next)
             }
-            Ok(Answered::Switched(first)) => {
+            Ok(Relayed::Switched(first)) => {
                 self.payload.sent(self.buffer);
                 upstream.be_patient(timeouts.body_idle);
                 let behind = std::mem::replace(self.buffer, worker.buffers.small());
                 let client = (&mut self.from_client, &mut self.to_client);
-                let after = tunnel(worker, self.patience, client, behind, upstream, first);
+                let after = tunnel(worker, self.timers, client, behind, upstream, first);
                 Ok(after.await)
             }
-            Err(AnswerError::Cut) => Ok(After::Reset),
-            Err(AnswerError::Endpoint(kind, error)) => {
+            Err(RelayError::Cut) => Ok(After::Reset),
+            Err(RelayError::Endpoint(kind, error)) => {
                 let failed = Failed::after_sending(kind, reused);
                 Err(AttemptError::Endpoint(failed, error))
             }
-            Err(AnswerError::Forsaken(error)) => {
+            Err(RelayError::Forsaken(error)) => {
                 let failed = Failed {
                     paid: true,
                     ..Failed::after_sending(FailureKind::Timeout, reused)
                 };
                 Err(AttemptError::Endpoint(failed, error))
             }
-            Err(AnswerError::Client(Failure::Stopped)) => Ok(After::Cut),
-            Err(AnswerError::Client(_)) if progress.is_answered.get() => Ok(After::Reset),
-            Err(AnswerError::Client(failure)) => Err(AttemptError::Client(failure)),
+            Err(RelayError::Client(Failure::Stopped)) => Ok(After::Cut),
+            Err(RelayError::Client(_)) if progress.is_answered.get() => Ok(After::Reset),
+            Err(RelayError::Client(failure)) => Err(AttemptError::Client(failure)),
         }
     }
 
@@ -321,7 +321,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         let ready = self.payload.ready(self.buffer);
         let mut rest = ready;
         let write = transfer::write(
-            self.patience,
+            self.timers,
             Lane::Response,
             limit,
             &mut upstream.stream,
@@ -350,7 +350,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         match &failure {
             Failure::Stopped => return After::Cut,
             Failure::ClientLeft => return After::Close { lingers: false },
-            failure => self.worker.count_failure(failure, &self.terms.wishes),
+            failure => self.worker.count_failure(failure, &self.terms.options),
         }
         let is_whole = self.payload.is_whole();
         let is_serving = self.worker.sweep.lifecycle() == Lifecycle::Serving;
@@ -370,7 +370,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         let limit = self.worker.config.timeouts.body_idle;
         let mut rest = &answer[..];
         let client = &mut self.to_client;
-        match transfer::write(self.patience, Lane::Response, limit, client, &mut rest).await {
+        match transfer::write(self.timers, Lane::Response, limit, client, &mut rest).await {
             Err(Trouble::Stopped) => After::Cut,
             Err(_) => After::Reset,
             Ok(()) if closes => After::Close { lingers: !is_whole },
@@ -390,7 +390,7 @@ struct Asking<'e, 'a, R, W> {
 }
 
 impl<R: AsyncRead + Unpin, W: Recipient> Asker for Asking<'_, '_, R, W> {
-    type Answer = After;
+    type Response = After;
 
     fn attempt(
         &mut self,
@@ -409,23 +409,23 @@ impl<R: AsyncRead + Unpin, W: Recipient> Asker for Asking<'_, '_, R, W> {
 /// request, it is not late with the answer.
 async fn alongside(
     mut upload: Pin<&mut impl Future<Output = Result<(), UploadError>>>,
-    mut answered: Pin<&mut impl Future<Output = Result<Answered, AnswerError>>>,
-    patience: &Patience,
+    mut answered: Pin<&mut impl Future<Output = Result<Relayed, RelayError>>>,
+    timers: &Timers,
     progress: &Progress,
-) -> Result<Answered, AnswerError> {
+) -> Result<Relayed, RelayError> {
     let mut is_uploading = true;
     poll_fn(|cx| {
         if is_uploading {
             match upload.as_mut().poll(cx) {
-                Poll::Pending => patience.restart(Lane::Response),
+                Poll::Pending => timers.restart(Lane::Response),
                 Poll::Ready(Ok(())) => {
                     progress.is_sent.set(true);
-                    patience.restart(Lane::Response);
+                    timers.restart(Lane::Response);
                     is_uploading = false;
                 }
                 Poll::Ready(Err(UploadError::Endpoint)) => is_uploading = false,
                 Poll::Ready(Err(UploadError::Client(failure))) => {
-                    return Poll::Ready(Err(AnswerError::Client(failure)));
+                    return Poll::Ready(Err(RelayError::Client(failure)));
                 }
             }
         }

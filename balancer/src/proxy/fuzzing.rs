@@ -6,10 +6,10 @@ use std::rc::Rc;
 
 use super::buffer::{Buffer, Buffers};
 use super::headers::{self, Hop, Manner, Reply};
-use super::order::{Lookout, Order};
+use super::request::{ClientRequest, Lookout};
+use super::request_options::Guide;
 use super::trace::{Randoms, RequestId};
-use super::wishes::Guide;
-use crate::http1::{Body, Field, Framing, Keep, Request, Response, Room};
+use crate::http1::{Body, Field, Framing, HeaderSlots, Keep, Request, Response};
 use crate::http1::{HEAD_BYTES_MAX, HEADERS_MAX, TARGET_BYTES_MAX, encode_target, percent_encode};
 
 pub use leading::leading;
@@ -64,7 +64,7 @@ fn pass_on(bytes: &[u8], piece: usize) -> Vec<Vec<u8>> {
     let (mut id, mut scratch) = (RequestId::default(), Vec::new());
     let mut buffer: Buffer = Rc::new(Buffers::default()).small();
     let mut lookout = Lookout::default();
-    let (mut order, mut is_taken) = (Order::default(), false);
+    let (mut order, mut is_taken) = (ClientRequest::default(), false);
     let mut passed = Vec::new();
     for part in bytes.chunks(piece.max(1)) {
         buffer.push(part);
@@ -111,7 +111,7 @@ fn read_request(mut bytes: &[u8]) -> Option<(Message, &[u8])> {
         let (message, behind) = read_request(&encoded)?;
         return Some((message, &bytes[bytes.len() - behind.len()..]));
     }
-    let mut room = Room::new();
+    let mut room = HeaderSlots::new();
     let (request, end) = Request::parse(bytes, &mut room).ok()??;
     let slash = if request.target.starts_with('?') {
         "/"
@@ -151,7 +151,7 @@ fn read_response(piece: usize, bytes: &[u8], is_to_head: bool) -> Option<(u16, F
     let mut has_come = 0;
     while has_come < bytes.len() {
         has_come = bytes.len().min(has_come + piece.max(1));
-        let mut room = Room::new();
+        let mut room = HeaderSlots::new();
         let parsed = Response::parse(&bytes[..has_come], &mut room, is_to_head);
         if let Some((response, end)) = parsed.ok()? {
             let (data, _) = read_body_in(piece, response.framing, &bytes[end..])?;
@@ -176,7 +176,7 @@ pub fn response(input: &[u8]) {
     let whole = read_response(bytes.len(), bytes, is_head);
     let in_pieces = read_response(piece, bytes, is_head);
     assert_eq!(in_pieces, whole, "in pieces of {piece}");
-    let mut room = Room::new();
+    let mut room = HeaderSlots::new();
     let Ok(Some((response, end))) = Response::parse(bytes, &mut room, is_head) else {
         return;
     };
@@ -199,7 +199,7 @@ pub fn response(input: &[u8]) {
     if is_crowded(&passed) {
         return;
     }
-    let mut room = Room::new();
+    let mut room = HeaderSlots::new();
     let again = Response::parse(&passed, &mut room, is_head);
     let (again, end) = again.expect("it is a response").expect("a whole one");
     assert_eq!(end, passed.len(), "and nothing besides");

@@ -3,47 +3,47 @@
 //! [`Proxy::bind`] takes the address, [`Proxy::run`] starts the workers (`worker.rs`): threads with a
 //! runtime each, which accept connections (`acceptor.rs`), serve them, and share nothing but the balancer
 //! and the counters.
-//! A connection (`connection.rs`) takes one request after the other (`order.rs`). Each is carried to
+//! A connection (`connection.rs`) takes one request after the other (`request.rs`). Each is carried to
 //! the endpoint picked (`exchange.rs`), in one attempt or several (`attempts.rs`), over a connection from
 //! the pool or a new one (`pool.rs`, `upstream.rs`, `bridge.rs`): the rest of its body while it comes
-//! (`upload.rs`), and then the response (`answer.rs`), or whatever both sides have switched to
+//! (`upload.rs`), and then the response (`response.rs`), or whatever both sides have switched to
 //! (`tunnel.rs`). One task drives both sockets, so that nothing is handed from one to another. What is
 //! changed in heads is in `headers.rs` and `trace.rs`; what a client is told when nothing comes back, in
 //! `problem.rs`; what is written down of it all, in `access_log.rs`. What leads a request
-//! to one endpoint rather than another is in `wishes.rs`, `affinity.rs` and `writes.rs`.
+//! to one endpoint rather than another is in `request_options.rs`, `affinity.rs` and `writes.rs`.
 //!
 //! A client that speaks HTTP/2 has many requests at once. Each goes the same way, and a call of gRPC by
 //! HTTP/2 to its endpoint as well (`http2/`). One that speaks TLS is served behind that (`secure.rs`).
 //!
 //! Beneath them: bytes on their way (`buffer.rs`), moving them (`transfer.rs`), and waiting without a
-//! timer for each wait (`patience.rs`). HTTP/1 itself is next door, in `http1/`.
+//! timer for each wait (`timeouts.rs`). HTTP/1 itself is next door, in `http1/`.
 
 mod acceptor;
 mod access_log;
 mod affinity;
-mod answer;
 mod attempts;
 mod bridge;
 mod buffer;
+mod client_connections;
 mod connection;
 mod exchange;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
-mod guests;
 mod headers;
 mod http2;
-mod order;
-mod patience;
 mod pool;
 mod problem;
 mod recipient;
+mod request;
+mod request_options;
+mod response;
 mod secure;
+mod timeouts;
 mod trace;
 mod transfer;
 mod tunnel;
 mod upload;
 mod upstream;
-mod wishes;
 mod worker;
 mod writes;
 
@@ -62,7 +62,7 @@ pub use self::affinity::AffinityKeys;
 
 use self::acceptor::Colleague;
 use self::access_log::AccessLog;
-use self::guests::Guests;
+use self::client_connections::ClientConnections;
 use crate::balancer::Balancer;
 use crate::config::ProxyConfig;
 use crate::error::{BindError, StartError};
@@ -154,7 +154,7 @@ impl Proxy {
         let permits = Arc::new(Semaphore::new(
             self.config.connections_max.clamp(1, Semaphore::MAX_PERMITS),
         ));
-        let guests = Guests::new(
+        let client_connections = ClientConnections::new(
             self.config.client_connections_max,
             self.config.trusted.clone(),
         );
@@ -185,7 +185,7 @@ impl Proxy {
                 gate: self.gate.clone(),
                 routes: routes.clone(),
                 permits: Arc::clone(&permits),
-                guests: Arc::clone(&guests),
+                client_connections: Arc::clone(&client_connections),
                 load: own.load,
                 others,
             };

@@ -9,7 +9,7 @@ use http::StatusCode;
 use serde_json::json;
 
 use super::headers;
-use super::patience::Interrupt;
+use super::timeouts::Interrupt;
 use super::trace::RequestId;
 use crate::balancer::FailureKind;
 use crate::endpoint::EndpointId;

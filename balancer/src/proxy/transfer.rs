@@ -1,7 +1,7 @@
 //! Moving bytes with patience: reading, writing, and noticing who has left.
 //!
 //! Everything that a connection waits for passes through here, so that it waits by the rules of
-//! `patience.rs`. What can fail is the other side ([`Trouble`]).
+//! `timeouts.rs`. What can fail is the other side ([`Trouble`]).
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -15,8 +15,8 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::ReadHalf;
 
 use super::buffer::Buffer;
-use super::patience::{Interrupt, LOOK, Lane, Patience};
 use super::recipient::Recipient;
+use super::timeouts::{Interrupt, LOOK, Lane, Timers};
 use crate::balancer::Picked;
 use crate::retry::RetryBudget;
 
@@ -53,7 +53,7 @@ impl From<Interrupt> for Trouble {
 
 /// Reads once into `buffer`: how many bytes, zero at the end.
 pub(super) async fn read(
-    patience: &Patience,
+    timers: &Timers,
     lane: Lane,
     limit: Duration,
     stream: &mut (impl AsyncRead + Unpin),
@@ -66,12 +66,12 @@ pub(super) async fn read(
         }
         polled
     });
-    Ok(patience.within(lane, limit, read).await??)
+    Ok(timers.within(lane, limit, read).await??)
 }
 
 /// Writes all of `rest`, which is what has not been taken yet. `limit` is for each time that nothing is.
 pub(super) async fn write(
-    patience: &Patience,
+    timers: &Timers,
     lane: Lane,
     limit: Duration,
     stream: &mut (impl AsyncWrite + Unpin),
@@ -79,7 +79,7 @@ pub(super) async fn write(
 ) -> Result<(), Trouble> {
     while !rest.is_empty() {
         let write = poll_fn(|cx| Pin::new(&mut *stream).poll_write(cx, rest));
-        match patience.within(lane, limit, write).await?? {
+        match timers.within(lane, limit, write).await?? {
             0 => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
             written => *rest = &rest[written..],
         }
@@ -100,7 +100,7 @@ pub(super) struct WayOut<'a> {
 /// Reads once from `endpoint`: how many bytes, zero at its end. `client` is who waits for it; where it
 /// is given, its leaving ends the wait. So does the end of all hope, where there is a way out.
 pub(super) async fn hear(
-    patience: &Patience,
+    timers: &Timers,
     limit: Duration,
     endpoint: &mut ReadHalf<'_>,
     client: Option<&mut impl Recipient>,
@@ -109,20 +109,20 @@ pub(super) async fn hear(
 ) -> Result<usize, Trouble> {
     // Most answers come before it is worth giving back the buffer and looking after the client.
     let read_soon = poll_fn(|cx| buffer.poll_read(cx, endpoint));
-    match patience
+    match timers
         .within(Lane::Response, limit.min(LOOK), read_soon)
         .await
     {
         Err(Interrupt::Overdue) if limit > LOOK => buffer.rest(),
         outcome => return Ok(outcome??),
     }
-    match await_either(patience, limit - LOOK, endpoint.as_ref(), client, way_out).await? {
-        Heard::Endpoint => read(patience, Lane::Response, limit, endpoint, buffer).await,
+    match await_either(timers, limit - LOOK, endpoint.as_ref(), client, way_out).await? {
+        Heard::Endpoint => read(timers, Lane::Response, limit, endpoint, buffer).await,
         Heard::LossOfClient => Err(Trouble::ClientLeft),
         Heard::LossOfHope => Err(Trouble::Forsaken),
         Heard::EndOfClient => {
             let limit = limit.min(HALF_CLOSED);
-            match read(patience, Lane::Response, limit, endpoint, buffer).await {
+            match read(timers, Lane::Response, limit, endpoint, buffer).await {
                 Err(Trouble::Overdue) => Err(Trouble::ClientLeft),
                 outcome => outcome,
             }
@@ -133,13 +133,13 @@ pub(super) async fn hear(
 /// Waits until the endpoint has something to read, the client is seen to leave, or there is no use in
 /// waiting.
 async fn await_either(
-    patience: &Patience,
+    timers: &Timers,
     limit: Duration,
     endpoint: &TcpStream,
     mut client: Option<&mut impl Recipient>,
     way_out: Option<WayOut<'_>>,
 ) -> Result<Heard, Trouble> {
-    let way_out = way_out.map(|way_out| (patience.watch(way_out.picked.prospect()), way_out));
+    let way_out = way_out.map(|way_out| (timers.watch(way_out.picked.prospect()), way_out));
     let either = poll_fn(|cx| {
         if let Poll::Ready(ready) = endpoint.poll_read_ready(cx) {
             return Poll::Ready(ready.map(|()| Heard::Endpoint));
@@ -156,13 +156,13 @@ async fn await_either(
         if let Some((watch, way_out)) = &way_out
             && watch.is_lost()
             && (way_out.retry_stalled || way_out.picked.prospect().has_failed())
-            && way_out.budget.borrow_mut().withdraw(patience.now())
+            && way_out.budget.borrow_mut().withdraw(timers.now())
         {
             return Poll::Ready(Ok(Heard::LossOfHope));
         }
         Poll::Pending
     });
-    Ok(patience.within(Lane::Response, limit, either).await??)
+    Ok(timers.within(Lane::Response, limit, either).await??)
 }
 
 /// Who was heard of while an endpoint was waited for.

@@ -14,14 +14,14 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use super::buffer::{Buffer, Buffers};
 use super::exchange::After;
-use super::patience::{Interrupt, Lane, Patience};
+use super::timeouts::{Interrupt, Lane, Timers};
 use super::upstream::Upstream;
 use super::worker::Worker;
 
 /// Carries bytes in both directions until there are no more.
 pub(super) async fn tunnel(
     worker: &Worker,
-    patience: &Patience,
+    timers: &Timers,
     (client_reads, client_writes): (
         &mut (impl AsyncRead + Unpin),
         &mut (impl AsyncWrite + Unpin),
@@ -51,12 +51,12 @@ pub(super) async fn tunnel(
     let both = poll_fn(|cx| {
         let polled = both.as_mut().poll(cx);
         if moved.take() {
-            patience.restart(Lane::Response);
+            timers.restart(Lane::Response);
         }
         polled
     });
     let limit = worker.config.timeouts.tunnel_idle;
-    match patience.within(Lane::Response, limit, both).await {
+    match timers.within(Lane::Response, limit, both).await {
         Ok(_) | Err(Interrupt::Overdue) => After::Close { lingers: false },
         Err(Interrupt::Lifecycle) => After::Cut,
     }

@@ -10,9 +10,9 @@ use tokio::io::AsyncRead;
 use tokio::net::tcp::WriteHalf;
 
 use super::buffer::{Buffer, Buffers};
-use super::order::Payload;
-use super::patience::{Lane, Patience};
 use super::problem::Failure;
+use super::request::Payload;
+use super::timeouts::{Lane, Timers};
 use super::transfer::{self, Trouble};
 use crate::config::Timeouts;
 
@@ -26,15 +26,15 @@ pub(super) enum UploadError {
 
 /// Reads the next bytes of a body into `buffer`.
 pub(super) async fn read_body(
-    patience: &Patience,
+    timers: &Timers,
     timeouts: &Timeouts,
     client: &mut (impl AsyncRead + Unpin),
     payload: &mut Payload,
     buffer: &mut Buffer,
 ) -> Result<(), Failure> {
     let limit = timeouts.body_idle;
-    let left = payload.patience(patience.now(), limit);
-    match transfer::read(patience, Lane::Request, left, client, buffer).await {
+    let left = payload.timers(timers.now(), limit);
+    match transfer::read(timers, Lane::Request, left, client, buffer).await {
         Ok(1..) => Ok(payload.take(buffer)?),
         Ok(0) | Err(Trouble::Io(_) | Trouble::ClientLeft | Trouble::Forsaken) => {
             Err(Failure::ClientLeft)
@@ -46,7 +46,7 @@ pub(super) async fn read_body(
 
 /// Sends the rest of a body. What of it was in `buffer` has been sent; what is behind it stays there.
 pub(super) async fn upload(
-    patience: &Patience,
+    timers: &Timers,
     timeouts: &Timeouts,
     buffers: &Rc<Buffers>,
     client: &mut (impl AsyncRead + Unpin),
@@ -57,12 +57,12 @@ pub(super) async fn upload(
     // What is behind a body that is not whole is nothing.
     *buffer = buffers.large();
     while !payload.is_whole() {
-        read_body(patience, timeouts, client, payload, buffer)
+        read_body(timers, timeouts, client, payload, buffer)
             .await
             .map_err(UploadError::Client)?;
         let limit = timeouts.response_head;
         let mut ready = payload.ready(buffer);
-        match transfer::write(patience, Lane::Request, limit, endpoint, &mut ready).await {
+        match transfer::write(timers, Lane::Request, limit, endpoint, &mut ready).await {
             Ok(()) => payload.sent(buffer),
             Err(Trouble::Stopped) => return Err(UploadError::Client(Failure::Stopped)),
             Err(_) => return Err(UploadError::Endpoint),

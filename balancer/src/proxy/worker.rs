@@ -24,16 +24,16 @@ use super::acceptor::{Accepted, Acceptor, Colleague, HandedOver};
 use super::access_log::{AccessLog, End, Journal, Notes};
 use super::affinity::Affinity;
 use super::buffer::{Buffer, Buffers};
+use super::client_connections::ClientConnections;
 use super::connection;
-use super::guests::Guests;
 use super::headers::{Client, Hop};
 use super::http2::Links;
-use super::order::Order;
-use super::patience::{LOOK, Sweep};
 use super::pool::Pool;
 use super::problem::{Asked, Failure, Problem};
+use super::request::ClientRequest;
+use super::request_options::{Guide, RequestOptions};
+use super::timeouts::{LOOK, Sweep};
 use super::trace::Randoms;
-use super::wishes::{Guide, Wishes};
 use crate::balancer::{Balancer, Outcome, Picked};
 use crate::config::ProxyConfig;
 use crate::gate::WriteGate;
@@ -56,7 +56,7 @@ pub(super) struct Context {
     pub(super) gate: Option<Arc<dyn WriteGate>>,
     /// One for each connection that may be open.
     pub(super) permits: Arc<Semaphore>,
-    pub(super) guests: Arc<Guests>,
+    pub(super) client_connections: Arc<ClientConnections>,
     /// Its own open connections.
     pub(super) load: Arc<AtomicUsize>,
     pub(super) others: Vec<Colleague>,
@@ -117,7 +117,7 @@ impl Worker {
     /// `order` and `notes` become those of this request.
     pub(super) fn take_order(
         &self,
-        order: &mut Order,
+        order: &mut ClientRequest,
         buffer: &mut Buffer,
         client: &Client,
         notes: &mut Notes,
@@ -150,11 +150,11 @@ impl Worker {
         now: Instant,
         picked: &Picked,
         began: Instant,
-        wishes: &Wishes,
+        options: &RequestOptions,
         status: u16,
     ) {
         let waited = now.saturating_duration_since(began);
-        if let Some(route) = self.guide.route(wishes) {
+        if let Some(route) = self.guide.route(options) {
             self.metrics.routes[route.index].answers.add(status, waited);
         }
         let outcome = Outcome::Answered { waited, status };
@@ -162,9 +162,9 @@ impl Worker {
     }
 
     /// A request with these wishes is answered by an error of ours.
-    pub(super) fn count_failure(&self, failure: &Failure, wishes: &Wishes) {
+    pub(super) fn count_failure(&self, failure: &Failure, options: &RequestOptions) {
         failure.count(&self.metrics);
-        if let Some(route) = self.guide.route(wishes) {
+        if let Some(route) = self.guide.route(options) {
             self.metrics.routes[route.index].failed.add_one();
         }
     }
@@ -223,7 +223,7 @@ pub(super) fn run(
         let Context {
             metrics,
             permits,
-            guests,
+            client_connections,
             load,
             others,
             lifecycle,
@@ -231,7 +231,7 @@ pub(super) fn run(
         } = context;
         let acceptor = Acceptor::new(
             listener,
-            (permits, guests),
+            (permits, client_connections),
             metrics,
             Arc::clone(&load),
             others,

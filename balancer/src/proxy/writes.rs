@@ -5,9 +5,9 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use super::patience::{Lane, Patience};
 use super::problem::Failure;
 use super::recipient::Recipient;
+use super::timeouts::{Lane, Timers};
 use crate::endpoint::EndpointId;
 use crate::gate::{WriteGate, WritePermit};
 
@@ -20,17 +20,17 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// One write, across all of its attempts.
 pub(super) struct Write<'a> {
     gate: &'a dyn WriteGate,
-    patience: &'a Patience,
+    timers: &'a Timers,
     permit: Cell<Option<Box<dyn WritePermit>>>,
     /// When the writer was first found unreachable.
     unreachable_since: Cell<Option<Instant>>,
 }
 
 impl<'a> Write<'a> {
-    pub(super) fn new(gate: &'a dyn WriteGate, patience: &'a Patience) -> Self {
+    pub(super) fn new(gate: &'a dyn WriteGate, timers: &'a Timers) -> Self {
         Self {
             gate,
-            patience,
+            timers,
             permit: Cell::new(None),
             unreachable_since: Cell::new(None),
         }
@@ -44,9 +44,7 @@ impl<'a> Write<'a> {
         // A handover waits for the previous permit.
         self.permit.set(None);
         let limit = time_left.unwrap_or(Duration::MAX);
-        let admitted = self
-            .patience
-            .within(Lane::Response, limit, self.gate.admit());
+        let admitted = self.timers.within(Lane::Response, limit, self.gate.admit());
         let permit = admitted.await?.map_err(Failure::NoWriter)?;
         let writer = permit.writer().cloned();
         self.permit.set(Some(permit));
@@ -67,7 +65,7 @@ impl<'a> Write<'a> {
     ) -> Result<(), Failure> {
         self.permit.set(None);
         let delay = Box::pin(tokio::time::sleep(BACKOFF));
-        self.patience
+        self.timers
             .within(Lane::Response, Duration::MAX, delay)
             .await?;
         let Some(client) = client else {
@@ -87,7 +85,7 @@ impl<'a> Write<'a> {
         };
         let replicated = permit.replicated(served_by);
         Ok(self
-            .patience
+            .timers
             .within(Lane::Response, Duration::MAX, replicated)
             .await?)
     }

@@ -113,9 +113,9 @@ impl Swarm {
     }
 
     /// Waits until every running node sees all others as active, and them alone.
-    pub(crate) async fn until_complete(&self, patience: Duration) {
+    pub(crate) async fn until_complete(&self, timeout: Duration) {
         let count = self.running().count();
-        self.until("every view is complete", patience, || {
+        self.until("every view is complete", timeout, || {
             self.running()
                 .all(|node| node.count(MemberState::Active) == count)
         })
@@ -127,14 +127,14 @@ impl Swarm {
     pub(crate) async fn detections(
         &self,
         dead: &BTreeSet<NodeId>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Vec<Duration> {
         let start = Instant::now();
         let mut waiting: Vec<&SwarmNode> = self.running().collect();
         let mut detections = Vec::new();
         while !waiting.is_empty() {
             let took = start.elapsed();
-            assert!(took < patience, "{} nodes did not notice", waiting.len());
+            assert!(took < timeout, "{} nodes did not notice", waiting.len());
             waiting.retain(|node| {
                 let noticed = dead.iter().all(|id| node.sees(id, MemberState::Failed));
                 if noticed {
@@ -147,10 +147,10 @@ impl Swarm {
         detections
     }
 
-    pub(crate) async fn until(&self, what: &str, patience: Duration, condition: impl Fn() -> bool) {
+    pub(crate) async fn until(&self, what: &str, timeout: Duration, condition: impl Fn() -> bool) {
         let start = Instant::now();
         while !condition() {
-            assert!(start.elapsed() < patience, "never came true: {what}");
+            assert!(start.elapsed() < timeout, "never came true: {what}");
             sleep(POLL).await;
         }
     }

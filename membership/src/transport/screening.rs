@@ -26,7 +26,7 @@ use super::sealed::{self, Envelope, FrameKind, OpenError, Opened, PeerKeys};
 use crate::clock::ClockOffset;
 use crate::diagnostics::journal::Refused;
 use crate::diagnostics::{IdentityConflict, RejectReason};
-use crate::heartbeat::{HeartbeatTable, LeftOut, Moment};
+use crate::heartbeat::{Excluded, HeartbeatTable, Moment};
 use crate::identity::Incarnation;
 use crate::name::{ClusterName, NodeId};
 
@@ -345,10 +345,10 @@ impl Screen {
         from: SocketAddr,
         body: Vec<u8>,
         now: Moment,
-    ) -> Result<(Vec<u8>, LeftOut), Refusal> {
+    ) -> Result<(Vec<u8>, Excluded), Refusal> {
         #[cfg(test)]
         if self.inspection_off {
-            return Ok((body, LeftOut::default()));
+            return Ok((body, Excluded::default()));
         }
         if envelope.kind != FrameKind::Gossip {
             return Err(Refusal::Malformed);

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
 
-use super::{Observation, Outcome, Patience};
+use super::{FailureThresholds, Observation, Outcome};
 use crate::directive::Directive;
 use crate::event::{Cause, Event, EventKind};
 use crate::heartbeat::{Moment, Silence};
@@ -41,7 +41,7 @@ pub(super) struct Round {
     pub(super) directive: Directive,
     pub(super) held: bool,
     pub(super) now: Moment,
-    pub(super) patience: Patience,
+    pub(super) thresholds: FailureThresholds,
 }
 
 /// What differs from the round before, beside the state.
@@ -156,11 +156,11 @@ impl Known {
             Life::Heard | Life::Silent => DOUBT_BEGINS,
         };
         let shorter = |than: Duration| silence.is_some_and(|silence| silence.age < than);
-        let too_short = shorter(round.patience.silence_min);
+        let too_short = shorter(round.thresholds.silence_min);
         let phi = silence.and_then(|silence| silence.phi());
-        let phi = phi.filter(|_| !shorter(round.patience.silence_min / DOUBT_SILENCE_PART));
+        let phi = phi.filter(|_| !shorter(round.thresholds.silence_min / DOUBT_SILENCE_PART));
         match (live, self.life) {
-            (true, _) if phi.is_some_and(|phi| phi >= part * round.patience.phi_threshold) => {
+            (true, _) if phi.is_some_and(|phi| phi >= part * round.thresholds.phi_threshold) => {
                 Life::Doubted
             }
             (true, _) => Life::Heard,

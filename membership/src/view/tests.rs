@@ -28,7 +28,7 @@ impl World {
     fn new() -> World {
         World {
             view: View::new(Settings {
-                patience: Patience {
+                thresholds: FailureThresholds {
                     phi_threshold: PHI_THRESHOLD,
                     silence_min: SILENCE_MIN,
                 },

@@ -9,7 +9,7 @@ use super::vectors::WireVectors;
 use super::{DecodeError, FRAME_BYTES_MAX, decode, frame};
 use crate::model::document::{Document, PartWrite, Write};
 use crate::model::{Dot, SEQ_MAX, Timestamp, Version};
-use crate::storage::mending::{Mend, Mended};
+use crate::storage::repair::{Mend, Mended};
 use crate::storage::state::Digest;
 use crate::verify::indexes::{Place, Stage};
 use crate::verify::message::{KEYS_MAX, RANGES_MAX};

@@ -55,7 +55,7 @@ use crate::protocol::{
     AckTarget, Decide, Input, Message, Now, Operation, Output, Replica, RequestId, Status, TakeIn,
     TakenIn, WriteReceipt, WriteRefused, WriteRequest, finish, serve, stage,
 };
-use crate::storage::mending::{Mend, Mended};
+use crate::storage::repair::{Mend, Mended};
 use crate::storage::{Storage, StoreError};
 
 /// Commands taken in by one commit at most.

@@ -19,7 +19,7 @@ use super::lag::{OriginLacks, OriginLag, PeerLag};
 use super::links::{LinkStatus, Links, Peer};
 use super::readers::Readers;
 use super::ring::Ring;
-use super::verify::{Desk, Report, Verifier, VerifyError, VerifyOptions, VerifyProgress};
+use super::verify::{Report, Responder, Verifier, VerifyError, VerifyOptions, VerifyProgress};
 use super::watch::{Cursor, Snapshot, Watch, WatchError};
 use super::{Connector, Stream, wall_ms};
 use crate::backup::{About, Backup, BackupFailed};
@@ -167,8 +167,8 @@ pub fn start(
         cluster: options.cluster,
         node: options.node,
     };
-    let desk = Desk::new(storage.clone(), commands.clone());
-    let verifier = Verifier::new(desk.clone(), connector.clone(), greeting.clone());
+    let responder = Responder::new(storage.clone(), commands.clone());
+    let verifier = Verifier::new(responder.clone(), connector.clone(), greeting.clone());
     let links = Arc::new(Links::new(
         greeting.clone(),
         connector,
@@ -201,7 +201,7 @@ pub fn start(
         greeting,
         commands: commands.clone(),
         links: links.clone(),
-        desk,
+        responder,
         // A pool of their own, so that slow peers do not hold up clients.
         pending_bytes: Arc::new(Semaphore::new(options.pending_bytes_max)),
         arrivals: Arrivals::new(options.pending_bytes_max),

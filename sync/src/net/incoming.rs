@@ -15,7 +15,7 @@ use super::Stream;
 use super::driver::Command;
 use super::handshake::{self, SUPPORTED};
 use super::links::Links;
-use super::verify::Desk;
+use super::verify::Responder;
 use crate::codec::{
     self, DecodeError, FRAME_BYTES_MAX, HELLO_BYTES_MAX, Hello, LENGTH_BYTES, Lane,
 };
@@ -87,7 +87,7 @@ pub(super) struct Incoming {
     pub(super) commands: mpsc::Sender<Command>,
     pub(super) links: Arc<Links>,
     /// Answers questions about what the store holds.
-    pub(super) desk: Desk,
+    pub(super) responder: Responder,
     /// A permit a byte that is not yet committed.
     pub(super) pending_bytes: Arc<Semaphore>,
     pub(super) arrivals: Arrivals,
@@ -148,7 +148,7 @@ impl Incoming {
                 LIVE_SILENCE_MAX
             }
             Lane::Bulk => BULK_SILENCE_MAX,
-            Lane::Verify => return self.desk.serve(stream).await,
+            Lane::Verify => return self.responder.serve(stream).await,
         };
         let arriving = self.arrivals.of(peer);
         loop {

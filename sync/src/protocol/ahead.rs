@@ -142,7 +142,7 @@ mod tests {
     use crate::model::{Collection, Dot, Epoch, Key, PeerId, ReplicaId};
     use crate::protocol::{
         AckTarget, Config, Input, Message, Operation, Output, RequestId, WriteRefused,
-        WriteRequest, commit, standing,
+        WriteRequest, commit, replica_status,
     };
     use crate::storage::MemoryStorage;
 
@@ -184,7 +184,7 @@ mod tests {
             changes: vec![last],
         };
         let push = Input::Message(PeerId::new("n1"), push);
-        let mut inputs = standing::greeting("n1", ReplicaId([1; 16]), now);
+        let mut inputs = replica_status::greeting("n1", ReplicaId([1; 16]), now);
         inputs.push(push);
         commit(&mut replica, &storage, now, inputs).unwrap();
         let mut write = |key: Key| {

@@ -21,7 +21,7 @@
 //! had dropped the values would then show something else than one that had not, and no
 //! rule that looks at the document alone can tell whether such a write is on its way
 //! (`model/document/tests/expiry.rs` shows one). Values go once every node has all
-//! that was written up to the moment: then the document is deleted by a write (`settle.rs`).
+//! that was written up to the moment: then the document is deleted by a write (`stability.rs`).
 
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 //! **Backups.** A write that this replica has had is not taken in again, whether it knows of
 //! a deletion or has let go of it: its vector says so. A write of a replica that was given
 //! up, dated up to the floor and never seen here, is what a returning node has to leave at
-//! the door (`fill.rs`), and is kept aside in the same way. It is not claimed either: others may
+//! the door (`bootstrap.rs`), and is kept aside in the same way. It is not claimed either: others may
 //! have had it in time, and then it comes from them. A replica that was never in the
 //! roster belongs to another cluster, or to one that lost all its disks: nothing of it was
 //! ever deleted here, so that its writes are merged as ever. While a snapshot is taken over

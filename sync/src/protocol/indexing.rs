@@ -24,7 +24,7 @@
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
-use super::settle::STEP_BYTES;
+use super::stability::STEP_BYTES;
 use super::{Message, Now, Output, Replica};
 use crate::model::document::Document;
 use crate::model::{Dot, Key, Origin, Seq};

@@ -8,7 +8,7 @@ use super::Message;
 use crate::model::document::{Action, Revision};
 use crate::model::{Delta, Dot, Key, PeerId, VersionVector};
 use crate::storage::StoreError;
-use crate::storage::mending::{Mend, Mended};
+use crate::storage::repair::{Mend, Mended};
 
 /// The present, as the driver tells it.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

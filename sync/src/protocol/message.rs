@@ -1,7 +1,7 @@
 //! What replicas say to each other.
 
-use super::fill::SnapshotChunk;
-use super::standing::Standing;
+use super::bootstrap::SnapshotChunk;
+use super::replica_status::Standing;
 use super::tree::TreeMessage;
 use crate::model::{Delta, Key, Origin, Seq, VersionVector};
 use crate::storage::RosterLine;

@@ -30,6 +30,7 @@
 //!   the writes on disk; `acks=N` waits for that.
 
 mod ahead;
+mod bootstrap;
 mod client_writes;
 mod commit;
 mod config;
@@ -38,39 +39,38 @@ mod epoch;
 mod exchange;
 mod expiry;
 mod exported;
-mod fill;
 mod indexing;
 mod input;
 mod marks;
-mod mending;
 mod message;
 mod overlay;
 mod peers;
 mod pieces;
 mod pull;
 mod random;
+mod repair;
 mod replica;
+mod replica_status;
 mod sessions;
-mod settle;
-mod standing;
+mod stability;
 mod tree;
 mod waiting;
 mod watched;
 mod window;
 
+pub use bootstrap::SnapshotChunk;
 pub use commit::{commit, finish, serve, stage, write_requests};
 pub use config::{Config, Policies, Policy};
 pub use counters::Counters;
-pub use fill::SnapshotChunk;
 pub use input::{
     AckTarget, Condition, Decide, Input, Now, Operation, Output, RequestId, TakeIn, TakenIn,
     WriteReceipt, WriteRefused, WriteRequest,
 };
-pub use mending::mend_requests;
 pub use message::{Message, PullChunk};
 pub use overlay::Mesh;
 pub use peers::{PeerStatus, Progress, Status};
+pub use repair::mend_requests;
 pub use replica::Replica;
-pub use standing::{ROSTER_MAX, Standing, Trust};
+pub use replica_status::{ROSTER_MAX, Standing, Trust};
 pub use tree::{Census, Counted, Have, TreeMessage};
 pub use watched::Watched;

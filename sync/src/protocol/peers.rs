@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::counters::Counters;
 use super::marks::Marks;
-use super::standing::{Stood, Trust};
+use super::replica_status::{Stood, Trust};
 use super::tree::Branch;
 use crate::model::{Dot, Frontier, Origin, PeerId, Seq, SeqSet, Timestamp, VersionVector};
 use crate::storage::state::{Digest, FeedEnds};
@@ -262,7 +262,7 @@ mod tests {
     use super::*;
     use crate::model::document::Action;
     use crate::model::{Collection, Epoch, Key, ReplicaId, SeqRange};
-    use crate::protocol::standing::greeting;
+    use crate::protocol::replica_status::greeting;
     use crate::protocol::{
         AckTarget, Config, Input, Message, Now, Operation, Replica, RequestId, WriteRequest, commit,
     };

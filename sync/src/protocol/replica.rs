@@ -2,22 +2,22 @@
 //!
 //! Here is its life: open, take in, end a transaction, give out, go back. What it does
 //! with each kind of input is beside: `client_writes.rs`, `exchange.rs` (what peers
-//! say), `sessions.rs` (pulls), `mending.rs` (what puts the store right), `epoch.rs`.
+//! say), `sessions.rs` (pulls), `repair.rs` (what puts the store right), `epoch.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::ahead::AheadRecord;
+use super::bootstrap::ServingSnapshot;
 use super::expiry::Expiries;
-use super::fill::ServingSnapshot;
 use super::indexing::Indexing;
 use super::marks::Marks;
-use super::mending::Sum;
 use super::peers::{Peer, PeerStatus};
 use super::pull::{Pulling, Serving};
 use super::random::SplitMix64;
-use super::settle::Settled;
+use super::repair::Sum;
+use super::stability::Stability;
 use super::tree::Tree;
 use super::waiting::WaitingWrites;
 use super::{Config, Counters, Input, Message, Now, Output, Status, Watched};
@@ -61,7 +61,7 @@ pub struct Replica {
     pub(super) pulling: Option<Pulling>,
     pub(super) serving: Vec<Serving>,
     pub(super) snapshots: Vec<ServingSnapshot>,
-    pub(super) settled: Settled,
+    pub(super) settled: Stability,
     pub(super) indexing: Option<Indexing>,
     /// The writes of backups that were kept aside, once this was asked for.
     pub(super) aside: Option<VersionVector>,
@@ -568,7 +568,7 @@ struct Loaded {
     vector: VersionVector,
     ahead: AheadRecord,
     expiries: Expiries,
-    settled: Settled,
+    settled: Stability,
 }
 
 fn load(storage: &dyn Storage, config: &Config) -> Result<Loaded, StoreError> {
@@ -585,7 +585,7 @@ fn load(storage: &dyn Storage, config: &Config) -> Result<Loaded, StoreError> {
             vector: state::vector(reader)?,
             ahead: AheadRecord::load(reader)?,
             expiries: Expiries::load(reader)?,
-            settled: Settled::load(storage::settlement(reader)?),
+            settled: Stability::load(storage::settlement(reader)?),
         })
     })
 }

@@ -1,5 +1,5 @@
 //! Writes that were taken out of the state and wait for people to decide about them
-//! (`protocol/fill.rs`): in `meta`, so that they survive everything that the state survives.
+//! (`protocol/bootstrap.rs`): in `meta`, so that they survive everything that the state survives.
 //!
 //! In go writes, each under the next number; out come pages of them, in that order, until
 //! they are forgotten. A number is never given twice, so that who has looked at one and

@@ -25,12 +25,12 @@ pub mod history;
 mod journal;
 pub mod listing;
 mod memory;
-pub mod mending;
 pub mod records;
 mod redb;
+pub mod repair;
 mod replace;
 pub(crate) mod scan;
-mod settlement;
+mod stability;
 pub mod state;
 #[cfg(test)]
 mod tests;
@@ -52,8 +52,10 @@ pub use self::journal::JournaledStorage;
 pub(crate) use self::memory::Failing;
 pub use self::memory::MemoryStorage;
 pub use self::redb::RedbStorage;
+/// The former name of [`repair`], kept for compatibility.
+pub use self::repair as mending;
 pub use self::replace::{Placing, entries_after, replace, rows_after};
-pub use self::settlement::{
+pub use self::stability::{
     Fill, FillDone, RosterLine, Settlement, Unindexed, set_settlement, settlement, unindexed,
 };
 pub(crate) use self::unclaimed::unclaimed;

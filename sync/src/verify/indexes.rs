@@ -4,7 +4,7 @@
 //!
 //! Stretch by stretch, each in one snapshot: within a snapshot all must agree, because one
 //! transaction changes them all. The digest that the store keeps is checked elsewhere, since
-//! it takes all documents at one moment (`protocol/mending.rs`).
+//! it takes all documents at one moment (`protocol/repair.rs`).
 
 use std::ops::ControlFlow;
 
@@ -14,7 +14,7 @@ use super::survey::STRETCH_BYTES;
 use crate::model::document::Document;
 use crate::model::{Dot, VersionVector};
 use crate::storage::chunks::{CHUNK, Chunk, row_of};
-use crate::storage::mending::Mend;
+use crate::storage::repair::Mend;
 use crate::storage::state::{self, FeedEnds, each};
 use crate::storage::{self, Reader, StoreError, Table, Unindexed, records};
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::indexes::{Fault, Place};
 use crate::model::document::Document;
 use crate::model::{Dot, VersionVector};
-use crate::storage::mending::{Mend, Mended};
+use crate::storage::repair::{Mend, Mended};
 use crate::storage::state::Digest;
 
 /// Ranges in one question at most.

@@ -4,7 +4,7 @@
 //! disk, a defect or an operator's hand can make documents differ under equal vectors, and
 //! then nothing but a comparison of the documents themselves finds out. This is it, as pure
 //! functions over a [`Reader`](crate::storage::Reader) and plain data; `net/verify` asks
-//! the nodes, [`crate::storage::mending`] and the replica do the mending.
+//! the nodes, [`crate::storage::repair`] and the replica do the mending.
 //!
 //! - **Digests, then keys, then parts.** A range of keys has a sum over its [`content`]
 //!   digests; where sums differ, the keys with their digests are listed, and of those that

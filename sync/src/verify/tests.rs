@@ -13,7 +13,7 @@ use crate::protocol::{
     AckTarget, Config, Input, Now, Operation, Output, Policies, Policy, Replica, RequestId, Trust,
     WriteRequest, commit,
 };
-use crate::storage::mending::{Mend, Mended};
+use crate::storage::repair::{Mend, Mended};
 use crate::storage::state::{self, Digest};
 use crate::storage::{self, Finish, MemoryStorage, Storage, Table, records};
 use crate::verify::indexes::Place;

@@ -3,7 +3,7 @@ use std::fs;
 use tempfile::TempDir;
 
 use super::*;
-use crate::http1::Room;
+use crate::http1::HeaderSlots;
 
 const REQUEST: &str = "GET /a?b=1&access_token=hush&q=\"x HTTP/1.1\r\nHost: a.example\r\n\
                        User-Agent: curl\"\t梁\r\n\r\n";
@@ -35,7 +35,7 @@ impl Scene {
 
     /// Writes a line for a request that ended with this status.
     fn log(&mut self, status: u16, dice: f64) {
-        let mut room = Room::new();
+        let mut room = HeaderSlots::new();
         let (request, _) = Request::parse(REQUEST.as_bytes(), &mut room)
             .unwrap()
             .unwrap();

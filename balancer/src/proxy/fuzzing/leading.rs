@@ -2,11 +2,11 @@
 
 use super::is_crowded;
 use crate::endpoint::EndpointId;
-use crate::http1::{Field, Fields, Request, Room};
+use crate::http1::{Field, Fields, HeaderSlots, Request};
 use crate::proxy::affinity::{Affinity, AffinityKeys};
 use crate::proxy::headers::{Hop, Manner};
+use crate::proxy::request_options::Guide;
 use crate::proxy::trace::{Randoms, RequestId};
-use crate::proxy::wishes::Guide;
 use crate::routes::{HashKey, RouteConfig, Routes, SpreadRule};
 use crate::strategy::{Strategy, seed};
 
@@ -26,7 +26,7 @@ pub fn leading(input: &[u8]) {
     let Some((&setting, bytes)) = input.split_first() else {
         return;
     };
-    let mut room = Room::new();
+    let mut room = HeaderSlots::new();
     let Ok(Some((request, _))) = Request::parse(bytes, &mut room) else {
         return;
     };
@@ -46,16 +46,16 @@ pub fn leading(input: &[u8]) {
     );
     let guide = Guide::new(Some(affinity.clone()), routes);
 
-    let wishes = guide.wishes(&request, hop.key(&client, &request.fields));
-    let rule = guide.route(&wishes).map(|route| RULES[route.index]);
+    let options = guide.options(&request, hop.key(&client, &request.fields));
+    let rule = guide.route(&options).map(|route| RULES[route.index]);
     assert_eq!(rule, rule_for(request.target), "{}", request.target);
-    if let Some(id) = &wishes.stay {
+    if let Some(id) = &options.stay {
         let cookie = cookie(&affinity, id);
         let mut cookies = request.fields.values(Field::Cookie);
         assert!(cookies.any(|sent| contains(sent, &cookie)), "{id}");
     }
     if !is_trusted || !request.fields.has(Field::XForwardedFor) {
-        assert_eq!(wishes.key, seed(address.as_bytes()));
+        assert_eq!(options.key, seed(address.as_bytes()));
     }
 
     let randoms = Randoms { trace: 1 };
@@ -65,7 +65,7 @@ pub fn leading(input: &[u8]) {
     if is_crowded(&passed) {
         return;
     }
-    let mut room = Room::new();
+    let mut room = HeaderSlots::new();
     let again = Request::parse(&passed, &mut room);
     let (again, _) = again.expect("it is a request").expect("a whole one");
     assert!(hop.has_seen(&again.fields), "it has been here");

@@ -1,5 +1,5 @@
 use super::*;
-use crate::http1::Room;
+use crate::http1::HeaderSlots;
 
 const RANDOMS: Randoms = Randoms { trace: 2 };
 
@@ -14,7 +14,7 @@ fn upgraded(trust: bool, upgrade: Option<&[u8]>, lines: &[(&str, &str)]) -> Head
         .map(|(name, value)| format!("{name}: {value}\r\n"))
         .collect();
     let sent = format!("GET /a?b HTTP/1.1\r\nHost: a.example:8080\r\n{lines}\r\n");
-    let mut room = Room::new();
+    let mut room = HeaderSlots::new();
     let (request, _) = Request::parse(sent.as_bytes(), &mut room).unwrap().unwrap();
     let trusted = ["192.0.2.0/24", "2001:db8::/32"].map(|network| network.parse().unwrap());
     let hop = Hop::new(
@@ -36,7 +36,7 @@ fn upgraded(trust: bool, upgrade: Option<&[u8]>, lines: &[(&str, &str)]) -> Head
 
 /// The head that a client gets of a response with this head.
 fn answered(sent: &str, change: impl FnOnce(&mut Reply<'_>)) -> Head {
-    let mut room = Room::new();
+    let mut room = HeaderSlots::new();
     let (response, _) = Response::parse(sent.as_bytes(), &mut room, false)
         .unwrap()
         .unwrap();
@@ -152,7 +152,7 @@ fn connection_cannot_name_away_what_servers_rely_on() {
 fn a_head_is_written_anew_however_it_was_written() {
     let unusual = "GET http://a?x=y HTTP/1.1\r\nHOST:a\r\nX-Tab:\t1 \r\nX-Empty:\r\nTE: x\r\n\
                    X-Plain: 2\r\nX-Wide:   3\r\nX-Last: 4\r\n\r\n";
-    let mut room = Room::new();
+    let mut room = HeaderSlots::new();
     let (request, _) = Request::parse(unusual.as_bytes(), &mut room)
         .unwrap()
         .unwrap();
@@ -186,7 +186,7 @@ fn each_request_of_a_connection_says_which_host_it_asks() {
     let long = "a".repeat(HOST_CHARS_MAX + 1);
     for host in ["a", "a", "b", &long, "b"] {
         let sent = format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n");
-        let mut room = Room::new();
+        let mut room = HeaderSlots::new();
         let (request, _) = Request::parse(sent.as_bytes(), &mut room).unwrap().unwrap();
         let (mut out, id) = (Vec::new(), &mut RequestId::default());
         hop.write_request(&mut out, &request, &client, None, RANDOMS, id);
@@ -283,7 +283,7 @@ fn a_trusted_proxy_is_not_contradicted() {
 fn a_request_that_comes_back_is_recognised_by_its_instance_only() {
     let has_seen = |via: &str| {
         let head = format!("GET / HTTP/1.1\r\nHost: a\r\nVia: {via}\r\n\r\n");
-        let mut room = Room::new();
+        let mut room = HeaderSlots::new();
         let (request, _) = Request::parse(head.as_bytes(), &mut room).unwrap().unwrap();
         Hop::new("n1", Vec::new()).has_seen(&request.fields)
     };
@@ -367,7 +367,7 @@ fn what_is_added_to_a_response_is_bounded() {
     let mut id = RequestId::default();
     id.set(Some("i".repeat(128).as_bytes()), &Trace::new(None, RANDOMS));
     let node = "n".repeat(10_000);
-    let mut room = Room::new();
+    let mut room = HeaderSlots::new();
     let (response, _) = Response::parse(sent.as_bytes(), &mut room, false)
         .unwrap()
         .unwrap();
@@ -390,7 +390,7 @@ fn where_a_request_comes_from_is_told_by_proxies_that_are_trusted_and_by_nobody_
     let hop = Hop::new("n1", networks.into());
     let origin = |client: &str, forwarded: &str| {
         let sent = format!("GET / HTTP/1.1\r\nHost: a\r\n{forwarded}\r\n");
-        let mut room = Room::new();
+        let mut room = HeaderSlots::new();
         let (request, _) = Request::parse(sent.as_bytes(), &mut room).unwrap().unwrap();
         let client = hop.client(client.parse().unwrap(), Manner::default());
         let origin = hop.origin(&client, &request.fields).into_owned();

@@ -21,14 +21,14 @@ use super::links::Place;
 use super::record::Record;
 use super::relay::Upload;
 use crate::balancer::{FailureKind, Picked};
-use crate::http1::{self, Room, Unfit};
+use crate::http1::{self, HeaderSlots, Unfit};
 use crate::proxy::attempts::{Asker, Attempt, AttemptError, Via, attempt_until_answered};
 use crate::proxy::headers::{self, Reply};
-use crate::proxy::order::Terms;
-use crate::proxy::patience::{Interrupt, Lane, Patience};
 use crate::proxy::problem::Failure;
 use crate::proxy::recipient::Recipient;
-use crate::proxy::wishes::Wishes;
+use crate::proxy::request::Terms;
+use crate::proxy::request_options::RequestOptions;
+use crate::proxy::timeouts::{Interrupt, Lane, Timers};
 use crate::retry::{self, Failed};
 
 /// The field by which a client says how long it waits.
@@ -60,10 +60,10 @@ pub(super) async fn serve(
         .insert(TE, HeaderValue::from_static("trailers"));
     let call = Call {
         record,
-        patience: worker.sweep.patience(),
-        wishes: Wishes {
+        timers: worker.sweep.timers(),
+        options: RequestOptions {
             timeout: head.headers.get(TIMEOUT).and_then(deadline),
-            ..terms.wishes.clone()
+            ..terms.options.clone()
         },
         upload: Upload::new(session, body),
         head,
@@ -72,32 +72,32 @@ pub(super) async fn serve(
         idempotent: terms.is_idempotent,
         body_kept: call.upload.is_over(),
     };
-    let (patience, wishes) = (&call.patience, &call.wishes);
+    let (timers, options) = (&call.timers, &call.options);
     let mut asker = &call;
-    let answered = attempt_until_answered(worker, patience, wishes, now, request, &mut asker);
+    let answered = attempt_until_answered(worker, timers, options, now, request, &mut asker);
     let ((response, place), picked) = answered.await?;
     Ok(response.map(|body| (body, picked, place)))
 }
 
 struct Call<'a> {
     record: &'a Record,
-    patience: Patience,
-    wishes: Wishes,
+    timers: Timers,
+    options: RequestOptions,
     head: request::Parts,
     upload: Rc<Upload>,
 }
 
 impl Asker for &Call<'_> {
-    type Answer = (Response<Incoming>, Place);
+    type Response = (Response<Incoming>, Place);
 
     /// Sends the call to one endpoint, and waits for the head of its response.
-    async fn attempt(&mut self, attempt: Attempt<'_>) -> Result<Self::Answer, AttemptError> {
+    async fn attempt(&mut self, attempt: Attempt<'_>) -> Result<Self::Response, AttemptError> {
         let picked = attempt.picked;
         let worker = &self.record.session.worker;
         self.record.asked(picked);
         let place = pin!(worker.links.place(picked, &worker.config.timeouts));
         let left = attempt.time_left.unwrap_or(Duration::MAX);
-        let place = self.patience.within(Lane::Request, left, place);
+        let place = self.timers.within(Lane::Request, left, place);
         let place = place.await.map_err(interrupted)?.map_err(|error| {
             let sent = false;
             failed(FailureKind::Connect, sent, false, error.to_string())
@@ -110,7 +110,7 @@ impl Asker for &Call<'_> {
             .response_head(&parts, picked)
             .map_err(|unfit| failed(FailureKind::Malformed, true, reused, unfit.to_string()))?;
         let (now, status) = (Instant::now(), parts.status.as_u16());
-        worker.record_answer(now, picked, attempt.began, &self.wishes, status);
+        worker.record_answer(now, picked, attempt.began, &self.options, status);
         if let Some(write) = attempt.write {
             let replicated = write.replicated(picked.id()).await;
             if !replicated.map_err(AttemptError::Client)? {
@@ -140,7 +140,7 @@ impl Call<'_> {
         if let Ok(uri) = Uri::from_parts(uri) {
             *request.uri_mut() = uri;
         }
-        let left = self.wishes.time_to_tell(attempt.time_left);
+        let left = self.options.time_to_tell(attempt.time_left);
         if let Some(left) = left.and_then(timeout) {
             request.headers_mut().insert(TIMEOUT, left);
         }
@@ -151,15 +151,15 @@ impl Call<'_> {
             // While the client may still send, the endpoint is not late with its answer.
             let is_over = self.upload.is_over();
             if !(was_over && is_over) {
-                self.patience.restart(Lane::Response);
+                self.timers.restart(Lane::Response);
             }
             was_over = is_over;
             polled
         });
         let limit = attempt.limit;
-        let answered = self.patience.within(Lane::Response, limit, answered);
+        let answered = self.timers.within(Lane::Response, limit, answered);
         let left = attempt.time_left.unwrap_or(Duration::MAX);
-        match self.patience.within(Lane::Request, left, answered).await {
+        match self.timers.within(Lane::Request, left, answered).await {
             Ok(Ok(Ok(response))) => Ok(response),
             Ok(Ok(Err(mut error))) => {
                 let is_back = error.take_message().is_some();
@@ -189,7 +189,7 @@ impl Call<'_> {
         picked: &Picked,
     ) -> Result<Response<()>, Unfit> {
         let sent = heads::of_response(parts);
-        let mut room = Room::new();
+        let mut room = HeaderSlots::new();
         let parsed = http1::Response::parse(&sent, &mut room, false)?;
         let (response, _) = parsed.ok_or(Unfit::Malformed)?;
         let reply = Reply {

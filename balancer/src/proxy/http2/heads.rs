@@ -7,7 +7,7 @@
 use http::header::{COOKIE, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, request, response};
 
-use crate::http1::{self, Field, Fields, Framing, Request, Response, Room, Unfit};
+use crate::http1::{self, Field, Fields, Framing, HeaderSlots, Request, Response, Unfit};
 
 /// Most bytes of a head, whichever way it came.
 #[expect(clippy::cast_possible_truncation, reason = "it is 64 KiB")]
@@ -96,7 +96,7 @@ pub(super) struct ResponseHead {
 
 /// Reads the response head at the front of `bytes`. `None` if it has not all come.
 pub(super) fn read_response(bytes: &[u8], is_to_head: bool) -> Result<Option<ResponseHead>, Unfit> {
-    let mut room = Room::new();
+    let mut room = HeaderSlots::new();
     let Some((head, end)) = Response::parse(bytes, &mut room, is_to_head)? else {
         return Ok(None);
     };
@@ -114,7 +114,7 @@ pub(super) fn read_response(bytes: &[u8], is_to_head: bool) -> Result<Option<Res
 /// Reads the request head at the front of `bytes`, as an endpoint is to get it that speaks HTTP/2.
 /// `None` if there is none.
 pub(super) fn read_request(bytes: &[u8]) -> Option<request::Parts> {
-    let mut room = Room::new();
+    let mut room = HeaderSlots::new();
     let (head, _) = Request::parse(bytes, &mut room).ok()??;
     let uri = Uri::builder()
         .scheme("http")
@@ -190,7 +190,7 @@ mod tests {
             }
             let (parts, ()) = request.body(()).unwrap().into_parts();
             let head = of_request(&parts, false);
-            let mut room = Room::new();
+            let mut room = HeaderSlots::new();
             let Ok(parsed) = Request::parse(&head, &mut room) else {
                 return Ok(());
             };

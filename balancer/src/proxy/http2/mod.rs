@@ -33,7 +33,7 @@ use self::session::{Session, Tasks};
 use super::Lifecycle;
 use super::connection::Ended;
 use super::headers::Client;
-use super::patience::{Interrupt, Lane};
+use super::timeouts::{Interrupt, Lane};
 use super::worker::Worker;
 
 /// What a client sends first (RFC 9113, 3.4).
@@ -94,7 +94,7 @@ where
     S: HttpService<Incoming, ResBody = Reply, Error = io::Error, Future: 'static>,
 {
     let sweep = &session.worker.sweep;
-    let patience = sweep.patience();
+    let timers = sweep.timers();
     let mut connection = pin!(connection);
     let mut is_to_end = false;
     while sweep.lifecycle() != Lifecycle::Stopped {
@@ -109,7 +109,7 @@ where
                 return Poll::Ready(Turn::End);
             }
             if session.tasks.poll_ended(cx).is_pending() && session.take_moved() {
-                patience.restart(Lane::Request);
+                timers.restart(Lane::Request);
             }
             if !is_to_end && session.is_used_up() {
                 Poll::Ready(Turn::LastRequest)
@@ -119,7 +119,7 @@ where
                 Poll::Ready(Turn::OtherLimit)
             }
         });
-        match patience.idle(limit, turn).await {
+        match timers.idle(limit, turn).await {
             Ok(Turn::End) => return,
             Err(Interrupt::Overdue) if is_to_end => return,
             Err(Interrupt::Overdue) => is_to_end = true,

@@ -12,8 +12,8 @@ use crate::balancer::Picked;
 use crate::metrics::ProxyMetrics;
 use crate::proxy::access_log::{Account, End, Notes};
 use crate::proxy::exchange::InFlight;
+use crate::proxy::request_options::RequestOptions;
 use crate::proxy::trace::RequestId;
-use crate::proxy::wishes::Wishes;
 
 pub(super) struct Record {
     pub(super) session: Rc<Session>,
@@ -27,9 +27,9 @@ pub(super) struct Record {
 }
 
 impl Record {
-    pub(super) fn new(session: &Rc<Session>, notes: Notes, wishes: &Wishes) -> Self {
+    pub(super) fn new(session: &Rc<Session>, notes: Notes, options: &RequestOptions) -> Self {
         let worker = &session.worker;
-        let route = worker.guide.route(wishes);
+        let route = worker.guide.route(options);
         Self {
             session: Rc::clone(session),
             notes,

@@ -20,8 +20,8 @@ use super::session::{Delivery, Session};
 use super::stream::{self, Download, Upload};
 use crate::http1::HeadRefusal;
 use crate::proxy::access_log::Notes;
-use crate::proxy::order::{Order, Terms};
 use crate::proxy::problem::{Asked, Failure, Problem};
+use crate::proxy::request::{ClientRequest, Terms};
 
 /// The body of a response, from either kind of server.
 pub(super) type Reply = Either<Download, CallDownload>;
@@ -53,7 +53,7 @@ pub(super) async fn answer(
     buffer.push(&heads::of_request(&parts, in_chunks));
     drop(parts);
     let mut notes = Notes::default();
-    let mut order = Order::default();
+    let mut order = ClientRequest::default();
     let taken = worker.take_order(&mut order, &mut buffer, &session.client, &mut notes);
     match taken {
         Ok(true) => {}
@@ -65,7 +65,7 @@ pub(super) async fn answer(
         let Some(head) = heads::read_request(order.payload.ready(&buffer)) else {
             return refuse(HeadRefusal::TooManyHeaders, buffer.bytes(), delivery);
         };
-        let record = Record::new(&session, notes, &order.terms.wishes);
+        let record = Record::new(&session, notes, &order.terms.options);
         // Much of it is done when the response begins, and calls may last.
         return Box::pin(answer_call(record, &order.terms, head, body, delivery)).await;
     }
@@ -91,7 +91,7 @@ async fn answer_call(
         Err(Failure::Stopped) => Err(io::ErrorKind::ConnectionAborted.into()),
         Err(failure) => {
             let worker = &record.session.worker;
-            worker.count_failure(&failure, &terms.wishes);
+            worker.count_failure(&failure, &terms.options);
             let asked = Asked {
                 is_http10: false,
                 is_head: false,

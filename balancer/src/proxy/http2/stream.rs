@@ -23,8 +23,8 @@ use crate::http1::{self, Keep};
 use crate::proxy::access_log::Notes;
 use crate::proxy::buffer::Buffer;
 use crate::proxy::exchange::Exchange;
-use crate::proxy::order::Order;
 use crate::proxy::recipient::Recipient;
+use crate::proxy::request::ClientRequest;
 
 /// Bytes of a response that wait for the client. When there are so many, the endpoint waits.
 const WAITING_MAX: usize = 16 * 1024;
@@ -49,7 +49,7 @@ impl Recipient for DuplexStream {
 /// Brings a request to a server, and its response into `pipe`.
 pub(super) async fn exchange(
     session: Rc<Session>,
-    mut order: Order,
+    mut order: ClientRequest,
     mut buffer: Buffer,
     notes: Notes,
     upload: Upload,
@@ -58,7 +58,7 @@ pub(super) async fn exchange(
     let _busy = Busy::new(&session);
     let mut exchange = Exchange {
         worker: &session.worker,
-        patience: &session.worker.sweep.patience(),
+        timers: &session.worker.sweep.timers(),
         from_client: upload,
         to_client: pipe,
         notes: &notes,

@@ -16,7 +16,7 @@ use crate::model::VersionVector;
 use crate::net::Peer;
 use crate::net::links::Links;
 use crate::storage::Storage;
-use crate::storage::mending::Mend;
+use crate::storage::repair::Mend;
 use crate::verify::message::Content;
 use crate::verify::{Reason, plan};
 
@@ -58,7 +58,7 @@ impl Verifier {
 
     /// Returns the keys that are still corrupt.
     async fn heal_keys(self, peers: Vec<Peer>, mut keys: BTreeSet<Bytes>) -> BTreeSet<Bytes> {
-        let Ok(floor) = self.desk.floor() else {
+        let Ok(floor) = self.responder.floor() else {
             return keys;
         };
         let options = VerifyOptions {

@@ -9,7 +9,7 @@ use tracing::{info, warn};
 
 use super::{FINDINGS_MAX, Finding, Outcome, Remedy, Repair, Run};
 use crate::model::VersionVector;
-use crate::storage::mending::{Mend, Mended};
+use crate::storage::repair::{Mend, Mended};
 use crate::verify::compare::{self, PartDifference};
 use crate::verify::message::KEYS_MAX;
 use crate::verify::plan::{self, Plan};

@@ -1,7 +1,7 @@
 //! Comparing the stores of all nodes, and mending them (`crate::verify` says how it is
 //! judged).
 //!
-//! - `desk`: answers questions from this node's store. A few comparisons at a time; others
+//! - `responder`: answers questions from this node's store. A few comparisons at a time; others
 //!   are told to come back.
 //! - `asked`: a node that is asked: this one, or a peer over a connection of its own
 //!   ([`Lane::Verify`](crate::codec::Lane)), so that neither pushes nor pulls wait for it.
@@ -15,11 +15,11 @@
 //! asked: it names them. One at a time from a node. It holds a page of keys or documents of
 //! each node in memory, and lists of findings that are bounded.
 
-mod asked;
-mod desk;
+mod client;
 mod heal;
 mod judge;
 mod report;
+mod responder;
 mod tables;
 mod walk;
 
@@ -36,8 +36,8 @@ use super::incoming::Greeting;
 use super::{Connector, Peer};
 use crate::model::{PeerId, Timestamp};
 use crate::verify::{Answer, Request};
-use asked::Way;
-pub(super) use desk::Desk;
+use client::Way;
+pub(super) use responder::Responder;
 
 pub use report::{
     FINDINGS_MAX, Finding, NodeReport, Outcome, Remedy, Repair, Report, VerifyError, VerifyOptions,
@@ -46,7 +46,7 @@ pub use report::{
 /// What it takes to compare. Clones share it.
 #[derive(Clone)]
 pub(super) struct Verifier {
-    pub(super) desk: Desk,
+    pub(super) responder: Responder,
     pub(super) connector: Arc<dyn Connector>,
     pub(super) greeting: Greeting,
     pub(super) under_way: Arc<Semaphore>,
@@ -70,9 +70,13 @@ pub struct VerifyProgress {
 }
 
 impl Verifier {
-    pub(super) fn new(desk: Desk, connector: Arc<dyn Connector>, greeting: Greeting) -> Self {
+    pub(super) fn new(
+        responder: Responder,
+        connector: Arc<dyn Connector>,
+        greeting: Greeting,
+    ) -> Self {
         Self {
-            desk,
+            responder,
             connector,
             greeting,
             under_way: Arc::new(Semaphore::new(1)),
@@ -103,7 +107,7 @@ impl Verifier {
         let began = Instant::now();
         self.progress.documents.store(0, Ordering::Relaxed);
         self.progress.differing.store(0, Ordering::Relaxed);
-        let floor = self.desk.floor().map_err(VerifyError::Own)?;
+        let floor = self.responder.floor().map_err(VerifyError::Own)?;
         let mut run = self.begin(peers, &options, began).await;
         run.floor = floor;
         if options.repair == Repair::Apply
@@ -131,13 +135,13 @@ impl Verifier {
                 ..
             } = self.clone();
             connecting
-                .spawn(async move { (at, asked::connect(&*connector, &greeting, &peer).await) });
+                .spawn(async move { (at, client::connect(&*connector, &greeting, &peer).await) });
         }
         let own = PeerId::new(&self.greeting.node);
         let mut nodes = vec![NodeReport::new(own)];
         nodes.extend(peers.into_iter().map(|peer| NodeReport::new(peer.id)));
         let mut ways: Vec<Option<Arc<Mutex<Way>>>> = nodes.iter().map(|_| None).collect();
-        let own = Way::Own(self.desk.clone());
+        let own = Way::Own(self.responder.clone());
         ways[0] = Some(Arc::new(Mutex::new(own)));
         while let Some(connected) = connecting.join_next().await {
             // A task that has panicked leaves its node without a way.
@@ -155,7 +159,7 @@ impl Verifier {
             }
         }
         Run {
-            desk: self.desk.clone(),
+            responder: self.responder.clone(),
             progress: self.progress.clone(),
             ways,
             options: options.clone(),
@@ -173,7 +177,7 @@ impl Verifier {
 
 /// A comparison under way.
 struct Run {
-    desk: Desk,
+    responder: Responder,
     progress: Arc<Progress>,
     /// How to ask each node of the report; `None` where that has failed.
     ways: Vec<Option<Arc<Mutex<Way>>>>,

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::{Repair, Run};
-use crate::storage::mending::{Mend, Mended};
+use crate::storage::repair::{Mend, Mended};
 use crate::verify::indexes::Place;
 use crate::verify::message::KEYS_MAX;
 use crate::verify::{Answer, Fault, FaultKind, Request};

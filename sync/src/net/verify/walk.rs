@@ -18,7 +18,7 @@ impl Run {
             if self.is_over() {
                 return Ok(());
             }
-            let cut = self.desk.cut(from.clone()).await;
+            let cut = self.responder.cut(from.clone()).await;
             let cut = cut.map_err(|failed| {
                 VerifyError::Own(match failed {
                     Answer::Failed(reason) => reason,

@@ -2,7 +2,8 @@ use super::*;
 use crate::model::document::Action;
 use crate::model::{Collection, Delta, PeerId, ReplicaId};
 use crate::protocol::{
-    AckTarget, Config, Input, Message, Operation, Output, RequestId, WriteRequest, commit, standing,
+    AckTarget, Config, Input, Message, Operation, Output, RequestId, WriteRequest, commit,
+    replica_status,
 };
 use crate::storage::state::{self, FeedItem};
 use crate::storage::{Failing, Finish, MemoryStorage, Storage, Table, read, records};
@@ -73,7 +74,7 @@ impl Bench {
 
     fn take(&mut self, changes: Vec<Delta>) {
         let push = Message::Push { changes };
-        let mut inputs = standing::greeting("n2", ReplicaId([200; 16]), self.now);
+        let mut inputs = replica_status::greeting("n2", ReplicaId([200; 16]), self.now);
         inputs.push(Input::Message(PeerId::new("n2"), push));
         self.commit(inputs);
     }

@@ -6,7 +6,7 @@ use crate::model::document::{Document, Merge};
 use crate::model::{
     Collection, Dot, Epoch, Key, Origin, ReplicaId, SeqRange, Timestamp, Version, VersionVector,
 };
-use crate::protocol::standing::greeting;
+use crate::protocol::replica_status::greeting;
 use crate::protocol::{
     Config, Input, Message, Policies, Policy, RequestId, TakeIn, TakenIn, commit,
 };

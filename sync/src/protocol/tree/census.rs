@@ -1,6 +1,6 @@
 //! How all replicas stand, where each hears of its neighbours only.
 //!
-//! What is settled ([`settle`](super::super::settle)) depends on all of the roster: the lowest
+//! What is settled ([`stability`](super::super::stability)) depends on all of the roster: the lowest
 //! floor, what everyone has, and what anyone has. Beyond a full mesh nobody is told how all
 //! stand, and to tell everyone of everyone would cost the square of their number. But all
 //! three can be gathered on the way, in any order and as often as one likes: the sum of two
@@ -38,8 +38,8 @@ use std::time::Duration;
 use super::TreeMessage;
 use crate::model::{PeerId, ReplicaId, Timestamp, VersionVector};
 use crate::protocol::peers::Peer;
-use crate::protocol::settle::{Agreed, ROUNDS};
-use crate::protocol::standing::ROSTER_MAX;
+use crate::protocol::replica_status::ROSTER_MAX;
+use crate::protocol::stability::{Agreed, ROUNDS};
 use crate::protocol::{Message, Now, Output, Replica, Trust};
 use crate::storage::RosterLine;
 

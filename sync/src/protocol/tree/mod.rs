@@ -39,13 +39,13 @@
 //! the next), calls that are open by number and time. What can fail: the tree falls apart
 //! where two prunes cross, or a peer dies unnoticed; then word arrives, and a graft follows.
 
+mod announce;
 mod calls;
 mod census;
 mod changes;
 mod graft;
 mod message;
 mod recent;
-mod telling;
 #[cfg(test)]
 mod tests;
 
@@ -55,12 +55,12 @@ use std::time::Duration;
 pub use census::{Census, Counted};
 pub use message::{Have, TreeMessage};
 
+use self::announce::AnnounceTo;
 use self::calls::Calls;
 use self::census::Counting;
 use self::changes::Changes;
 use self::graft::Asked;
 use self::recent::Recent;
-use self::telling::Telling;
 use super::{Message, Now, Output, Replica};
 use crate::model::{Delta, Dot, Origin, PeerId, VersionVector};
 use crate::storage::{StoreError, Writer};
@@ -103,7 +103,7 @@ pub(super) struct Tree {
     counting: Counting,
     /// When lazy links are told.
     lazy_due: Option<Duration>,
-    telling: Telling,
+    telling: AnnounceTo,
     /// Something was taken in that is not passed on.
     pulled: bool,
     /// Someone is to be told whatever the time.
@@ -123,7 +123,7 @@ impl Tree {
             calls: Calls::default(),
             counting: Counting::default(),
             lazy_due: None,
-            telling: Telling::Nothing,
+            telling: AnnounceTo::Nothing,
             pulled: false,
             some_due: false,
             now: Duration::ZERO,

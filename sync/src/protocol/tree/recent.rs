@@ -5,7 +5,7 @@
 //! trap (a)). Bounded by bytes, the oldest go first; who asks for one that is gone pulls.
 //!
 //! What everyone has told to have, or is as old as what is settled, goes before anything is
-//! let go of by that (`settle.rs`): who is given it afterwards would take it for new.
+//! let go of by that (`stability.rs`): who is given it afterwards would take it for new.
 //!
 //! What a transaction brought is pushed once, and given to nobody who asks before it is
 //! durable: where the transaction is lost, it is not here.

@@ -6,7 +6,7 @@ use crate::model::numbered::origin;
 use crate::model::{Collection, Key, ReplicaId, Seq, SeqRange, Timestamp, Version, VersionVector};
 use crate::protocol::{
     AckTarget, Config, Input, Mesh, Operation, RequestId, WriteReceipt, WriteRequest, commit,
-    standing,
+    replica_status,
 };
 use crate::storage::{Failing, MemoryStorage};
 
@@ -93,7 +93,7 @@ impl Rig {
         for number in 1..=3 {
             let replica = ReplicaId([200 + number; 16]);
             let name = peer(number);
-            rig.take(standing::greeting(name.as_str(), replica, rig.time()));
+            rig.take(replica_status::greeting(name.as_str(), replica, rig.time()));
         }
         // They are level.
         for number in 1..=3 {

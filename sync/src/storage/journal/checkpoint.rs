@@ -56,12 +56,12 @@ impl Failure {
 impl Shared {
     /// Waits while the base is too far behind; an error when it does not come on.
     pub(super) fn wait_for_room(&self) -> Result<(), StoreError> {
-        if self.layers().active.bytes() < BEHIND_BYTES_MAX {
+        if self.memtables().active.bytes() < BEHIND_BYTES_MAX {
             return Ok(());
         }
         let mut checkpoints = lock(&self.checkpoints);
         loop {
-            if self.layers().active.bytes() < BEHIND_BYTES_MAX {
+            if self.memtables().active.bytes() < BEHIND_BYTES_MAX {
                 return Ok(());
             }
             if let Some(failure) = checkpoints.failed {
@@ -75,7 +75,7 @@ impl Shared {
     /// Waits until the base has all that is in memory, unless it fails.
     pub(super) fn wait_until_brought(&self) {
         let mut checkpoints = lock(&self.checkpoints);
-        while checkpoints.failed.is_none() && !self.layers().are_empty() {
+        while checkpoints.failed.is_none() && !self.memtables().are_empty() {
             checkpoints.wanted = true;
             self.changed.notify_all();
             let waited = self.changed.wait_timeout(checkpoints, LOOK_INTERVAL);
@@ -93,14 +93,14 @@ impl Shared {
         if let Err(error) = self.settle(log) {
             log.failed = Some(error);
         }
-        let mut layers = self.layers_mut();
-        if layers.frozen.is_some() || layers.active.is_empty() {
+        let mut memtables = self.layers_mut();
+        if memtables.frozen.is_some() || memtables.active.is_empty() {
             return Ok(());
         }
         log.turn_over()?;
-        layers.frozen = Some(Arc::new(std::mem::take(&mut layers.active)));
-        layers.active_since = None;
-        drop(layers);
+        memtables.frozen = Some(Arc::new(std::mem::take(&mut memtables.active)));
+        memtables.active_since = None;
+        drop(memtables);
         let mut checkpoints = lock(&self.checkpoints);
         checkpoints.brought = 0;
         checkpoints.frozen = Some(Applied {
@@ -127,14 +127,14 @@ impl Shared {
             let failed = outcome.is_err();
             self.note(outcome);
             // What could not be brought is in the journal.
-            if stopping && (failed || self.layers().active.is_empty()) {
+            if stopping && (failed || self.memtables().active.is_empty()) {
                 return;
             }
         }
     }
 
     fn checkpoint(&self) -> Result<(), StoreError> {
-        if self.layers().frozen.is_none() {
+        if self.memtables().frozen.is_none() {
             self.freeze(&mut lock(&self.log))?;
         }
         let frozen = lock(&self.checkpoints).frozen;
@@ -150,12 +150,12 @@ impl Shared {
             return checkpoints.stopping;
         }
         loop {
-            let layers = self.layers();
+            let memtables = self.memtables();
             let old = |since: Instant| since.elapsed() >= ACTIVE_AGE_MAX;
-            let due = layers.frozen.is_some()
-                || layers.active.bytes() >= ACTIVE_BYTES_MAX
-                || layers.active_since.is_some_and(old);
-            drop(layers);
+            let due = memtables.frozen.is_some()
+                || memtables.active.bytes() >= ACTIVE_BYTES_MAX
+                || memtables.active_since.is_some_and(old);
+            drop(memtables);
             if due || checkpoints.stopping || checkpoints.wanted {
                 return checkpoints.stopping;
             }
@@ -171,7 +171,7 @@ impl Shared {
     /// the base is in no state that ever was; but readers see the frozen layer over it, and an
     /// opening replays all of the layer's records, since the mark comes with the last part.
     fn bring(&self, applied: &Applied) -> Result<(), StoreError> {
-        let Some(frozen) = self.layers().frozen.clone() else {
+        let Some(frozen) = self.memtables().frozen.clone() else {
             return Ok(());
         };
         // One that failed goes on where it was: else a disk that fails now and then would
@@ -194,9 +194,9 @@ impl Shared {
             lock(&self.checkpoints).brought += count;
         }
         {
-            let mut layers = self.layers_mut();
-            layers.renew_base(&*self.base)?;
-            layers.frozen = None;
+            let mut memtables = self.layers_mut();
+            memtables.renew_base(&*self.base)?;
+            memtables.frozen = None;
         }
         // A writer may have frozen the next layer already.
         lock(&self.checkpoints)
@@ -215,7 +215,7 @@ impl Shared {
             Err(StoreError::Full(_)) => Some(Failure::Full),
             Err(_) => Some(Failure::Other),
         };
-        if checkpoints.failed.is_none() && self.layers().are_empty() {
+        if checkpoints.failed.is_none() && self.memtables().are_empty() {
             checkpoints.wanted = false;
         }
         self.changed.notify_all();

@@ -1,6 +1,6 @@
 //! What must hold of the decoders of the journal; see [`crate::fuzzing`].
 
-use super::layers::Batch;
+use super::memtables::Batch;
 use super::segment::{self, HEADER_BYTES, Header};
 
 /// The bytes of a journal segment, and of a record's body.

@@ -5,8 +5,8 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::super::{OpenError, StoreError};
-use super::layers::Batch;
 use super::medium::{Medium, Segment};
+use super::memtables::Batch;
 use super::segment::{self, BLOCK_BYTES, HEADER_BYTES, Header};
 use super::{Applied, lock};
 

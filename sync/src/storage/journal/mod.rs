@@ -5,7 +5,7 @@
 //!
 //! redb alone makes a transaction durable with two syncs and a copy of every page on
 //! the way to each row. Here a transaction is **one record appended to a journal and
-//! one sync** ([`log`]); what it changed is kept in memory ([`layers`]), over the
+//! one sync** ([`log`]); what it changed is kept in memory ([`memtables`]), over the
 //! file; and a thread of its own brings it into the file in batches of some megabytes
 //! ([`checkpoint`]), where rows that changed often are written once and pages that
 //! hold many rows are copied once. This is how PostgreSQL, SQLite (in WAL mode) and
@@ -26,15 +26,15 @@
 //! - A torn record at the very end is what a crash leaves: it was never acknowledged and
 //!   is dropped. Damage anywhere else is told as such: nothing is dropped in silence.
 //!
-//! Lock order: `log`, `checkpoints`, `layers`; `log`, then the segment that it makes ahead. A
-//! reader holds `layers` shared while it reads, so reads are pages, not walks over everything.
+//! Lock order: `log`, `checkpoints`, `memtables`; `log`, then the segment that it makes ahead. A
+//! reader holds `memtables` shared while it reads, so reads are pages, not walks over everything.
 
 mod checkpoint;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
-mod layers;
 mod log;
 mod medium;
+mod memtables;
 mod rows;
 mod segment;
 #[cfg(test)]
@@ -48,9 +48,9 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use self::checkpoint::Checkpoints;
-use self::layers::{Batch, View};
 use self::log::{Log, Staged};
 use self::medium::{Directory, Medium};
+use self::memtables::{Batch, View};
 use super::records;
 use super::{
     Finish, MemoryStorage, OpenError, Reader, RedbStorage, Storage, StoreError, Table, Visit,
@@ -87,7 +87,7 @@ struct Shared {
     base: Box<dyn Base>,
     /// The one writer's.
     log: Mutex<Log>,
-    layers: RwLock<Layers>,
+    memtables: RwLock<Memtables>,
     checkpoints: Mutex<Checkpoints>,
     /// A checkpoint has ended, or one is wanted.
     changed: Condvar,
@@ -97,7 +97,7 @@ struct Shared {
 
 /// What readers see: the newer layers hide the older ones.
 #[derive(Default)]
-struct Layers {
+struct Memtables {
     /// Changed since the last freeze.
     active: Batch,
     /// On its way to the base.
@@ -149,7 +149,7 @@ impl JournaledStorage {
         let shared = Arc::new(Shared {
             base,
             log: Mutex::new(log),
-            layers: RwLock::new(Layers {
+            memtables: RwLock::new(Memtables {
                 active,
                 frozen: None,
                 base: Some(snapshot),
@@ -206,7 +206,7 @@ impl Storage for JournaledStorage {
         &self,
         work: &mut dyn FnMut(&dyn Reader) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        let outcome = self.shared.layers().read_with(work);
+        let outcome = self.shared.memtables().read_with(work);
         self.shared.mend_base(outcome)
     }
 
@@ -248,7 +248,7 @@ impl Storage for JournaledStorage {
     }
 }
 
-impl Layers {
+impl Memtables {
     /// Whether the base has all that is committed.
     fn are_empty(&self) -> bool {
         self.frozen.is_none() && self.active.is_empty()
@@ -299,11 +299,11 @@ impl Shared {
             )));
         }
         let changes = {
-            let layers = self.layers();
+            let memtables = self.memtables();
             let mut transaction = Transaction {
                 changes: Batch::default(),
                 // Fails here when the base is away, and not in the middle.
-                layers: layers.view(None).map(|_| &*layers)?,
+                memtables: memtables.view(None).map(|_| &*memtables)?,
             };
             match work(&mut transaction)? {
                 Finish::Discard => return Ok(()),
@@ -335,10 +335,10 @@ impl Shared {
         }
         log.sync()?;
         let full = {
-            let mut layers = self.layers_mut();
-            layers.active_since.get_or_insert_with(Instant::now);
-            layers.active.absorb(changes);
-            layers.frozen.is_none() && layers.active.bytes() >= ACTIVE_BYTES_MAX
+            let mut memtables = self.layers_mut();
+            memtables.active_since.get_or_insert_with(Instant::now);
+            memtables.active.absorb(changes);
+            memtables.frozen.is_none() && memtables.active.bytes() >= ACTIVE_BYTES_MAX
         };
         if full {
             // The transaction is durable whatever becomes of this; it is tried again.
@@ -347,21 +347,25 @@ impl Shared {
         Ok(())
     }
 
-    fn layers(&self) -> std::sync::RwLockReadGuard<'_, Layers> {
-        self.layers.read().unwrap_or_else(PoisonError::into_inner)
+    fn memtables(&self) -> std::sync::RwLockReadGuard<'_, Memtables> {
+        self.memtables
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn layers_mut(&self) -> std::sync::RwLockWriteGuard<'_, Layers> {
-        self.layers.write().unwrap_or_else(PoisonError::into_inner)
+    fn layers_mut(&self) -> std::sync::RwLockWriteGuard<'_, Memtables> {
+        self.memtables
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Opens a base anew that has failed; the outcome stays what it was.
     fn mend_base<T>(&self, outcome: Result<T, StoreError>) -> Result<T, StoreError> {
-        if outcome.is_err() && (self.base.has_failed() || self.layers().base.is_none()) {
-            let mut layers = self.layers_mut();
+        if outcome.is_err() && (self.base.has_failed() || self.memtables().base.is_none()) {
+            let mut memtables = self.layers_mut();
             // Of several readers that failed together, the first has done it.
-            if self.base.has_failed() || layers.base.is_none() {
-                let _ = layers.renew_base(&*self.base);
+            if self.base.has_failed() || memtables.base.is_none() {
+                let _ = memtables.renew_base(&*self.base);
             }
         }
         outcome
@@ -402,12 +406,12 @@ fn set_applied(writer: &mut dyn Writer, applied: &Applied) -> Result<(), StoreEr
 /// A transaction: its changes over what is committed.
 struct Transaction<'l> {
     changes: Batch,
-    layers: &'l Layers,
+    memtables: &'l Memtables,
 }
 
 impl Reader for Transaction<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        self.layers.view(Some(&self.changes))?.get(table, key)
+        self.memtables.view(Some(&self.changes))?.get(table, key)
     }
 
     fn scan(
@@ -417,7 +421,7 @@ impl Reader for Transaction<'_> {
         to: Option<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
-        let view = self.layers.view(Some(&self.changes))?;
+        let view = self.memtables.view(Some(&self.changes))?;
         view.scan(table, from, to, visit)
     }
 }

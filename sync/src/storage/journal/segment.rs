@@ -27,7 +27,7 @@
 //! record, and that what an earlier use left in the segment does not.
 
 use super::super::{StoreError, Table};
-use super::layers::Batch;
+use super::memtables::Batch;
 
 pub(super) const HEADER_BYTES: usize = 80;
 /// In a segment that was not begun yet all of these are zeros, whatever follows them.

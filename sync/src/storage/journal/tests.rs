@@ -474,7 +474,7 @@ proptest! {
     #[test]
     fn layers_read_as_one_table(
         below in proptest::collection::vec((any::<u8>(), any::<u8>()), 0..40),
-        layers in proptest::collection::vec(
+        memtables in proptest::collection::vec(
             proptest::collection::vec((any::<u8>(), proptest::option::of(any::<u8>())), 0..40), 3),
         from in any::<u8>(), to in proptest::option::of(any::<u8>()), most in 1..50_usize,
     ) {
@@ -488,7 +488,7 @@ proptest! {
         }).unwrap();
         model.extend(below);
         let mut batches = Vec::new();
-        for layer in layers {
+        for layer in memtables {
             let mut batch = Batch::default();
             for (key, value) in &layer {
                 batch.set(Table::Dots, vec![*key], value.map(|value| vec![value]));

@@ -14,8 +14,8 @@ use std::sync::atomic::Ordering;
 
 use super::super::{Finish, StoreError, Table};
 use super::Shared;
-use super::layers::Batch;
 use super::log::Log;
+use super::memtables::Batch;
 
 impl Shared {
     /// Whether a snapshot is taken over.
@@ -25,7 +25,7 @@ impl Shared {
 
     /// Whether the next transaction is to go straight into the base.
     pub(super) fn writes_through(&self, log: &Log) -> bool {
-        self.is_filling() && !log.is_in_doubt() && self.layers().are_empty()
+        self.is_filling() && !log.is_in_doubt() && self.memtables().are_empty()
     }
 
     /// Makes changes durable in the base, and shows them to readers.

@@ -76,12 +76,12 @@ struct Pages {
     /// By number, that is where they lie in the file: which place they have in memory.
     places: BTreeMap<u64, usize>,
     /// [`ROOM_PAGES`] places each; all but the last are full.
-    rooms: Vec<Room>,
+    rooms: Vec<AlignedBuffer>,
 }
 
 /// Memory that begins at a multiple of [`PAGE_BYTES`]: the bytes from `begin` on.
 #[derive(Clone, Debug)]
-struct Room {
+struct AlignedBuffer {
     bytes: Vec<u8>,
     begin: usize,
 }
@@ -214,7 +214,7 @@ impl Pages {
             return;
         }
         if place.is_multiple_of(ROOM_PAGES) {
-            self.rooms.push(Room::new());
+            self.rooms.push(AlignedBuffer::new());
         }
         if let Some(room) = self.rooms.last_mut() {
             room.bytes.extend_from_slice(page);
@@ -228,7 +228,7 @@ impl Pages {
     }
 }
 
-impl Room {
+impl AlignedBuffer {
     fn new() -> Self {
         // It never grows over its capacity, and so stays where it is.
         let mut bytes: Vec<u8> = Vec::with_capacity((ROOM_PAGES + 1) * PAGE_BYTES);

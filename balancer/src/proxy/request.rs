@@ -1,6 +1,6 @@
 //! What a client asks for, in the form in which it goes to an endpoint.
 //!
-//! In: a buffer with the bytes of a client. Out: an [`Order`], and at the front of the same buffer the
+//! In: a buffer with the bytes of a client. Out: an [`ClientRequest`], and at the front of the same buffer the
 //! head as the endpoint gets it, with so much of the body behind it as is there. Nothing here waits.
 //! What can fail is the client: a head or a body without one meaning.
 //!
@@ -12,10 +12,10 @@ use http::Method;
 
 use super::buffer::Buffer;
 use super::headers::{Client, Hop};
+use super::request_options::{Guide, RequestOptions};
 use super::trace::{Randoms, RequestId};
-use super::wishes::{Guide, Wishes};
 use crate::http1::{
-    Body, BodyRefusal, Field, Framing, HEAD_BYTES_MAX, HeadRefusal, Keep, Request, Room,
+    Body, BodyRefusal, Field, Framing, HEAD_BYTES_MAX, HeadRefusal, HeaderSlots, Keep, Request,
     encode_target,
 };
 
@@ -24,7 +24,7 @@ const PACE: u64 = 500;
 
 /// A request whose head is at the front of its buffer, ready to be sent; by default, room for one.
 #[derive(Default)]
-pub(super) struct Order {
+pub(super) struct ClientRequest {
     pub(super) terms: Terms,
     pub(super) payload: Payload,
 }
@@ -39,7 +39,7 @@ pub(super) struct Terms {
     pub(super) is_idempotent: bool,
     /// It has passed this proxy before.
     pub(super) is_loop: bool,
-    pub(super) wishes: Wishes,
+    pub(super) options: RequestOptions,
     /// The endpoint is asked to switch to another protocol.
     pub(super) asks_upgrade: bool,
     /// The client wants no other request on this connection.
@@ -62,7 +62,7 @@ pub(super) struct Payload {
     paced: Option<(Instant, u64)>,
 }
 
-impl Order {
+impl ClientRequest {
     /// Becomes the request at the front of `buffer`, and says whether it did: not if its head has not all
     /// come. `id` becomes the one that it is known by, and `note` sees it as it came.
     pub(super) fn take(
@@ -74,7 +74,7 @@ impl Order {
         id: &mut RequestId,
         note: impl FnOnce(&Request<'_, '_>),
     ) -> Result<bool, HeadRefusal> {
-        let mut room = Room::new();
+        let mut room = HeaderSlots::new();
         let (request, end) = match Request::parse(buffer.bytes(), &mut room) {
             Ok(Some(parsed)) => parsed,
             Ok(None) => return Ok(false),
@@ -89,13 +89,13 @@ impl Order {
         let upgrade = upgrade(&request);
         scratch.clear();
         hop.write_request(scratch, &request, client, upgrade, randoms, id);
-        let wishes = guide.wishes(&request, hop.key(client, fields));
+        let options = guide.options(&request, hop.key(client, fields));
         self.terms = Terms {
             is_http10: request.is_http10,
             is_head: request.method == "HEAD",
-            is_idempotent: guide.is_idempotent(&request, &wishes),
+            is_idempotent: guide.is_idempotent(&request, &options),
             is_loop: fields.has(Field::Via) && hop.has_seen(fields),
-            wishes,
+            options,
             asks_upgrade: upgrade.is_some(),
             closes: if request.is_http10 {
                 !fields.connection_says("keep-alive")
@@ -171,7 +171,7 @@ impl Payload {
     }
 
     /// How long more of the body may take to come, asked at `now`, where a body may stand still for `limit`.
-    pub(super) fn patience(&mut self, now: Instant, limit: Duration) -> Duration {
+    pub(super) fn timers(&mut self, now: Instant, limit: Duration) -> Duration {
         let left = self.body.left();
         // One without a length may be one side of a conversation.
         let drips = |(_, before): &(_, u64)| self.body.has_length() && before - left < PACE;
@@ -249,7 +249,7 @@ mod tests {
 
     const RANDOMS: Randoms = Randoms { trace: 1 };
 
-    fn take(order: &mut Order, buffer: &mut Buffer) -> Result<bool, HeadRefusal> {
+    fn take(order: &mut ClientRequest, buffer: &mut Buffer) -> Result<bool, HeadRefusal> {
         let (hop, guide) = (Hop::new("n1", Vec::new()), Guide::default());
         let client = hop.client("127.0.0.1".parse().unwrap(), Manner::default());
         let id = &mut RequestId::default();
@@ -267,7 +267,7 @@ mod tests {
     fn terms(head: &str) -> Terms {
         let mut buffer = Rc::new(Buffers::default()).small();
         buffer.push(head.as_bytes());
-        let mut order = Order::default();
+        let mut order = ClientRequest::default();
         assert!(take(&mut order, &mut buffer).unwrap());
         order.terms
     }
@@ -278,7 +278,7 @@ mod tests {
                     3;x=y\r\nabc\r\n0\r\nX: y\r\n\r\nGET / HTTP/1.1\r\n";
         for piece in 1..sent.len() {
             let mut buffer = Rc::new(Buffers::default()).small();
-            let (mut order, mut is_taken) = (Order::default(), false);
+            let (mut order, mut is_taken) = (ClientRequest::default(), false);
             for part in sent.as_bytes().chunks(piece) {
                 buffer.push(part);
                 is_taken = is_taken || take(&mut order, &mut buffer).unwrap();
@@ -306,7 +306,7 @@ mod tests {
     fn what_comes_beside_the_bytes_of_a_body_counts_as_held() {
         let mut buffer = Rc::new(Buffers::default()).small();
         buffer.push(b"PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n");
-        let mut order = Order::default();
+        let mut order = ClientRequest::default();
         assert!(take(&mut order, &mut buffer).unwrap());
         let chunk = format!("1;{}\r\na\r\n", "x".repeat(500));
         for held in 1..10 {
@@ -327,12 +327,12 @@ mod tests {
         ] {
             let mut buffer = Rc::new(Buffers::default()).small();
             buffer.push(format!("PUT / HTTP/1.1\r\nHost: a\r\n{framing}\r\n\r\n").as_bytes());
-            let mut order = Order::default();
+            let mut order = ClientRequest::default();
             assert!(take(&mut order, &mut buffer).unwrap());
-            assert_eq!(order.payload.patience(begin, limit), limit);
+            assert_eq!(order.payload.timers(begin, limit), limit);
             buffer.push(piece.as_bytes());
             order.payload.take(&mut buffer).unwrap();
-            let later = order.payload.patience(begin + limit / 2, limit);
+            let later = order.payload.timers(begin + limit / 2, limit);
             assert_eq!(later, left, "{framing}, {} bytes", piece.len());
         }
     }

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::super::handshake::{self, SUPPORTED};
 use super::super::incoming::{Greeting, invalid, read_body, read_length};
 use super::super::{Connector, Peer, Stream};
-use super::desk::Desk;
+use super::responder::Responder;
 use crate::codec::{self, FRAME_BYTES_MAX, Lane};
 use crate::verify::{Answer, Request};
 
@@ -18,7 +18,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How a node is asked.
 pub(super) enum Way {
-    Own(Desk),
+    Own(Responder),
     Connection(Box<dyn Stream>),
 }
 
@@ -57,7 +57,7 @@ impl Way {
     /// Asks, and waits for the answer; an error is a part of a sentence about the node.
     pub(super) async fn ask(&mut self, request: &Request) -> Result<Answer, String> {
         let answer = match self {
-            Self::Own(desk) => desk.answer(request.clone()).await,
+            Self::Own(responder) => responder.answer(request.clone()).await,
             Self::Connection(stream) => {
                 match timeout(ANSWER_TIMEOUT, talk(stream, request)).await {
                     Ok(Ok(answer)) => answer,

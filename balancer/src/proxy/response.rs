@@ -4,7 +4,7 @@
 //! anew as `headers.rs` says, its body as it comes and none of it held back, so that a slow client
 //! slows its server and event streams flow. What can fail before the client has seen anything is the
 //! endpoint, and then another may be asked. What fails later cuts the response: the client must not
-//! take it for whole ([`AnswerError`]).
+//! take it for whole ([`RelayError`]).
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -16,16 +16,16 @@ use super::access_log::Account;
 use super::bridge::Bridge;
 use super::buffer::Buffer;
 use super::headers::{self, Reply};
-use super::order::Terms;
-use super::patience::{Lane, Patience};
 use super::problem::Failure;
 use super::recipient::Recipient;
+use super::request::Terms;
+use super::timeouts::{Lane, Timers};
 use super::trace::RequestId;
 use super::transfer::{self, Trouble, WayOut};
 use super::worker::Worker;
 use super::writes::Write;
 use crate::balancer::{FailureKind, Outcome, Picked};
-use crate::http1::{Body, Framing, Keep, Response, Room, Unfit};
+use crate::http1::{Body, Framing, HeaderSlots, Keep, Response, Unfit};
 
 /// How far a request has come, told by its two directions to each other.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ pub(super) struct Progress {
 
 /// A response that has reached the client.
 #[derive(Debug)]
-pub(super) enum Answered {
+pub(super) enum Relayed {
     Whole {
         /// The endpoint's connection can serve another request ...
         endpoint_stays: bool,
@@ -54,7 +54,7 @@ pub(super) enum Answered {
 }
 
 /// Why no whole response has reached the client.
-pub(super) enum AnswerError {
+pub(super) enum RelayError {
     /// The endpoint failed, and said this. The client knows nothing of it.
     Endpoint(FailureKind, String),
     /// The endpoint is no longer worth waiting for, and this request goes elsewhere.
@@ -66,9 +66,9 @@ pub(super) enum AnswerError {
 }
 
 /// What a response depends on beside its endpoint.
-pub(super) struct Answer<'a> {
+pub(super) struct ResponseRelay<'a> {
     pub(super) worker: &'a Worker,
-    pub(super) patience: &'a Patience,
+    pub(super) timers: &'a Timers,
     pub(super) terms: &'a Terms,
     pub(super) id: &'a RequestId,
     pub(super) account: &'a Account,
@@ -126,13 +126,13 @@ enum Step {
     Partial,
 }
 
-impl Answer<'_> {
+impl ResponseRelay<'_> {
     /// Brings the response from the endpoint to the client.
     pub(super) async fn relay(
         &self,
         endpoint: &mut ReadHalf<'_>,
         client: &mut impl Recipient,
-    ) -> Result<Answered, AnswerError> {
+    ) -> Result<Relayed, RelayError> {
         let mut buffer = self.worker.buffers.large();
         let mut begun = None;
         let mut head = loop {
@@ -140,7 +140,7 @@ impl Answer<'_> {
                 Step::Final(head) => break head,
                 Step::Partial => {
                     // Byte by byte it may not take longer than at once.
-                    begun = (!buffer.is_empty()).then(|| begun.unwrap_or(self.patience.now()));
+                    begun = (!buffer.is_empty()).then(|| begun.unwrap_or(self.timers.now()));
                     self.read(endpoint, client, &mut buffer, begun).await?;
                 }
                 Step::Interim(length) => {
@@ -153,7 +153,7 @@ impl Answer<'_> {
                     }
                     self.write(client, &buffer.bytes()[..length]).await?;
                     buffer.consume(length);
-                    return Ok(Answered::Switched(buffer));
+                    return Ok(Relayed::Switched(buffer));
                 }
             }
         };
@@ -165,7 +165,7 @@ impl Answer<'_> {
         if !head.body.is_done() {
             self.relay_body(endpoint, client, &mut head, buffer).await?;
         }
-        Ok(Answered::Whole {
+        Ok(Relayed::Whole {
             endpoint_stays: head.endpoint_stays,
             idle_max: head.idle_max,
             client_closes: head.client_closes,
@@ -173,10 +173,10 @@ impl Answer<'_> {
     }
 
     /// Holds the head at the front of `buffer` until the write is replicated. Returns the number of bytes added to it.
-    async fn hold(&self, write: &Write<'_>, buffer: &mut Buffer) -> Result<usize, AnswerError> {
+    async fn hold(&self, write: &Write<'_>, buffer: &mut Buffer) -> Result<usize, RelayError> {
         const PENDING: &[u8] = b"Basic-Replication: pending\r\n";
         let replicated = write.replicated(self.picked.id()).await;
-        if replicated.map_err(AnswerError::Client)? {
+        if replicated.map_err(RelayError::Client)? {
             return Ok(0);
         }
         let status_line = buffer.bytes().iter().take_while(|byte| **byte != b'\n');
@@ -191,16 +191,16 @@ impl Answer<'_> {
         client: &mut impl Recipient,
         buffer: &mut Buffer,
         begun: Option<Instant>,
-    ) -> Result<(), AnswerError> {
-        let since = |time| self.patience.now().saturating_duration_since(time);
+    ) -> Result<(), RelayError> {
+        let since = |time| self.timers.now().saturating_duration_since(time);
         let own = self
             .limit
             .saturating_sub(begun.map_or(Duration::ZERO, since));
         let left = self.time_left;
         let left = left.map(|left| left.saturating_sub(since(self.began)));
         let limit = left.map_or(own, |left| left.min(own));
-        let failed = |kind, error: String| Err(AnswerError::Endpoint(kind, error));
-        let route = self.worker.guide.route(&self.terms.wishes);
+        let failed = |kind, error: String| Err(RelayError::Endpoint(kind, error));
+        let route = self.worker.guide.route(&self.terms.options);
         let way_out = self.may_leave.then_some(WayOut {
             picked: self.picked,
             retry_stalled: route.is_some_and(|route| route.config.retry_stalled),
@@ -211,14 +211,14 @@ impl Answer<'_> {
             Ok(0) => failed(FailureKind::Reset, "it closed the connection".to_owned()),
             Err(Trouble::Io(error)) => failed(FailureKind::Reset, error.to_string()),
             // That the client has no time is no fault of the endpoint.
-            Err(Trouble::Overdue) if limit < own => Err(AnswerError::Client(Failure::Deadline)),
+            Err(Trouble::Overdue) if limit < own => Err(RelayError::Client(Failure::Deadline)),
             Err(Trouble::Overdue) => {
                 let limit = self.limit;
                 failed(FailureKind::Timeout, format!("no answer in {limit:?}"))
             }
-            Err(error @ Trouble::Forsaken) => Err(AnswerError::Forsaken(error.to_string())),
-            Err(Trouble::ClientLeft) => Err(AnswerError::Client(Failure::ClientLeft)),
-            Err(Trouble::Stopped) => Err(AnswerError::Client(Failure::Stopped)),
+            Err(error @ Trouble::Forsaken) => Err(RelayError::Forsaken(error.to_string())),
+            Err(Trouble::ClientLeft) => Err(RelayError::Client(Failure::ClientLeft)),
+            Err(Trouble::Stopped) => Err(RelayError::Client(Failure::Stopped)),
         }
     }
 
@@ -233,38 +233,33 @@ impl Answer<'_> {
     ) -> impl Future<Output = Result<usize, Trouble>> {
         // While the client still sends, whoever reads that sees it leave.
         let client = self.progress.is_sent.get().then_some(client);
-        transfer::hear(self.patience, limit, endpoint, client, way_out, buffer)
+        transfer::hear(self.timers, limit, endpoint, client, way_out, buffer)
     }
 
     /// Writes to the client. That it has left is nobody's failure.
-    async fn write(
-        &self,
-        client: &mut impl Recipient,
-        mut bytes: &[u8],
-    ) -> Result<(), AnswerError> {
+    async fn write(&self, client: &mut impl Recipient, mut bytes: &[u8]) -> Result<(), RelayError> {
         let limit = self.worker.config.timeouts.body_idle;
         let all = bytes.len();
-        let written =
-            transfer::write(self.patience, Lane::Response, limit, client, &mut bytes).await;
+        let written = transfer::write(self.timers, Lane::Response, limit, client, &mut bytes).await;
         let sent = self.account.bytes.get() + (all - bytes.len()) as u64;
         self.account.bytes.set(sent);
         written.map_err(|trouble| match trouble {
-            Trouble::Stopped => AnswerError::Client(Failure::Stopped),
+            Trouble::Stopped => RelayError::Client(Failure::Stopped),
             Trouble::Overdue | Trouble::ClientLeft | Trouble::Forsaken | Trouble::Io(_) => {
-                AnswerError::Client(Failure::ClientLeft)
+                RelayError::Client(Failure::ClientLeft)
             }
         })
     }
 
     /// Looks whether a head is at the front of `buffer`, and puts ours in its place.
-    fn read_head(&self, buffer: &mut Buffer) -> Result<Step, AnswerError> {
-        let malformed = |error: String| AnswerError::Endpoint(FailureKind::Malformed, error);
+    fn read_head(&self, buffer: &mut Buffer) -> Result<Step, RelayError> {
+        let malformed = |error: String| RelayError::Endpoint(FailureKind::Malformed, error);
         if buffer.is_empty() {
             return Ok(Step::Partial);
         }
         let mut scratch = self.worker.scratch.borrow_mut();
         scratch.clear();
-        let mut room = Room::new();
+        let mut room = HeaderSlots::new();
         let parsed = Response::parse(buffer.bytes(), &mut room, self.terms.is_head)
             .map_err(|unfit| malformed(unfit.to_string()))?;
         let Some((response, end)) = parsed else {
@@ -317,10 +312,10 @@ impl Answer<'_> {
 
     /// The endpoint has answered, be it by another protocol.
     fn record_answer(&self, status: u16) {
-        let (now, wishes) = (Instant::now(), &self.terms.wishes);
+        let (now, options) = (Instant::now(), &self.terms.options);
         self.progress.responded.set(Some(now));
         self.worker
-            .record_answer(now, self.picked, self.began, wishes, status);
+            .record_answer(now, self.picked, self.began, options, status);
     }
 
     /// Writes our head, and says what comes after it.
@@ -338,7 +333,7 @@ impl Answer<'_> {
             affinity: self
                 .worker
                 .guide
-                .move_to(self.picked.id(), &self.terms.wishes),
+                .move_to(self.picked.id(), &self.terms.options),
             request_id: self.id,
             date: &self.worker.date.borrow(),
         };
@@ -362,7 +357,7 @@ impl Answer<'_> {
         client: &mut impl Recipient,
         head: &mut Head,
         mut buffer: Buffer,
-    ) -> Result<(), AnswerError> {
+    ) -> Result<(), RelayError> {
         let limit = self.worker.config.timeouts.body_idle;
         while !head.body.is_done() {
             buffer.consume(buffer.len());
@@ -375,8 +370,8 @@ impl Answer<'_> {
                 }
                 Ok(0) => return Err(self.cut("it closed the connection")),
                 Ok(1..) => {}
-                Err(Trouble::Stopped) => return Err(AnswerError::Client(Failure::Stopped)),
-                Err(Trouble::ClientLeft) => return Err(AnswerError::Client(Failure::ClientLeft)),
+                Err(Trouble::Stopped) => return Err(RelayError::Client(Failure::Stopped)),
+                Err(Trouble::ClientLeft) => return Err(RelayError::Client(Failure::ClientLeft)),
                 Err(Trouble::Overdue) => return Err(self.cut("it sent nothing for too long")),
                 Err(error) => return Err(self.cut(&error.to_string())),
             }
@@ -400,12 +395,12 @@ impl Answer<'_> {
         Ok(())
     }
 
-    fn cut(&self, error: &str) -> AnswerError {
+    fn cut(&self, error: &str) -> RelayError {
         let outcome = Outcome::Failed(FailureKind::CutShort, error);
         self.worker
             .balancer
             .record(Instant::now(), self.picked, outcome);
         self.worker.metrics.responses_cut.add_one();
-        AnswerError::Cut
+        RelayError::Cut
     }
 }

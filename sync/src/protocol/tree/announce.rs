@@ -10,7 +10,7 @@ use crate::protocol::{Now, Replica};
 
 /// Who is told at the end of the transaction under way.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Telling {
+pub(super) enum AnnounceTo {
     /// Those only who know nothing yet.
     Nothing,
     /// Those on lazy links, if something has changed.
@@ -24,7 +24,7 @@ pub(super) enum Telling {
 impl Replica {
     /// The time has come to tell everyone.
     pub(in crate::protocol) fn tell_all(&mut self) {
-        self.tree.telling = Telling::All;
+        self.tree.telling = AnnounceTo::All;
         self.tree.calls.wanted |= self.waiting.len() > 0;
     }
 
@@ -33,8 +33,8 @@ impl Replica {
         let is_due = |due: Option<Duration>| due.is_some_and(|due| due <= now.elapsed);
         if is_due(self.tree.lazy_due) {
             let telling = match std::mem::take(&mut self.tree.pulled) {
-                true => Telling::Changed,
-                false => Telling::Lazy,
+                true => AnnounceTo::Changed,
+                false => AnnounceTo::Lazy,
             };
             self.tree.telling = self.tree.telling.max(telling);
         }
@@ -57,8 +57,8 @@ impl Replica {
                 self.tree.lazy_due = Some(self.tree.now + self.config.lazy_interval);
             }
         }
-        let telling = std::mem::replace(&mut self.tree.telling, Telling::Nothing);
-        if telling != Telling::Nothing {
+        let telling = std::mem::replace(&mut self.tree.telling, AnnounceTo::Nothing);
+        if telling != AnnounceTo::Nothing {
             self.tree.lazy_due = None;
         } else if !std::mem::take(&mut self.tree.some_due) {
             return;
@@ -68,10 +68,10 @@ impl Replica {
             let news = branch.told < last;
             branch.due
                 || match telling {
-                    Telling::Nothing => false,
-                    Telling::Lazy => branch.lazy && news,
-                    Telling::Changed => news,
-                    Telling::All => true,
+                    AnnounceTo::Nothing => false,
+                    AnnounceTo::Lazy => branch.lazy && news,
+                    AnnounceTo::Changed => news,
+                    AnnounceTo::All => true,
                 }
         };
         let linked = self.tree.linked.iter();
@@ -84,7 +84,7 @@ impl Replica {
             if let Some(Peer { branch, .. }) = self.peers.get_mut(&peer) {
                 branch.due = false;
                 branch.told = upto;
-                if telling == Telling::All {
+                if telling == AnnounceTo::All {
                     branch.told_before = after;
                 }
             }

@@ -12,7 +12,7 @@ use ipnet::IpNet;
 
 /// The connections of all clients, for all workers.
 #[derive(Debug)]
-pub(super) struct Guests {
+pub(super) struct ClientConnections {
     /// Most connections of one client.
     most: usize,
     trusted: Vec<IpNet>,
@@ -21,9 +21,9 @@ pub(super) struct Guests {
 
 /// A place among the connections of a client, until dropped.
 #[derive(Debug)]
-pub(super) struct Place(Option<(Arc<Guests>, IpAddr)>);
+pub(super) struct Place(Option<(Arc<ClientConnections>, IpAddr)>);
 
-impl Guests {
+impl ClientConnections {
     pub(super) fn new(most: Option<usize>, trusted: Vec<IpNet>) -> Arc<Self> {
         Arc::new(Self {
             most: most.unwrap_or(usize::MAX),
@@ -61,10 +61,10 @@ impl Guests {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let Some((guests, client)) = self.0.take() else {
+        let Some((client_connections, client)) = self.0.take() else {
             return;
         };
-        let mut open = guests.open();
+        let mut open = client_connections.open();
         if let Some(count) = open.get_mut(&client) {
             *count -= 1;
             if *count == 0 {
@@ -90,8 +90,9 @@ mod tests {
 
     #[test]
     fn each_client_has_so_many_places_and_those_left_are_free_again() {
-        let guests = Guests::new(Some(2), vec!["10.0.0.0/8".parse().unwrap()]);
-        let enter = |address: &str| guests.enter(address.parse().unwrap());
+        let client_connections =
+            ClientConnections::new(Some(2), vec!["10.0.0.0/8".parse().unwrap()]);
+        let enter = |address: &str| client_connections.enter(address.parse().unwrap());
         let first = enter("192.0.2.1").unwrap();
         let _mapped = enter("::ffff:192.0.2.1").unwrap();
         assert!(enter("192.0.2.1").is_none());
@@ -107,15 +108,19 @@ mod tests {
         let trusted = ["10.1.2.3", "::ffff:10.1.2.3"].repeat(3);
         let trusted: Vec<_> = trusted.into_iter().map(|one| enter(one).unwrap()).collect();
         assert_eq!(trusted.len(), 6);
-        assert_eq!(guests.open().len(), 2, "who has left is forgotten");
+        assert_eq!(
+            client_connections.open().len(),
+            2,
+            "who has left is forgotten"
+        );
     }
 
     #[test]
     fn without_a_limit_nobody_is_counted() {
-        let guests = Guests::new(None, Vec::new());
+        let client_connections = ClientConnections::new(None, Vec::new());
         let places: Vec<_> = (0..100)
-            .map(|_| guests.enter([127, 0, 0, 1].into()))
+            .map(|_| client_connections.enter([127, 0, 0, 1].into()))
             .collect();
-        assert!(places.iter().all(Option::is_some) && guests.open().is_empty());
+        assert!(places.iter().all(Option::is_some) && client_connections.open().is_empty());
     }
 }

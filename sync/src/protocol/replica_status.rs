@@ -1,7 +1,7 @@
 //! How replicas stand to each other: whom one takes something from, who joins whom, and who
 //! was away for too long.
 //!
-//! A peer is trusted if it is of the [roster](super::settle), was not fenced, and has all of
+//! A peer is trusted if it is of the [roster](super::stability), was not fenced, and has all of
 //! the horizon: from any other may come what was deleted and forgotten since. Whoever finds
 //! that it is not to be trusted itself (it was fenced, or lacks something of the horizon of a
 //! cluster that it is of) begins a new epoch, claims nothing any more, and takes over a
@@ -21,9 +21,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::fill::is_possible;
+use super::bootstrap::is_possible;
 use super::peers::Peer;
-use super::settle::Settled;
+use super::stability::Stability;
 use super::{Message, Now, Output, Replica};
 use crate::model::{Origin, PeerId, ReplicaId, Timestamp, VersionVector};
 use crate::storage::{Fill, RosterLine};
@@ -32,7 +32,7 @@ use crate::storage::{Fill, RosterLine};
 ///
 /// One that was given up makes no room. By its line it learns of that when it is back, and
 /// who joins meanwhile learns to take nothing from it; and before deletions are let go of, all
-/// must have told that they have given up the same (`settle.rs`).
+/// must have told that they have given up the same (`stability.rs`).
 pub const ROSTER_MAX: usize = 4096;
 
 /// How a replica stands, as it tells its peers.
@@ -92,7 +92,7 @@ pub enum Trust {
     Foreign,
 }
 
-impl Settled {
+impl Stability {
     /// Whether none of these replicas can have a write that a deletion has beaten which was
     /// let go of here.
     fn are_fit(&self, told: &[RosterLine]) -> bool {

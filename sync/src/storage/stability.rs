@@ -1,4 +1,4 @@
-//! What a replica knows about what is settled (`protocol/settle.rs`): six values in `meta`.
+//! What a replica knows about what is settled (`protocol/stability.rs`): six values in `meta`.
 //!
 //! | key | value |
 //! |---|---|

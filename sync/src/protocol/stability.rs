@@ -13,7 +13,7 @@
 //! **The horizon** is what everyone had when this replica last let go of something. A replica
 //! that lacks any of it (an old copy of its disk was restored, say) may hold what was deleted
 //! meanwhile: it is *stale*. Nothing is taken from it, and a pull would not mend it. It takes
-//! over a snapshot instead (`fill.rs`).
+//! over a snapshot instead (`bootstrap.rs`).
 //!
 //! **Fencing.** A replica that nobody has heard of for
 //! [`Config::absent_max`](super::Config::absent_max) would keep all others from letting go
@@ -40,7 +40,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::peers::Peer;
-use super::standing::Stood;
+use super::replica_status::Stood;
 use super::{Now, Replica, Trust};
 use crate::model::document::Document;
 use crate::model::{Dot, Key, PeerId, ReplicaId, Timestamp, VersionVector};
@@ -81,7 +81,7 @@ pub(super) struct Agreed {
 
 /// What a replica knows about what is settled.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Settled {
+pub(super) struct Stability {
     pub(super) roster: BTreeMap<ReplicaId, RosterLine>,
     pub(super) floor: Timestamp,
     /// While this replica is not sound: the latest floor of a peer.
@@ -100,7 +100,7 @@ pub(super) struct Settled {
     pub(super) tell: bool,
 }
 
-impl Settled {
+impl Stability {
     pub(super) fn load(stored: Settlement) -> Self {
         let roster = stored.roster.into_iter();
         Self {
@@ -467,7 +467,7 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::standing::greeting;
+    use crate::protocol::replica_status::greeting;
     use crate::protocol::{Config, Input, commit};
     use crate::storage::{Failing, MemoryStorage};
 

@@ -53,7 +53,7 @@ const LANES: usize = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Interrupt {
     Overdue,
-    /// The proxy has come as far as [`Patience::idle`] or [`Patience::within`] goes.
+    /// The proxy has come as far as [`Timers::idle`] or [`Timers::within`] goes.
     Lifecycle,
 }
 
@@ -94,10 +94,10 @@ impl Sweep {
     }
 
     /// The patience of a new connection.
-    pub(super) fn patience(self: &Rc<Self>) -> Patience {
+    pub(super) fn timers(self: &Rc<Self>) -> Timers {
         let waiting = Rc::new(Waiting::default());
         let key = self.connections.borrow_mut().insert(Rc::clone(&waiting));
-        Patience {
+        Timers {
             sweep: Rc::clone(self),
             waiting,
             key,
@@ -133,13 +133,13 @@ impl Waiting {
 
 /// The waits of one connection.
 #[derive(Debug)]
-pub(super) struct Patience {
+pub(super) struct Timers {
     sweep: Rc<Sweep>,
     waiting: Rc<Waiting>,
     key: usize,
 }
 
-impl Patience {
+impl Timers {
     /// Waits for `future` for as long as `limit`, and until the proxy stops.
     pub(super) fn within<F>(&self, lane: Lane, limit: Duration, future: F) -> Wait<'_, F> {
         self.until(lane, limit, Lifecycle::Stopped, future)
@@ -174,7 +174,7 @@ impl Patience {
     fn until<F>(&self, lane: Lane, limit: Duration, end: Lifecycle, future: F) -> Wait<'_, F> {
         self.restart(lane);
         Wait {
-            patience: self,
+            timers: self,
             lane,
             limit,
             end,
@@ -188,7 +188,7 @@ impl Patience {
 #[derive(Debug)]
 #[must_use]
 pub(super) struct Wait<'p, F> {
-    patience: &'p Patience,
+    timers: &'p Timers,
     lane: Lane,
     limit: Duration,
     /// How far the proxy may come meanwhile.
@@ -207,7 +207,7 @@ impl<F: Future + Unpin> Future for Wait<'_, F> {
                 None => return Poll::Pending,
             },
         };
-        self.patience.restart(self.lane);
+        self.timers.restart(self.lane);
         Poll::Ready(outcome)
     }
 }
@@ -215,7 +215,7 @@ impl<F: Future + Unpin> Future for Wait<'_, F> {
 impl<F> Wait<'_, F> {
     /// Why the wait is over, if it is.
     fn interrupt(&self, cx: &Context<'_>) -> Option<Interrupt> {
-        let Patience { sweep, waiting, .. } = self.patience;
+        let Timers { sweep, waiting, .. } = self.timers;
         if sweep.lifecycle() >= self.end {
             return Some(Interrupt::Lifecycle);
         }
@@ -247,7 +247,7 @@ impl Drop for Watch<'_> {
     }
 }
 
-impl Drop for Patience {
+impl Drop for Timers {
     fn drop(&mut self) {
         self.sweep.connections.borrow_mut().try_remove(self.key);
     }
@@ -274,8 +274,8 @@ mod tests {
     fn a_wait_ends_not_before_its_limit_and_at_the_second_look_after_it() {
         let sweep = Rc::new(Sweep::new());
         let begin = sweep.now();
-        let patience = sweep.patience();
-        let mut wait = pin!(patience.within(Lane::Response, LIMIT, pending::<()>()));
+        let timers = sweep.timers();
+        let mut wait = pin!(timers.within(Lane::Response, LIMIT, pending::<()>()));
         assert!(poll(&mut wait).is_pending());
         sweep.look(begin + LIMIT);
         assert!(
@@ -290,7 +290,7 @@ mod tests {
     fn what_is_there_in_time_is_taken_even_if_seen_late() {
         let sweep = Rc::new(Sweep::new());
         let begin = sweep.now();
-        let patience = sweep.patience();
+        let timers = sweep.timers();
         let is_there = Cell::new(false);
         let future = poll_fn(|_| {
             if is_there.get() {
@@ -299,7 +299,7 @@ mod tests {
                 Poll::Pending
             }
         });
-        let mut wait = pin!(patience.within(Lane::Request, LIMIT, future));
+        let mut wait = pin!(timers.within(Lane::Request, LIMIT, future));
         assert!(poll(&mut wait).is_pending());
         is_there.set(true);
         sweep.look(begin + 10 * LIMIT);
@@ -309,7 +309,7 @@ mod tests {
     #[test]
     fn draining_ends_idleness_and_stopping_ends_everything() {
         let sweep = Rc::new(Sweep::new());
-        let (one, other) = (sweep.patience(), sweep.patience());
+        let (one, other) = (sweep.timers(), sweep.timers());
         let mut busy = pin!(one.within(Lane::Response, LIMIT, pending::<()>()));
         let mut idle = pin!(other.idle(LIMIT, pending::<()>()));
         assert!(poll(&mut busy).is_pending() && poll(&mut idle).is_pending());
@@ -327,9 +327,9 @@ mod tests {
     fn two_waits_of_one_connection_do_not_shorten_each_other() {
         let sweep = Rc::new(Sweep::new());
         let begin = sweep.now();
-        let patience = sweep.patience();
-        let mut short = pin!(patience.within(Lane::Request, LIMIT, pending::<()>()));
-        let mut long = pin!(patience.within(Lane::Response, 5 * LIMIT, pending::<()>()));
+        let timers = sweep.timers();
+        let mut short = pin!(timers.within(Lane::Request, LIMIT, pending::<()>()));
+        let mut long = pin!(timers.within(Lane::Response, 5 * LIMIT, pending::<()>()));
         assert!(poll(&mut short).is_pending() && poll(&mut long).is_pending());
         sweep.look(begin + 2 * LIMIT);
         assert!(poll(&mut long).is_pending());
@@ -339,9 +339,9 @@ mod tests {
     #[test]
     fn a_connection_that_has_ended_is_forgotten() {
         let sweep = Rc::new(Sweep::new());
-        let patience = sweep.patience();
+        let timers = sweep.timers();
         assert_eq!(sweep.connections.borrow().len(), 1);
-        drop(patience);
+        drop(timers);
         assert!(sweep.connections.borrow().is_empty());
     }
 }

@@ -1,6 +1,6 @@
 //! What a client wishes of whoever answers, as far as the head of its request tells.
 //!
-//! In: a head, and whence it came. Out: [`Wishes`], for whoever picks an endpoint and waits for it. What
+//! In: a head, and whence it came. Out: [`RequestOptions`], for whoever picks an endpoint and waits for it. What
 //! cannot be read counts as not said.
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::strategy::{Spread, seed};
 
 /// What is to be respected when an endpoint is picked, and waited for.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Wishes {
+pub(super) struct RequestOptions {
     /// The place of the configured rule that holds for the path.
     pub(super) route: Option<usize>,
     /// How the endpoint is chosen, if not as for all others.
@@ -32,7 +32,7 @@ pub(super) struct Wishes {
     pub(super) timeout: Option<Duration>,
 }
 
-impl Wishes {
+impl RequestOptions {
     /// How long the client still waits, where that is less than it has told: an endpoint is to be told this instead.
     pub(super) fn time_to_tell(&self, left: Option<Duration>) -> Option<Duration> {
         left.filter(|left| Some(*left) < self.timeout)
@@ -52,7 +52,7 @@ impl Guide {
     }
 
     /// What the client wishes that is known by `client` where requests are told apart by their clients.
-    pub(super) fn wishes(&self, request: &Request<'_, '_>, client: u64) -> Wishes {
+    pub(super) fn options(&self, request: &Request<'_, '_>, client: u64) -> RequestOptions {
         let fields = &request.fields;
         let rules = self.routes.now();
         let (rule, hash) = rules.find(request.target);
@@ -67,7 +67,7 @@ impl Guide {
         };
         let stay = self.affinity.as_ref().filter(|_| fields.has(Field::Cookie));
         let stay = stay.and_then(|affinity| affinity.read(fields));
-        Wishes {
+        RequestOptions {
             route: rule.and_then(|rule| rule.route),
             spread: rule.and_then(|rule| rule.spread.clone()),
             is_safe: matches!(request.method, "GET" | "HEAD" | "OPTIONS" | "TRACE"),
@@ -79,19 +79,23 @@ impl Guide {
     }
 
     /// The configured rule that holds for a request with these wishes.
-    pub(super) fn route(&self, wishes: &Wishes) -> Option<&Route> {
-        self.routes.at(wishes.route)
+    pub(super) fn route(&self, options: &RequestOptions) -> Option<&Route> {
+        self.routes.at(options.route)
     }
 
     /// Whether the request may change the database.
-    pub(super) fn is_write(&self, wishes: &Wishes) -> bool {
-        let access = self.route(wishes).and_then(|route| route.config.access);
-        access.map_or(!wishes.is_safe, |access| access == Access::Write)
+    pub(super) fn is_write(&self, options: &RequestOptions) -> bool {
+        let access = self.route(options).and_then(|route| route.config.access);
+        access.map_or(!options.is_safe, |access| access == Access::Write)
     }
 
     /// Whether to carry a request out twice does what to carry it out once does.
-    pub(super) fn is_idempotent(&self, request: &Request<'_, '_>, wishes: &Wishes) -> bool {
-        match self.route(wishes).map(|route| route.config.repeat) {
+    pub(super) fn is_idempotent(
+        &self,
+        request: &Request<'_, '_>,
+        options: &RequestOptions,
+    ) -> bool {
+        match self.route(options).map(|route| route.config.repeat) {
             Some(Repeat::Never) => false,
             Some(Repeat::Always) => true,
             Some(Repeat::Idempotent) | None => {
@@ -101,9 +105,9 @@ impl Guide {
     }
 
     /// What keeps a client at `node` from now on that stayed elsewhere, or nowhere, or by an old cookie.
-    pub(super) fn move_to(&self, node: &EndpointId, wishes: &Wishes) -> Option<&Affinity> {
+    pub(super) fn move_to(&self, node: &EndpointId, options: &RequestOptions) -> Option<&Affinity> {
         let affinity = self.affinity.as_ref();
-        affinity.filter(|_| wishes.is_stay_old || wishes.stay.as_ref() != Some(node))
+        affinity.filter(|_| options.is_stay_old || options.stay.as_ref() != Some(node))
     }
 }
 
@@ -117,16 +121,16 @@ fn seconds(value: &[u8]) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http1::Room;
+    use crate::http1::HeaderSlots;
     use crate::routes::RouteConfig;
 
-    fn wishes(guide: &Guide, target: &str, lines: &str) -> (Wishes, bool) {
+    fn options(guide: &Guide, target: &str, lines: &str) -> (RequestOptions, bool) {
         let head = format!("POST {target} HTTP/1.1\r\nHost: a\r\n{lines}\r\n");
-        let mut room = Room::new();
+        let mut room = HeaderSlots::new();
         let (request, _) = Request::parse(head.as_bytes(), &mut room).unwrap().unwrap();
-        let wishes = guide.wishes(&request, 7);
-        let is_idempotent = guide.is_idempotent(&request, &wishes);
-        (wishes, is_idempotent)
+        let options = guide.options(&request, 7);
+        let is_idempotent = guide.is_idempotent(&request, &options);
+        (options, is_idempotent)
     }
 
     #[test]
@@ -141,7 +145,7 @@ mod tests {
             rule("/path", "path"),
         ];
         let guide = Guide::new(None, Routes::new(HashKey::Client, &routes));
-        let key = |target, lines| wishes(&guide, target, lines).0.key;
+        let key = |target, lines| options(&guide, target, lines).0.key;
         assert_eq!(key("/", "X-Tenant: a\r\n"), 7);
         assert_eq!(key("/header", "x-tenant: a\r\n"), seed(b"a"));
         assert_eq!(key("/header", ""), 7);
@@ -161,7 +165,7 @@ mod tests {
             rule("/once", Repeat::Never),
         ];
         let guide = Guide::new(None, Routes::new(HashKey::Client, &routes));
-        let is_idempotent = |target, lines| wishes(&guide, target, lines).1;
+        let is_idempotent = |target, lines| options(&guide, target, lines).1;
         let with_key = "Idempotency-Key: a\r\n";
         assert!(is_idempotent("/search", ""));
         assert!(!is_idempotent("/once", with_key));

@@ -14,7 +14,7 @@ use super::super::driver::{Command, chain};
 use super::super::incoming::{invalid, read_body, read_length, silent};
 use crate::codec::{self, FRAME_BYTES_MAX};
 use crate::model::Timestamp;
-use crate::storage::mending::Mend;
+use crate::storage::repair::Mend;
 use crate::storage::state;
 use crate::storage::{self, Storage, StoreError};
 use crate::verify::indexes::{FAULTS_MAX, Place};
@@ -32,13 +32,13 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Where questions are answered. Clones share it.
 #[derive(Clone)]
-pub(in crate::net) struct Desk {
+pub(in crate::net) struct Responder {
     storage: Arc<dyn Storage>,
     commands: mpsc::Sender<Command>,
     served: Arc<Semaphore>,
 }
 
-impl Desk {
+impl Responder {
     pub(in crate::net) fn new(storage: Arc<dyn Storage>, commands: mpsc::Sender<Command>) -> Self {
         Self {
             storage,

@@ -16,8 +16,8 @@ use std::ops::ControlFlow;
 use super::{Input, Now, Output, Replica, RequestId};
 use crate::model::document::Document;
 use crate::model::{Dot, Key};
-use crate::storage::mending::{self, Mend, Mended};
 use crate::storage::records::EntryRecord;
+use crate::storage::repair::{self, Mend, Mended};
 use crate::storage::state::{self, Digest, Merging, Stored};
 use crate::storage::{StoreError, Table, Writer, records};
 
@@ -82,7 +82,7 @@ impl Replica {
             } => self.replace(now, &key, expected, &document, writer),
             Mend::Entry { key } => {
                 let head = self.header.feed.head;
-                let record = mending::mend_entry(writer, &mut self.header, &key)?;
+                let record = repair::mend_entry(writer, &mut self.header, &key)?;
                 if let Some(record) = record {
                     self.note_all(now, &record.document);
                     if self.header.feed.head > head {
@@ -93,12 +93,12 @@ impl Replica {
                 Ok(Mended::Done)
             }
             Mend::Dot { dot, key } => {
-                mending::mend_dot(writer, dot, &key)?;
+                repair::mend_dot(writer, dot, &key)?;
                 self.changed = true;
                 Ok(Mended::Done)
             }
             Mend::Feed { position } => {
-                let mended = mending::mend_feed(writer, &mut self.header, position)?;
+                let mended = repair::mend_feed(writer, &mut self.header, position)?;
                 self.changed = true;
                 Ok(mended)
             }
@@ -115,7 +115,7 @@ impl Replica {
         writer: &mut dyn Writer,
     ) -> Result<Mended, StoreError> {
         let header = &mut self.header;
-        let replaced = mending::replace(writer, header, key, expected, document, now.wall_ms)?;
+        let replaced = repair::replace(writer, header, key, expected, document, now.wall_ms)?;
         match replaced {
             Err(mended) => Ok(mended),
             Ok((before, record)) => {

@@ -81,20 +81,20 @@ impl Batch {
 
 /// Several layers, the newest first, over a base.
 pub(super) struct View<'l> {
-    layers: [Option<&'l Batch>; 3],
+    memtables: [Option<&'l Batch>; 3],
     base: &'l dyn Reader,
 }
 
 impl<'l> View<'l> {
-    pub(super) fn new(layers: [Option<&'l Batch>; 3], base: &'l dyn Reader) -> Self {
-        Self { layers, base }
+    pub(super) fn new(memtables: [Option<&'l Batch>; 3], base: &'l dyn Reader) -> Self {
+        Self { memtables, base }
     }
 }
 
 impl Reader for View<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        let mut layers = self.layers.iter().flatten();
-        match layers.find_map(|layer| layer.rows(table).get(key)) {
+        let mut memtables = self.memtables.iter().flatten();
+        match memtables.find_map(|layer| layer.rows(table).get(key)) {
             Some(changed) => Ok(changed.clone()),
             None => self.base.get(table, key),
         }
@@ -111,8 +111,8 @@ impl Reader for View<'_> {
             return Ok(());
         }
         let mut changes = Merged {
-            layers: self
-                .layers
+            memtables: self
+                .memtables
                 .map(|layer| layer.map(|layer| layer.rows(table).range(from, to).peekable())),
         };
         let mut flow = ControlFlow::Continue(());
@@ -146,12 +146,12 @@ impl Reader for View<'_> {
 /// The changes of all layers in the order of their keys, each key once, from the newest
 /// layer that has it.
 struct Merged<I: Iterator> {
-    layers: [Option<Peekable<I>>; 3],
+    memtables: [Option<Peekable<I>>; 3],
 }
 
 impl<'l, I: Iterator<Item = RowChange<'l>>> Merged<I> {
     fn next_key(&mut self) -> Option<&'l [u8]> {
-        let heads = self.layers.iter_mut().flatten();
+        let heads = self.memtables.iter_mut().flatten();
         heads
             .filter_map(|rows| rows.peek().map(|(key, _)| *key))
             .min()
@@ -161,7 +161,7 @@ impl<'l, I: Iterator<Item = RowChange<'l>>> Merged<I> {
     /// layers say of it is passed over.
     fn take_at(&mut self, key: &[u8]) -> Option<Option<&'l [u8]>> {
         let mut newest = None;
-        for rows in self.layers.iter_mut().flatten() {
+        for rows in self.memtables.iter_mut().flatten() {
             if let Some((_, value)) = rows.next_if(|(next, _)| *next == key) {
                 newest = newest.or(Some(value));
             }

@@ -2,7 +2,7 @@
 //!
 //! Who has little of what there is gets it so, because a pull in the order of the writes
 //! would look up every document by itself; and who may hold what others have deleted and
-//! forgotten since (`settle.rs`) gets it so, because a snapshot tells what is *not* there.
+//! forgotten since (`stability.rs`) gets it so, because a snapshot tells what is *not* there.
 //!
 //! The server reads range after range of its keys and sends all documents of it, with its
 //! version vector at that moment. Both are what its store holds, and not what it has taken in
@@ -44,7 +44,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use super::pieces::{in_pieces, weight_of};
-use super::settle::STEP_BYTES;
+use super::stability::STEP_BYTES;
 use super::window::Window;
 use super::{Config, Message, Now, Output, Replica};
 use crate::model::document::{Document, Part, Write};
