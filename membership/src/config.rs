@@ -92,13 +92,11 @@ impl Config {
         };
         if self.advertise.port() == 0 {
             return Err(advertise(
-                "port 0 is a request for any port, not an address",
+                "port 0 requests an ephemeral port and cannot be connected to",
             ));
         }
         if self.advertise.ip().is_unspecified() {
-            return Err(advertise(
-                "it stands for every address of this host, not for one",
-            ));
+            return Err(advertise("it is a wildcard address"));
         }
         if self.advertise.ip().is_multicast() {
             return Err(advertise("it is a multicast address"));

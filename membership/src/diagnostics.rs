@@ -103,16 +103,16 @@ impl fmt::Display for Rejection {
         match self.reason {
             RejectReason::NotGossip => write!(
                 f,
-                "a datagram from {source} is not gossip of this version; look at what runs there"
+                "a datagram from {source} is not gossip of this version; check what is running there"
             ),
             RejectReason::OtherSecret => write!(
                 f,
-                "a datagram from {source} could not be opened: that agent uses another peer \
+                "a datagram from {source} could not be decrypted: that agent uses another peer \
                  secret; give both agents the same one"
             ),
             RejectReason::Forged => write!(
                 f,
-                "a datagram from {source} was altered on its way or made without the secret"
+                "a datagram from {source} was altered in transit or created without the secret"
             ),
             RejectReason::OtherCluster => {
                 let cluster = self.cluster.as_ref().map_or("another", ClusterName::as_str);
@@ -123,13 +123,13 @@ impl fmt::Display for Rejection {
                 )
             }
             RejectReason::Replayed => {
-                write!(f, "a datagram of agent {sender} came again, from {source}")
+                write!(f, "a datagram of agent {sender} was replayed from {source}")
             }
             RejectReason::FormerLife => write!(
                 f,
-                "agent {sender} at {source} speaks as a former life of its own: its data \
-                 directory is new and its clock has gone back, or somebody sends a recording; \
-                 set its clock right and start it again"
+                "agent {sender} at {source} uses an outdated incarnation: either its data \
+                 directory is new and its clock has gone back, or its traffic is being replayed; \
+                 correct its clock and restart it"
             ),
             RejectReason::Misaddressed => {
                 write!(
@@ -142,13 +142,12 @@ impl fmt::Display for Rejection {
                 write!(
                     f,
                     "agent {sender} at {source} advertises {address}, which is the peer port of \
-                     another node; give it a [peer] advertise of its own, unless it has \
-                     replaced that node: then it is let in once that one has been silent for \
-                     a few seconds"
+                     another node; give it its own [peer] advertise. If it replaces that node, it \
+                     is admitted once that node has been silent for a few seconds"
                 )
             }
             RejectReason::Faulty => {
-                let detail = self.detail.as_deref().unwrap_or("it breaks the protocol");
+                let detail = self.detail.as_deref().unwrap_or("protocol violation");
                 write!(
                     f,
                     "a message of agent {sender} at {source} was refused: {detail}"

@@ -68,8 +68,8 @@ pub enum IdentityError {
     },
     /// The identity file is damaged. A new id is never made in silence.
     #[error(
-        "the identity file {} is damaged ({what}); restore it from a backup, or, if this node may \
-         come back as a new member, remove it and start again",
+        "the identity file {} is corrupt ({what}); restore it from a backup, or, if this node may \
+         rejoin as a new member, remove it and restart",
         path.display()
     )]
     Damaged {
@@ -93,7 +93,7 @@ pub enum IdentityError {
         path: PathBuf,
     },
     /// The system's random source failed.
-    #[error("the system's random source failed, so that no node id can be made")]
+    #[error("cannot generate a node id: the system's random source failed")]
     Random {
         /// What the system said.
         source: getrandom::Error,
@@ -105,8 +105,8 @@ pub enum IdentityError {
 pub(crate) enum RosterError {
     /// The file exists and could not be read or moved aside. It is left alone.
     #[error(
-        "the roster {} cannot be read, and is not written over; check its permissions, or move it \
-         away, and start the agent again",
+        "the roster {} cannot be read and will not be overwritten; check its permissions or move \
+         it away, then restart the agent",
         path.display()
     )]
     Read {
@@ -117,8 +117,8 @@ pub(crate) enum RosterError {
     },
     /// The file is damaged and was moved aside.
     #[error(
-        "the roster {} is damaged ({what}) and was moved to {}; nothing is lost but addresses to \
-         look for the cluster at, which come again when any seed answers",
+        "the roster {} is corrupt ({what}) and was moved to {}; only cached peer addresses are \
+         lost, and they are relearned when any seed responds",
         path.display(),
         aside.display()
     )]
@@ -132,8 +132,8 @@ pub(crate) enum RosterError {
     },
     /// The file belongs to another cluster and was moved aside.
     #[error(
-        "the roster {} is that of cluster {of} and was moved to {}; if this node has not changed \
-         its cluster on purpose, correct [node] cluster",
+        "the roster {} belongs to cluster {of} and was moved to {}; unless this node was moved to \
+         another cluster on purpose, correct [node] cluster",
         path.display(),
         aside.display()
     )]
@@ -179,7 +179,7 @@ pub enum JoinError {
         seed: String,
     },
     /// There are too many seeds.
-    #[error("{count} seeds are given; at most {max} are used, and any one that answers is enough")]
+    #[error("{count} seeds are configured; the limit is {max}, and one reachable seed is enough")]
     TooManySeeds {
         /// Seeds given.
         count: usize,

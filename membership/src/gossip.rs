@@ -280,7 +280,7 @@ impl Driver {
             warn!(
                 ?delay,
                 ?hold,
-                "this process stalled; failures are held back"
+                "this process stalled; failure detection is deferred"
             );
         }
     }

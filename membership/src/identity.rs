@@ -239,7 +239,9 @@ fn read(path: &Path) -> Result<Option<Persisted>, IdentityError> {
         (FORMAT_WITHOUT_JOIN, None) => JoinMark(record.incarnation.0),
         (FORMAT, Some(joined)) => joined,
         (FORMAT | FORMAT_WITHOUT_JOIN, _) => {
-            return Err(damaged("the join does not fit the format".to_owned()));
+            return Err(damaged(
+                "the join time field does not match the format version".to_owned(),
+            ));
         }
         (format, _) => {
             return Err(damaged(format!("format {format}, expected {FORMAT}")));
@@ -249,7 +251,7 @@ fn read(path: &Path) -> Result<Option<Persisted>, IdentityError> {
         return Err(damaged("the incarnation is out of range".to_owned()));
     }
     if joined >= JoinMark::MAX {
-        return Err(damaged("the time of the join is out of range".to_owned()));
+        return Err(damaged("the join time is out of range".to_owned()));
     }
     if record.checksum != record.checksum() {
         return Err(damaged("the checksum does not match".to_owned()));

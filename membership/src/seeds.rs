@@ -94,7 +94,7 @@ pub(crate) async fn resolve(
             }
             Err(error) => {
                 if !failing {
-                    warn!(seed = %name, %error, "the seed does not resolve; trying on");
+                    warn!(seed = %name, %error, "the seed does not resolve; retrying");
                 }
                 failing = true;
                 journal.note_seed(&name, Some(error.to_string()));

@@ -490,7 +490,7 @@ async fn what_cannot_work_is_refused_before_anything_starts() {
             .unwrap_err()
     };
     let text = join(|config| config.advertise.set_ip(Ipv4Addr::UNSPECIFIED.into())).await;
-    assert!(text.to_string().contains("every address"), "{text}");
+    assert!(text.to_string().contains("wildcard address"), "{text}");
     let text = join(|config| config.advertise.set_ip("fe80::1".parse().unwrap())).await;
     assert!(text.to_string().contains("link-local"), "{text}");
     let text = join(|config| config.seeds.push("10.0.0.2".to_owned())).await;

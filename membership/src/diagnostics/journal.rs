@@ -252,7 +252,7 @@ mod tests {
             .unwrap();
         assert_eq!(
             warning.to_string(),
-            "a datagram from 10.0.0.2:9400 could not be opened: that agent uses another peer \
+            "a datagram from 10.0.0.2:9400 could not be decrypted: that agent uses another peer \
              secret; give both agents the same one"
         );
         assert_eq!(

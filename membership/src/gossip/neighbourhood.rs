@@ -115,7 +115,7 @@ impl Neighbourhood {
         for seed in silent.difference(&self.silent_seeds) {
             warn!(
                 %seed,
-                "no agent answers at this seed: it is down, cannot be reached, uses another peer \
+                "no agent responds at this seed: it is down, is unreachable, uses another peer \
                  secret, or cannot reach the address that this node advertises"
             );
         }

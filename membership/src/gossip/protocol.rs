@@ -113,7 +113,7 @@ impl Protocol {
     /// Starts an exchange with the agent at that address.
     pub(crate) fn greet(&self, address: SocketAddr) {
         if self.handle.gossip(address).is_err() {
-            debug!(%address, "gossip has ended and will be started again");
+            debug!(%address, "gossip stopped and will be restarted");
         }
     }
 
@@ -207,7 +207,7 @@ impl Decoded {
                 journal.count(|counters| counters.metadata_refused += 1);
                 warn!(
                     member = %id, %error,
-                    "a member's metadata was not understood; the last good one stays"
+                    "cannot parse a member's metadata; keeping the last valid version"
                 );
             }
         }

@@ -46,14 +46,12 @@ impl Driver {
         };
         if outrun.is_some() {
             return Some(
-                "the others remember a later life of this node: its data directory is new, and \
+                "peers remember a later incarnation of this node: its data directory is new, and \
                  its clock has gone back",
             );
         }
         if outlived.is_some() {
-            return Some(
-                "another process with this node's id is gone, and its life was a later one",
-            );
+            return Some("another process with this node's id and a later incarnation is gone");
         }
         let forged = claim > self.protocol.own_version().await;
         forged.then_some("a peer holds state of this node that this node never announced")
@@ -63,7 +61,7 @@ impl Driver {
     pub(super) async fn renounce(&mut self, reason: &str) -> Option<()> {
         self.renounced = Some(Instant::now());
         self.protocol.end().await;
-        warn!(reason, "this node goes on as a new incarnation");
+        warn!(reason, "this node continues as a new incarnation");
         self.restart(Some(reason.to_owned())).await
     }
 
@@ -82,7 +80,7 @@ impl Driver {
                 Err(error) => {
                     error!(
                         error = format!("{error:#}"),
-                        "gossip was not started; trying on"
+                        "gossip failed to start; retrying"
                     );
                 }
             }
@@ -92,7 +90,7 @@ impl Driver {
             .await;
         let reason = match (reason, ended) {
             (Some(reason), _) => reason,
-            (None, Ok(())) => "it ended by itself".to_owned(),
+            (None, Ok(())) => "it exited unexpectedly".to_owned(),
             (None, Err(error)) => format!("{error:#}"),
         };
         self.stall.resume(Instant::now());

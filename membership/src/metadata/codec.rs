@@ -188,10 +188,7 @@ fn check(metadata: &Metadata) -> Result<(), MetadataError> {
         return field(LABELS, "at most 16 labels are allowed");
     }
     if metadata.joined > JoinMark::MAX {
-        return field(
-            JOINED,
-            "must be milliseconds since 1970 of a clock that is right",
-        );
+        return field(JOINED, "must be a plausible Unix time in milliseconds");
     }
     if metadata.keys.len() > KEYS_MAX {
         return field(KEYS, "at most 8 keys can be installed");
@@ -208,7 +205,7 @@ fn check(metadata: &Metadata) -> Result<(), MetadataError> {
         }
     }
     if labels_len(&metadata.labels) > LABELS_LEN_MAX {
-        return field(LABELS, "all labels together are at most 1024 bytes as JSON");
+        return field(LABELS, "the labels must total at most 1024 bytes as JSON");
     }
     Ok(())
 }

@@ -42,7 +42,7 @@ impl Keeper {
     pub(crate) fn open(path: PathBuf, cluster: ClusterName) -> (Keeper, Roster) {
         let mut problem = None;
         let roster = store::load(&path, &cluster).unwrap_or_else(|error| {
-            warn!(error = describe(&error), "going on without a roster");
+            warn!(error = describe(&error), "continuing without a roster");
             problem = Some(error);
             Roster::default()
         });
@@ -108,13 +108,16 @@ impl Keeper {
         match task.await {
             Ok(Ok(())) => {
                 if self.writing_failed() {
-                    info!(path = %self.path.display(), "the roster is written again");
+                    info!(path = %self.path.display(), "the roster is writable again");
                     self.problem = None;
                 }
             }
             Ok(Err(error)) => {
                 if !self.writing_failed() {
-                    error!(error = describe(&error), "trying on to write the roster");
+                    error!(
+                        error = describe(&error),
+                        "cannot write the roster; retrying"
+                    );
                 }
                 self.problem = Some(error);
             }

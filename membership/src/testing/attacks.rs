@@ -1,8 +1,8 @@
 //! Attacks on the gossip port, against live nodes on loopback.
 //!
-//! A stranger without the key must change nothing and hear nothing. A faulty peer
-//! with the key must be refused and named while the cluster goes on. Each test
-//! also asserts on the memory of the process: see `memory`.
+//! A sender without the key must change nothing and get no response. A faulty peer with the key
+//! must be rejected and reported while the cluster keeps working. Each test also asserts on the
+//! memory of the process: see `memory`.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::thread;
@@ -274,7 +274,7 @@ async fn bounces(word: &str, messages: impl Fn(&[Node; 2]) -> Vec<Vec<u8>>) {
 
 #[tokio::test]
 async fn a_heartbeat_at_the_end_of_numbers_bounces() {
-    bounces("heartbeat that cannot be true", |[_, two]| {
+    bounces("implausible heartbeat", |[_, two]| {
         let leap = || Entry {
             heartbeat: u64::MAX,
             ..Entry::of(two.chitchat_id())
@@ -380,7 +380,7 @@ async fn a_digest_that_leaves_no_room_for_an_answer_bounces() {
 
 #[tokio::test]
 async fn a_bomb_of_compressed_blocks_bounces() {
-    bounces("decompresses", |_| vec![forge::bomb(2500)]).await;
+    bounces("decompressed size", |_| vec![forge::bomb(2500)]).await;
 }
 
 #[tokio::test]
@@ -400,7 +400,7 @@ async fn lengths_that_lie_bounce() {
 
 #[tokio::test]
 async fn a_member_at_an_impossible_address_bounces() {
-    bounces("no node has", |_| {
+    bounces("invalid id, address", |_| {
         let at = |address: ([u8; 4], u16)| {
             let member = chitchat::ChitchatId::new("n7", 1, address.into());
             forge::syn(CLUSTER, &[Entry::of(member)])

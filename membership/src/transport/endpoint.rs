@@ -212,16 +212,12 @@ impl Endpoint {
             self.journal.count(|counters| {
                 counters.heartbeats_refused += accepted.implausible as u64;
             });
-            self.refuse(
-                refused.because("it passes on a heartbeat that cannot be true"),
-                now,
-            );
+            self.refuse(refused.because("it relays an implausible heartbeat"), now);
         }
         if accepted.crowded_out > 0 && self.journal.crowd_out(accepted.crowded_out, now) {
             warn!(
                 members = accepted.crowded_out,
-                "there is no room for so many members; newcomers are left out until others are \
-                 forgotten"
+                "member limit reached; new members are ignored until others are removed"
             );
         }
     }
@@ -252,7 +248,7 @@ impl Endpoint {
                     Err(error) => self.drop_frame(to, len, &error.to_string()),
                 }
             }
-            _ => self.drop_frame(to, len, "it is too long for every path"),
+            _ => self.drop_frame(to, len, "it is too large for every transport"),
         }
     }
 

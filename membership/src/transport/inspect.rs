@@ -76,23 +76,23 @@ pub(crate) struct NodeDelta {
 pub(crate) enum Refusal {
     #[error("it is not a message of the gossip protocol")]
     Malformed,
-    #[error("it names another cluster inside than outside")]
+    #[error("its cluster name differs from the one in its envelope")]
     Cluster,
     #[error("it names too many members")]
     TooManyMembers,
-    #[error("it names a member with an id, address or incarnation that no node has")]
+    #[error("it names a member with an invalid id, address or incarnation")]
     ImpossibleMember,
     #[error("it names a member twice")]
     RepeatedMember,
-    #[error("it decompresses to more than a message may hold")]
+    #[error("its decompressed size exceeds the message size limit")]
     Bomb,
     #[error("its versions are out of order or out of range")]
     Versions,
-    #[error("it deletes or resets keys, which no node does")]
+    #[error("it deletes or resets keys, which is not allowed")]
     Deletion,
-    #[error("it has a key or value that no node has")]
+    #[error("it has an invalid key or value")]
     KeyValue,
-    #[error("it tells more of this node's own state than there is, and nobody else may change it")]
+    #[error("it claims a newer version of this node's own state, which only this node may change")]
     OwnState,
 }
 

@@ -97,13 +97,13 @@ pub(crate) struct Opened {
 pub(crate) enum OpenError {
     #[error("it is not a gossip frame")]
     NotGossip,
-    #[error("it speaks version {0} of the frame format")]
+    #[error("it uses version {0} of the frame format")]
     Version(u8),
-    #[error("it is sealed with key {0}, which is not installed here")]
+    #[error("it is encrypted with key {0}, which is not installed here")]
     UnknownKey(KeyId),
-    #[error("it was altered on its way or made without the key")]
+    #[error("it was altered in transit or created without the key")]
     Forged,
-    #[error("its envelope or the packing of its body is not valid")]
+    #[error("its envelope or body compression is invalid")]
     Envelope,
 }
 
@@ -112,7 +112,7 @@ pub(crate) enum OpenError {
 pub(crate) enum SealError {
     #[error("the system's random source failed")]
     Random,
-    #[error("the message is too long to seal")]
+    #[error("the message is too long to encrypt")]
     TooLong,
 }
 

@@ -52,7 +52,7 @@ impl Socket for GossipSocket {
             (ChitchatMessage::Syn { .. }, _) => self.endpoint.anyone_at(to),
             (_, Some(asker)) if asker.address == to => Destination::answer_to(asker),
             (_, _) => {
-                debug!(%to, "an answer to nobody was dropped");
+                debug!(%to, "dropped a response that has no matching request");
                 return Ok(());
             }
         };

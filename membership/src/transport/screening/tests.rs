@@ -188,7 +188,7 @@ fn a_peer_that_breaks_the_rules_is_named_with_the_rule() {
     let refused = refused(bench.offer_message(&forge::bomb(2500)));
     assert_eq!(refused.reason, RejectReason::Faulty);
     assert_eq!(refused.sender.unwrap().as_str(), "peer");
-    assert!(refused.detail.unwrap().contains("decompresses"));
+    assert!(refused.detail.unwrap().contains("decompressed size"));
 }
 
 #[test]
