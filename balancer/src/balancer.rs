@@ -205,7 +205,7 @@ impl Balancer {
         let (change, ejected) =
             self.with_roster(|roster| roster.record_answer(now, learned, waited, is_error, config));
         if change == Change::Returns {
-            tracing::info!(endpoint = %entry.endpoint.id, "endpoint answers again");
+            tracing::info!(endpoint = %entry.endpoint.id, "endpoint recovered");
         }
         tell(ejected);
     }

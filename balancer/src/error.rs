@@ -18,7 +18,7 @@ pub enum BindError {
     },
     /// The system refused for another reason: no such local address, or not permitted.
     #[error(
-        "cannot listen on {address}; it must be an address of this host, with a port this user may take"
+        "cannot listen on {address}; it must be an address of this host, with a port this user may bind"
     )]
     Refused {
         /// The address that was asked for.

@@ -48,7 +48,7 @@ impl fmt::Display for Preference {
 
 /// No preference has this name.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no preference is called {0:?}; there are: none, local, zone")]
+#[error("unknown preference {0:?}; expected one of: none, local, zone")]
 pub struct UnknownPreference(String);
 
 impl FromStr for Preference {

@@ -120,7 +120,7 @@ impl AppHealth {
 /// Why a check was bad.
 #[derive(Debug, thiserror::Error)]
 enum CheckError {
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     TimedOut(Duration),
     #[error("cannot connect to {target}: {source}")]
     Connect {

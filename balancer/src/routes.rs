@@ -103,7 +103,7 @@ impl fmt::Display for HashKey {
 
 /// Nothing to hash by is called so.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is nothing to hash by; there are: client, path, header:NAME, cookie:NAME")]
+#[error("unknown hash key {0:?}; expected one of: client, path, header:NAME, cookie:NAME")]
 pub struct UnknownHashKey(String);
 
 impl FromStr for HashKey {

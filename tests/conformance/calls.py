@@ -158,7 +158,7 @@ def a_server_that_is_gone():
     server.stop(None).wait()
     error = status_of(lambda: method("unary_unary", "Unary")(b"", timeout=PATIENCE))
     assert error.code() is grpc.StatusCode.UNAVAILABLE
-    assert "no server could be connected to" in error.details(), error.details()
+    assert "cannot connect to any server" in error.details(), error.details()
 
 
 steps = [

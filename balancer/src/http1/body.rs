@@ -22,7 +22,7 @@ const SIZE_DIGITS_MAX: usize = 15;
 pub(crate) enum BodyRefusal {
     #[error("a chunk size is not a hexadecimal number below 2^60")]
     ChunkSize,
-    #[error("a chunk does not end in CR LF where its size says")]
+    #[error("a chunk does not end in CR LF at its declared size")]
     ChunkEnd,
     #[error("a chunk extension is malformed or longer than 1 KiB")]
     ChunkExtension,

@@ -25,7 +25,7 @@ pub(crate) struct Request<'r, 'b> {
 pub(crate) enum HeadRefusal {
     #[error("the request line or a header line is not HTTP/1.1 syntax")]
     Malformed,
-    #[error("a line ends in LF alone; lines end in CR LF")]
+    #[error("a line ends in a bare LF; lines must end in CR LF")]
     BareLf,
     #[error("the request head is larger than 64 KiB")]
     TooLarge,
@@ -33,13 +33,13 @@ pub(crate) enum HeadRefusal {
     TargetTooLong,
     #[error("the request has more than 100 header lines")]
     TooManyHeaders,
-    #[error("only HTTP/1.0 and HTTP/1.1 are spoken here")]
+    #[error("only HTTP/1.0 and HTTP/1.1 are supported")]
     Version,
-    #[error("CONNECT is not served here")]
+    #[error("CONNECT is not supported")]
     Connect,
     #[error("the request target is neither a path, nor a URL of this host, nor * with OPTIONS")]
     Target,
-    #[error("the request target names another host than the Host header")]
+    #[error("the host in the request target does not match the Host header")]
     TargetHost,
     #[error("the Host header is missing")]
     HostMissing,
@@ -47,17 +47,17 @@ pub(crate) enum HeadRefusal {
     HostRepeated,
     #[error("the Host header is not a host name or address with an optional port")]
     HostMalformed,
-    #[error("Content-Length is not one decimal number")]
+    #[error("Content-Length is not a single decimal number")]
     ContentLength,
     #[error("there is more than one Content-Length header")]
     ContentLengthRepeated,
-    #[error("Content-Length and Transfer-Encoding exclude each other")]
+    #[error("Content-Length and Transfer-Encoding are mutually exclusive")]
     LengthAndCoding,
     #[error("Transfer-Encoding must be chunked, once")]
     TransferEncoding,
     #[error("this transfer coding is not supported; only chunked is")]
     TransferCodingUnknown,
-    #[error("HTTP/1.0 has no Transfer-Encoding")]
+    #[error("HTTP/1.0 does not support Transfer-Encoding")]
     CodingInHttp10,
 }
 

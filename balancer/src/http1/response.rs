@@ -33,11 +33,11 @@ pub(crate) enum Unfit {
     Malformed,
     #[error("its head is larger than 64 KiB or has more than 1000 header lines")]
     TooLarge,
-    #[error("its Content-Length is not one number")]
+    #[error("its Content-Length is not a single number")]
     ContentLength,
     #[error("it used a transfer coding other than chunked")]
     TransferEncoding,
-    #[error("it switched protocols, which was not asked for")]
+    #[error("it switched protocols without an upgrade request")]
     SwitchingProtocols,
 }
 

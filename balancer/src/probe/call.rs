@@ -27,13 +27,13 @@ const ANSWER_BYTES_MAX: usize = 4096;
 /// Why the app is not known to be well.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CallError {
-    #[error("no gRPC: {0}")]
+    #[error("gRPC request failed: {0}")]
     Http(#[from] hyper::Error),
-    #[error("an answer that breaks off or has no end")]
+    #[error("the response is truncated or too long")]
     Answer,
-    #[error("the health check of gRPC ended with status {0}")]
+    #[error("the gRPC health check ended with status {0}")]
     Status(String),
-    #[error("the app says that it is not serving")]
+    #[error("the app reports that it is not serving")]
     NotServing,
 }
 
@@ -66,7 +66,7 @@ pub(super) async fn check(stream: Box<dyn Stream>, scheme: Scheme) -> Result<(),
             Some(status) => Err(CallError::Status(
                 String::from_utf8_lossy(status.as_bytes()).into_owned(),
             )),
-            None => Err(CallError::Status(format!("{} of HTTP", head.status))),
+            None => Err(CallError::Status(format!("{} (HTTP)", head.status))),
         }
     };
     tokio::select! {

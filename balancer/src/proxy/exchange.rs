@@ -337,7 +337,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             Err(_) => FailureKind::Connect,
         };
         let sent = rest.len() < ready.len();
-        let error = "it took nothing of the request".to_owned();
+        let error = "timed out sending the request".to_owned();
         let failed = Failed {
             sent,
             ..Failed::after_sending(kind, reused)

@@ -193,7 +193,7 @@ impl Proxy {
                 worker::run(runtime, context, listener, inbox)
             })?;
         }
-        tracing::info!(address = %self.local_addr, workers = count, "proxy serves");
+        tracing::info!(address = %self.local_addr, workers = count, "proxy started");
         Ok(running)
     }
 }
@@ -303,7 +303,7 @@ impl Drop for RunningProxy {
         self.lifecycle.send_replace(Lifecycle::Stopped);
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
-                tracing::error!("a thread of the proxy panicked");
+                tracing::error!("a proxy thread panicked");
             }
         }
     }

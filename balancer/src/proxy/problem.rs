@@ -29,36 +29,34 @@ const UNAVAILABLE: u8 = 14;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
     /// The request came round again.
-    #[error("the request has passed this proxy before; an endpoint's address leads back to it")]
+    #[error("proxy loop detected: an endpoint's address leads back to this proxy")]
     Loop,
     /// There is nothing to send it to.
-    #[error("no server is available: none is known, or all were taken out; try again shortly")]
+    #[error("no server is available: none is known, or all are out of rotation; try again shortly")]
     NoEndpoint,
     /// The write gate refused the request, or named a writer that is not an endpoint.
     #[error("{0}")]
     NoWriter(String),
     /// As many requests are in flight as are allowed, in all or at every endpoint.
-    #[error(
-        "all servers are busy: as many requests are under way as are allowed; try again shortly"
-    )]
+    #[error("all servers are busy: the limit of concurrent requests is reached; try again shortly")]
     Overload,
     /// No endpoint had room before the client closed its side of the connection. Mostly nobody is there to be told.
     #[error("the connection was half closed while all servers were busy; try again shortly")]
     HalfClosed,
     /// The client stopped sending, or nearly so.
-    #[error("the body of the request stalled, or came in drops, for {0:?}; send it again")]
+    #[error("the request body stalled or arrived too slowly for {0:?}; send it again")]
     BodyStalled(Duration),
     /// The client sent something that is no body.
     #[error("{0}")]
     BodyRefused(#[from] BodyRefusal),
     /// The client hung up. Nobody is there to be told.
-    #[error("the client hung up")]
+    #[error("the client disconnected")]
     ClientLeft,
     /// The proxy stopped before there was an answer. The connection is cut.
     #[error("the proxy stopped")]
     Stopped,
     /// The client waits no longer.
-    #[error("no answer came within the time that the client allowed for it")]
+    #[error("no response arrived before the client's deadline")]
     Deadline,
     /// The last attempt failed, and there was none after it.
     #[error("{}", unanswered_detail(.0))]
@@ -109,30 +107,30 @@ fn unanswered_detail(unanswered: &Unanswered) -> String {
     } = unanswered;
     let what = match kind {
         FailureKind::Connect | FailureKind::NoRoom => {
-            format!("no server could be connected to; the last was {endpoint}")
+            format!("cannot connect to any server; the last one tried was {endpoint}")
         }
-        FailureKind::Reset => format!("{endpoint} gave no answer"),
-        FailureKind::Timeout => format!("{endpoint} did not answer in time"),
+        FailureKind::Reset => format!("{endpoint} sent no response"),
+        FailureKind::Timeout => format!("{endpoint} did not respond in time"),
         FailureKind::Malformed => {
-            format!("{endpoint} answered with something that is not HTTP/1.1")
+            format!("{endpoint} sent a response that is not HTTP/1.1")
         }
-        FailureKind::CutShort => format!("{endpoint} broke off its answer"),
+        FailureKind::CutShort => format!("{endpoint} sent an incomplete response"),
     };
     let advice = match (kind, refused) {
         (FailureKind::Connect | FailureKind::NoRoom, _) => {
             "Nothing was sent, so it is safe to try again."
         }
         (_, Some(Refused::NotIdempotent)) => {
-            "The request may have been carried out and was not sent again. Repeat it only if that \
-             does no harm, or send it with an Idempotency-Key header."
+            "The request may have been processed and was not retried. Repeat it only if that is \
+             safe, or send it with an Idempotency-Key header."
         }
         (_, Some(Refused::BodyNotKept)) => {
-            "Its body was too long to be kept, so it was not sent again. It is safe to repeat."
+            "The request body was too large to buffer, so the request was not retried. It is safe to repeat."
         }
         (_, Some(Refused::OverBudget)) => {
-            "Too many requests are failing, so it was not sent again. Try again shortly."
+            "Too many requests are failing, so this one was not retried. Try again shortly."
         }
-        (_, Some(Refused::AttemptsSpent) | None) => "No other attempt was left. Try again shortly.",
+        (_, Some(Refused::AttemptsSpent) | None) => "No retries were left. Try again shortly.",
     };
     format!("{what} ({error}). {advice}")
 }
@@ -161,7 +159,7 @@ pub(super) struct Problem {
 impl Problem {
     /// The head of a request took longer than `allowed`.
     pub(super) fn head_timeout(allowed: Duration) -> Self {
-        let detail = format!("the head of the request did not arrive within {allowed:?}");
+        let detail = format!("the request head did not arrive within {allowed:?}");
         Self {
             status: StatusCode::REQUEST_TIMEOUT,
             detail,

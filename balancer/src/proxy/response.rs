@@ -214,7 +214,7 @@ impl ResponseRelay<'_> {
             Err(Trouble::Overdue) if limit < own => Err(RelayError::Client(Failure::Deadline)),
             Err(Trouble::Overdue) => {
                 let limit = self.limit;
-                failed(FailureKind::Timeout, format!("no answer in {limit:?}"))
+                failed(FailureKind::Timeout, format!("no response in {limit:?}"))
             }
             Err(error @ Trouble::Forsaken) => Err(RelayError::Forsaken(error.to_string())),
             Err(Trouble::ClientLeft) => Err(RelayError::Client(Failure::ClientLeft)),
@@ -372,7 +372,7 @@ impl ResponseRelay<'_> {
                 Ok(1..) => {}
                 Err(Trouble::Stopped) => return Err(RelayError::Client(Failure::Stopped)),
                 Err(Trouble::ClientLeft) => return Err(RelayError::Client(Failure::ClientLeft)),
-                Err(Trouble::Overdue) => return Err(self.cut("it sent nothing for too long")),
+                Err(Trouble::Overdue) => return Err(self.cut("read timed out")),
                 Err(error) => return Err(self.cut(&error.to_string())),
             }
             let behind = buffer.len();

@@ -45,7 +45,7 @@ pub(super) async fn serve(
             let error = failed
                 .err()
                 .map(|_| io::Error::from(io::ErrorKind::TimedOut));
-            tracing::debug!(?error, "no TLS with a client");
+            tracing::debug!(?error, "TLS handshake with a client failed");
             return nothing;
         }
     };

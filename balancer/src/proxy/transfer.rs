@@ -29,14 +29,14 @@ const HALF_CLOSED: Duration = Duration::from_secs(5);
 /// Why bytes did not move.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Trouble {
-    #[error("nothing moved in time")]
+    #[error("the transfer timed out")]
     Overdue,
     #[error("the proxy stopped")]
     Stopped,
-    #[error("the client left")]
+    #[error("the client disconnected")]
     ClientLeft,
     /// Whoever waits goes elsewhere, and has paid for that.
-    #[error("it stopped answering while others do")]
+    #[error("it stopped responding while other endpoints still respond")]
     Forsaken,
     #[error(transparent)]
     Io(#[from] io::Error),

@@ -237,7 +237,7 @@ pub(super) fn run(
             others,
         );
         let acceptor = acceptor.inspect_err(|error| {
-            tracing::error!(%error, "a worker of the proxy cannot accept connections");
+            tracing::error!(%error, "a proxy worker cannot accept connections");
         });
         serve(worker, lifecycle, acceptor.ok(), inbox, &load).await
     })
@@ -275,7 +275,7 @@ async fn serve(
                     Ok(accepted) => take(accepted),
                     Err(error) => {
                         load.fetch_sub(1, Ordering::Relaxed);
-                        tracing::debug!(%error, "connection lost between two workers");
+                        tracing::debug!(%error, "connection lost during handoff between workers");
                     }
                 },
                 None => is_open = false,

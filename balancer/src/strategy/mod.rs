@@ -123,7 +123,7 @@ impl Spread {
 /// No strategy has this name.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "no balancing strategy is called {0:?}; there are: round-robin, least-connections, two-choices, ip-hash, latency"
+    "unknown balancing strategy {0:?}; expected one of: round-robin, least-connections, two-choices, ip-hash, latency"
 )]
 pub struct UnknownStrategy(String);
 

@@ -80,7 +80,7 @@ async fn an_app_that_hangs_is_unhealthy() {
     .await;
     let probe = Probe::spawn(config(app.addr));
     let health = becomes(&mut probe.watch(), AppState::Unhealthy).await;
-    assert!(health.last_error.unwrap().contains("no answer within"));
+    assert!(health.last_error.unwrap().contains("no response within"));
 }
 
 #[tokio::test]

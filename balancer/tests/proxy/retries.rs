@@ -60,7 +60,7 @@ async fn requests_that_are_not_idempotent_are_not_sent_again_after_a_reset() {
         assert_eq!(answers[0], (200, "ok".into()), "{method}");
         assert_eq!(answers[1].0, 502, "{method}");
         assert!(
-            answers[1].1.contains("may have been carried out"),
+            answers[1].1.contains("may have been processed"),
             "{}",
             answers[1].1
         );
@@ -131,7 +131,7 @@ async fn a_body_too_long_to_keep_is_sent_once() {
     assert_eq!(answers[0].0, 200);
     assert_eq!(answers[1].0, 502);
     assert!(
-        answers[1].1.contains("too long to be kept"),
+        answers[1].1.contains("too large to buffer"),
         "{}",
         answers[1].1
     );

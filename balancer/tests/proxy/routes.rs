@@ -169,7 +169,7 @@ async fn who_waits_for_a_short_time_is_told_when_it_is_over_and_the_server_is_no
     let answer = proxy.ask(&request("0.2")).await;
     assert_eq!(answer.status, 504);
     assert!(
-        answer.text().contains("the client allowed"),
+        answer.text().contains("the client's deadline"),
         "{}",
         answer.text()
     );

@@ -173,7 +173,7 @@ impl Call<'_> {
                 Err(failed(kind, !is_unseen, reused, whole_text(&error)))
             }
             Ok(Err(Interrupt::Overdue)) => {
-                let error = format!("no answer in {limit:?}");
+                let error = format!("no response in {limit:?}");
                 Err(failed(FailureKind::Timeout, true, reused, error))
             }
             Ok(Err(interrupt @ Interrupt::Lifecycle)) | Err(interrupt) => {

@@ -211,13 +211,13 @@ async fn a_call_that_nobody_can_take_gets_a_status_of_grpc() {
         (vec![], "no server is available"),
         (
             vec![dead_address(), dead_address()],
-            "no server could be connected to",
+            "cannot connect to any server",
         ),
         (
             vec![Backend::answering("HTTP/1").await.addr],
-            "gave no answer",
+            "sent no response",
         ),
-        (vec![resetting.addr], "did not answer in time"),
+        (vec![resetting.addr], "did not respond in time"),
     ] {
         let proxy = TestProxy::with(&targets, |config| {
             config.timeouts.response_head = Duration::from_millis(300);

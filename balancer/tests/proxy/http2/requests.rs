@@ -216,7 +216,7 @@ async fn what_fails_is_repeated_or_not_by_the_same_rules() {
                 answers[1].header("content-type"),
                 Some("application/problem+json")
             );
-            assert!(answers[1].text().contains("may have been carried out"));
+            assert!(answers[1].text().contains("may have been processed"));
         }
     }
 }
