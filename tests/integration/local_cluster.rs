@@ -10,7 +10,7 @@ async fn up_twice_finds_the_cluster_running() {
     let cluster = Cluster::up("up-twice", 2).await.unwrap();
     let before = cluster.command(&["env"]).await.unwrap().stdout;
     let again = cluster.start().await.unwrap();
-    assert!(again.stdout.contains("runs already"), "{again:?}");
+    assert!(again.stdout.contains("already running"), "{again:?}");
     assert_eq!(
         cluster.command(&["env"]).await.unwrap().stdout,
         before,

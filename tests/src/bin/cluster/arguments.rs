@@ -14,7 +14,7 @@ const DIRECTORY_VARIABLE: &str = "BASIC_CLUSTER_DIR";
 
 /// Runs a cluster of agents and sample servers on this machine.
 ///
-/// Node N, counted from 1, has ten ports from base + 10·N on: the first is the
+/// Node N, counted from 1, has ten ports starting at base + 10·N: the first is the
 /// peer port, then API, proxy and the server itself. So node 1 has 9410 to 9413.
 /// A database server takes the fifth port.
 /// Its logs and data are in target/cluster/node-N/.
@@ -33,41 +33,41 @@ Examples:
   scripts/cluster up                     three nodes, ready for requests
   scripts/cluster up --database mariadb  the same with MariaDB instead of SQLite
   eval \"$(scripts/cluster env)\"          $API_1, $PROXY_1, $PID_1 …
-  curl $PROXY_1/whoami                   one of the three servers answers
-  scripts/cluster kill 2                 its agent and its server are gone
-  scripts/cluster restart 2              and back
+  curl $PROXY_1/whoami                   one of the three servers responds
+  scripts/cluster kill 2                 kill node 2's agent and server
+  scripts/cluster restart 2              start them again
   scripts/cluster down
 
 BASIC_CLUSTER_BINARIES=DIR runs the executables in DIR and builds nothing.
-Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not running.";
+Exit codes: 0 success, 1 failure, 2 usage error, 3 not running.";
 
-/// What can be done.
+/// The subcommands.
 #[derive(Subcommand)]
 pub(crate) enum Task {
     /// Start all nodes, and wait until they are ready
     Up(UpOptions),
-    /// Stop everything; logs and data stay
+    /// Stop everything; keep logs and data
     Down {
-        /// Kill it, instead of letting agents leave in good order
+        /// Kill the processes instead of letting agents leave gracefully
         #[arg(long)]
         kill: bool,
     },
-    /// Start whichever of agent, server and database of a node is down
+    /// Start a node's agent, server and database if they are down
     Restart {
         /// Number of the node, from 1
         node: u16,
     },
     /// Show every node: processes, ports, state
     Status {
-        /// As JSON
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Print what a node's agent has logged
+    /// Print a node's agent log
     Logs {
         /// Number of the node, from 1
         node: u16,
-        /// Go on as more is logged, until interrupted
+        /// Follow the log until interrupted
         #[arg(short, long)]
         follow: bool,
         /// The server's log instead of the agent's
@@ -78,9 +78,9 @@ pub(crate) enum Task {
     Kill(Target),
     /// Pause agent and server of a node (SIGSTOP)
     Stop(Target),
-    /// Continue what was paused (SIGCONT)
+    /// Resume a paused node (SIGCONT)
     Cont(Target),
-    /// Let a node's agent leave in good order; its server goes on
+    /// Make a node's agent leave gracefully; its server keeps running
     Leave {
         /// Number of the node, from 1
         node: u16,
@@ -95,13 +95,13 @@ pub(crate) struct UpOptions {
     /// Number of nodes
     #[arg(short, long, value_name = "N", default_value_t = 3)]
     pub(crate) nodes: u16,
-    /// Port from which all others are counted
+    /// Base port from which all node ports are derived
     #[arg(long, value_name = "PORT", default_value_t = 9400)]
     pub(crate) base_port: u16,
     /// Where the sample servers keep their users; a missing server is installed from Debian
     #[arg(long, value_name = "ENGINE", value_enum, default_value = "sqlite")]
     pub(crate) database: Engine,
-    /// Run what is built for release
+    /// Run the release build
     #[arg(long)]
     release: bool,
     /// Delete logs and data of an earlier cluster first
@@ -153,4 +153,4 @@ impl UpOptions {
     }
 }
 
-const MISSING: &str = "cannot find what to run";
+const MISSING: &str = "cannot find the executables";

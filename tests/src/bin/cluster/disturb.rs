@@ -20,7 +20,9 @@ const LEAVE_LIMIT: Duration = Duration::from_secs(30);
 pub(crate) async fn kill(directory: &Path, target: &Target) -> Result<(), Failure> {
     let killed = signal(directory, target, Signal::KILL, "killed")?;
     if !down::gone(&killed, KILL_LIMIT).await {
-        return Err(Failure::Failed(anyhow!("a killed process is still there")));
+        return Err(Failure::Failed(anyhow!(
+            "a killed process is still running"
+        )));
     }
     Ok(())
 }
@@ -42,7 +44,7 @@ pub(crate) async fn leave(directory: &Path, number: u16) -> Result<(), Failure> 
     let (node, processes) = state.node(number)?;
     let Some(agent) = processes.agent.filter(|agent| agent.is_alive()) else {
         return Err(Failure::NotRunning(format!(
-            "the agent of node {number} does not run"
+            "the agent of node {number} is not running"
         )));
     };
     let status = tokio::process::Command::new(state.binaries.agent())
@@ -100,7 +102,7 @@ fn signal(
     }
     if reached.is_empty() {
         return Err(Failure::NotRunning(format!(
-            "nothing of that runs on node {number}; `scripts/cluster restart {number}` starts it"
+            "no such process is running on node {number}; `scripts/cluster restart {number}` starts it"
         )));
     }
     Ok(reached)

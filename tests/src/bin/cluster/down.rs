@@ -77,7 +77,7 @@ async fn terminate(kind: &str, processes: &[ProcessId], grace: Duration) {
     for process in processes.iter().filter(|process| process.is_alive()) {
         let seconds = grace.as_secs();
         output::note(format!(
-            "the {kind} with pid {} did not stop within {seconds} s and is killed",
+            "the {kind} with pid {} did not stop within {seconds} s; killing it",
             process.pid
         ));
         send(*process, Signal::KILL);

@@ -45,7 +45,7 @@ impl Probe {
             .map_err(|error| error.to_string())?
             .json();
         let members = answer["members"].as_array();
-        let members = members.ok_or_else(|| format!("{url} answers no list of members"))?;
+        let members = members.ok_or_else(|| format!("{url} did not return a member list"))?;
         let own = members.iter().find(|member| member["id"] == answer["self"]);
         let own_state = own.and_then(|member| member["state"].as_str());
         Ok(View {
@@ -75,7 +75,7 @@ impl Probe {
         match answer.status.is_success() {
             true => Ok(()),
             false => Err(format!(
-                "{url} answers {}: {}",
+                "{url} returned {}: {}",
                 answer.status,
                 answer.text().trim()
             )),

@@ -35,7 +35,7 @@ pub(crate) async fn restart(directory: &Path, number: u16) -> Result<(), Failure
     for (name, process) in [("agent", before.agent), ("server", before.app)] {
         if process.and_then(|process| process.activity()) == Some(Activity::Stopped) {
             return Err(Failure::Failed(anyhow!(
-                "the {name} of node {number} is paused; go on with `scripts/cluster cont {number}`"
+                "the {name} of node {number} is paused; resume it with `scripts/cluster cont {number}`"
             )));
         }
     }
@@ -44,7 +44,9 @@ pub(crate) async fn restart(directory: &Path, number: u16) -> Result<(), Failure
     // Other nodes may start meanwhile: this one may even wait for them.
     drop(lock);
     if started.is_empty() {
-        output::line(format!("node {number}: agent and server run already"));
+        output::line(format!(
+            "node {number}: agent and server are already running"
+        ));
         return Ok(());
     }
     let probe = Probe::new();
@@ -170,7 +172,7 @@ fn check_alive(state: &State, nodes: &[NodeLayout]) -> Result<(), Failure> {
         for (name, process, log) in watched {
             if process.is_some_and(|process| !process.is_alive()) {
                 return Err(Failure::Failed(anyhow!(
-                    "the {name} of node {} ended during its start. The last lines of {}:\n{}",
+                    "the {name} of node {} exited during startup. The last lines of {}:\n{}",
                     node.number(),
                     log.display(),
                     last_lines(&log)

@@ -85,7 +85,7 @@ impl State {
         };
         let state = Self::parse(directory, &text).with_context(|| {
             format!(
-                "{} is damaged; end the processes of the cluster by hand and delete the file",
+                "{} is corrupt; stop the cluster's processes manually and delete the file",
                 path.display()
             )
         })?;
@@ -96,7 +96,7 @@ impl State {
     pub(crate) fn load(directory: &Path) -> Result<Self, Failure> {
         Self::find(directory)?.ok_or_else(|| {
             Failure::NotRunning(format!(
-                "no cluster runs in {}; start one with `scripts/cluster up`",
+                "no cluster is running in {}; start one with `scripts/cluster up`",
                 directory.display()
             ))
         })
@@ -129,7 +129,7 @@ impl State {
     pub(crate) fn save(&self) -> Result<(), Failure> {
         let document = Document {
             format: FORMAT,
-            boot: boot_id().context("cannot tell this boot of the machine from the next")?,
+            boot: boot_id().context("cannot read the machine's boot id")?,
             base_port: self.layout.base_port(),
             binaries: self.binaries.directory().to_owned(),
             engine: self.engine,
@@ -185,7 +185,7 @@ impl State {
 /// Waits for one that is at work, and says so.
 pub(crate) fn lock(directory: &Path) -> Result<File, Failure> {
     fs::create_dir_all(directory)
-        .with_context(|| format!("cannot make the directory {}", directory.display()))?;
+        .with_context(|| format!("cannot create the directory {}", directory.display()))?;
     let path = directory.join("lock");
     let file = File::options()
         .create(true)
@@ -271,7 +271,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         fs::write(state_file(directory.path()), "{\"format\":1").unwrap();
         let failure = State::find(directory.path()).unwrap_err();
-        assert!(failure.to_string().contains("is damaged"), "{failure}");
+        assert!(failure.to_string().contains("is corrupt"), "{failure}");
     }
 
     #[test]

@@ -40,7 +40,7 @@ impl NodeStatus {
         match (activity(self.processes.agent), &self.view) {
             (None, _) => "down".to_owned(),
             (Some(Activity::Stopped), _) => "paused".to_owned(),
-            (_, Err(_)) => "no answer".to_owned(),
+            (_, Err(_)) => "no response".to_owned(),
             (_, Ok((state, active))) => format!("{state}, sees {active} active"),
         }
     }

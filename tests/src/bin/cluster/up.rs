@@ -30,7 +30,7 @@ pub(crate) async fn up(directory: PathBuf, options: &UpOptions) -> Result<(), Fa
     let binaries = options.binaries()?;
     ports::check(&layout).map_err(|taken| {
         Failure::Failed(anyhow!(
-            "{taken}; free it, or take other ports with --base-port"
+            "{taken}; free it, or choose other ports with --base-port"
         ))
     })?;
     if options.fresh {
@@ -97,8 +97,8 @@ fn check_engine(directory: &Path, wanted: Engine) -> Result<(), Failure> {
 async fn already_running(running: &State, wanted: &Layout) -> Result<(), Failure> {
     if running.layout != *wanted {
         return Err(Failure::Failed(anyhow!(
-            "a cluster of {} nodes at base port {} runs already; \
-             `scripts/cluster down` first, or give the new one another --dir",
+            "a cluster of {} nodes at base port {} is already running; run `scripts/cluster down` \
+             first, or give the new one another --dir",
             running.layout.len(),
             running.layout.base_port()
         )));
@@ -107,12 +107,12 @@ async fn already_running(running: &State, wanted: &Layout) -> Result<(), Failure
     output::line(status::table(&nodes).trim_end());
     match nodes.iter().find(|node| !node.is_up()) {
         None => {
-            output::line("\nThe cluster runs already.");
+            output::line("\nThe cluster is already running.");
             Ok(())
         }
         Some(node) => Err(Failure::Failed(anyhow!(
-            "the cluster runs already, but node {number} does not: \
-             `scripts/cluster restart {number}` or `cont {number}`, or `down` and then `up`",
+            "the cluster is already running, but node {number} is not: run `scripts/cluster \
+             restart {number}` or `cont {number}`, or `down` and then `up`",
             number = node.number()
         ))),
     }
