@@ -52,7 +52,9 @@ pub const VECTORS_BYTES_MAX: usize = FRAME_BYTES_MAX - 3 * 512 * 1024;
 /// each life of a replica. Told in part they would be wrong: who reads half a horizon does not
 /// see what it lacks of the rest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-#[error("a message of {bytes} bytes fits no frame; at most {FRAME_BYTES_MAX} are allowed")]
+#[error(
+    "a message of {bytes} bytes is too large for a frame; at most {FRAME_BYTES_MAX} are allowed"
+)]
 pub struct Oversize {
     /// How large the frame would be, without its length.
     pub bytes: usize,
@@ -70,7 +72,7 @@ pub enum DecodeError {
         most: usize,
     },
     /// The codec is not known here.
-    #[error("the frame is in codec {0}, which this version does not know")]
+    #[error("the frame uses codec {0}, which this version does not support")]
     Codec(u8),
     /// The body is not what the codec says.
     #[error("the frame cannot be decoded: {0}")]
@@ -79,7 +81,7 @@ pub enum DecodeError {
     #[error("{0} bytes follow the end of the message")]
     Trailing(usize),
     /// A name or number in it breaks the rules.
-    #[error("the message is not sound: {0}")]
+    #[error("the message is invalid: {0}")]
     Unsound(&'static str),
 }
 

@@ -46,7 +46,7 @@ async fn a_sync_that_fails_is_told_and_the_agent_goes_on_as_its_peers_do() {
     let problem = failed.json();
     let detail = problem["detail"].as_str().unwrap_or_default();
     assert!(
-        detail.contains("may or may not have been done"),
+        detail.contains("may or may not have been applied"),
         "{problem}"
     );
     assert!(problem["next"].is_string(), "{problem}");

@@ -406,13 +406,13 @@ async fn bad_files_are_told_by_message_and_exit_code_and_change_nothing() {
     let empty = write("empty.backup", b"");
     let none = file(&cluster, "none.backup");
     let cases: [(&[&str], i32, &str); 9] = [
-        (&[&damaged], 1, "is damaged"),
-        (&[&cut], 1, "cut off"),
-        (&[&text], 2, "no backup"),
-        (&[&empty], 2, "no backup"),
+        (&[&damaged], 1, "is corrupt"),
+        (&[&cut], 1, "truncated"),
+        (&[&text], 2, "not a Basic Agent backup"),
+        (&[&empty], 2, "not a Basic Agent backup"),
         (&[&none], 2, "there is no file"),
         (&[&sealed], 2, "--key-file"),
-        (&[&sealed, "--key-file", &other], 2, "does not fit"),
+        (&[&sealed, "--key-file", &other], 2, "wrong key"),
         (&[&sealed, "--key-file", &short], 2, "32 characters"),
         (&[&plain, "--key-file", &key], 2, "not encrypted"),
     ];

@@ -442,7 +442,7 @@ async fn what_makes_no_sense_is_refused_with_its_reason_and_nothing_is_done() {
         (
             with("User", json!({"id": 1})),
             400,
-            "cannot name a collection",
+            "not a valid collection name",
         ),
         (
             with("agent.members", json!({"id": 1})),

@@ -38,7 +38,7 @@ pub(super) fn decode_writes(content: &[u8]) -> Result<Vec<Delta>, Fault> {
             return Err("a version is out of range".to_owned());
         }
         let sound = delta.write.check();
-        sound.map_err(|error| format!("a write of {:?} breaks the rules: {error}", delta.key))?;
+        sound.map_err(|error| format!("a write of {:?} is invalid: {error}", delta.key))?;
         writes.push(delta);
     }
     Ok(writes)
@@ -81,7 +81,7 @@ pub(super) fn decode_claim(content: &[u8]) -> Result<VersionVector, Fault> {
     while !cursor.is_at_end() {
         let (origin, ranges) = decode_ranges(&mut cursor).map_err(|error| fault(&error))?;
         for range in ranges {
-            let range = range.ok_or("a range of sequence numbers is wrong")?;
+            let range = range.ok_or("a range of sequence numbers is invalid")?;
             vector.insert_range(origin, range);
         }
     }

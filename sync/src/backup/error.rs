@@ -6,7 +6,7 @@ use thiserror::Error;
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum BackupError {
     /// Something else altogether.
-    #[error("this is no backup of Basic Agent: it does not begin like one")]
+    #[error("not a Basic Agent backup: the file signature does not match")]
     NotABackup,
     /// A later version wrote it.
     #[error(
@@ -17,21 +17,21 @@ pub enum BackupError {
         found: u16,
     },
     /// The first bytes are not as they were written.
-    #[error("the backup's header is damaged")]
+    #[error("the backup's header is corrupt")]
     Header,
     /// It is sealed, and no key was given.
-    #[error("the backup is encrypted; name the file of its key by --key-file")]
+    #[error("the backup is encrypted; pass its key with --key-file")]
     KeyNeeded,
     /// A key was given, and it is not sealed: it may have been put in the place of one that is.
     #[error(
-        "the backup is not encrypted, though a key was given; if that is as it should be, leave out --key-file"
+        "the backup is not encrypted, but a key was given; if that is expected, omit --key-file"
     )]
     KeyNotNeeded,
     /// It is sealed with another key.
-    #[error("the key does not fit: the backup was encrypted with another one")]
+    #[error("wrong key: the backup was encrypted with a different one")]
     WrongKey,
     /// Bytes are not as they were written.
-    #[error("frame {frame} is damaged (it begins at byte {at})")]
+    #[error("frame {frame} is corrupt (it begins at byte {at})")]
     Damaged {
         /// Its number.
         frame: u32,
@@ -39,7 +39,7 @@ pub enum BackupError {
         at: u64,
     },
     /// The frames are not in their order, or one is missing.
-    #[error("frame {frame} should be at byte {at}, and frame {found} is there")]
+    #[error("expected frame {frame} at byte {at}, found frame {found}")]
     Order {
         /// Its number.
         frame: u32,
@@ -49,7 +49,7 @@ pub enum BackupError {
         at: u64,
     },
     /// It ends too early.
-    #[error("the backup is cut off at byte {at}, in frame {frame}; its end is missing")]
+    #[error("the backup is truncated at byte {at}, in frame {frame}")]
     Cut {
         /// The frame that is not complete.
         frame: u32,
@@ -57,13 +57,13 @@ pub enum BackupError {
         at: u64,
     },
     /// Something follows its end.
-    #[error("something follows the end of the backup, at byte {at}")]
+    #[error("unexpected data follows the end of the backup, at byte {at}")]
     Trailing {
         /// Where.
         at: u64,
     },
     /// The checksum is right and the seal is not: somebody without the key has made it.
-    #[error("frame {frame} was not written by who has the key (it begins at byte {at})")]
+    #[error("frame {frame} failed authentication (it begins at byte {at})")]
     Forged {
         /// Its number.
         frame: u32,
@@ -71,7 +71,7 @@ pub enum BackupError {
         at: u64,
     },
     /// The checksum is right and the content makes no sense: another program wrote it.
-    #[error("frame {frame} makes no sense: {detail}")]
+    #[error("frame {frame} is invalid: {detail}")]
     Content {
         /// Its number.
         frame: u32,

@@ -188,7 +188,7 @@ impl Frame {
         // What a frame says of its size is not believed: it is unpacked into so much and no more.
         zstd::bulk::decompress(packed, CONTENT_MAX).map_err(|error| BackupError::Content {
             frame: number,
-            detail: format!("it cannot be unpacked into {CONTENT_MAX} bytes: {error}"),
+            detail: format!("it cannot be decompressed into {CONTENT_MAX} bytes: {error}"),
         })
     }
 }

@@ -125,7 +125,10 @@ impl Reader {
                 let sums = |totals: &Totals| (totals.writes, totals.deletions, totals.bytes);
                 if sums(&told) != sums(&self.counted) {
                     let counted = self.counted.writes;
-                    let detail = format!("it tells of {} writes, and {counted} came", told.writes);
+                    let detail = format!(
+                        "it declares {} writes, but {counted} were read",
+                        told.writes
+                    );
                     return Err(Fault::Content(detail));
                 }
                 Item::End(told)

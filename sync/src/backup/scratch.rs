@@ -22,7 +22,7 @@ pub enum ScratchError {
     #[error(transparent)]
     Open(#[from] OpenError),
     /// It failed later.
-    #[error("the documents of the backup cannot be put together")]
+    #[error("the documents of the backup cannot be assembled")]
     Store(#[from] StoreError),
 }
 

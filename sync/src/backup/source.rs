@@ -52,12 +52,12 @@ pub enum BackupFailed {
     Store(#[from] StoreError),
     /// What a snapshot has brought is not indexed yet.
     #[error(
-        "this node is still taking over the data from others, and the backup would lack some of it; ask another node, or wait until it is ready"
+        "this node is still bootstrapping, so the backup would be incomplete; use another node, or wait until this one is ready"
     )]
     Filling,
     /// Documents change faster than they are read.
     #[error(
-        "the documents change faster than the backup is read, so that it comes to no end ({passes} passes); write it to a quicker disk or when less is written"
+        "the documents change faster than the backup is read, so it cannot finish ({passes} passes); use a faster disk or retry under a lower write load"
     )]
     Restless {
         /// How often the store was gone over.

@@ -138,7 +138,7 @@ impl WireDelta<'_> {
         keep: &dyn Fn(&[u8]) -> Bytes,
     ) -> Result<Delta, DecodeError> {
         let wire = self;
-        let unsound = |_| DecodeError::Unsound("a key breaks the rules for names");
+        let unsound = |_| DecodeError::Unsound("a key has an invalid name");
         let same = before.map(Key::collection);
         let collection = match same.filter(|one| one.as_str() == wire.collection) {
             Some(same) => same.clone(),
@@ -150,7 +150,7 @@ impl WireDelta<'_> {
         }
         let clock = Timestamp(wire.clock);
         if clock > Timestamp::LAST {
-            return Err(DecodeError::Unsound("a date is out of range"));
+            return Err(DecodeError::Unsound("a timestamp is out of range"));
         }
         let dot = Dot {
             origin: wire.origin.into(),
@@ -164,7 +164,7 @@ impl WireDelta<'_> {
             version: Version { clock, dot },
             parts: wire.parts.into_iter().map(part).collect(),
         };
-        let unsound = |_| DecodeError::Unsound("a write breaks the rules for its parts");
+        let unsound = |_| DecodeError::Unsound("a write has invalid parts");
         write.check().map_err(unsound)?;
         Ok(Delta { key, write })
     }
@@ -192,7 +192,7 @@ impl TryFrom<WireKey<'_>> for Key {
     type Error = DecodeError;
 
     fn try_from(wire: WireKey<'_>) -> Result<Self, DecodeError> {
-        let unsound = |_| DecodeError::Unsound("a key breaks the rules for names");
+        let unsound = |_| DecodeError::Unsound("a key has an invalid name");
         let collection = Collection::new(wire.collection).map_err(unsound)?;
         Key::new(collection, wire.name).map_err(unsound)
     }

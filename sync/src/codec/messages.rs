@@ -160,7 +160,7 @@ pub(super) fn date_from_wire(date: u64) -> Result<Timestamp, DecodeError> {
     let date = Timestamp(date);
     match date <= Timestamp::LAST {
         true => Ok(date),
-        false => Err(DecodeError::Unsound("a date is out of range")),
+        false => Err(DecodeError::Unsound("a timestamp is out of range")),
     }
 }
 

@@ -158,7 +158,7 @@ impl Rest<'_> {
         let (taken, rest) = self
             .0
             .split_first_chunk()
-            .ok_or(DecodeError::Unsound("a vector breaks off"))?;
+            .ok_or(DecodeError::Unsound("a vector is truncated"))?;
         self.0 = rest;
         Ok(*taken)
     }
@@ -188,7 +188,9 @@ impl Rest<'_> {
     ) -> Result<(), DecodeError> {
         let count = self.number()?;
         if count == 0 {
-            return Err(DecodeError::Unsound("a vector names a replica for nothing"));
+            return Err(DecodeError::Unsound(
+                "a vector has a replica without origins",
+            ));
         }
         let mut before = None;
         for _ in 0..count {
@@ -198,7 +200,7 @@ impl Rest<'_> {
                 Some(before) if above > 0 => above.checked_add(before),
                 Some(_) => None,
             };
-            let epoch = epoch.ok_or(DecodeError::Unsound("an epoch in a vector is wrong"))?;
+            let epoch = epoch.ok_or(DecodeError::Unsound("an epoch in a vector is invalid"))?;
             before = Some(epoch);
             let epoch = Epoch(epoch);
             let origin = Origin { replica, epoch };
@@ -217,7 +219,7 @@ impl Rest<'_> {
         let highest = self.number()?;
         let shift = 8 * EPOCH_BYTES - 1;
         if highest << shift >> shift != highest {
-            return Err(DecodeError::Unsound("an epoch in a vector is wrong"));
+            return Err(DecodeError::Unsound("an epoch in a vector is invalid"));
         }
         Ok((highest << shift | lowest >> 1, lowest & 1 == 1))
     }
@@ -237,11 +239,13 @@ impl Rest<'_> {
         }
         if sets.iter().skip(1).any(|set| *set != first) != differ {
             return Err(DecodeError::Unsound(
-                "vectors that are the same are told apart",
+                "identical vectors are encoded as different",
             ));
         }
         if !differ && first.highest() == 0 {
-            return Err(DecodeError::Unsound("a vector names an origin for nothing"));
+            return Err(DecodeError::Unsound(
+                "a vector has an origin without writes",
+            ));
         }
         if let Some(set) = sets.first_mut() {
             *set = first;
@@ -250,7 +254,7 @@ impl Rest<'_> {
     }
 
     fn set(&mut self) -> Result<SeqSet, DecodeError> {
-        const WRONG: DecodeError = DecodeError::Unsound("a range of sequence numbers is wrong");
+        const WRONG: DecodeError = DecodeError::Unsound("a range of sequence numbers is invalid");
         let mut set = SeqSet::default();
         let ranges = match self.number()? {
             0 => return Ok(set),

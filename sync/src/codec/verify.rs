@@ -276,7 +276,7 @@ fn document_from_wire(wire: Vec<WireWrite<'_>>) -> Result<Document, DecodeError>
         parts: wire.parts.into_iter().map(part).collect(),
     };
     Document::from_writes(wire.into_iter().map(write).collect())
-        .map_err(|_| DecodeError::Unsound("writes are not those of one document"))
+        .map_err(|_| DecodeError::Unsound("the writes do not form a valid document"))
 }
 
 /// What a node is to hold must be sound.
@@ -284,14 +284,16 @@ fn sound(document: &Document) -> Result<(), DecodeError> {
     for write in document.writes() {
         let Version { clock, dot } = write.version;
         if clock > Timestamp::LAST || !(1..=SEQ_MAX).contains(&dot.seq) {
-            return Err(DecodeError::Unsound("a date or number is out of range"));
+            return Err(DecodeError::Unsound(
+                "a timestamp or number is out of range",
+            ));
         }
         write
             .check()
-            .map_err(|_| DecodeError::Unsound("a write breaks the rules for its parts"))?;
+            .map_err(|_| DecodeError::Unsound("a write has invalid parts"))?;
     }
     match document.is_empty() {
-        true => Err(DecodeError::Unsound("a document says nothing")),
+        true => Err(DecodeError::Unsound("a document is empty")),
         false => Ok(()),
     }
 }
@@ -332,7 +334,7 @@ impl TryFrom<WireRequest<'_>> for Request {
     fn try_from(wire: WireRequest<'_>) -> Result<Self, DecodeError> {
         let bounded = |count: usize, most: usize| match count <= most {
             true => Ok(()),
-            false => Err(DecodeError::Unsound("a question asks for too much at once")),
+            false => Err(DecodeError::Unsound("a request asks for too much at once")),
         };
         let copy = Bytes::copy_from_slice;
         Ok(match wire {
@@ -418,7 +420,7 @@ impl TryFrom<WireMend<'_>> for Mend {
                 let document = document_from_wire(document)?;
                 sound(&document)?;
                 crate::storage::records::decode_key(key)
-                    .map_err(|_| DecodeError::Unsound("a key breaks the rules for names"))?;
+                    .map_err(|_| DecodeError::Unsound("a key has an invalid name"))?;
                 Self::Replace {
                     key: copy(key),
                     expected: Digest::from_bytes(&expected),

@@ -17,7 +17,7 @@ pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
 pub enum InvalidName {
     /// The name of a collection is empty, too long, or has a character that is not allowed.
     #[error(
-        "\"{0}\" cannot name a collection: use 1 to 64 of a-z, 0-9, '-', '_' and '.', beginning with a letter or digit"
+        "\"{0}\" is not a valid collection name: use 1 to 64 of a-z, 0-9, '-', '_' and '.', beginning with a letter or digit"
     )]
     Collection(String),
     /// A key is empty.
@@ -27,7 +27,7 @@ pub enum InvalidName {
     #[error("the key has {0} bytes; at most {KEY_BYTES_MAX} are allowed")]
     KeyTooLong(usize),
     /// A key has a control character.
-    #[error("a key cannot hold control characters")]
+    #[error("a key cannot contain control characters")]
     KeyControlCharacter,
 }
 

@@ -21,7 +21,7 @@ use crate::protocol::Status;
 pub enum WaitError {
     /// Not in time. It may yet come; or never, if the store that it was written to was lost
     /// or set back to an older state.
-    #[error("this node lacks writes of {} origins that were waited for", .0.len())]
+    #[error("this node is still missing required writes from {} origins", .0.len())]
     Lacking(Vec<Lacking>),
     /// The replica is stopping.
     #[error("this node is stopping")]

@@ -321,7 +321,7 @@ impl Driver {
                 // What writes nothing proves nothing.
                 if head > head_before {
                     if disk.works() {
-                        info!("the store works again; writes are accepted");
+                        info!("the store has recovered; writes are accepted");
                     }
                     self.hub.0.tell(&watched, changes, head);
                     if batch.pushes > 1 && head - head_before >= GATHER_FROM {
@@ -426,14 +426,14 @@ impl Driver {
                 .into_iter()
                 .for_each(|output| self.output(turn, output)),
             Err(error) => {
-                warn!(error = %chain(&error), "a snapshot for a peer cannot be read; it will ask again");
+                warn!(error = %chain(&error), "a snapshot for a peer cannot be read; the peer will retry");
             }
         }
     }
 
     fn failed(&self, turn: &mut Turn, batch: &Batch, error: &StoreError) {
         if self.disk.failed(error) {
-            error!(error = %chain(error), "the store failed; writes are refused until it works again");
+            error!(error = %chain(error), "the store failed; writes are refused until it recovers");
         }
         for id in &batch.writes {
             if let Some(reply) = turn.replies.remove(id) {
@@ -471,7 +471,7 @@ impl Driver {
             Output::Send(peer, message) => self.links.send(&peer, message),
             Output::Broadcast(message) => match codec::encode_message(&message) {
                 Ok(frame) => self.ring.push(frame),
-                Err(error) => debug!(%error, "a message to all was dropped"),
+                Err(error) => debug!(%error, "a broadcast message was dropped"),
             },
             Output::Multicast(peers, message) => self.links.send_all(&peers, &message),
         }
@@ -508,7 +508,7 @@ impl Driver {
         let is_known = |origin| published.dated_ahead.iter().any(|one| one.origin == origin);
         for one in &status.dated_ahead {
             if !is_known(one.origin) {
-                warn!(origin = %one.origin, date_ms = one.latest.millis(), key = ?one.key, "a write came with a date far ahead of this node's clock; it was taken in, and no clock follows it");
+                warn!(origin = %one.origin, date_ms = one.latest.millis(), key = ?one.key, "received a write with a timestamp far ahead of this node's clock; it was applied without advancing any clock");
             }
         }
     }

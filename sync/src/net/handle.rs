@@ -82,7 +82,7 @@ pub enum StartError {
     #[error("the store cannot be read")]
     Store(#[from] StoreError),
     /// The system gave no random numbers.
-    #[error("the system gives no random numbers")]
+    #[error("the system's random source failed")]
     Random(getrandom::Error),
     /// The system gave no thread or timer.
     #[error("the replication thread cannot be started")]
@@ -100,19 +100,21 @@ pub enum WriteError {
     HeldBack(Arc<str>),
     /// The disk does not answer; nothing changed.
     #[error(
-        "the disk of this node has not answered for {0:.1?}; nothing was changed, and nothing is written here until it answers"
+        "this node's disk has not responded for {0:.1?}; nothing was changed, and writes are refused until it responds"
     )]
     DiskStuck(Duration),
     /// The disk does not answer: whether the write was done is not known.
     #[error(
-        "the disk of this node has not answered for {0:.1?}; the write may or may not have been done"
+        "this node's disk has not responded for {0:.1?}; the write may or may not have been applied"
     )]
     Unanswered(Duration),
     /// The replica is stopping; nothing changed.
-    #[error("this node is stopping and takes no more writes; write on another node")]
+    #[error("this node is stopping and no longer accepts writes; write on another node")]
     Stopped,
     /// The replica stopped before it answered: whether the write was done is not known.
-    #[error("this node stopped before it could answer; the write may or may not have been done")]
+    #[error(
+        "this node stopped before it could respond; the write may or may not have been applied"
+    )]
     Unknown,
 }
 

@@ -49,12 +49,12 @@ pub(super) struct Greeting {
 #[derive(Debug, Error)]
 enum HelloRefused {
     #[error(
-        "the peer belongs to the cluster \"{theirs}\" and this node to \"{ours}\"; set [node] cluster alike"
+        "the peer belongs to the cluster \"{theirs}\" and this node to \"{ours}\"; set the same [node] cluster on both"
     )]
     Cluster { theirs: String, ours: String },
-    #[error("the peer calls itself \"{said}\" but its certificate says \"{certified}\"")]
+    #[error("the peer identifies as \"{said}\" but its certificate says \"{certified}\"")]
     Node { said: String, certified: PeerId },
-    #[error("the peer bears this node's own name, \"{0}\"; every node needs its own [node] id")]
+    #[error("the peer has this node's own name, \"{0}\"; every node needs its own [node] id")]
     OwnName(String),
 }
 
@@ -134,7 +134,7 @@ impl Incoming {
                 warn!(%peer, %error, "a replication connection was refused");
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                warn!(%peer, %error, "a replication connection was closed: the peer sent what cannot be understood");
+                warn!(%peer, %error, "a replication connection was closed: the peer sent an invalid message");
             }
             Err(error) => debug!(%peer, %error, "a replication connection failed"),
         }
@@ -191,7 +191,7 @@ pub(super) async fn read_hello(stream: &mut (impl AsyncRead + Unpin)) -> io::Res
         let length = read_length(stream, HELLO_BYTES_MAX).await?.ok_or_else(|| {
             io::Error::new(
                 io::ErrorKind::UnexpectedEof,
-                "the peer hung up before it greeted",
+                "the peer disconnected before the handshake",
             )
         })?;
         let frame = read_body(stream, length).await?;
@@ -236,5 +236,5 @@ pub(super) fn invalid(error: DecodeError) -> io::Error {
 }
 
 pub(super) fn silent() -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, "the peer has fallen silent")
+    io::Error::new(io::ErrorKind::TimedOut, "timed out reading from the peer")
 }

@@ -353,15 +353,15 @@ impl LinkTask {
             let outcome = tokio::select! {
                 message = queue.recv() => match message {
                     Some(message) => self.send_message(&mut writer, &message).await,
-                    None => return io::Error::other("the peer is no longer one of ours"),
+                    None => return io::Error::other("the peer was removed from the peer list"),
                 },
                 more = ring.changed() => match more {
                     true => self.send_ring(&mut writer, &ring, queue).await,
                     false => return io::Error::other("the replica has stopped"),
                 },
                 read = reader.read(&mut unexpected) => Err(match read {
-                    Ok(0) => io::Error::new(io::ErrorKind::UnexpectedEof, "the peer hung up"),
-                    Ok(_) => io::Error::new(io::ErrorKind::InvalidData, "the peer spoke out of turn"),
+                    Ok(0) => io::Error::new(io::ErrorKind::UnexpectedEof, "the peer disconnected"),
+                    Ok(_) => io::Error::new(io::ErrorKind::InvalidData, "the peer sent unexpected data"),
                     Err(error) => error,
                 }),
             };
@@ -431,7 +431,7 @@ impl LinkTask {
             let (mut reader, writer) = match self.connect(Lane::Bulk).await {
                 Ok(halves) => halves,
                 Err(error) => {
-                    debug!(peer = %self.peer.id, %error, "a pull cannot be answered: no bulk connection");
+                    debug!(peer = %self.peer.id, %error, "cannot serve a pull: no bulk connection");
                     // The asker gives the session up and asks again.
                     while queue.try_recv().is_ok() {}
                     continue;
@@ -498,7 +498,7 @@ async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -
     timeout(limit, work).await.unwrap_or_else(|_| {
         Err(io::Error::new(
             io::ErrorKind::TimedOut,
-            "the peer takes no more bytes",
+            "timed out writing to the peer",
         ))
     })
 }

@@ -28,7 +28,7 @@ use crate::storage::{Reader, StoreError, Writer};
 const PARTS_BYTES_MAX: usize = 1024 * 1024;
 
 /// Why a document can no longer be written.
-const LAST_DATE: &str = "the document bears the last date that there is, by a broken clock or a faulty node, so that nothing can be newer; write under another key";
+const LAST_DATE: &str = "the document has the maximum timestamp, caused by a broken clock or a faulty node, so no write can be newer; write under another key";
 
 /// One operation that is known to be good.
 struct Planned {

@@ -199,10 +199,10 @@ pub struct WriteReceipt {
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum WriteRefused {
     /// No operation.
-    #[error("the write holds no operation")]
+    #[error("the write contains no operation")]
     Empty,
     /// Too many operations.
-    #[error("the write holds {count} operations; at most {most} are allowed in one")]
+    #[error("the write contains {count} operations; at most {most} are allowed per write")]
     TooManyOperations {
         /// How many.
         count: usize,
@@ -227,7 +227,7 @@ pub enum WriteRefused {
     #[error("{0}")]
     Conflict(String),
     /// The operations together are too large.
-    #[error("the write has {bytes} bytes in all; at most {most} are allowed in one")]
+    #[error("the write totals {bytes} bytes; at most {most} are allowed per write")]
     TooLarge {
         /// How many.
         bytes: usize,
@@ -246,7 +246,7 @@ pub enum WriteRefused {
     #[error("there is no document {0:?}")]
     NotFound(Key),
     /// The condition does not hold.
-    #[error("the document {key:?} is not as the condition demands")]
+    #[error("the document {key:?} does not meet the precondition")]
     ConditionFailed {
         /// Which document.
         key: Key,
@@ -260,17 +260,17 @@ pub enum WriteRefused {
     TooManyWaiting,
     /// Nothing can be restored here now.
     #[error(
-        "this node takes over a snapshot and cannot tell yet what was deleted; restore on another node, or when it is done"
+        "this node is installing a snapshot and does not know yet what was deleted; restore on another node, or when it is done"
     )]
     Filling,
     /// The writes were decided about meanwhile.
-    #[error("write {0} is not among those that were kept aside; list them again")]
+    #[error("write {0} is not quarantined; list the quarantined writes again")]
     NotExported(u64),
     /// The disk is full.
-    #[error("the disk of this node is full; free some space, writes are accepted again then")]
+    #[error("the disk of this node is full; free some space to resume writes")]
     DiskFull,
     /// The store failed while it made the write durable: whether it did is not known.
-    #[error("this node's disk failed; the write may or may not have been done: {0}")]
+    #[error("this node's disk failed; the write may or may not have been applied: {0}")]
     Storage(String),
 }
 

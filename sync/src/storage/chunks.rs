@@ -53,7 +53,7 @@ impl<'r> Iterator for Chunk<'r> {
             return Some(Err(damaged("a row of numbers is too short")));
         };
         let number = number(self.row, place);
-        let number = number.ok_or_else(|| damaged("a row has a number that belongs to another"));
+        let number = number.ok_or_else(|| damaged("a row contains a number outside its range"));
         Some(number.map(|number| (number, text)))
     }
 }

@@ -313,7 +313,7 @@ fn read_once<T>(
 pub enum OpenError {
     /// The file is there but is not a sound store.
     #[error(
-        "the store {path} is damaged ({detail}); nothing was changed. Restore it from a backup, or move the data directory away and start again: the node then copies everything from its peers"
+        "the store {path} is corrupt ({detail}); nothing was changed. Restore it from a backup, or move the data directory away and start again: the node then copies everything from its peers"
     )]
     Damaged {
         /// The store's file.
@@ -351,7 +351,7 @@ pub enum OpenError {
     },
     /// It was written by a version between two releases.
     #[error(
-        "the store {path} has format {found}, which was never released and is not read; nothing was changed. Move the data directory away and start again: the node then copies everything from its peers"
+        "the store {path} has format {found}, which was never released and is not supported; nothing was changed. Move the data directory away and start again: the node then copies everything from its peers"
     )]
     Unreleased {
         /// The store's file.
@@ -390,7 +390,7 @@ pub enum StoreError {
     #[error("the database failed")]
     Database(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// Bytes in a table are not what this program writes.
-    #[error("a record in table {table:?} is damaged: {detail}")]
+    #[error("a record in table {table:?} is corrupt: {detail}")]
     Damaged {
         /// Where.
         table: Table,
@@ -398,6 +398,6 @@ pub enum StoreError {
         detail: &'static str,
     },
     /// A storage returned without running the work it was given.
-    #[error("the store did not run the work")]
+    #[error("the store did not run the transaction")]
     NotRun,
 }

@@ -203,11 +203,11 @@ pub(super) fn decode_next_key(
         Some(last) if last.as_str().as_bytes() == collection => last.clone(),
         _ => {
             let other = Collection::new(text(collection)?);
-            let other = other.map_err(|_| damaged("a collection's name is wrong"))?;
+            let other = other.map_err(|_| damaged("a collection name is invalid"))?;
             last.insert(other).clone()
         }
     };
-    Key::new(collection, text(&name[1..])?).map_err(|_| damaged("a key's name is wrong"))
+    Key::new(collection, text(&name[1..])?).map_err(|_| damaged("a key name is invalid"))
 }
 
 const KIND_TOMBSTONE: u8 = 0;
@@ -324,7 +324,7 @@ pub fn decode_entry(bytes: &[u8]) -> Result<EntryRecord, StoreError> {
             let whole = Document::from_writes(writes).ok();
             whole
                 .filter(|document| document.version() == Some(version))
-                .ok_or(cursor.damaged("the parts of an entry contradict each other"))?
+                .ok_or(cursor.damaged("the parts of an entry are inconsistent"))?
         }
         _ => return Err(cursor.damaged("an entry is of an unknown kind")),
     };
@@ -379,7 +379,7 @@ pub fn decode_set(bytes: &[u8]) -> Result<SeqSet, StoreError> {
     let mut set = SeqSet::default();
     while !cursor.rest.is_empty() {
         let range = SeqRange::checked(cursor.u64()?, cursor.u64()?);
-        set.insert(range.ok_or(cursor.damaged("a range of sequence numbers is wrong"))?);
+        set.insert(range.ok_or(cursor.damaged("a range of sequence numbers is invalid"))?);
     }
     Ok(set)
 }

@@ -151,7 +151,7 @@ impl RedbStorage {
             Ok(Err(error)) => Err(open_error(path, error)),
             Err(_) => Err(OpenError::Damaged {
                 path,
-                detail: "its pages contradict each other".into(),
+                detail: "its pages are inconsistent".into(),
             }),
         }
     }
@@ -337,7 +337,7 @@ impl Drop for Opened {
 /// What comes of it, also where redb panics, as it may where pages cannot be right. Whoever reads or writes
 /// must live on and say so.
 fn unbroken<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
-    let broken = || io::Error::other("a page of the store's file cannot be right");
+    let broken = || io::Error::other("a page of the store's file is corrupt");
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(StoreError::Io(broken())))
 }
 

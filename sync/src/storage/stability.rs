@@ -225,7 +225,7 @@ fn decode_vector(cursor: &mut Cursor<'_>) -> Result<VersionVector, StoreError> {
         let count = u32::from_be_bytes(cursor.array()?);
         for _ in 0..count {
             let range = SeqRange::checked(cursor.u64()?, cursor.u64()?);
-            let range = range.ok_or(cursor.damaged("a range of numbers is wrong"))?;
+            let range = range.ok_or(cursor.damaged("a range of numbers is invalid"))?;
             vector.insert_range(origin, range);
         }
     }

@@ -466,7 +466,7 @@ fn feed_item(
     let (key, record) = match last_of {
         Some(key) => {
             let record = reader.get(Table::Entries, key)?;
-            let record = record.ok_or(damaged("a position names a key that is not there"))?;
+            let record = record.ok_or(damaged("a position refers to a missing key"))?;
             (records::decode_key(key)?, records::decode_entry(&record)?)
         }
         None => {
@@ -477,7 +477,7 @@ fn feed_item(
         }
     };
     let item = FeedItem::of(key, &record);
-    item.ok_or(damaged("a position names a key without a version"))
+    item.ok_or(damaged("a position refers to a key without a version"))
 }
 
 /// The live writes of one origin within a range of sequence numbers, ascending, each with
@@ -510,11 +510,11 @@ pub fn live_writes(
                 break;
             }
             let record = reader.get(Table::Entries, key)?;
-            let record = record.ok_or(damaged("a dot names a key that is not there"))?;
+            let record = record.ok_or(damaged("a dot refers to a missing key"))?;
             let document = records::decode_entry(&record)?.document;
-            let write = document
-                .into_write(Dot { origin, seq })
-                .ok_or(damaged("a dot names a key that has nothing of it"))?;
+            let write = document.into_write(Dot { origin, seq }).ok_or(damaged(
+                "a dot refers to a key that does not contain its write",
+            ))?;
             let key = records::decode_key(key)?;
             if take(seq, Delta { key, write }).is_break() {
                 return Ok(ControlFlow::Break(()));

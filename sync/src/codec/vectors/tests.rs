@@ -136,19 +136,22 @@ fn what_is_told_in_another_way_is_refused_with_the_reason() {
     let one = |set: &[u8]| replica(1, &[&[1], &life[..], set].concat());
     assert!(read::<1>(&one(&[9])).is_ok());
     for (bytes, reason) in [
-        (one(&[]), "breaks off"),
-        (replica(1, &[0]), "a replica for nothing"),
-        (one(&[0]), "an origin for nothing"),
+        (one(&[]), "truncated"),
+        (replica(1, &[0]), "a replica without origins"),
+        (one(&[0]), "an origin without writes"),
         (one(&[0x89, 0]), "too long"),
         ([one(&[9]), one(&[9])].concat(), "out of order"),
         (
             replica(1, &[&[2], &life[..], &[9], &[0; 6], &[9]].concat()),
-            "an epoch in a vector is wrong",
+            "an epoch in a vector is invalid",
         ),
         // One range from 1, and none, have a shorter form.
-        (one(&[1, 1, 0, 7]), "a range of sequence numbers is wrong"),
-        (one(&[1, 0]), "a range of sequence numbers is wrong"),
-        (replica(1, &[1, 3, 0, 0, 0, 0, 0, 9]), "told apart"),
+        (one(&[1, 1, 0, 7]), "a range of sequence numbers is invalid"),
+        (one(&[1, 0]), "a range of sequence numbers is invalid"),
+        (
+            replica(1, &[1, 3, 0, 0, 0, 0, 0, 9]),
+            "encoded as different",
+        ),
     ] {
         let refused = read::<1>(&bytes).unwrap_err().to_string();
         assert!(refused.contains(reason), "{refused}, not {reason}");

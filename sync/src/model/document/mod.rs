@@ -63,7 +63,7 @@ pub enum InvalidDocument {
     #[error("the writes are out of order")]
     Order,
     /// A part is there twice, or was ended by the root.
-    #[error("a write holds a part that has been beaten")]
+    #[error("a write holds a superseded part")]
     Beaten,
 }
 

@@ -231,7 +231,7 @@ impl Write {
 #[derive(Debug, Error)]
 pub enum InvalidWrite {
     /// It has no part.
-    #[error("a write says nothing")]
+    #[error("a write is empty")]
     Empty,
     /// Its parts are not strictly ascending.
     #[error("the parts of a write are out of order")]
@@ -246,9 +246,9 @@ pub enum InvalidWrite {
     #[error("the value of a part has the wrong length")]
     Length,
     /// A sequence number that no write can have.
-    #[error("an amount names a write that cannot be")]
+    #[error("a counter amount has an invalid sequence number")]
     Seq,
     /// It writes what only another origin, or another write, may.
-    #[error("a write claims a part that belongs to another one")]
+    #[error("a write contains a part that belongs to another write or origin")]
     Foreign,
 }

@@ -32,7 +32,7 @@ pub(super) async fn connect(
     match connected {
         Ok(Ok(stream)) => Ok(Way::Connection(stream)),
         Ok(Err(error)) => Err(super::super::driver::chain(&error)),
-        Err(_) => Err("it does not answer".to_owned()),
+        Err(_) => Err("it does not respond".to_owned()),
     }
 }
 
@@ -47,7 +47,7 @@ async fn greet(
         io::ErrorKind::UnexpectedEof
         | io::ErrorKind::ConnectionReset
         | io::ErrorKind::BrokenPipe => io::Error::other(
-            "it hung up at the greeting: its agent runs an older version, which cannot be compared; bring it to this version",
+            "it disconnected during the handshake: its agent runs an older version that does not support comparisons; upgrade it to this version",
         ),
         _ => error,
     })
@@ -62,14 +62,14 @@ impl Way {
                 match timeout(ANSWER_TIMEOUT, talk(stream, request)).await {
                     Ok(Ok(answer)) => answer,
                     Ok(Err(error)) => return Err(super::super::driver::chain(&error)),
-                    Err(_) => return Err("it does not answer".to_owned()),
+                    Err(_) => return Err("it does not respond".to_owned()),
                 }
             }
         };
         match answer {
             Answer::Failed(reason) => Err(reason),
             Answer::Busy => Err(
-                "it takes part in as many comparisons as it can; try again when they are done"
+                "it has reached its limit of concurrent comparisons; try again when they are done"
                     .to_owned(),
             ),
             answer => Ok(answer),
@@ -81,7 +81,7 @@ async fn talk(stream: &mut Box<dyn Stream>, request: &Request) -> io::Result<Ans
     stream.write_all(&codec::encode_request(request)).await?;
     stream.flush().await?;
     let length = read_length(stream, FRAME_BYTES_MAX).await?;
-    let length = length.ok_or_else(|| io::Error::other("it hung up"))?;
+    let length = length.ok_or_else(|| io::Error::other("it disconnected"))?;
     let frame = read_body(stream, length).await?;
     codec::decode_answer(&frame).map_err(invalid)
 }

@@ -216,7 +216,7 @@ impl Run {
             };
             if outcome == Outcome::Mended {
                 self.report.mended += 1;
-                info!(key = ?String::from_utf8_lossy(&suspect.key), "a key that differed between nodes was mended");
+                info!(key = ?String::from_utf8_lossy(&suspect.key), "a key that differed between nodes was repaired");
             } else {
                 warn!(key = ?String::from_utf8_lossy(&suspect.key), "a key differs between nodes");
             }

@@ -155,7 +155,7 @@ impl Verifier {
         }
         for (node, way) in nodes.iter_mut().zip(&ways) {
             if way.is_none() && node.failed.is_none() {
-                node.failed = Some("it could not be asked".to_owned());
+                node.failed = Some("it could not be queried".to_owned());
             }
         }
         Run {
@@ -244,6 +244,6 @@ impl Run {
 
     /// A node has answered something else than was asked.
     fn confused(&mut self, node: usize) {
-        self.lose(node, "it answered something else than was asked".to_owned());
+        self.lose(node, "its response does not match the request".to_owned());
     }
 }

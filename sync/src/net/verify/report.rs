@@ -36,14 +36,14 @@ pub enum Repair {
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum VerifyError {
     /// One is under way from this node.
-    #[error("a comparison is under way from this node; try again when it is done")]
+    #[error("this node is already running a comparison; try again when it is done")]
     UnderWay,
     /// This node's own store cannot be read.
     #[error("this node's own store cannot be compared: {0}")]
     Own(String),
     /// Not all nodes take part, and nothing is mended without them.
     #[error(
-        "{node} does not take part ({reason}), and what it holds may decide which copy is right; nothing was changed"
+        "{node} is not participating ({reason}), and its data may determine which copy is correct; nothing was changed"
     )]
     Incomplete {
         /// Which.

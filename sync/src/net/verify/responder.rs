@@ -96,7 +96,7 @@ impl Responder {
         match read.await {
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) => Answer::Failed(chain(&error)),
-            Err(_) => Answer::Failed("the reading ended early".to_owned()),
+            Err(_) => Answer::Failed("the read task ended early".to_owned()),
         }
     }
 
@@ -122,7 +122,7 @@ impl Responder {
         match cut.await {
             Ok(Ok(cut)) => Ok(cut),
             Ok(Err(error)) => Err(Answer::Failed(chain(&error))),
-            Err(_) => Err(Answer::Failed("the reading ended early".to_owned())),
+            Err(_) => Err(Answer::Failed("the read task ended early".to_owned())),
         }
     }
 }
@@ -180,7 +180,7 @@ fn read(storage: &dyn Storage, request: Request) -> Result<Answer, StoreError> {
             })
         })?,
         Request::Check { from } => check(storage, from)?,
-        Request::Mend { .. } => Answer::Failed("this is not read".to_owned()),
+        Request::Mend { .. } => Answer::Failed("not a read request".to_owned()),
     })
 }
 

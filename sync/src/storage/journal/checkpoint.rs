@@ -47,7 +47,7 @@ impl Failure {
         match self {
             Self::Full => StoreError::Full(std::io::ErrorKind::StorageFull.into()),
             Self::Other => StoreError::Io(std::io::Error::other(
-                "the store's file is too far behind the journal and could not be written; it is tried again",
+                "the store's file is too far behind the journal and could not be written; retrying",
             )),
         }
     }

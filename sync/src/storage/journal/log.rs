@@ -275,10 +275,10 @@ fn replay(
             if at + 1 == ids.len() && at > 0 && !begun {
                 break;
             }
-            return Err(damaged(id, "a segment of the journal has no header"));
+            return Err(damaged(id, "a journal segment has no header"));
         };
         if header.id != id || (at > 0 && id != ids[at - 1] + 1) {
-            return Err(damaged(id, "a segment of the journal is missing before it"));
+            return Err(damaged(id, "the preceding journal segment is missing"));
         }
         // How much of it counts is said by the one after it.
         let mut good = None;
@@ -308,20 +308,19 @@ fn replay_segment(
     while good.is_none_or(|good| at < good) {
         let Some(record) = segment::record_at(&header.key, bytes, at) else {
             if good.is_some() || segment::has_record_after(&header.key, bytes, at + 1, *seq) {
-                return Err("a record of the journal is damaged");
+                return Err("a journal record is corrupt");
             }
             break;
         };
         if expected.is_some_and(|expected| record.seq != expected)
             || (expected.is_none() && record.seq > *seq + 1)
         {
-            return Err("a record of the journal is missing");
+            return Err("a journal record is missing");
         }
         expected = Some(record.seq + 1);
         // Those that the base already has come first.
         if record.seq > *seq {
-            segment::replay(record.body, changes)
-                .ok_or("a record of the journal makes no sense")?;
+            segment::replay(record.body, changes).ok_or("a journal record cannot be decoded")?;
             *seq = record.seq;
         }
         at = record.end;

@@ -295,7 +295,7 @@ impl Shared {
         }
         if log.failed.is_some() {
             return Err(StoreError::Io(std::io::Error::other(
-                "the transaction before this one could not be made durable",
+                "the previous transaction could not be made durable",
             )));
         }
         let changes = {
@@ -490,7 +490,7 @@ impl Reader for MemoryStorage {
 
 fn unavailable() -> StoreError {
     StoreError::Io(std::io::Error::other(
-        "the store's file failed and cannot be opened again yet",
+        "the store's file failed and cannot be reopened yet",
     ))
 }
 

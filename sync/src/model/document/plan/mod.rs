@@ -104,7 +104,7 @@ pub enum PlanError {
     NotJson(#[source] serde_json::Error),
     /// The body nests too deep.
     #[error(
-        "lists and objects nest too deep; at most {} levels are allowed: put what is deeper into a document of its own",
+        "lists and objects nest too deep; at most {} levels are allowed: move deeper values to a separate document",
         json::DEPTH_MAX
     )]
     TooDeep,
@@ -121,33 +121,33 @@ pub enum PlanError {
     CounterPatch,
     /// A counter would leave the range of its integers.
     #[error(
-        "the counter would go beyond -2^63 to 2^63-1; send a smaller step, or delete it to begin anew"
+        "the counter would overflow the range -2^63 to 2^63-1; send a smaller step, or delete the counter to reset it"
     )]
     CounterOverflow,
     /// What the key holds cannot be counted on.
-    #[error("the key holds {0}, which is no integer of 64 bits; delete it first")]
+    #[error("the key holds {0}, which is not a 64-bit integer; delete it first")]
     NotACounter(&'static str),
     /// A put to a set is not a list.
     #[error("a set is written as a list; send one, as in [\"a\", \"b\"]")]
     SetPut,
     /// A patch of a set is of another shape.
     #[error(
-        "to change a set send {{\"add\": [\"a\"], \"remove\": [\"b\"]}}, where either may be left out"
+        "to change a set send {{\"add\": [\"a\"], \"remove\": [\"b\"]}}; either field may be omitted"
     )]
     SetPatch,
     /// A patch both adds and removes an element.
-    #[error("{0} is both to be added and to be removed; name it once")]
+    #[error("{0} is listed in both add and remove; list it once")]
     SetBoth(String),
     /// Too many elements at once.
     #[error("{0} elements at once; send at most {ELEMENTS_MAX} and change the rest by patches")]
     SetTooMany(usize),
     /// The document that is to become a set has too many elements.
     #[error(
-        "the key holds {0} elements that have to be written again; at most 65536 can be: delete it first"
+        "the key holds {0} elements that must be rewritten, and the limit is 65536; delete it first"
     )]
     SetTooLarge(usize),
     /// What the key holds cannot become a set.
-    #[error("the key holds {0}, which is no list; delete it first")]
+    #[error("the key holds {0}, which is not a list; delete it first")]
     NotASet(&'static str),
 }
 

@@ -45,7 +45,7 @@ fn what_is_refused_says_what_to_send_instead() {
             Merge::Set,
             false,
             "{\"add\":[{\"a\":1}],\"remove\":[{\"a\": 1}]}",
-            "name it once",
+            "list it once",
         ),
     ] {
         let body = bytes(text);
@@ -72,13 +72,13 @@ fn a_document_of_another_sort_has_to_be_deleted_first() {
             Merge::Counter,
             "{\"add\":1}",
             "1.5",
-            "holds a number, which is no integer",
+            "holds a number, which is not a 64-bit integer",
         ),
         (
             Merge::Set,
             "{\"add\":[1]}",
             "7",
-            "holds a number, which is no list",
+            "holds a number, which is not a list",
         ),
         (Merge::Set, "{}", " \"s\"", "holds a string"),
     ] {
