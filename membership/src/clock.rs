@@ -1,8 +1,7 @@
-//! How far another node's wall clock is from ours.
+//! The offset between another node's wall clock and ours.
 //!
-//! Membership itself never compares clocks: its times are intervals of this
-//! node's own. The offset is measured for the people and the parts that do
-//! depend on clocks, and shown with each member.
+//! Membership never compares clocks; it uses only locally measured intervals. The offset is shown
+//! with each member, for operators and for components that do depend on clocks.
 
 use std::fmt;
 

@@ -1,10 +1,9 @@
-//! The front door: join a cluster, look at it, speak to it, leave it.
+//! The entry point: join, inspect, update and leave a cluster.
 //!
-//! [`Cluster`] is a handle that clones cheaply; all clones speak to the one
-//! gossip thread, which [`Cluster::join`] starts. Reading (members, events,
-//! diagnostics) never waits for that thread. When the last handle is dropped the
-//! thread stops without a word, which to the others is a crash: an agent that
-//! stops in order calls [`Cluster::leave`].
+//! [`Cluster`] is a cheaply cloneable handle to the gossip thread that [`Cluster::join`] starts.
+//! Reads (members, events, diagnostics) never wait for that thread. Dropping the last handle stops
+//! the thread without notifying peers, which see a crash. For a graceful shutdown, call
+//! [`Cluster::leave`].
 
 use std::fmt;
 use std::io;

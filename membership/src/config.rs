@@ -1,10 +1,10 @@
-//! What a cluster is started with.
+//! Cluster configuration.
 //!
-//! The four facts about this node come in through [`Config::new`]; everything
-//! else has a default that was measured: with it, a crash is seen 1.2 s after the
-//! last heartbeat or, where heartbeats are rare, a little later, and hours of
-//! packet loss bring no false alarm. The fields are public, so that a test can
-//! shorten a time; [`Cluster::join`](crate::Cluster::join) checks the whole.
+//! [`Config::new`] takes the four required values. The defaults for the rest are based on
+//! measurements: a crash is detected 1.2 s after the last heartbeat (slightly later if heartbeats
+//! are infrequent), and hours of packet loss cause no false positives. The fields are public so
+//! that tests can shorten durations. [`Cluster::join`](crate::Cluster::join) validates the
+//! configuration.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;

@@ -1,11 +1,10 @@
-//! What an operator asks when members do not find each other.
+//! Diagnostics for members that cannot find each other.
 //!
-//! [`Diagnostics`] is a snapshot for people: what gossip has sent, received and
-//! refused, how late this node itself is, which seeds are silent. What was refused
-//! is kept for the last [`REJECTIONS_MAX`] pairs of source and reason, so that
-//! another secret or another cluster name is a sentence and not a silence.
-//! Warnings go to the log once per pair in [`WARN_INTERVAL`], and at most
-//! [`WARNINGS_MAX`] in that time altogether. All of it is bounded.
+//! [`Diagnostics`] is a snapshot for operators: gossip sent, received and rejected, this node's own
+//! delays, and unresponsive seeds. Rejections are kept for the last [`REJECTIONS_MAX`] pairs of
+//! source and reason, so a mismatched secret or cluster name does not fail silently. Warnings are
+//! logged once per pair per [`WARN_INTERVAL`], up to a total of [`WARNINGS_MAX`] per interval. All
+//! state is bounded.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,11 +1,9 @@
-//! What operators have decided about a node.
+//! Operator directives about a node.
 //!
-//! Decisions live outside of gossip, in the agent's replicated documents; the
-//! agent hands them in with
-//! [`Cluster::set_directives`](crate::Cluster::set_directives), always all of
-//! them, and every node applies them to its own view. Nothing a peer says in
-//! gossip makes or lifts one. A removal names the [`JoinMark`] up to which it
-//! holds, so that a node comes back by an explicit join and by nothing else.
+//! Directives are stored outside gossip, in the agent's replicated documents. The agent passes the
+//! complete set to [`Cluster::set_directives`](crate::Cluster::set_directives), and every node
+//! applies it to its own view. Gossip cannot create or lift a directive. A removal applies up to a
+//! [`JoinMark`], so only an explicit join brings the node back.
 
 use std::collections::BTreeMap;
 use std::fmt;

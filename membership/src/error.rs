@@ -1,9 +1,8 @@
 //! The errors of this crate: one enum for each kind of operation.
 //!
-//! Every message says what the person at the keyboard can do next. None of
-//! these operations changes anything when it fails, unless the variant says so.
-//! What a peer sends never ends in one of these errors: it is refused, counted
-//! and shown by [`Diagnostics`](crate::Diagnostics).
+//! Every message tells the user what to do next. A failed operation changes nothing unless its
+//! variant says otherwise. Invalid input from a peer never produces these errors: it is rejected,
+//! counted and shown in [`Diagnostics`](crate::Diagnostics).
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,10 +1,9 @@
-//! What happened to the members, as a stream.
+//! The stream of membership events.
 //!
-//! Each transition that this node concludes becomes one [`Event`] with its
-//! evidence. Every stream has its own place in one bounded buffer of
-//! [`EVENTS_BUFFERED`]; a reader that falls behind loses the oldest and is told
-//! how many ([`Lagged`]), after which [`Cluster::members`](crate::Cluster::members)
-//! is the way to the present. Nothing in here waits for a reader.
+//! Each state transition becomes one [`Event`] with its evidence. Every stream has its own position
+//! in a shared buffer of [`EVENTS_BUFFERED`] events. A slow reader loses the oldest events,
+//! receives their count ([`Lagged`]), and can resynchronize with
+//! [`Cluster::members`](crate::Cluster::members). Readers never apply backpressure.
 
 use std::fmt;
 use std::net::SocketAddr;

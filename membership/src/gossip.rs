@@ -1,14 +1,12 @@
 //! The gossip thread: one task owns the state of membership.
 //!
-//! [`Driver`] is that task. It runs on a thread and a runtime of its own, so
-//! that nothing the agent does can delay a heartbeat; chitchat's task runs beside
-//! it. What can happen to it are the arms of one `select!`: its tick, news from
-//! chitchat, a silence that becomes too long, changed metadata of this node,
-//! decisions of operators, changed keys, a resolved seed, a command, and the end of
-//! chitchat. It reads chitchat's state, lets [`View`] conclude, and publishes. If
-//! chitchat panics, which no message should bring about, the driver says so and
-//! starts it again under a new incarnation; the members stay as they were until
-//! they were heard again or had time to be.
+//! [`Driver`] runs on a dedicated thread and runtime, alongside chitchat's task, so the agent
+//! cannot delay a heartbeat. One `select!` handles all its inputs: ticks, chitchat updates, failure
+//! deadlines, local metadata changes, operator directives, key changes, resolved seeds, commands
+//! and chitchat's exit. The driver reads chitchat's state, passes it to [`View`] and publishes the
+//! result. If chitchat panics, which no message should cause, the driver logs it and restarts
+//! chitchat under a new incarnation. Members keep their state until they are heard from again or
+//! time out.
 
 use std::collections::HashSet;
 use std::future::pending;

@@ -1,15 +1,13 @@
-//! Heartbeats: the evidence that a member lives, and what is plausible of it.
+//! Heartbeat tracking and plausibility checks.
 //!
-//! Every gossip message brings a heartbeat counter for each member its sender
-//! knows. This table notes when each counter advanced here, which gives the age
-//! of the last heartbeat and phi, its age in mean intervals (the exponential
-//! simplification of Hayashibara et al., "The phi accrual failure detector",
-//! 2004, as chitchat computes it). chitchat looks at its own once in a round of
-//! gossip; from this one the view knows the moment at which a silence becomes too
-//! long, and shows it as evidence. The same table keeps out what no honest member says: a
-//! counter that leaps ahead of time, which would make a live node look dead; a
-//! flood of invented members; state of this very node. It is bounded by
-//! [`TABLE_LEN_MAX`], the digest that all its members would fill.
+//! Every gossip message carries a heartbeat counter for each member its sender knows. This table
+//! records when each counter advanced locally. That gives the age of the last heartbeat and phi,
+//! the age in mean intervals (the exponential simplification of Hayashibara et al., "The phi
+//! accrual failure detector", 2004, as chitchat computes it). chitchat evaluates its own detector
+//! once per round; this table gives the view the exact failure deadline and the evidence to show.
+//! The table also rejects what no correct member sends: a counter that advances too fast, which
+//! would make a live node look dead; a flood of invented members; and state for this node itself.
+//! [`TABLE_LEN_MAX`] bounds it by the size of the digest of all its members.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::net::SocketAddr;

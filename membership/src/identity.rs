@@ -1,12 +1,10 @@
-//! Who this node is: a persisted id, and an incarnation that only grows.
+//! Node identity: a persisted id and a monotonically increasing incarnation.
 //!
-//! Owns one file, `identity.json`, in the data directory (mode 0600). In goes
-//! the directory, an id from the configuration if there is one, and the time;
-//! out comes an [`Identity`] whose incarnation is already on disk. The file is
-//! replaced atomically (temporary file, fsync, rename, fsync of the directory),
-//! so that a crash leaves the old or the new one. A file that is there but
-//! cannot be understood is an error: a node that forgot its id would come back
-//! as a stranger, and its old self would look failed for ever.
+//! This module owns `identity.json` in the data directory (mode 0600). Given the directory, an
+//! optional configured id and the time, it returns an [`Identity`] whose incarnation is already on
+//! disk. The file is replaced atomically (temporary file, fsync, rename, directory fsync), so a
+//! crash leaves the old or the new version. A corrupt file is an error: a node that lost its id
+//! would rejoin as a new member, and the old one would appear failed forever.
 
 use std::fmt;
 use std::fs::{self, File};

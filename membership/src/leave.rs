@@ -1,10 +1,9 @@
-//! Leaving in order: telling every live peer, and knowing that it knows.
+//! Graceful leave: notify every live peer and wait for confirmation.
 //!
-//! Gossip alone would take a few rounds to carry the word, and a node that stops
-//! too early looks failed. So a leave speaks to every live peer at once, and
-//! reads the confirmation from what the peers send anyway: each digest names the
-//! newest version its sender holds of this node. Peers that have not confirmed
-//! are asked again after short, growing pauses, until a deadline. This module is
+//! Gossip alone needs a few rounds to spread the news, and a node that stops too early appears
+//! failed. A leaving node therefore contacts all live peers at once. Their regular digests serve as
+//! confirmation, since each contains the newest version of this node that the sender holds.
+//! Unconfirmed peers are retried with a short, growing backoff until a deadline. This module does
 //! the bookkeeping; the driver sends and waits.
 
 use std::collections::BTreeMap;

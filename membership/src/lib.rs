@@ -1,34 +1,31 @@
-//! Cluster membership: who is there, in which state, and where to reach it.
+//! Cluster membership: the nodes, their states and their addresses.
 //!
-//! This crate is the only one that knows chitchat. It runs the gossip protocol
-//! on a thread of its own, over sealed datagrams, and gives the rest of the
-//! agent three things: a snapshot of the members, a stream of events, and an
-//! orderly way to leave. Streams and TLS belong to the agent's peer port,
-//! documents to the sync crate, targets of requests to the balancer; none of
-//! them is known here.
+//! This is the only crate that uses chitchat. It runs the gossip protocol on a dedicated thread,
+//! over encrypted datagrams, and provides a snapshot of the members, an event stream and graceful
+//! leave. It knows nothing of streams and TLS (the agent's peer port), documents (the sync crate)
+//! or request targets (the balancer).
 //!
-//! | module | what lives there |
+//! | module | contents |
 //! |---|---|
-//! | [`cluster`] | the front door: [`Cluster`], its start, its handle |
-//! | [`config`] | what a cluster is started with, and the measured defaults |
-//! | [`name`] | [`NodeId`] and [`ClusterName`], checked on the way in |
+//! | [`cluster`] | the entry point: the [`Cluster`] handle |
+//! | [`config`] | settings and their measured defaults |
+//! | [`name`] | [`NodeId`] and [`ClusterName`], validated on construction |
 //! | [`identity`] | [`Identity`]: the persisted id and the [`Incarnation`] that only grows |
-//! | [`metadata`] | [`Metadata`]: what a node says about itself, and its encoding in gossip |
+//! | [`metadata`] | [`Metadata`]: what a node announces about itself, and its encoding in gossip |
 //! | [`member`] | [`Member`], [`Members`] and the [`MemberState`] machine |
 //! | [`directive`] | [`Directive`]: what operators decided about a node, and the [`JoinMark`] |
 //! | [`roster`] | [`RosterEntry`]: every member ever seen, kept on disk, used as seeds |
 //! | [`clock`] | [`ClockOffset`]: how far another node's clock is from ours |
 //! | [`event`] | [`Event`] and the bounded [`EventStream`] |
 //! | [`leave`] | how long a leave asks for confirmation, and its report |
-//! | [`diagnostics`] | counters, refused datagrams, the node's own delays |
-//! | [`transport`] | keys, sealed frames, replay windows, the checks before chitchat reads a byte |
+//! | [`diagnostics`] | counters, rejected datagrams, the node's own delays |
+//! | [`transport`] | keys, encrypted frames, replay windows, the checks before chitchat reads a byte |
 //! | `gossip` | the driver: one task owns the state, restarts chitchat if it panics |
 //! | `view` | the pure state machine from observations and decisions to members and events |
-//! | `heartbeat`, `stall`, `seeds` | evidence of life, the node's own stalls, seeds given by name |
+//! | `heartbeat`, `stall`, `seeds` | heartbeat tracking, local stall detection, seed resolution |
 //!
-//! A message on its way in: `transport` opens, authenticates and inspects it,
-//! chitchat merges it, `gossip` observes chitchat's state, `view` turns the
-//! difference into events.
+//! For an incoming message, `transport` decrypts, authenticates and validates it, chitchat merges
+//! it, `gossip` observes chitchat's state, `view` turns the difference into events.
 
 #![forbid(unsafe_code)]
 

@@ -1,11 +1,9 @@
-//! Members and the states they go through.
+//! Members and their state machine.
 //!
-//! A state is what the node announces of itself, unless an operator has decided
-//! otherwise or this node can no longer hear it. Three may cause a transition:
-//! the node itself, which announces where it is in its course; the failure
-//! detector of the observer, so that two observers may differ for a while; and an
-//! operator, whose decisions ([`Directive`]) reach every node and are applied by
-//! each to its own view.
+//! A member has the state it announces, unless an operator overrides it or this node no longer
+//! hears from it. Transitions have three sources: the node itself, which announces its lifecycle
+//! state; the observer's failure detector, so two observers may briefly disagree; and operator
+//! directives ([`Directive`]), which every node receives and applies to its own view.
 //!
 //! ```text
 //!   the node itself
@@ -25,7 +23,7 @@
 //!        heard again, or a new incarnation: back to what it announces
 //! ```
 //!
-//! | to | from | by whom, on what |
+//! | to | from | trigger |
 //! |---|---|---|
 //! | `joining` … `left` | each other | the node, which may skip steps |
 //! | `draining` | `active`, `suspect` | an operator drains it; undrain leads back |
@@ -36,15 +34,13 @@
 //! | `left` | `leaving` | the node; the detector: silent |
 //! | what it announces | `failed`, `maintenance` | the detector: heard again; an operator: revive |
 //! | `removed` | any | an operator: remove |
-//! | what it announces | `removed` | the node: an explicit join; an operator: the removal is taken back |
+//! | what it announces | `removed` | the node: an explicit join; an operator: the removal is revoked |
 //!
-//! A node that has left comes back only with a new incarnation. `failed` means
-//! out of rotation and nothing more: the node is still spoken to, and one
-//! heartbeat pair brings it back, unless an operator called it failed. `suspect`
-//! is an own doubt about an active node, which keeps its traffic; a doubt about
-//! any other state is not worth a state of its own. Of a node that finds
-//! *itself* `removed` ([`Member::is_self`]) the agent leaves in order and stops:
-//! nobody else can make it do so.
+//! A node that has left returns only with a new incarnation. `failed` only means out of rotation:
+//! the node still receives gossip, and two heartbeats restore it unless an operator marked it
+//! failed. `suspect` is a local suspicion about an active node, which keeps its traffic; other
+//! states have no suspect variant. When a node sees *itself* `removed` ([`Member::is_self`]), its
+//! agent leaves gracefully and stops; no other node can force that.
 
 use std::fmt;
 use std::net::SocketAddr;

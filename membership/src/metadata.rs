@@ -1,11 +1,9 @@
-//! What a node says about itself through gossip.
+//! The metadata that a node announces through gossip.
 //!
-//! Small facts only: where it is, what it runs, whether its app is well, how
-//! much of the load it wants. Each field travels as one key of its own, so that
-//! a change sends only what changed. In goes a [`Metadata`] from this node or
-//! text from a peer; out comes the other of the two, checked by the same rules
-//! in both directions. A value that a peer got wrong is an error here, and
-//! leaves the last good metadata of that peer in force.
+//! Metadata is small: addresses, what the node runs, app health and load weight. Each field is a
+//! separate gossip key, so only changed fields are sent. Encoding a local [`Metadata`] and decoding
+//! a peer's text apply the same validation. An invalid value from a peer is an error, and that
+//! peer's last valid metadata stays in effect.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

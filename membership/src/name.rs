@@ -1,9 +1,8 @@
-//! The names people give: node ids and cluster names.
+//! Node ids and cluster names.
 //!
-//! Both are short, printable and free of characters that need escaping in a
-//! URL, a file name or a metric label: 1 to 64 of `A-Z a-z 0-9 . _ -`. The
-//! check happens once, when the name is made; from there on the type is the
-//! proof. Cloning copies a pointer.
+//! Both are short, printable and free of characters that need escaping in a URL, a file name or a
+//! metric label: 1 to 64 of `A-Z a-z 0-9 . _ -`. A name is validated once, on construction. Cloning
+//! copies a pointer.
 
 use std::fmt;
 use std::str::FromStr;

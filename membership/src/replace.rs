@@ -1,8 +1,7 @@
-//! Replacing a small file of the data directory.
+//! Atomic replacement of a small file in the data directory.
 //!
-//! What is at the path is, at every moment and after every crash, the whole file
-//! before or the whole file after: it is written beside, made durable, and renamed
-//! into place. Only the owner may read it (mode 0600).
+//! The path always holds the complete old or new file, even after a crash: a temporary file is
+//! written, synced and renamed into place. Only the owner may read it (mode 0600).
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};

@@ -1,13 +1,12 @@
 //! The roster: every member ever seen and not removed.
 //!
-//! Gossip forgets the dead after a while, and a process everything at its end;
-//! the roster does not. In go the members at each round, and the operators'
-//! removals; out come [`RosterEntry`]s, for those who must know of nodes that are
-//! away, and addresses to speak to when the configured seeds are silent, so that
-//! a cluster which was stopped as a whole finds itself again. It holds
-//! [`ENTRIES_MAX`] nodes; where it is full, one that was never heard makes room,
-//! or else the one not heard for longest. `store` reads and writes the file, `keeper` decides when, `caller` whom
-//! to speak to. Losing it is no error: it is knowledge that comes again.
+//! The roster outlives both gossip's memory of dead nodes and the process. It is updated from each
+//! round's members and from operator removals. It provides [`RosterEntry`]s to components that
+//! track absent nodes, and fallback addresses for when the seeds do not respond, so a fully stopped
+//! cluster can form again. It holds [`ENTRIES_MAX`] nodes. When full, it evicts a node never heard
+//! from, or else the least recently heard one. `store` reads and writes the file, `keeper`
+//! schedules writes, and `caller` selects nodes to contact. Losing the roster is not an error,
+//! because it is relearned.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,12 +1,10 @@
-//! Seeds: the places where a node looks for its cluster.
+//! Seeds: the addresses used to discover the cluster.
 //!
-//! Addresses are handed to chitchat, which speaks to them now and then for ever.
-//! Names are resolved here: chitchat would look once and then again after a
-//! minute, which is too long for a cluster whose names appear while it starts.
-//! While this node is alone every name is asked each second, later each minute,
-//! so that a name with many addresses, such as a headless Kubernetes service,
-//! also heals a split. A name that does not resolve is said once, and its
-//! recovery once.
+//! IP addresses are passed to chitchat, which keeps contacting them periodically. Host names are
+//! resolved here, because chitchat retries only after a minute, too slow for names that appear
+//! during startup. Names are resolved every second while this node is alone and every minute
+//! afterwards, so a name with many addresses, such as a headless Kubernetes service, also heals a
+//! partition. A resolution failure and its recovery are each logged once.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -1,12 +1,10 @@
-//! The guard against our own stalls.
+//! Detects stalls of the local process.
 //!
-//! A process that was stopped, swapped out or starved for a second finds all
-//! others silent when it wakes, though their heartbeats wait unread in its
-//! socket. That is the one cause of false alarms that was measured. So the
-//! driver tells this guard of each of its ticks, and asks it before it concludes
-//! anything, since after a stall other work may come before the late tick. After
-//! a tick that was too late, nobody is called failed until the hold is over.
-//! Time is passed in.
+//! A process that was stopped, swapped out or starved for a second sees all peers as silent,
+//! although their heartbeats are waiting in its socket. This was the only cause of false positives
+//! in measurements. The driver reports every tick to this guard and also consults it before each
+//! decision, because other work may run before the late tick. After a late tick, no node is marked
+//! failed until a hold period ends. Time is passed in.
 
 use std::time::Duration;
 

@@ -1,13 +1,13 @@
-//! What the larger tests of this crate stand on, and those tests.
+//! The crate's larger tests and their support code.
 //!
 //! | module | what it owns |
 //! |---|---|
-//! | `network` | a network in memory that loses and delays, for many nodes on a paused clock |
+//! | `network` | an in-memory network with loss and delay, for many nodes on a paused clock |
 //! | `swarm` | many nodes on that network, in one thread |
 //! | `loopback` | nodes with threads and sockets of their own, as the agent runs them |
-//! | `memory` | what this process takes of the machine's memory |
+//! | `memory` | process memory usage |
 //! | `scale` | the tests of a hundred nodes |
-//! | `attacks` | the tests of what must bounce off the gossip port |
+//! | `attacks` | the tests of input that the gossip port must reject |
 
 mod attacks;
 pub(crate) mod loopback;

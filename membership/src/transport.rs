@@ -1,26 +1,25 @@
-//! The gossip transport: sealed frames over UDP, and over a connection where
-//! they are too large for a datagram.
+//! The gossip transport: encrypted frames over UDP, and over a connection where they are too large
+//! for a datagram.
 //!
-//! Out goes what chitchat says, sealed. In comes only what was opened, is new, is
-//! meant for this node and this cluster, and obeys the rules of the protocol.
-//! Everything else is counted, told to the operator where the operator can act,
-//! and never answered, with one exception: an agent that holds the key and
-//! belongs to another cluster is told so, at most once every few seconds, since
-//! otherwise only one side might learn of the mistake.
+//! Outgoing chitchat messages are encrypted. An incoming frame is accepted only if it decrypts, is
+//! not a replay, is addressed to this node and cluster, and follows the protocol. Other frames are
+//! counted, reported if the operator can act on them, and get no response. The one exception is an
+//! agent that has the key but belongs to another cluster. It is notified at most once every few
+//! seconds, so that both sides learn of the mistake.
 //!
 //! | module | what it owns |
 //! |---|---|
 //! | [`keyring`] | the keys, and their rotation |
-//! | `sealed` | the bytes of a frame |
+//! | `sealed` | frame format and encryption |
 //! | `replay` | which frames have been seen |
-//! | `addresses` | who speaks from which address, and with which keys |
-//! | `clocks` | how far the others' clocks are from ours |
+//! | `addresses` | the node and keys at each address |
+//! | `clocks` | peer clock offsets |
 //! | `inspect` | the rules that a message must obey before chitchat reads it |
 //! | `screening` | all checks of an arriving frame, in their order; no IO |
 //! | `endpoint` | the datagrams and the connection path |
-//! | `datagrams` | the seam to the network |
+//! | `datagrams` | the interface to the network |
 //! | `socket` | chitchat's view of the endpoint |
-//! | [`large_frames`] | the seam to the agent's peer port |
+//! | [`large_frames`] | the interface to the agent's peer port |
 
 pub(crate) mod addresses;
 mod clocks;

@@ -1,29 +1,24 @@
 //! From observations to members and events: a state machine without IO.
 //!
-//! The driver reads, every now and then, what chitchat knows of each incarnation
-//! of each node, and passes it in with the operators' decisions and the time.
-//! The view decides which incarnation counts, compares with what it concluded
-//! before, and gives out the members and the events that lead from the old view
-//! to the new. Nothing in it can fail. Its rules:
+//! The driver periodically passes in chitchat's state for each incarnation of each node, the
+//! operator directives and the time. The view selects each node's current incarnation and returns
+//! the members and the events since the previous view. It cannot fail. The rules are:
 //!
-//! - A node appears when it is live and its metadata is complete. One that is
-//!   known by hearsay only (it died before we came) appears as failed or left
-//!   once it has been silent for `introduce_after`.
-//! - Of several incarnations the highest live one counts, else the one that
-//!   counted before, else the highest: another process with the same id, whose life
-//!   was a later one and is over, says nothing about the node that outlived it.
-//! - A node is failed when phi has passed the threshold *and* it was silent for
-//!   `silence_min`, six rounds of gossip; a shorter silence is a doubt, and phi
-//!   alone is none before a third of it. chitchat judges phi once a round, half a
-//!   round late on average and a whole one at worst; so the view judges it too,
-//!   and either of the two is believed. It says when the next silence will be too
-//!   long, so that nobody has to look often ([`View::judge`]).
-//! - While removals are held, nobody becomes failed, and nobody appears or
-//!   disappears for being silent.
-//! - What is gone from the observations is silent, and after `forget_after`
-//!   forgotten, unless an operator knows it to be away.
-//! - Each change of a state is one event. One that never lived here, or that an
-//!   operator keeps out, appears without.
+//! - A node appears when it is live and its metadata is complete. A node known only indirectly (it
+//!   died before we joined) appears as failed or left after `introduce_after` of silence.
+//! - The current incarnation is the highest live one, else the previous choice, else the highest. A
+//!   dead process with the same id and a later incarnation says nothing about the node that
+//!   outlived it.
+//! - A node fails when phi exceeds the threshold *and* it has been silent for `silence_min`, six
+//!   gossip rounds. A shorter silence only makes it suspect, and phi alone raises no suspicion
+//!   before a third of that time. chitchat evaluates phi once per round, half a round late on
+//!   average and a full round at worst, so the view also evaluates it and accepts either verdict.
+//!   The view returns the next deadline to avoid polling ([`View::judge`]).
+//! - While removals are on hold, silence causes no node to fail, appear or disappear.
+//! - A node missing from the observations counts as silent. It is forgotten after `forget_after`,
+//!   unless an operator has marked it as away.
+//! - Each state change emits one event. A node that was never live here, or that an operator
+//!   excludes, appears without an event.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;

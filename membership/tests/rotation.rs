@@ -1,4 +1,4 @@
-//! The keys of a cluster change while it gossips, over real sockets on loopback.
+//! Key rotation in a running cluster, over real sockets on loopback.
 //!
 //! Gossip runs on real time, so the tests wait for conditions, with a bound that
 //! only a hang exceeds.

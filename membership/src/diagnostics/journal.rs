@@ -1,10 +1,8 @@
-//! The journal: collects what [`Diagnostics`] shows, within bounds.
+//! Bounded storage for the data that [`Diagnostics`] shows.
 //!
-//! It is shared by the transport, the driver and the handles, and locked for a
-//! moment at a time. A refused frame is counted, and kept by source and reason;
-//! where the table is full the pair seen least recently makes room. It also
-//! decides which refusal is worth a line in the log now, since the sources of
-//! datagrams are free to invent.
+//! The transport, the driver and the handles share the journal and lock it briefly. Rejected frames
+//! are counted and recorded by source and reason. A full table evicts the least recently seen pair.
+//! The journal also rate-limits the logging of rejections, because datagram sources can be spoofed.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;

@@ -1,8 +1,7 @@
-//! The driver's side of the roster: notes, calls, and keeps it on disk.
+//! The driver's use of the roster: updating it, contacting its nodes and persisting it.
 //!
-//! The roster itself is shared with the handles, which read it; only the driver
-//! writes to it. Without a path there is a roster all the same, which lasts as
-//! long as the process.
+//! The handles read the shared roster; only the driver writes it. Without a configured path, the
+//! roster is kept in memory only.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

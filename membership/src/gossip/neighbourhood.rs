@@ -1,9 +1,7 @@
-//! What an operator wants to know though no member changed its state: whether
-//! this node is alone, which seeds are silent, who else uses its id or another's.
+//! Conditions that change no member's state: isolation, unresponsive seeds and duplicate node ids.
 //!
-//! In go the observations of each round; out come the [`Observed`] part of the
-//! diagnostics, the conflict about this node's own id, and a warning for each
-//! seed that turns out to be silent.
+//! Each round's observations produce the [`Observed`] part of the diagnostics, any conflict over
+//! this node's id, and a warning for each unresponsive seed.
 
 use std::collections::{BTreeSet, HashSet};
 use std::net::SocketAddr;

@@ -1,9 +1,8 @@
-//! One run of chitchat: started, spoken to, read.
+//! A wrapper around one chitchat instance.
 //!
-//! Everything this crate asks of a chitchat instance is here. A run lasts until
-//! it is shut down or its task panics; the driver then starts another. The keys
-//! of each incarnation are decoded once for each version of them, and a value
-//! that is not understood leaves the last good metadata in force.
+//! All calls into the instance are here. It runs until it is shut down or its task panics; the
+//! driver then starts another. Each incarnation's keys are decoded once per version. If a value
+//! cannot be decoded, the last valid metadata stays in effect.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::future::Future;

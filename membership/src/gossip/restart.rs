@@ -1,12 +1,10 @@
-//! A new life of gossip within the same process.
+//! Restarting gossip within the same process.
 //!
-//! chitchat is started again when it has ended by itself, which is a panic; when
-//! a peer holds state of this node that this node never announced; when the
-//! others remember a later life of it, and so refuse this one; and when another
-//! process with its id is gone that had a later life. Each time it goes
-//! by a new incarnation, since peers ignore what counts from zero, and as an heir
-//! to what is known: the members stay as they were until they were heard again or
-//! had time to be.
+//! chitchat is restarted when it panics; when a peer holds state for this node that it never
+//! announced; when peers remember a later incarnation and reject this one; and when another process
+//! with this id and a later incarnation is gone. Each restart uses a new incarnation, because peers
+//! ignore counters that restart from zero. Members keep their state until they are heard from again
+//! or time out.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

@@ -1,5 +1,5 @@
-//! The driver when chitchat fails: the inspection, which lets nothing harmful
-//! through, is turned off, so that messages reach the library that break it.
+//! Driver recovery from chitchat failures. Message validation is disabled so that harmful messages
+//! reach the library.
 
 use std::net::{Ipv4Addr, UdpSocket};
 

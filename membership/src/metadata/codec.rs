@@ -16,11 +16,10 @@
 //! | `writes` | `refused`, or empty; older agents omit it |
 //! | `format` | `1` |
 //!
-//! Every key is always there, and none is ever deleted: an absent fact is an
-//! empty value. So gossip needs no tombstones, and a message that carries one
-//! is refused before the library sees it. `format` is written last, and gossip
-//! delivers a node's keys in the order they were written; therefore a node whose
-//! `format` has arrived is complete.
+//! Every key is always present, and none is ever deleted: an absent field is an empty value. So
+//! gossip needs no tombstones, and a message that carries one is rejected before the library sees
+//! it. `format` is written last, and gossip delivers a node's keys in the order they were written;
+//! therefore a node whose `format` has arrived is complete.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,10 +1,9 @@
-//! Whom to speak to of those who should be there and are not.
+//! Selects which missing roster nodes to contact.
 //!
-//! While a node is alone it calls an address of the roster at each tick; later,
-//! when some are missing only, one in a second, which heals a split that lasted
-//! longer than gossip remembers the other side. Each pass through the roster has
-//! an order of its own, so that nodes which start together do not all call the
-//! same one first.
+//! An isolated node contacts one roster address per tick. If only some nodes are missing, it
+//! contacts one per second, which heals a partition that outlasted gossip's memory of the other
+//! side. Each pass uses a different order, so nodes that start together do not all contact the same
+//! node first.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};

@@ -1,12 +1,11 @@
-//! When the roster is written, and where that happens.
+//! Schedules background writes of the roster.
 //!
-//! The driver must never wait for a disk: a heartbeat late by one slow fsync is
-//! a false alarm elsewhere. So a write runs beside it, one at a time, with a copy
-//! of the roster as it was then; what changes meanwhile goes into the next one.
-//! A change of the set is written at once, at most each [`PAUSE`]; that somebody
-//! was seen again, each [`INTERVAL`]; and the whole once more at the end. A write
-//! that fails is said once, and tried again. A file that is there and cannot be
-//! read is never written over: this process then keeps its roster in memory.
+//! The driver must never wait for the disk: one slow fsync could delay a heartbeat and cause a
+//! false positive elsewhere. Writes therefore run in the background, one at a time, on a copy of
+//! the roster; later changes go into the next write. Membership changes are written immediately, at
+//! most once per [`PAUSE`]. Last-seen times are written every [`INTERVAL`], and everything once
+//! more at shutdown. A failed write is logged once and retried. An unreadable file is never
+//! overwritten; the roster then stays in memory.
 
 use std::error::Error;
 use std::path::PathBuf;

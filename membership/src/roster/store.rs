@@ -1,11 +1,9 @@
 //! The roster's file.
 //!
-//! One JSON object: the format, the cluster, the entries in the order of their
-//! ids, and a checksum over them. It is replaced atomically (temporary file,
-//! fsync, rename, fsync of the directory), with mode 0600. The roster is a cache
-//! of knowledge, so a file that cannot be understood, or belongs to another
-//! cluster, is moved aside and the node goes on without; it is never overwritten
-//! unseen.
+//! One JSON object: the format, the cluster, the entries in the order of their ids, and a checksum
+//! over them. It is replaced atomically (temporary file, fsync, rename, fsync of the directory),
+//! with mode 0600. The roster is a cache, so a file that is corrupt or belongs to another cluster
+//! is quarantined and the node continues without it. The file is never silently overwritten.
 
 use std::fs::{self, File};
 use std::io::{self, Read};

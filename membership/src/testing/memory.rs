@@ -1,4 +1,4 @@
-//! What this process takes of the machine's memory, as Linux counts it.
+//! The memory usage of this process, as reported by Linux.
 //!
 //! A test that asserts on it must have the process to itself, which is how
 //! `cargo nextest` runs each test.

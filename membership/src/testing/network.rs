@@ -1,11 +1,10 @@
-//! A network in memory: datagrams that are lost and delayed, and connections.
+//! An in-memory network with connections and lossy, delayed datagrams.
 //!
-//! It runs on tokio's paused clock, in the thread of the test. What is drawn by
-//! lot comes from one seed; chitchat's own choices do not, so that two runs
-//! differ. A datagram above [`FRAGMENT_LEN`] is cut into fragments, each of which
-//! may be lost. A frame on a connection is never lost; where a datagram would be,
-//! it arrives later by the time of a retransmission. Every way in is a bounded
-//! queue that drops what does not fit, like a socket's buffer.
+//! It runs on tokio's paused clock, in the thread of the test. Its random choices come from one
+//! seed; chitchat's own choices do not, so that two runs differ. A datagram above [`FRAGMENT_LEN`]
+//! is cut into fragments, each of which may be lost. A frame on a connection is never lost; where a
+//! datagram would be, it arrives later by the time of a retransmission. Every inbound path is a
+//! bounded queue that drops what does not fit, like a socket's buffer.
 
 use std::collections::HashMap;
 use std::io;

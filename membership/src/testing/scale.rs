@@ -1,5 +1,5 @@
-//! A hundred nodes and fewer: how soon they know each other, how soon they miss
-//! one, and what it costs. All times are simulated; the figures are printed.
+//! Convergence time, failure detection time and cost for up to a hundred nodes. Times are
+//! simulated; the results are printed.
 
 use std::time::Duration;
 

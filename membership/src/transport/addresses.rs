@@ -1,19 +1,17 @@
-//! Who speaks from which peer address, and with which keys.
+//! Tracks the node and the keys at each peer address.
 //!
-//! A request goes to an address, and must be sealed with a key that is installed
-//! there. A frame shows two: the one its sender uses and the one it sealed with;
-//! both are noted for the address that the frame names as its sender's own. So a
-//! peer that was away during a rotation is spoken to with the old key, and is
-//! followed at once when it begins to use the new one. An address that was not
-//! heard from for [`HEARD_LATELY`] may have another keyring by now: then any
-//! installed key may be the right one, and the caller tries them.
+//! A request must be encrypted with a key that is installed at its destination. Each frame reveals
+//! two keys: the sender's primary key and the one that encrypted the frame. Both are recorded under
+//! the sender's advertised address. A peer that missed a rotation therefore receives the old key's
+//! frames until it starts using the new key. An address not heard from for [`HEARD_LATELY`] may
+//! have a different keyring, so the caller tries all installed keys.
 //!
-//! An address belongs to the node that is heard with it, and a node has one: where
-//! it moves, it leaves the old one behind. Another node may take an address over
-//! once its holder no longer lives, which is the failure detector's to say, or at
-//! once if its datagrams come from there; a claim beside a living holder is
-//! refused, so that a node that advertises the address of another, by mistake or
-//! malice, gets neither its answers nor a say in its keys. Only authentic frames reach this table, and it is bounded by [`MEMBERS_MAX`].
+//! An address belongs to the node that advertises it, and a node that moves releases its old
+//! address. Another node may claim an address once the failure detector considers the owner dead,
+//! or immediately if its datagrams come from that address. Other claims are rejected, so a node
+//! that advertises another's address, by mistake or maliciously, can neither receive its responses
+//! nor influence its keys. Only authenticated frames reach this table, which is bounded by
+//! [`MEMBERS_MAX`].
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

@@ -1,15 +1,12 @@
-//! The clocks of the other nodes, measured by the frames they send.
+//! Estimates peer clock offsets from received frames.
 //!
-//! Every frame carries its sender's wall clock. The difference from ours at its
-//! arrival is the offset of the two clocks less the time on the way, so of the last
-//! [`SAMPLES`] the largest is the nearest to the truth: it is that of the frame that
-//! waited least (the clock filter of NTP, RFC 5905, section 10, keeps the sample of the
-//! least delay for the same reason). On a busy machine most frames may wait for longer
-//! than clocks may differ, and few of them do not; so where fewer than [`FRAMES_MIN`] were
-//! heard, only an offset that no frame waits for is believed. Only authentic frames get
-//! here, and their numbers may still be anything: differences saturate, and membership
-//! depends on none of them. The table is bounded by [`MEMBERS_MAX`] and forgets the node
-//! heard least recently.
+//! Every frame carries its sender's wall clock. The difference from ours on arrival is the offset
+//! minus the transit time. The largest of the last [`SAMPLES`] had the least delay and is the best
+//! estimate (as in NTP's clock filter, RFC 5905, section 10). On a busy machine most frames may be
+//! delayed by more than the allowed skew. With fewer than [`FRAMES_MIN`] frames, an offset is
+//! therefore trusted only if delay cannot explain it. Frames are authenticated, but their values
+//! may be arbitrary: differences saturate, and membership does not depend on them. The table is
+//! bounded by [`MEMBERS_MAX`] and evicts the least recently heard node.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{SystemTime, UNIX_EPOCH};

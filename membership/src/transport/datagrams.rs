@@ -1,9 +1,8 @@
-//! The seam between the endpoint and the network.
+//! The interface between the endpoint and the network.
 //!
-//! In production this is one UDP socket. The other implementation is the network
-//! of the tests, in memory and on a paused clock, which loses and delays. A socket
-//! that is bound to every IPv6 address speaks IPv4 too; inside, an IPv4 address is
-//! always written as one, so that one agent has one address.
+//! Production uses one UDP socket. Tests use an in-memory network with loss, delay and a paused
+//! clock. A socket bound to the IPv6 wildcard address also handles IPv4. IPv4-mapped addresses are
+//! normalized to IPv4, so each agent has one address.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

@@ -1,10 +1,9 @@
 //! This node's end of the gossip network: one socket, and a connection path.
 //!
-//! The endpoint seals and sends, receives and screens, and outlives the chitchat
-//! instances that speak through it. Sending never fails towards chitchat: a peer
-//! that cannot be reached is its own trouble, and gossip repeats itself. What was
-//! dropped is counted. Nothing is queued here; the bounds are the socket's buffer
-//! and the channels that the agent lends.
+//! The endpoint encrypts outgoing frames, validates incoming ones, and outlives the chitchat
+//! instances that use it. It never returns send errors to chitchat, because an unreachable peer is
+//! not a local fault and gossip retransmits. Dropped frames are counted. Nothing is queued here;
+//! the socket buffer and the agent's channels are the bounds.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Messages that no honest node sends, written byte by byte for tests.
+//! Invalid messages, built byte by byte for tests.
 
 use std::net::SocketAddr;
 

@@ -1,23 +1,22 @@
-//! The check of a message before chitchat sees it.
+//! Validates a message before chitchat parses it.
 //!
-//! chitchat trusts its peers: with the key in hand, a few bytes make it panic,
-//! decompress a hundred megabytes, or take a node's own state from it. A faulty
-//! peer has the key. So each opened message is read here first, by rules that
-//! every message of an honest node obeys; one that breaks a rule is refused whole.
+//! chitchat trusts its peers. A faulty peer has the key, and with a few bytes can make chitchat
+//! panic, decompress a hundred megabytes, or overwrite a node's own state. Each decrypted message
+//! is therefore checked against rules that all correct nodes follow. Any violation rejects the
+//! whole message.
 //!
-//! | refused | because otherwise |
+//! | rejected | because otherwise |
 //! |---|---|
-//! | a digest above [`DIGEST_LEN_MAX`] | the answer has no room for a delta: chitchat asserts |
+//! | a digest above [`DIGEST_LEN_MAX`] | the response has no space for a delta: chitchat asserts |
 //! | a delta above [`DECODED_LEN_MAX`] | 60 KB decompress to 160 MB |
 //! | versions out of order or range | chitchat asserts, or its counter overflows |
 //! | tombstones, collected versions | they reset a node's keys; we delete nothing |
 //! | keys outside of `a-z 0-9 -` | chitchat slices off the first byte of a key |
 //! | impossible ids and addresses | they would be gossiped to |
 //!
-//! What depends on what is known already is checked in `heartbeat`; there, single
-//! entries of a digest may be left out ([`without`]), since an honest peer may
-//! pass on what a faulty one told it. Formats are those of chitchat 0.11.2,
-//! `message.rs`, `digest.rs` and `delta.rs`.
+//! Stateful checks are in `heartbeat`; there, single entries of a digest may be removed
+//! ([`without`]), since a correct peer may relay data from a faulty one. Formats are those of
+//! chitchat 0.11.2, `message.rs`, `digest.rs` and `delta.rs`.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

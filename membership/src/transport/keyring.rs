@@ -1,13 +1,12 @@
-//! The gossip keys of this node: one that seals, several that open.
+//! The gossip keyring: one key encrypts, and all installed keys decrypt.
 //!
-//! Keys rotate in three steps, each of which may reach the nodes at different
-//! times: install the new key everywhere, use it everywhere, retire the old
-//! one. A node that was away meanwhile still gets in for as long as one of its
-//! keys is installed at the others: to each peer, gossip seals with a key that
-//! the peer is known to have. A [`Keyring`] is a shared handle: what one clone
-//! installs, all clones open with, from the next frame on. In go keys and ids
-//! of keys; out come ids, and ciphers to this crate alone. Operations on keys
-//! that are not there, in use or too many are refused. No key is ever printed.
+//! Rotation has three steps, each of which may reach nodes at different times: install the new key
+//! everywhere, use it everywhere, retire the old one. A node that missed a rotation can connect
+//! while any of its keys is still installed, because gossip encrypts for each peer with a key that
+//! the peer is known to have. A [`Keyring`] is a shared handle: a key installed through one clone
+//! applies to all from the next frame. It exposes only key ids; ciphers stay within this crate.
+//! Using an unknown key, retiring the one in use and exceeding the key limit are errors. Keys are
+//! never printed.
 
 use std::fmt;
 use std::str::FromStr;

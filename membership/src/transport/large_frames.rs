@@ -1,10 +1,9 @@
-//! The way for frames that are too large for one datagram.
+//! Transport for frames that are too large for one datagram.
 //!
-//! A datagram above some 1,200 bytes is cut into fragments on the way, and one
-//! lost fragment loses all; so larger frames go over a reliable connection. This
-//! crate knows no connections: the agent lends one by implementing
-//! [`LargeFrames`] over its peer port, and hands in what arrives there. Frames
-//! are sealed like datagrams, so the connection is trusted with nothing.
+//! A datagram above about 1,200 bytes is fragmented, and losing one fragment loses it all, so
+//! larger frames use a reliable connection. The agent provides it by implementing [`LargeFrames`]
+//! over its peer port and passing in received frames. Frames are encrypted like datagrams, so the
+//! connection need not be trusted.
 
 use std::fmt;
 use std::net::SocketAddr;

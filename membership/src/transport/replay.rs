@@ -1,13 +1,11 @@
-//! Replay windows: each authenticated frame counts once.
+//! Replay windows: each authenticated frame is accepted once.
 //!
-//! Every sender numbers its frames within an incarnation, and an incarnation is
-//! never used twice, so (sender, incarnation, sequence) names a frame. The
-//! window follows RFC 4303, section 3.4.3: frames may overtake each other by up
-//! to [`WINDOW_LEN`]; what is older, or was seen, is refused. It is that wide
-//! because frames that go over a connection arrive later than datagrams. Only
-//! frames that were authenticated reach this table, so that a stranger can
-//! neither fill nor move it; it holds [`SENDERS_MAX`] senders and forgets the
-//! one heard least recently.
+//! Every sender numbers its frames within an incarnation, and an incarnation is never used twice,
+//! so (sender, incarnation, sequence) identifies a frame. The window follows RFC 4303, section
+//! 3.4.3: frames may be reordered by up to [`WINDOW_LEN`]; older and duplicate frames are rejected.
+//! It is that wide because frames that go over a connection arrive later than datagrams. Only
+//! frames that were authenticated reach this table, so that a sender without the key can neither
+//! fill nor move it; it holds [`SENDERS_MAX`] senders and evicts the one heard least recently.
 
 use std::collections::HashMap;
 

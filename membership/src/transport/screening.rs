@@ -1,14 +1,11 @@
-//! The screening of arriving frames: every check there is, and no IO.
+//! All checks on incoming frames, without IO.
 //!
-//! In goes a frame with its source and the time; out comes a [`Verdict`]. The
-//! checks stand in the order of what they cost and of what they prove: sealed
-//! with a key of ours, not seen before, meant for us, of our cluster, from an
-//! address that is its sender's own, and obeying the rules of the protocol. Along
-//! the way the screen notes what a frame proves once it is authentic: that its
-//! sender can be heard, with which keys and by which clock, what the sender holds
-//! of this node's state, that this node is reached by others, and that another
-//! process uses its id. All tables are bounded, and only authentic frames reach
-//! them.
+//! A frame, its source and the time produce a [`Verdict`]. Checks are ordered by cost and by what
+//! they prove: the frame is encrypted with an installed key, is not a replay, is addressed to this
+//! node and cluster, uses its sender's own address, and follows the protocol. Screening also
+//! records what an authenticated frame shows: the sender's liveness, keys and clock, its version of
+//! this node's state, that this node is reachable, and whether another process uses this node's id.
+//! All tables are bounded, and only authenticated frames reach them.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

@@ -1,10 +1,9 @@
-//! Sealed frames: what every gossip message looks like on the wire.
+//! Encrypted frames: the wire format of every gossip message.
 //!
-//! XChaCha20-Poly1305 (draft-irtf-cfrg-xchacha-03) with a random nonce. Nothing
-//! behind the header is looked at before the tag has been verified, and what an
-//! envelope says about its sender is inside, so that it cannot be changed
-//! without the key. In goes an [`Envelope`] with a body, out come bytes, and the
-//! other way round; the only state is the keyring.
+//! Frames use XChaCha20-Poly1305 (draft-irtf-cfrg-xchacha-03) with a random nonce. Nothing after
+//! the header is parsed before the tag is verified. Sender information is in the ciphertext, so it
+//! cannot be changed without the key. This module converts between bytes and an [`Envelope`] with a
+//! body; its only state is the keyring.
 //!
 //! ```text
 //!  0        2     3     4        8            32                      n-16     n
@@ -21,11 +20,10 @@
 //!  body:   packing 0: as it is; packing 1: its length u16, then zstd
 //! ```
 //!
-//! A body that would make the frame too long for a datagram is packed, because a
-//! digest, which names every member, repeats itself: that of a hundred members
-//! shrinks from 4.4 to 1.4 KB. A shorter one is not: the time costs more than the
-//! bytes. All of a body comes from holders of the key, so its length gives nothing
-//! away that they did not put in.
+//! A body is compressed if the frame would otherwise exceed a datagram. Digests list every member
+//! and compress well: from 4.4 to 1.4 KB for a hundred members. Shorter bodies are not worth the
+//! CPU time. Only key holders supply body content, so the compressed length leaks nothing that they
+//! did not put in.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;

@@ -1,12 +1,10 @@
-//! chitchat's view of the endpoint.
+//! Adapts the endpoint to chitchat's transport interface.
 //!
-//! chitchat asks for a transport, opens a socket on it, and sends and receives
-//! messages. A request (SYN) is meant for whoever listens at the address. An
-//! answer (SYN-ACK, ACK), which alone carries state, names the node that asked,
-//! so that a recorded answer is worthless at any other node, and is sealed with a
-//! key that this node has. To chitchat a sender is the address that it advertises
-//! under the seal, whichever way its message came. Neither direction ever fails:
-//! see [`Endpoint`].
+//! chitchat opens a socket on the transport to send and receive messages. A request (SYN) is
+//! addressed to whichever node listens at the address. Only responses (SYN-ACK, ACK) carry state.
+//! They name the requester, so they cannot be replayed to another node, and are encrypted with a
+//! key that it has. chitchat sees the sender's authenticated advertised address, regardless of how
+//! the message arrived. Neither direction ever fails: see [`Endpoint`].
 
 use std::net::SocketAddr;
 use std::sync::Arc;

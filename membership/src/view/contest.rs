@@ -1,10 +1,9 @@
-//! Node ids that more than one live process uses, seen from a third node.
+//! Detects duplicate node ids among other nodes.
 //!
-//! The two themselves hear each other's frames
-//! ([`IdentityConflict`](crate::IdentityConflict)); anybody else sees two
-//! incarnations of one node whose heartbeats both advance. A quick restart looks
-//! the same until the old incarnation is missed, so only what lasts longer than
-//! [`LASTS`] is told.
+//! The two conflicting processes receive each other's frames
+//! ([`IdentityConflict`](crate::IdentityConflict)). A third node sees two incarnations of one node
+//! with advancing heartbeats. A quick restart looks the same until the old incarnation times out,
+//! so only conflicts that outlast [`LASTS`] are reported.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,10 +1,9 @@
-//! One member between two rounds: its state, the doubt about it, its events.
+//! Per-member state kept between rounds, including suspicion and events.
 //!
-//! [`Known`] takes in what is observed of its node, or that nothing is, together
-//! with the operators' decisions, and concludes the next state by the rule of
-//! [`MemberState::concluded`]. What it adds to that rule is memory: a doubt ends
-//! later than it begins, a silence during a hold is a doubt and no failure, and
-//! each change of the state becomes one event with its cause.
+//! [`Known`] combines its node's observation, if any, with operator directives and derives the next
+//! state with [`MemberState::concluded`]. It adds the stateful parts: suspicion has hysteresis,
+//! silence during a hold causes suspicion instead of failure, and each state change emits one event
+//! with its cause.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,4 +1,4 @@
-//! What the view concludes, without a network and without waiting.
+//! View state transitions, without a network or real time.
 
 use super::*;
 use crate::directive::{Directive, JoinMark};

@@ -1,4 +1,4 @@
-//! Two processes with one id, as a copied data directory makes them.
+//! Two processes with the same id, as after copying a data directory.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! How long the others take to know that a node leaves.
+//! How quickly peers learn that a node is leaving.
 
 use super::*;
 

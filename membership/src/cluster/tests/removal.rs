@@ -1,4 +1,4 @@
-//! Operators' decisions in a cluster that gossips against them.
+//! Operator directives that contradict gossip.
 
 use super::*;
 use crate::directive::Directive;

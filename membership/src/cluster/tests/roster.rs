@@ -1,4 +1,4 @@
-//! The roster at work: seeds that nobody configured.
+//! The roster as a source of additional seeds.
 
 use std::fs;
 use std::net::Ipv6Addr;

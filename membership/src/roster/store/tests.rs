@@ -1,4 +1,4 @@
-//! What the file survives, and what is refused.
+//! Roster file persistence and validation.
 
 use proptest::prelude::*;
 

@@ -1,8 +1,8 @@
-//! Packing of bodies: zstd behind the length of what was packed.
+//! Body compression: the uncompressed length, followed by zstd data.
 //!
-//! One context each way is kept for each thread that packs; making one costs more
-//! than most bodies do. What is unpacked takes no more memory than its length,
-//! which is looked at first, and no more than the longest body there is.
+//! Each thread reuses one context per direction, because creating one costs more than compressing
+//! most bodies. Decompression allocates at most the declared length, which is first checked against
+//! the maximum body size.
 
 use std::cell::RefCell;
 

@@ -1,4 +1,4 @@
-//! What is sealed, what is opened, and what is not.
+//! Frame encryption, decryption and rejection.
 
 use proptest::prelude::*;
 

@@ -1,9 +1,8 @@
-//! How often a doubt arises that comes to nothing, with heartbeats that are lost.
+//! The rate of false suspicions under heartbeat loss.
 //!
-//! The heartbeats of one node reach another along several ways at once: its own
-//! rounds, its answers, and what others pass on. Here each of those is a chance a
-//! round, lost at random, with the counters and the detector's arithmetic as they
-//! are in production.
+//! Heartbeats reach a peer by several paths: the node's own rounds, its responses, and relays
+//! through other nodes. Each path is modelled as one delivery per round with random loss. The
+//! counters and the detector are the production ones.
 
 use chitchat::ChitchatId;
 use rand::rngs::StdRng;

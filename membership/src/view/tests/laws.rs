@@ -1,4 +1,4 @@
-//! What holds for every sequence of observations and decisions.
+//! Invariants that hold for every sequence of observations and directives.
 
 use proptest::prelude::*;
 
