@@ -1,17 +1,16 @@
-//! Picks an endpoint for each attempt, and learns from how it went.
+//! Selects an endpoint for each attempt and records the outcome.
 //!
-//! In: the endpoints, whole ([`Balancer::set_endpoints`]), and the outcome of each attempt
-//! ([`Balancer::record`]). Out: the next endpoint to try ([`Balancer::next_attempt`]) and what is
-//! known about each ([`Balancer::snapshot`]). It does no input or output and takes the time as an
-//! argument.
+//! The balancer takes the full endpoint list ([`Balancer::set_endpoints`]) and each attempt's
+//! outcome ([`Balancer::record`]). It provides the next endpoint to try
+//! ([`Balancer::next_attempt`]) and per-endpoint status ([`Balancer::snapshot`]). It does no IO and
+//! takes the time as an argument.
 //!
-//! A pick looks at a [`Table`], in which everything that can be known before a request comes has been
-//! worked out; while nothing is wrong it takes no lock and no memory. What goes wrong is told to the
-//! [`Roster`], behind a lock, which makes a new table.
+//! Selection reads a precomputed [`Table`] and neither locks nor allocates while all endpoints are
+//! healthy. Failures are reported, under a lock, to the [`Roster`], which builds a new table.
 //!
-//! The table fails open: when no endpoint does well, those that do less well are asked, because
-//! asking a server that is thought dead beats refusing for certain. The only answer but an endpoint
-//! is `None`: there is nothing (more) to try.
+//! The table fails open: if no endpoint is healthy, less healthy ones are used, because trying a
+//! server that is presumed dead is better than certain failure. `None` means that no endpoint is
+//! left to try.
 
 use std::cell::Cell;
 use std::fmt;

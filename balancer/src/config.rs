@@ -1,7 +1,6 @@
-//! The settings of this crate, each with its meaning, its default and its neighbours.
+//! The crate's settings, with their meanings, defaults and interactions.
 //!
-//! They arrive checked: whoever reads files and flags turns them into these types once, before
-//! anything starts.
+//! The caller validates files and flags and converts them to these types once, before startup.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;

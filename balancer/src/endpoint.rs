@@ -1,8 +1,8 @@
-//! What the balancer can pick: an endpoint, its name, and whether it may be picked.
+//! An endpoint, its id and its eligibility for selection.
 //!
-//! Endpoints come from outside, whole ([`crate::Balancer::set_endpoints`]). What the balancer
-//! learns about them by itself is kept elsewhere (`table.rs`, `health.rs`), so that these types
-//! stay plain data. Nothing here can fail.
+//! The caller supplies the full endpoint list ([`crate::Balancer::set_endpoints`]). The balancer's
+//! own observations are kept in `table.rs` and `health.rs`, so these types stay plain data. Nothing
+//! here can fail.
 
 use std::fmt;
 use std::sync::Arc;

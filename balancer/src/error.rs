@@ -1,5 +1,4 @@
-//! What can go wrong when a proxy is set up. What goes wrong with a request is an answer to its
-//! client, see `proxy/problem.rs`.
+//! Proxy startup errors. Request errors become responses to the client; see `proxy/problem.rs`.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,9 +1,8 @@
-//! What must hold of whatever clients and endpoints send.
+//! Properties that must hold for any input from clients and endpoints.
 //!
-//! In goes any input, out comes nothing, or a panic that says what is broken. One function for each
-//! kind of input; the fuzz targets (`tests/fuzz`), the replay of their corpus and the tests with random
-//! bytes all call these. Agents do not contain them: cargo-fuzz builds with `--cfg fuzzing`, which
-//! nothing else does.
+//! There is one function per kind of input, which panics with a description if a property is
+//! violated. The fuzz targets (`tests/fuzz`), corpus replay and random-input tests all call them.
+//! They are not compiled into the agent: only cargo-fuzz builds with `--cfg fuzzing`.
 
 pub use crate::proxy::fuzzing::{leading, request, response};
 

@@ -1,11 +1,11 @@
-//! What failures tell about one endpoint: passive ejection.
+//! Passive health checks and ejection for one endpoint.
 //!
-//! In: outcomes, with the time of each. Out: whether the endpoint is to be ejected, and until when it
-//! is. Failures in a row eject for a time that doubles with every ejection; an answer forgives them.
-//! When an ejection is over, a single request goes first and the others wait for its outcome, so
-//! that a host that swallows connection attempts costs one timeout a round and not one a request.
-//! Whether an ejection may happen at all depends on the others, so `roster.rs` decides it. Nothing
-//! here can fail, sleep or read a clock.
+//! Timestamped outcomes determine whether the endpoint is ejected and until when. Consecutive
+//! failures eject it for a period that doubles with each ejection; a response resets the failures.
+//! After an ejection, a single trial request goes first and the others wait for its outcome. A host
+//! that drops connection attempts thus costs one timeout per round instead of one per request.
+//! `roster.rs` decides whether an ejection is allowed, since that depends on the other endpoints.
+//! Nothing here can fail, sleep or read a clock.
 
 use std::fmt;
 use std::time::{Duration, Instant};

@@ -1,24 +1,25 @@
-//! Spreads requests over endpoints, and carries them there.
+//! A load balancer and reverse proxy.
 //!
 //! The map of this crate, from pure to concrete:
 //!
-//! - [`Endpoint`] and [`EndpointId`] (`endpoint.rs`): what can be picked, and whether it may be.
-//! - [`Target`] (`target.rs`): where it is, and the seam for ways there that others know.
-//! - [`Balancer`] (`balancer.rs`): picks an endpoint, learns from outcomes. It opens no socket,
-//!   reads no clock and draws no random number: both come in as arguments. Behind it `roster.rs`
-//!   (everything about all endpoints), `table.rs` (what a pick looks at, swapped whole), `strategy/`
-//!   (who is next), `health.rs`, `outliers.rs` and `stall.rs` (passive ejection), `load.rs` (how busy and fast),
-//!   `queue.rs` (who waits while all are full).
-//! - `retry/`: whether a failed request may be sent again: idempotency, attempts, a budget. Pure.
-//! - `routes.rs`: rules of their own for some paths. Pure.
-//! - [`WriteGate`] (`gate.rs`): pins writes to one endpoint and holds their responses until they are replicated.
-//! - `http1/`: HTTP/1 as bytes: which of them are one message with one meaning. Pure.
-//! - [`probe`]: asks one app over HTTP whether it is well, and publishes the answer.
-//! - [`Proxy`] (`proxy/`): the data plane. Sockets and threads.
-//! - [`metrics`]: the counters that the above keep.
+//! - [`Endpoint`] and [`EndpointId`] (`endpoint.rs`): an upstream server and its eligibility.
+//! - [`Target`] (`target.rs`): its address, and the interface for custom connectors.
+//! - [`Balancer`] (`balancer.rs`): selects endpoints and records outcomes. It opens no sockets;
+//!   time and random numbers are arguments. It uses `roster.rs` (the state of all endpoints),
+//!   `table.rs` (the atomically swapped selection table), `strategy/` (selection algorithms),
+//!   `health.rs`, `outliers.rs` and `stall.rs` (passive ejection), `load.rs` (load and latency) and
+//!   `queue.rs` (requests waiting for capacity).
+//! - `retry/`: the retry policy: idempotency, attempt limits and a budget. Pure.
+//! - `routes.rs`: per-path rules. Pure.
+//! - [`WriteGate`] (`gate.rs`): pins writes to one endpoint and holds their responses until they
+//!   are replicated.
+//! - `http1/`: a strict HTTP/1 parser. Pure.
+//! - [`probe`]: active HTTP health checks of one app.
+//! - [`Proxy`] (`proxy/`): the data plane, with sockets and threads.
+//! - [`metrics`]: counters for all of the above.
 //!
-//! This crate knows nothing of membership, replication or the agent. Whoever owns it translates
-//! members to endpoints and hands them to [`Balancer::set_endpoints`].
+//! This crate knows nothing of membership, replication or the agent. The caller translates members
+//! to endpoints and hands them to [`Balancer::set_endpoints`].
 
 #![forbid(unsafe_code)]
 

@@ -1,7 +1,7 @@
-//! How busy an endpoint is, and how long its answers take.
+//! Per-endpoint load and latency.
 //!
-//! In: answers, with the time of each. Out: an average latency, and whether a number of requests in
-//! flight is too large. All workers add to the same figures without waiting for each other.
+//! Tracks average response latency and decides whether a number of in-flight requests is too high.
+//! All workers update the same values without blocking each other.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};

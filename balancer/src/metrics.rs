@@ -1,8 +1,8 @@
 //! The counters of this crate: plain atomics, one sentence each.
 //!
-//! Those of an endpoint live with the endpoint and those of a proxy with the proxy, so that the
-//! path of a request adds to them without any look-up by name. All count up from zero for as long
-//! as their owner lives, except where a sentence says "now".
+//! Counters are stored with their endpoint or proxy, so the request path needs no lookup by name.
+//! They increase from zero over their owner's lifetime, except for gauges, whose description says
+//! "now".
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};

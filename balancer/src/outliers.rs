@@ -1,20 +1,19 @@
-//! Who fails much more than the others do in the same time.
+//! Outlier detection: endpoints that fail much more often than others in the same window.
 //!
-//! In: what the counters of an endpoint say from time to time. Out: a verdict on each.
+//! Periodic samples of each endpoint's counters produce a verdict for it.
 //!
-//! The trap is a server that is well while a service behind it is dead: it answers 503 on the routes
-//! that need the service, and taking it out would take its other routes away, on one node after the
-//! other. The balancer does not know routes. So the rule gives an endpoint the benefit of the doubt,
-//! and the others none:
+//! A healthy server with a dead dependency responds with 503 on the routes that need it. Ejecting
+//! the server would also take down its other routes, on one node after another. The balancer does
+//! not know the app's routes, so the rule is deliberately conservative:
 //!
-//! - Connections that fail or break, and answers that are not HTTP, always count against it.
-//! - What may be the fault of something behind it (an answer of 500 and above, none in time, a body
-//!   that breaks off) counts only if there was not one good answer in all the time that is judged.
-//! - It is compared with the good answers of the others in the same time, for which all of this
-//!   counts. Where they fail as well, by a service that all share, nobody stands out.
+//! - Failed or broken connections and non-HTTP responses always count against an endpoint.
+//! - Failures that a dependency could cause (status 500 and above, timeouts, truncated bodies)
+//!   count only if the endpoint had no successful response in the whole window.
+//! - The baseline is the other endpoints' successes in the same window, where all failures count.
+//!   If a shared dependency makes them all fail, none is an outlier.
 //!
-//! A node whose every answer is a 500 while others answer is caught by this after
-//! [`OutlierConfig::requests_min`] requests. One that has a single route left is not.
+//! An endpoint that returns only 500 while others succeed is detected after
+//! [`OutlierConfig::requests_min`] requests. An endpoint with one working route is not.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! Which endpoints are asked before all others because they are near.
+//! Locality preference: which nearby endpoints are tried first.
 
 use std::fmt;
 use std::str::FromStr;

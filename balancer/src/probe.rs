@@ -1,11 +1,11 @@
-//! Asks one app over HTTP whether it is well, again and again, and publishes the answer.
+//! Active HTTP health checks of one app.
 //!
-//! In: where to ask and how often ([`ProbeConfig`]). Out: [`AppHealth`] in a watch channel, whose
-//! receivers wake on transitions and can read the latest figures at any time. Each check has its
-//! own connection and its own time-out, because a server can hang while it accepts. An app is
-//! judged by the status alone (2xx and 3xx are well): bodies of health pages agree on nothing. Where the
-//! path is that of the health protocol of gRPC, the app is asked by that (`call.rs`).
-//! Counting is pure (`tally.rs`); here is the asking. A check that fails is a result, not an error.
+//! [`ProbeConfig`] sets the target and interval. [`AppHealth`] is published in a watch channel;
+//! receivers wake on transitions and can read the latest values at any time. Each check has its own
+//! connection and timeout, because a hung server may still accept connections. Only the status
+//! matters (2xx and 3xx are healthy), since health page bodies have no common format. The gRPC
+//! health path selects the gRPC health protocol (`call.rs`). Counting is pure (`tally.rs`); the IO
+//! is here. A failed check is a result, not an error.
 
 mod call;
 mod tally;

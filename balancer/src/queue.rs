@@ -1,14 +1,14 @@
-//! Requests that wait because every endpoint has as much to do as it may have.
+//! The queue of requests that wait while all endpoints are at capacity.
 //!
-//! In: who waits, and that a request has ended somewhere. Out: whose turn it is, first come, first served. Who is
-//! first is woken, looks for room, and wakes the next when it leaves, with an endpoint or without one; so none
-//! waits while there is room, and a newcomer passes nobody. A request that has failed somewhere does not take any
-//! room: it is woken with whoever is behind it, and keeps its place.
+//! The queue is FIFO. When a request completes, the first waiter wakes and looks for capacity. It
+//! wakes the next when it leaves, with or without an endpoint. No request therefore waits while
+//! there is capacity, and new requests cannot overtake. A retried request cannot use every
+//! endpoint, so it is woken together with the waiter behind it and keeps its position.
 //!
-//! Waiting makes up for a burst. Where there is simply too much to do it only makes every answer late, and keeps
-//! endpoints busy with what nobody waits for any more. So how long one may wait depends on whether the queue was
-//! empty lately (controlled delay, as in B. Maurer, "Fail at Scale", ACM Queue 13(8), 2015). Its length is bounded by
-//! the number of requests that a proxy takes. Nothing here can fail.
+//! Queueing absorbs bursts. Under sustained overload it only delays every response and keeps
+//! endpoints busy with abandoned requests. The queue timeout therefore depends on whether the queue
+//! was recently empty (controlled delay, as in B. Maurer, "Fail at Scale", ACM Queue 13(8), 2015).
+//! The proxy's request limit bounds the queue's length. Nothing here can fail.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering, fence};

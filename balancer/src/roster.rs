@@ -1,9 +1,8 @@
-//! Every endpoint with its health, and who of them may be picked now.
+//! The health and eligibility of all endpoints.
 //!
-//! In: the endpoints as others see them, failures and errors, and the time. Out: a [`Table`] for
-//! those who pick, made anew whenever something here changes. Requests do not come here while
-//! nothing is wrong. What depends on more than one endpoint is decided here: how many may be ejected,
-//! when to panic, and how much a newcomer gets.
+//! The roster combines externally reported endpoint state, failures and the time into a [`Table`],
+//! which it rebuilds on every change. Requests bypass it while all endpoints are healthy. It makes
+//! the decisions that involve several endpoints: the ejection limit, panic mode and slow start.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

@@ -1,12 +1,12 @@
-//! Rules of their own for the requests to some paths.
+//! Per-path rules.
 //!
-//! In: the rules, and the path of each request. Out: the rule that holds for it, which is that with the
-//! longest path. Paths are compared byte by byte, as clients send them, and a server may read them otherwise
-//! (`/a%62` is its `/ab`): a rule says how a request is carried, never whether it may be. Nothing here can fail.
+//! The rule with the longest matching path applies. Paths are compared byte by byte as sent, and a
+//! server may interpret them differently (`/a%62` as `/ab`). Rules therefore control how a request
+//! is proxied and are never access control. Nothing here can fail.
 //!
-//! How requests are spread can be decided anew while the proxy runs ([`Routes::decide`]), also for paths without a
-//! configured rule. All other things are as they were configured ([`RouteConfig`]). What follows from both is worked
-//! out at each decision, so that a request looks for its path once, in one immutable value ([`Rules`]).
+//! Balancing can be overridden at runtime ([`Routes::decide`]), including for paths without a
+//! configured rule. All other settings come from [`RouteConfig`]. Both are merged on each override,
+//! so a request does one lookup in one immutable value ([`Rules`]).
 
 use std::cmp::Reverse;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! What is known about an endpoint, for operators.
+//! A snapshot of an endpoint's status, for operators.
 
 use std::time::{Duration, Instant};
 

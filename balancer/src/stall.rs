@@ -1,10 +1,10 @@
-//! Who takes requests and answers none, while others answer theirs.
+//! Detects endpoints that accept requests but stop responding while others still respond.
 //!
-//! A stopped process and one whose threads all hang look alike: the kernel accepts connections and
-//! bytes for them, so nothing fails, and a time-out is a minute away. In: what the counters of an
-//! endpoint say, several times a second. Out: whether it has stalled. What is judged is the time since
-//! its last answer, for as long as there are requests to be answered, so a quiet endpoint is no stalled
-//! one. Where some answers take long, as with long polls, silence means less and has to last longer.
+//! The kernel accepts connections and data for a stopped or hung process, so nothing fails until
+//! the timeout a minute later. The detector samples an endpoint's counters several times per
+//! second. It measures the time since the last response only while requests are pending, so an idle
+//! endpoint is not considered stalled. If some responses are slow, as with long polling, the
+//! threshold is longer.
 
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,8 @@
-//! What a pick looks at: one immutable value that is swapped whole.
+//! The selection table: an immutable value that is swapped atomically.
 //!
-//! Readers never wait: they load the current table and keep it for one pick. Whoever may be picked,
-//! and with which weight, was worked out when the table was made (`roster.rs`). A table also says
-//! when time alone will have made it old. Nothing here can fail.
+//! Readers never block: they load the current table for one selection. Eligibility and weights are
+//! computed when the table is built (`roster.rs`). A table also records when it expires. Nothing
+//! here can fail.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

@@ -1,9 +1,8 @@
-//! Where an endpoint is: at an address, at a socket file, or behind something that only others can open.
+//! An endpoint's target: a network address, a Unix socket or a custom connector.
 //!
-//! The proxy and the probe connect to the first two by themselves. The third is a [`Way`]: whoever owns
-//! this crate implements [`Connect`], through another host or encrypted, and this crate knows of it only
-//! that bytes go in and come out. Two targets are equal where they lead to the same place, so that a
-//! connection to the one can serve for the other. What can fail is connecting.
+//! The proxy and the probe connect to the first two directly. For a [`Way`], the caller implements
+//! [`Connect`], for example to relay or encrypt, and this crate sees only a byte stream. Targets
+//! are equal if they have the same destination, so they can share connections. Connecting can fail.
 
 use std::fmt;
 use std::io;

@@ -1,4 +1,4 @@
-//! What a proxy shows to clients that speak TLS.
+//! The proxy's TLS server configuration.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The laws of picking: exact turns, fail open, each endpoint once.
+//! Selection invariants: exact rotation, failing open, and one attempt per endpoint.
 
 mod health;
 mod shares;

@@ -1,10 +1,11 @@
-//! Follows a body to its exact end, and checks its chunks on the way.
+//! Incremental body framing and chunk validation.
 //!
-//! In: bytes as they come, cut anywhere. Out: how many of them belong to the body, and whether it
-//! ends there. What is passed on of them moves together at the front of the same buffer: all but
-//! extensions, which intermediaries may drop (RFC 9112, 7.1.1), or the data alone. Trailers are collected until
-//! they can be judged ([`Body::trailers`]). Chunked coding as in RFC 9112, 7.1, with CR LF at every line end, sizes
-//! below 2^60, and bounds on extensions and trailers, which would otherwise have no end.
+//! Input may be split anywhere. The parser returns how many bytes belong to the body and whether it
+//! ends there. Forwarded bytes are compacted at the front of the same buffer: either the data
+//! alone, or everything except chunk extensions, which intermediaries may drop (RFC 9112, 7.1.1).
+//! Trailers are buffered until they can be validated ([`Body::trailers`]). Chunked coding follows
+//! RFC 9112, 7.1, with mandatory CR LF, sizes below 2^60, and limits on otherwise unbounded
+//! extensions and trailers.
 
 use super::{Fields, Framing, trailers};
 

@@ -1,7 +1,7 @@
-//! The header fields that a proxy has to know, told by their names.
+//! Classifies header fields by name.
 //!
-//! In: a name as it came. Out: which of the known fields it is, or [`Field::Other`]. Every head is
-//! walked once with this, so that no later question compares names again. Nothing here can fail.
+//! A name maps to a known field or [`Field::Other`]. Each head is classified once, so later lookups
+//! compare no names. Nothing here can fail.
 
 /// A header field, as far as a proxy cares which it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

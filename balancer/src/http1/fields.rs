@@ -1,7 +1,7 @@
-//! The header lines of one head, each told apart once.
+//! The classified header lines of one message head.
 //!
-//! In: lines as httparse found them. Out: which fields there are, and their values in the order in
-//! which they came. Nothing is copied.
+//! Indexes httparse's output to provide the fields present and their values in received order,
+//! without copying.
 
 use std::mem::MaybeUninit;
 use std::ops::Range;

@@ -1,16 +1,16 @@
-//! HTTP/1 as bytes: which of them are one message with one meaning. Sans-IO, strict.
+//! A strict, sans-IO HTTP/1 parser.
 //!
-//! Two parsers that read the same bytes differently are what request smuggling lives on. So there
-//! is one: what passes here is written anew from what was understood (`proxy/headers.rs`), and its
-//! body is followed to its exact end, so that the next head is known to be one.
+//! Request smuggling exploits two parsers that read the same bytes differently. The proxy therefore
+//! has one parser, re-serializes every head from its parsed form (`proxy/headers.rs`), and tracks
+//! each body to its exact end so that it knows where the next head starts.
 //!
-//! - `request.rs`, `response.rs`: a head is read whole, or refused with the reason.
-//! - `fields.rs`, `field.rs`: its header lines, each told apart once.
-//! - `body.rs`: where a body ends, with what nobody needs taken out of its chunks.
-//! - `trailers.rs`: what may stand behind it.
+//! - `request.rs`, `response.rs`: parse a complete head, or reject it with a reason.
+//! - `fields.rs`, `field.rs`: classify header lines once.
+//! - `body.rs`: finds the end of a body and strips unneeded chunk data.
+//! - `trailers.rs`: filters trailers.
 //!
-//! Nothing here waits; and but for trailers, which are rare, nothing allocates, or copies but within the buffer
-//! that it is given.
+//! Nothing here blocks. Except for trailers, which are rare, nothing allocates or copies outside
+//! the given buffer.
 
 mod body;
 mod field;

@@ -1,8 +1,7 @@
-//! Reads the head of a request: has it one meaning, and where does its body end?
+//! Parses a request head, rejects ambiguous ones and determines the body framing.
 //!
-//! In: bytes from the first of a request on. Out: a [`Request`], or why it is refused. The syntax
-//! is httparse's; the rules on top are those of RFC 9112 (2.2, 3.2, 6.1-6.3), and stricter wherever
-//! servers in the field disagree about the reading.
+//! The result is a [`Request`] or a rejection reason. httparse checks the syntax. Further rules
+//! follow RFC 9112 (2.2, 3.2, 6.1-6.3) and are stricter where deployed servers disagree.
 
 use super::field::Field;
 use super::fields::{Fields, HeaderSlots};

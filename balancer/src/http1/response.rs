@@ -1,8 +1,8 @@
-//! Reads the head of a response: may it be passed on, and where does its body end?
+//! Parses and validates a response head and determines the body framing.
 //!
-//! In: bytes from the first of a response on, and whether its request was a HEAD. Out: a
-//! [`Response`], or what is wrong with it ([`Unfit`]). The rules are those of RFC 9112, 6.3. It is
-//! laxer than for requests where a response is written anew anyway, and as strict about the length.
+//! Given the bytes and whether the request was a HEAD, the parser returns a [`Response`] or an
+//! error ([`Unfit`]). It follows RFC 9112, 6.3. It is more lenient than the request parser about
+//! parts that are re-serialized anyway, and equally strict about length.
 
 use std::time::Duration;
 

@@ -1,9 +1,8 @@
-//! The header lines behind a body that came in chunks.
+//! Filters the trailers of a chunked body, once all have arrived.
 //!
-//! In: the lines as they came, once all are there. Out: those that are passed on. Some servers put trailers
-//! among the headers, so nothing may be said there that is read, overwritten or left out in a head: how a
-//! message is framed, for whom it is and whence it came (RFC 9110, 6.5.1). What is no header line is left out
-//! with all others. Nothing here can fail.
+//! Some servers merge trailers into the headers. Fields that the proxy reads, overwrites or removes
+//! in a head are therefore dropped: those about framing, routing and origin (RFC 9110, 6.5.1). A
+//! malformed line causes all trailers to be dropped. Nothing here can fail.
 
 use super::HEADERS_MAX;
 use super::field::Field;

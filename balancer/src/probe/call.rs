@@ -1,6 +1,7 @@
-//! One check of an app that speaks gRPC and may speak nothing else, by the health protocol of gRPC.
+//! One gRPC health check, for apps that may support only gRPC.
 //!
-//! In: a connection. Out: whether the app says that it serves, or why that cannot be told.
+//! Given a connection, it returns whether the app reports that it is serving, or why the check
+//! failed.
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, TE, USER_AGENT};

@@ -1,7 +1,7 @@
 //! Counts the results of checks and decides when the verdict changes. Pure.
 //!
-//! The first verdict needs only one result of either kind to be bad, or as many good ones as
-//! configured: an app that has never answered is not given the benefit of the doubt.
+//! Initially, one failure marks the app unhealthy, while healthy requires the configured number of
+//! successes. An app that has never responded is not assumed to be healthy.
 
 use std::time::{Duration, SystemTime};
 

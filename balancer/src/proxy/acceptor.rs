@@ -1,12 +1,12 @@
-//! Takes connections where they are served.
+//! Accepts connections on the worker that serves them.
 //!
-//! Each worker has a listener of its own on the proxy's address, so that a connection is mostly
-//! accepted, served and closed by one thread. The kernel deals them out by hash (SO_REUSEPORT), which
-//! loads workers unevenly when there are few; so whoever has clearly more than another hands a new one
-//! over, unless they are so brief that this would cost more than it evens out. Never more than the permitted
-//! number of connections is open: without a permit nothing is accepted, and newcomers wait in the kernel's queue;
-//! those of a client that has its part already are closed. On draining, that queue is emptied before the listener
-//! closes, since its clients have been told that they are connected.
+//! Each worker has its own listener on the proxy's address, so one thread usually accepts, serves
+//! and closes a connection. The kernel distributes connections by hash (SO_REUSEPORT), which is
+//! uneven when there are few. A clearly busier worker therefore hands new connections to another,
+//! unless they are too short-lived to justify the cost. At the connection limit nothing is
+//! accepted, and new connections wait in the listen backlog. Connections over a per-client limit
+//! are closed. Draining empties the backlog before closing the listener, because those clients are
+//! already connected.
 
 use std::io;
 use std::net::{self, SocketAddr};

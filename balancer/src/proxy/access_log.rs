@@ -1,12 +1,12 @@
-//! One line for each request, written to a file beside the path of requests.
+//! The access log: one line per request, written off the request path.
 //!
-//! A worker writes lines by hand into a block of its own ([`Journal`]); a thread appends full blocks, and
-//! at least once a second what there is, to the file ([`AccessLog`]). No more than [`BLOCKS_MAX`] blocks
-//! wait: where the disk is slower than the requests, lines are lost and counted, and no client waits. The
-//! file is opened anew when its path leads elsewhere, so that `logrotate` may move it without a signal.
+//! Each worker formats lines into its own block ([`Journal`]). A thread appends full blocks to the
+//! file, and partial ones at least once per second ([`AccessLog`]). At most [`BLOCKS_MAX`] blocks
+//! are queued. If the disk is too slow, lines are dropped and counted instead of delaying clients.
+//! The file is reopened when its path refers to a different file, so `logrotate` needs no signal.
 //!
-//! What can fail is the file: when it is first opened, with an error; later, with a line in the agent's
-//! own log, and a count. Values of query parameters that are secrets by their name do not reach it.
+//! Failure to open the file at startup is an error. Later failures are counted and reported in the
+//! agent's log. Values of query parameters with secret-like names are redacted.
 
 use std::cell::{Cell, RefCell};
 use std::fs::{File, OpenOptions};

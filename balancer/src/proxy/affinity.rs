@@ -1,10 +1,10 @@
-//! Keeps a client at its endpoint by a cookie.
+//! Cookie-based session affinity.
 //!
-//! The cookie names the endpoint, and bears a keyed hash of the name, so that only those who have the key
-//! can lead a client anywhere. It is the same on every proxy with that key, and lasts as long as the
-//! client's session. Of several keys the first one makes cookies, and all are known again, so that keys can
-//! be changed while clients stay. In: the cookies of a request. Out: the endpoint to stay at, and the line that
-//! begins a stay or moves it. A cookie that is not one of ours counts as none.
+//! The cookie contains the endpoint's name and a keyed hash of it, so only key holders can steer a
+//! client. It is identical on every proxy with that key and lasts for the client's session. The
+//! first key signs cookies and all keys verify them, so rotation preserves affinity. This module
+//! reads the pinned endpoint from a request and writes the header that sets or changes it. Invalid
+//! cookies are ignored.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
-//! The attempts of one request: who gets it, and who after a failure.
+//! The retry loop of one request.
 //!
-//! In: what is known of the request, and how to make one attempt. Out: what the attempt brought that got
-//! through, and from whom, or why none did. Between them: an endpoint is picked, for which one may have to wait
-//! ([`Search`]), its failure recorded, and the retry policy asked. Everything hangs on one question, which
-//! whoever makes an attempt has to answer: may a byte of the request have reached the endpoint?
+//! Given a request and a way to make one attempt, the loop returns the successful result and its
+//! endpoint, or the reason for failure. Each iteration selects an endpoint, waiting if necessary
+//! ([`Search`]), records any failure and consults the retry policy. Every failed attempt must
+//! report whether any byte of the request may have reached the endpoint.
 
 use std::future::poll_fn;
 use std::task::Poll;

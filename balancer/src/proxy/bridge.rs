@@ -1,9 +1,9 @@
-//! Connections that are no TCP sockets, for a data plane that works on these.
+//! Adapts other connections to the TCP sockets that the data plane uses.
 //!
-//! In: a socket of another family, or a stream of any kind. Out: a socket that is read, written and closed
-//! as one of TCP is. Behind it a task of the worker's carries the bytes of a stream that is no socket,
-//! until both directions have ended, or what comes from the stream breaks. It costs two system calls more for
-//! each time that something comes or goes, and nothing to connections without a bridge. Making sockets can fail.
+//! A socket of another family, or any stream, becomes a socket that is read, written and closed
+//! like TCP. For a stream, a worker task copies bytes until both directions end or reading from the
+//! stream fails. This adds two system calls per transfer and costs unbridged connections nothing.
+//! Creating the sockets can fail.
 
 use std::cell::Cell;
 use std::io;

@@ -1,9 +1,8 @@
-//! Bytes on their way from one socket to another.
+//! Buffers for data in transit between sockets.
 //!
-//! A [`Buffer`] has room in front of what it holds, so that a head can be written anew and leave in
-//! one write with the body that came behind it. The room is lent by the [`Buffers`] of a worker when
-//! there are bytes for it, and goes back when there are none, so that who waits holds none. What does
-//! not fit grows, within the bound that its reader sets.
+//! A [`Buffer`] has headroom, so a rewritten head and the body after it can be sent in one write.
+//! Memory is borrowed from the worker's [`Buffers`] pool when data arrives and returned when empty,
+//! so waiting connections hold none. A buffer grows up to the limit that its reader sets.
 
 use std::cell::RefCell;
 use std::io;

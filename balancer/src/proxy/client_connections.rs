@@ -1,8 +1,8 @@
-//! How many connections each client has, where that has a limit.
+//! Per-client connection limits.
 //!
-//! In: the address of whoever connects. Out: a place, which is held as long as the connection is open, or none.
-//! A client is an IPv4 address or an IPv6 network of 64 bits, since whoever has one address of that has all
-//! (RFC 6177). Proxies that are trusted stand for many clients, and have no limit.
+//! A connection either gets a permit, held until it closes, or is rejected. A client is an IPv4
+//! address or an IPv6 /64, since one subscriber controls the whole prefix (RFC 6177). Trusted
+//! proxies represent many clients and have no limit.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};

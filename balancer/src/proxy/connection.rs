@@ -1,9 +1,8 @@
-//! One connection of a client, from accepting to closing.
+//! The lifecycle of one client connection.
 //!
-//! In: an accepted socket. Out: whether a request was cut when it ended. Requests are taken one after
-//! the other, however fast they come: what a client sends ahead waits in the kernel, or in the buffer
-//! behind the request that is served. Nothing here fails: however a connection ends, it ends this
-//! connection only.
+//! Serves an accepted socket and returns whether a request was aborted when it closed. Requests are
+//! processed sequentially. Pipelined requests wait in the kernel or in the buffer behind the
+//! current one. Errors end only this connection and are not propagated.
 
 use std::future::poll_fn;
 use std::io;

@@ -1,8 +1,8 @@
 //! One request of a client, from its head to the end of its response.
 //!
-//! In: an `ClientRequest` with its bytes. Out: what becomes of the client's connection ([`After`]); the client
-//! has been answered by then, by an endpoint or by a problem of our own, unless it has left. Between
-//! them the request is sent, on a pooled or a new connection, to whom `attempts.rs` says.
+//! Sends a `ClientRequest` over a pooled or new connection to the endpoint that `attempts.rs`
+//! selects. The result says what to do with the client's connection ([`After`]). By then the client
+//! has received the endpoint's response or a proxy error, unless it disconnected.
 
 use std::future::{Future, poll_fn};
 use std::iter;

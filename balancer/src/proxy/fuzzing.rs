@@ -1,4 +1,4 @@
-//! Properties of what is passed on, for any input. See `crate::fuzzing`.
+//! Properties of forwarded messages, for any input. See `crate::fuzzing`.
 
 mod leading;
 

@@ -1,10 +1,10 @@
-//! What is changed in the heads on the way, in both directions.
+//! Header rewriting for requests and responses.
 //!
-//! A head is written anew from what was understood of it. Left out are the fields that speak of one
-//! hop only (RFC 9110, 7.6.1), and those that `Connection` names, except a few that no client may
-//! have removed ([`Field::Protected`]). Added is what says whence a request came (`X-Forwarded-*`,
-//! `Forwarded` of RFC 7239, `Via`), and what names it (`trace.rs`). Random numbers and the date come
-//! in as arguments. Nothing here can fail.
+//! Each head is re-serialized from its parsed form. Hop-by-hop fields (RFC 9110, 7.6.1) are
+//! removed, as are fields listed in `Connection`, except those that clients may not remove
+//! ([`Field::Protected`]). The proxy adds forwarding headers (`X-Forwarded-*`, `Forwarded` of RFC
+//! 7239, `Via`) and a request id (`trace.rs`). Random numbers and the date are arguments. Nothing
+//! here can fail.
 
 use std::borrow::Cow;
 use std::cell::RefCell;

@@ -1,22 +1,20 @@
 //! The data plane: client connections in, requests out to the endpoints that the balancer picks.
 //!
-//! [`Proxy::bind`] takes the address, [`Proxy::run`] starts the workers (`worker.rs`): threads with a
-//! runtime each, which accept connections (`acceptor.rs`), serve them, and share nothing but the balancer
-//! and the counters.
-//! A connection (`connection.rs`) takes one request after the other (`request.rs`). Each is carried to
-//! the endpoint picked (`exchange.rs`), in one attempt or several (`attempts.rs`), over a connection from
-//! the pool or a new one (`pool.rs`, `upstream.rs`, `bridge.rs`): the rest of its body while it comes
-//! (`upload.rs`), and then the response (`response.rs`), or whatever both sides have switched to
-//! (`tunnel.rs`). One task drives both sockets, so that nothing is handed from one to another. What is
-//! changed in heads is in `headers.rs` and `trace.rs`; what a client is told when nothing comes back, in
-//! `problem.rs`; what is written down of it all, in `access_log.rs`. What leads a request
-//! to one endpoint rather than another is in `request_options.rs`, `affinity.rs` and `writes.rs`.
+//! [`Proxy::bind`] binds the address and [`Proxy::run`] starts the workers (`worker.rs`). Each
+//! worker is a thread with its own runtime that accepts (`acceptor.rs`) and serves connections.
+//! Workers share only the balancer and the counters. A connection (`connection.rs`) reads requests
+//! sequentially (`request.rs`). Each is forwarded (`exchange.rs`) in one or more attempts
+//! (`attempts.rs`) over a pooled or new connection (`pool.rs`, `upstream.rs`, `bridge.rs`). The
+//! proxy streams the request body (`upload.rs`), then the response (`response.rs`) or an upgraded
+//! protocol (`tunnel.rs`). One task drives both sockets, which avoids handoffs. Header rewriting is
+//! in `headers.rs` and `trace.rs`, error responses in `problem.rs`, and logging in `access_log.rs`.
+//! `request_options.rs`, `affinity.rs` and `writes.rs` influence endpoint selection.
 //!
-//! A client that speaks HTTP/2 has many requests at once. Each goes the same way, and a call of gRPC by
-//! HTTP/2 to its endpoint as well (`http2/`). One that speaks TLS is served behind that (`secure.rs`).
+//! Concurrent HTTP/2 requests each take the same path, and gRPC calls also use HTTP/2 upstream
+//! (`http2/`). TLS is terminated in `secure.rs`.
 //!
-//! Beneath them: bytes on their way (`buffer.rs`), moving them (`transfer.rs`), and waiting without a
-//! timer for each wait (`timeouts.rs`). HTTP/1 itself is next door, in `http1/`.
+//! The lowest layer provides buffers (`buffer.rs`), socket IO (`transfer.rs`) and coarse timeouts
+//! (`timeouts.rs`). The HTTP/1 parser is in `http1/`.
 
 mod acceptor;
 mod access_log;

@@ -1,8 +1,8 @@
-//! Idle connections of one worker to endpoints.
+//! A worker's pool of idle upstream connections.
 //!
-//! The one used last is used first: it is the least likely to have gone stale, and the others may
-//! grow old and be closed when the load falls. Bounded for each endpoint; what does not fit is
-//! closed. Nothing here waits or fails.
+//! The pool is LIFO: the most recently used connection is the least likely to be stale, and the
+//! others can expire when load drops. Connections over the per-endpoint limit are closed. Nothing
+//! here waits or fails.
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
-//! What a client is told when no endpoint's answer can be passed on.
+//! Error responses for when there is no upstream response to forward.
 //!
-//! Every such answer is problem+json (RFC 9457) with a `detail` that says what the client may do.
-//! An answer of an app is never replaced by one of these, whatever its status.
+//! Each is problem+json (RFC 9457) with a `detail` that says what the client can do. They never
+//! replace an app's response, whatever its status.
 
 use std::time::Duration;
 

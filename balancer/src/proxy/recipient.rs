@@ -1,6 +1,6 @@
-//! Whoever a response is for, as those see him who bring it.
+//! The client side of an exchange.
 //!
-//! A response is written to him, and while he waits for it he may be seen to leave.
+//! The proxy writes the response to it and watches it for a disconnect while waiting.
 
 use std::io;
 use std::task::{Context, Poll};

@@ -1,10 +1,10 @@
-//! What a client asks for, in the form in which it goes to an endpoint.
+//! A client request, prepared for forwarding.
 //!
-//! In: a buffer with the bytes of a client. Out: an [`ClientRequest`], and at the front of the same buffer the
-//! head as the endpoint gets it, with so much of the body behind it as is there. Nothing here waits.
-//! What can fail is the client: a head or a body without one meaning.
+//! Parsing the client's buffer produces a [`ClientRequest`]. It leaves the rewritten head at the
+//! front of the same buffer, followed by the body received so far. Nothing here waits. A malformed
+//! or ambiguous head or body is an error.
 //!
-//! A connection has room for one order, which each request fills anew, so that none is moved about.
+//! Each connection reuses one value for all its requests, to avoid moves.
 
 use std::time::{Duration, Instant};
 

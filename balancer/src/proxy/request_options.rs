@@ -1,7 +1,7 @@
-//! What a client wishes of whoever answers, as far as the head of its request tells.
+//! Per-request options for endpoint selection and timeouts.
 //!
-//! In: a head, and whence it came. Out: [`RequestOptions`], for whoever picks an endpoint and waits for it. What
-//! cannot be read counts as not said.
+//! [`RequestOptions`] are derived from the request head and the client address. Values that cannot
+//! be parsed are ignored.
 
 use std::sync::Arc;
 use std::time::Duration;

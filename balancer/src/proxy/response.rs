@@ -1,10 +1,9 @@
-//! The response of an endpoint on its way to the client.
+//! Relays an endpoint's response to the client.
 //!
-//! In: a connection on which a request was sent. Out: the response at the client, its head written
-//! anew as `headers.rs` says, its body as it comes and none of it held back, so that a slow client
-//! slows its server and event streams flow. What can fail before the client has seen anything is the
-//! endpoint, and then another may be asked. What fails later cuts the response: the client must not
-//! take it for whole ([`RelayError`]).
+//! The head is rewritten by `headers.rs`. The body is streamed without buffering, so a slow client
+//! applies backpressure to the server and event streams work. If the endpoint fails before the
+//! client has received anything, another may be tried. A later failure aborts the response so that
+//! the client cannot mistake it for a complete one ([`RelayError`]).
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};

@@ -1,9 +1,9 @@
-//! Clients that speak TLS, on the same address as those that do not.
+//! TLS termination, on the same address as plaintext HTTP.
 //!
-//! In: a connection whose first byte begins a handshake. Out: a socket on which the same client is served
-//! like any other, while what is read and written there is decrypted and encrypted on its way. What can
-//! fail is the handshake. Where a response breaks off, the client is not told that the connection ends in
-//! good order (RFC 8446, 6.1), so that it cannot take what it has for whole.
+//! A connection whose first byte starts a handshake is wrapped in a socket that encrypts and
+//! decrypts transparently, and is then served like any other. The handshake can fail. After a
+//! truncated response the proxy sends no closure alert (RFC 8446, 6.1), so the client can detect
+//! the truncation.
 
 use std::cell::Cell;
 use std::io;

@@ -1,11 +1,11 @@
-//! How long a connection waits, without a timer for each wait.
+//! Coarse connection timeouts, without a timer for each wait.
 //!
-//! Every worker looks through its connections ten times a second ([`Sweep::look`]) and wakes those
-//! whose time is over, and all of them when the proxy begins to drain or stops. A wait therefore
-//! costs a note of its deadline and nothing else; in exchange it may last up to [`LOOK`] longer than
-//! allowed, never shorter. Time comes from the sweep too: waiting reads no clock.
+//! Each worker scans its connections ten times per second ([`Sweep::look`]). It wakes those past
+//! their deadline, and all of them when the proxy starts draining or stops. A wait therefore only
+//! stores a deadline. It may expire up to [`LOOK`] late, but never early. The sweep also caches the
+//! time, so waiting reads no clock.
 //!
-//! The same look wakes who waits for an endpoint that has been given up meanwhile.
+//! The same scan wakes requests whose endpoint has since been declared unresponsive.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -93,7 +93,7 @@ impl Sweep {
         }
     }
 
-    /// The patience of a new connection.
+    /// The timers of a new connection.
     pub(super) fn timers(self: &Rc<Self>) -> Timers {
         let waiting = Rc::new(Waiting::default());
         let key = self.connections.borrow_mut().insert(Rc::clone(&waiting));

@@ -1,4 +1,4 @@
-//! The ids by which a request is found again: `X-Request-Id` and W3C `traceparent`.
+//! Request correlation ids: `X-Request-Id` and W3C `traceparent`.
 //!
 //! A valid request id from the client is kept. Otherwise the id is the client's trace id, or random.
 //! The proxy exports no spans, so it only reads `traceparent` and never writes one. Its format is in

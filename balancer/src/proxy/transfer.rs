@@ -1,7 +1,7 @@
-//! Moving bytes with patience: reading, writing, and noticing who has left.
+//! Socket reads and writes with timeouts and disconnect detection.
 //!
-//! Everything that a connection waits for passes through here, so that it waits by the rules of
-//! `timeouts.rs`. What can fail is the other side ([`Trouble`]).
+//! All of a connection's waits go through this module, so `timeouts.rs` applies to them. Failures
+//! of the remote side are reported as [`Trouble`].
 
 use std::cell::RefCell;
 use std::future::poll_fn;

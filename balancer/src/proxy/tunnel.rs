@@ -1,8 +1,8 @@
-//! Two sides that have switched to a protocol of their own, such as WebSocket.
+//! Tunnels an upgraded connection, such as a WebSocket.
 //!
-//! In: their connections, and the first bytes that each has sent. Out: the same bytes at the other
-//! side, as they come, until both have ended or one breaks. A side that sends nothing more is still
-//! sent to. What can fail ends the tunnel, and is nobody's failure: the two know their protocol.
+//! Bytes are copied in both directions, starting with those already received, until both sides
+//! close or one fails. Half-close is supported. An error ends the tunnel but counts against neither
+//! side, because the proxy does not know their protocol.
 
 use std::cell::Cell;
 use std::future::poll_fn;

@@ -1,8 +1,7 @@
-//! The body of a request that is sent while it comes.
+//! Streams the rest of a request body to the endpoint.
 //!
-//! In: what of it has not come yet. Out: the same, at the endpoint, none of it held back, so that
-//! memory stays constant and a slow server slows its client. What can fail is either side
-//! ([`UploadError`]).
+//! The body is not buffered, so memory use is constant and a slow server applies backpressure to
+//! the client. Either side can fail ([`UploadError`]).
 
 use std::rc::Rc;
 

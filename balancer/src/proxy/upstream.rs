@@ -1,7 +1,7 @@
 //! A connection to an endpoint.
 //!
-//! In: a target. Out: a connection that takes one request at a time, and an answer to whether it is
-//! still good for one. It closes when it is dropped. What can fail is connecting ([`ConnectError`]).
+//! It carries one request at a time, can be checked for reusability, and closes on drop. Connecting
+//! to the target can fail ([`ConnectError`]).
 
 use std::io;
 use std::mem::MaybeUninit;

@@ -1,9 +1,9 @@
 //! One thread of the proxy: a current-thread runtime with the connections given to it.
 //!
-//! In: a listener, and connections that others accepted. Out: how many requests had to be cut when it stopped. Its pool of
-//! connections to endpoints, its buffers, its retry budget and its random numbers are its own, so that
-//! nothing on the path of a request is locked but what the balancer counts. It ends when nobody accepts any more
-//! and its last connection is closed.
+//! A worker serves connections from its listener and from other workers. It has its own upstream
+//! pool, buffers, retry budget and random generator, so the request path synchronizes only on the
+//! balancer's counts. It exits once accepting has stopped and its last connection has closed, and
+//! returns the number of requests aborted at shutdown.
 
 use std::cell::{Cell, RefCell};
 use std::net::TcpListener;

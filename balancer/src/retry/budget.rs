@@ -1,13 +1,13 @@
-//! How much of the traffic may be repeats.
+//! The retry budget: limits retries to a share of the traffic.
 //!
 //! A fixed number of retries multiplies the load on servers just when they are failing: with three
-//! attempts each, an outage triples the traffic. A budget bounds repeats by a share of what came
-//! in lately, so that an outage costs that share and no more; a small allowance lets quiet times
-//! retry at all. The idea is Finagle's, and tower's `retry::budget`.
+//! attempts each, an outage triples the traffic. A budget bounds retries by a share of recent
+//! requests, so that an outage costs that share and no more; a small allowance permits retries
+//! under low traffic. The idea is Finagle's, and tower's `retry::budget`.
 //!
-//! Time is cut into slots. A request deposits into the current slot, a repeat withdraws from it,
-//! and the balance is the sum over the last [`SLOTS`] slots plus the allowance. In: requests and
-//! wishes to repeat, with the time of each. Out: yes or no. Each worker has its own.
+//! Time is divided into slots. A request deposits into the current slot, a retry withdraws from it,
+//! and the balance is the sum over the last [`SLOTS`] slots plus the allowance. Time is passed in.
+//! Each worker has its own budget.
 
 use std::time::{Duration, Instant};
 

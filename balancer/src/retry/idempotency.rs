@@ -1,4 +1,4 @@
-//! Which requests may be carried out twice.
+//! Which requests are idempotent and safe to retry.
 //!
 //! RFC 9110, 9.2.2 names the idempotent methods. A client that sends an `Idempotency-Key`
 //! (draft-ietf-httpapi-idempotency-key-header) has arranged with the server that repeats of any

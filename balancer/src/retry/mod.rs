@@ -1,10 +1,9 @@
-//! Whether a request that failed is sent again, and to whom.
+//! The retry policy: whether and where a failed request is retried.
 //!
-//! In: how an attempt failed ([`Failed`]) and what is known of the request ([`Request`]). Out: a
-//! [`Decision`], or why there is none ([`Refused`]). The one rule that nothing may override: a
-//! request that is not idempotent and of which a byte may have reached an endpoint is never sent
-//! again. Beside it `idempotency.rs` (which requests may be repeated) and `budget.rs` (how much of
-//! the traffic may be repeats). Nothing here sends anything or reads a clock.
+//! The failure ([`Failed`]) and the request's properties ([`Request`]) yield a [`Decision`] or a
+//! reason not to retry ([`Refused`]). One rule cannot be overridden: a non-idempotent request is
+//! never retried if any byte may have reached an endpoint. `idempotency.rs` classifies requests and
+//! `budget.rs` limits the share of retries. Nothing here sends data or reads a clock.
 
 mod budget;
 mod idempotency;

@@ -1,7 +1,7 @@
-//! The endpoints that a strategy chooses among, with all that can be worked out beforehand.
+//! The candidate endpoints for a strategy, with precomputed data.
 //!
-//! They lie on a line on which each owns as many points as its weight, divided by what the weights
-//! have in common. A turn or a random number leads to a point, and the point to its owner.
+//! Each candidate owns a range of points equal to its weight divided by the weights' greatest
+//! common divisor. A counter or random number selects a point, and thus a candidate.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

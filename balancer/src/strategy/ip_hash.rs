@@ -1,11 +1,11 @@
-//! The same client to the same endpoint, for as long as it serves.
+//! IP hash: maps a client to the same endpoint while that endpoint is available.
 //!
-//! Rendezvous hashing: each endpoint draws a number for each client, and the best number wins. An
-//! endpoint that joins wins about its share of the clients and takes no others from their places;
-//! of one that leaves only its own move. Weights tilt the draw (the logarithmic method: Schindelhauer
-//! and Schomaker, 2005). All proxies of a cluster draw the same numbers, whatever their release.
+//! Rendezvous hashing scores each endpoint for each client, and the best score wins. A new endpoint
+//! takes about its share of the clients without remapping others. Removing one remaps only its own
+//! clients. Weights use the logarithmic method (Schindelhauer and Schomaker, 2005). All proxies in
+//! a cluster compute the same scores, across releases.
 //!
-//! An endpoint that is overloaded is passed over, and its clients go to their second best.
+//! An overloaded endpoint is skipped, and its clients use their second choice.
 
 use super::candidates::{Candidate, Candidates};
 use super::mixed;

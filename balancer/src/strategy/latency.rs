@@ -1,10 +1,9 @@
-//! The faster of two drawn at random.
+//! Selects the faster of two random endpoints.
 //!
-//! Each of the two costs its average latency for every request it has, and for this one. Two
-//! are enough to avoid a slow endpoint, and since they are drawn anew each time, the proxies of a
-//! cluster do not all run to the same one (power of two choices: Mitzenmacher, 2001). The first is
-//! drawn as often as its weight says, and the second only wins if it is clearly faster; so equal
-//! endpoints get their shares although their averages differ a little all the time.
+//! An endpoint's cost is its average latency times its in-flight requests, including this one. Two
+//! samples are enough to avoid a slow endpoint, and random sampling keeps proxies from herding
+//! (power of two choices: Mitzenmacher, 2001). The first is sampled by weight, and the second wins
+//! only if clearly faster, so equal endpoints get their shares despite noisy averages.
 
 use std::time::{Duration, Instant};
 

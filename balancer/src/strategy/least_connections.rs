@@ -1,13 +1,12 @@
-//! The one with the least to do for its weight.
+//! Weighted least connections.
 //!
-//! The load is (requests in flight + 1) / weight: what it would be with this request. An idle
-//! endpoint has none, whatever its weight, because nothing answers sooner; so that traffic which
-//! comes one request at a time does not all go to the heaviest.
+//! The load is (requests in flight + 1) / weight, which includes this request. An idle endpoint has
+//! zero load regardless of weight, because none would respond sooner. This keeps sequential traffic
+//! from all going to the highest weight.
 //!
-//! Of those that are equally loaded the one is chosen that is due first. Each request puts off the
-//! next turn of whoever gets it, a heavy endpoint's by less (stride scheduling: Waldspurger and Weihl,
-//! 1995). So shares even out also where the load alone would favour one: requests that come and go
-//! at a steady pace find the same endpoints idle again and again.
+//! Ties go to the endpoint that is due first. Each request postpones its endpoint's next turn, by
+//! less for higher weights (stride scheduling: Waldspurger and Weihl, 1995). This evens out shares
+//! under steady traffic, which would otherwise keep finding the same endpoints idle.
 
 use super::candidates::{Candidate, Candidates, Due};
 

@@ -1,9 +1,8 @@
-//! Who is next among the endpoints that may be picked.
+//! Load-balancing strategies.
 //!
-//! [`Strategy`] is the setting, and each has a file of its own. In: the candidates, with their
-//! weights and what was learned about them, and the question. Out: one of them. A strategy neither
-//! knows nor decides who is a candidate; `roster.rs` does. What can be worked out before a request
-//! comes is in `candidates.rs`.
+//! [`Strategy`] is the setting, and each strategy has its own file. A strategy selects one
+//! candidate for a request, using weights and observed load. `roster.rs` decides which endpoints
+//! are candidates, and `candidates.rs` holds precomputed data.
 
 mod candidates;
 mod ip_hash;

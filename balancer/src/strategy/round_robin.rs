@@ -1,4 +1,4 @@
-//! Each in turn, by weight: exact, because all workers share one counter.
+//! Weighted round robin. It is exact because all workers share one counter.
 //!
 //! With equal weights, any run of picks gives each of n candidates the same number, give or take
 //! one. With different weights each round gives each its weight, and spreads its turns over the

@@ -1,7 +1,7 @@
-//! The less loaded of two drawn at random.
+//! Selects the less loaded of two random endpoints.
 //!
-//! Almost as even as the least loaded of all, for the same work however many there are, and the proxies of a
-//! cluster, which do not know of each other's requests, do not all run to the same one (Mitzenmacher, "The Power of
+//! This is almost as even as least connections, at constant cost. The proxies of a cluster, which
+//! do not know of each other's requests, do not herd onto one endpoint (Mitzenmacher, "The Power of
 //! Two Choices in Randomized Load Balancing", 2001).
 
 use super::candidates::{Candidate, Candidates};

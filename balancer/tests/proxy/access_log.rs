@@ -1,4 +1,4 @@
-//! Every request leaves one line, however it ends.
+//! Every request logs one line, regardless of its outcome.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! What servers send, and the one thing that a client gets for it.
+//! What a client receives for each kind of upstream response.
 //!
-//! Each case is a server that sends these bytes to every request and then closes. What cannot be told
-//! to be whole must not look whole, and what is no response must not reach a client.
+//! In each case a server sends fixed bytes and closes. A possibly truncated response must not look
+//! complete, and an invalid one must not reach the client.
 
 use crate::harness::{Backend, TestProxy, get};
 

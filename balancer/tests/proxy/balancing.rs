@@ -1,4 +1,4 @@
-//! Requests are spread exactly, and go where something answers.
+//! Requests are distributed exactly, and only to responsive endpoints.
 
 use std::collections::HashMap;
 use std::time::Instant;

@@ -1,4 +1,4 @@
-//! Bodies arrive whole, or visibly broken; they are neither held back nor piled up.
+//! Bodies are streamed, and arrive complete or detectably truncated.
 
 use std::time::Duration;
 

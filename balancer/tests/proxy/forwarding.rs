@@ -1,4 +1,4 @@
-//! What servers and clients see of each other's heads.
+//! Header forwarding in both directions.
 
 use crate::harness::http2::{Http2Client, request};
 use crate::harness::{Backend, TestProxy, eventually, get, with_body};

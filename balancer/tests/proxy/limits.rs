@@ -1,4 +1,4 @@
-//! Nobody can hold the proxy up: every phase has a timer, every size a bound.
+//! Limits: every phase has a timeout and every size has a bound.
 
 use std::net::{SocketAddr, TcpListener};
 use std::num::NonZeroUsize;

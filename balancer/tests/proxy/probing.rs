@@ -1,4 +1,4 @@
-//! The active probe tells a live app from a dead, a sick and a hanging one.
+//! The active probe distinguishes healthy, dead, unhealthy and hung apps.
 
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! Which requests are sent again after which failure; above all, which never are.
+//! Which requests are retried after which failures, and which never are.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,4 +1,4 @@
-//! Rules of their own for some paths, and what clients say of their requests.
+//! Per-path rules and request options.
 
 use std::collections::HashSet;
 use std::sync::Arc;

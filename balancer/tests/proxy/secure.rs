@@ -1,4 +1,4 @@
-//! Clients that speak TLS, at the address of those that do not.
+//! TLS and plaintext clients on the same address.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! A proxy that is told to stop loses nothing that ends in time, and says what it cut.
+//! Graceful shutdown completes requests that finish in time and reports the aborted ones.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,4 +1,4 @@
-//! Requests with more than one possible meaning reach no server.
+//! Ambiguous requests never reach a server.
 
 use basic_balancer::metrics::RefusalReason;
 

@@ -1,4 +1,4 @@
-//! Servers that are at no address: behind a socket file, or where only another knows the way.
+//! Servers behind a Unix socket or a custom connector.
 
 use std::io;
 use std::net::SocketAddr;

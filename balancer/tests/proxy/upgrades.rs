@@ -1,4 +1,4 @@
-//! Responses before the last: hints on the way, and a switch to another protocol.
+//! Informational responses: early hints and protocol upgrades.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

@@ -1,4 +1,4 @@
-//! Who is taken out, for how long, and who must not be.
+//! Which endpoints are ejected, for how long, and which must not be.
 
 use super::simulation::{Reply, Simulation, Traffic, ok, status};
 use super::*;

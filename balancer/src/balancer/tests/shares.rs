@@ -1,4 +1,4 @@
-//! Who gets how much: every strategy, weights, preference, slow start.
+//! Traffic distribution: strategies, weights, preference and slow start.
 
 use super::simulation::{Simulation, ok};
 use super::*;

@@ -1,7 +1,7 @@
 //! A proxy's traffic to some servers, in simulated time.
 //!
-//! Requests arrive evenly and answers come when the servers' behaviour says. The same seed gives the
-//! same run. Nothing waits: a minute of traffic takes some milliseconds.
+//! Requests arrive evenly and each server's model determines its response times. The same seed
+//! gives the same run. Nothing waits: a minute of traffic takes some milliseconds.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -1,4 +1,4 @@
-//! Where a request is led, and what is said of whence it comes.
+//! Properties of request routing and forwarding headers.
 
 use super::is_crowded;
 use crate::endpoint::EndpointId;

@@ -1,9 +1,9 @@
-//! A call of gRPC, from its head to the head of its response.
+//! Proxies a gRPC call up to its response head.
 //!
-//! In: a request that says it is one. Out: the response of an endpoint, which is asked by HTTP/2 as well, or
-//! why there is none. Who is asked is decided as for any request; both bodies are passed on while they come
-//! (`relay.rs`), over connections that many calls share (`links.rs`). A call is sent again only if the endpoint
-//! has said, or cannot but have meant, that it did not look at it.
+//! The call is forwarded over HTTP/2 and yields the endpoint's response or a failure. Endpoint
+//! selection is the same as for other requests. Both bodies are streamed (`relay.rs`) over shared
+//! connections (`links.rs`). A call is retried only if the endpoint indicated, explicitly or
+//! implicitly, that it did not process it.
 
 use std::error::Error;
 use std::future::poll_fn;

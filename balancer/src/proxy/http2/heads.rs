@@ -1,8 +1,8 @@
-//! Heads of HTTP/2 as heads of HTTP/1, and back.
+//! Converts message heads between HTTP/2 and HTTP/1.
 //!
-//! There is one set of rules for heads, and it reads HTTP/1 (`http1/`, `headers.rs`). What came by HTTP/2
-//! is therefore written as HTTP/1 before anything is made of it, and what goes out by HTTP/2 is read from
-//! what was written. Writing judges nothing: what has no single meaning is refused where it is read.
+//! Validation and rewriting exist only for HTTP/1 (`http1/`, `headers.rs`). Incoming HTTP/2 heads
+//! are therefore first serialized as HTTP/1, and outgoing ones are parsed from the rewritten form.
+//! Conversion does not validate; the parser rejects ambiguous heads.
 
 use http::header::{COOKIE, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, request, response};

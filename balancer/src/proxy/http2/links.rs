@@ -1,8 +1,8 @@
-//! Connections to endpoints that speak HTTP/2, each for many requests at once.
+//! Multiplexed HTTP/2 connections to endpoints.
 //!
-//! In: an endpoint. Out: a [`Place`] on a connection to it; a new one where none is open or all are full.
-//! Whoever asks while one is being opened waits for that one, so that a burst opens no more than it needs.
-//! What can fail is connecting, for all who wait for it.
+//! A request gets a [`Place`] on a connection to its endpoint. A new connection is opened if none
+//! has capacity. Concurrent requests wait for a pending connection, so a burst opens no more than
+//! it needs. A connect error fails all of them.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -1,9 +1,9 @@
-//! Clients that speak HTTP/2.
+//! HTTP/2 client connections.
 //!
-//! In: a connection that begins with the preface of HTTP/2, whatever carries its bytes. Out: how many of its
-//! requests were cut when it ended. hyper speaks the protocol, and holds clients to the limits below. Each
-//! request (`request.rs`) is a task of the same worker; what they share is in `session.rs`.
-//! Nothing here fails: however a connection ends, it ends this connection only.
+//! Serves a connection that starts with the HTTP/2 preface, over any transport, and returns how
+//! many requests were aborted when it closed. hyper implements the protocol and enforces the limits
+//! below. Each request (`request.rs`) is a task on the same worker, with shared state in
+//! `session.rs`. Errors end only this connection and are not propagated.
 
 mod call;
 mod heads;

@@ -1,6 +1,6 @@
-//! What is noted of a call, by whoever gets that far with it.
+//! The metrics and log record of a gRPC call, filled in as the call progresses.
 //!
-//! It is counted as in flight for as long as this lives, and written down when this is dropped.
+//! The call counts as in flight until the record is dropped, and is logged then.
 
 use std::cell::Cell;
 use std::rc::Rc;

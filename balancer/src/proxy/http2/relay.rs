@@ -1,8 +1,8 @@
-//! The two bodies of a call, each on its way from one side to the other.
+//! Streams the request and response bodies of a gRPC call.
 //!
-//! In: what hyper reads from one side. Out: the same for hyper to write to the other, frame by frame and with
-//! its trailers; it reads on when the other side has taken what there was. What can fail is the side that
-//! sends, and then the other is told that this is not all.
+//! Frames and trailers are forwarded with backpressure: the next frame is read once the receiver
+//! has taken the previous one. If the sender fails, the receiver is notified that the body is
+//! incomplete.
 
 use std::cell::{Cell, RefCell};
 use std::io;

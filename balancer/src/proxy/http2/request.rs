@@ -1,8 +1,8 @@
-//! One request by HTTP/2, whoever answers it.
+//! Dispatches one HTTP/2 request from hyper.
 //!
-//! In: a request as hyper has read it. Out: a response for hyper to write. Its head is judged like any other
-//! (`heads.rs`). Then a call of gRPC goes on by HTTP/2 (`call.rs`), and all else by HTTP/1 (`stream.rs`), which is
-//! what most servers speak. What breaks off is an error, and ends the stream.
+//! The head is validated like any other (`heads.rs`). gRPC calls are forwarded over HTTP/2
+//! (`call.rs`). Other requests use HTTP/1 (`stream.rs`), which most servers support. A truncated
+//! message is an error and ends the stream.
 
 use std::io;
 use std::rc::Rc;

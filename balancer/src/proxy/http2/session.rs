@@ -1,7 +1,7 @@
-//! What the requests of one HTTP/2 connection share.
+//! State shared by the requests of one HTTP/2 connection.
 //!
-//! They are tasks beside that of the connection, which learns here whether there are any, whether anything
-//! moves, and how many were cut. Nothing here fails.
+//! Requests run as separate tasks. The connection's task reads here whether any are active, whether
+//! they make progress, and how many were aborted. Nothing here fails.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;

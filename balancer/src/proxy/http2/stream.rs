@@ -1,9 +1,8 @@
-//! A request by HTTP/2, served as if it had come by HTTP/1.
+//! Serves an HTTP/2 request through the HTTP/1 code path.
 //!
-//! There is an exchange like any other, so that everything is done by the same rules, and between it and
-//! hyper there are bytes of HTTP/1 in memory. In: the body of a request, which is read as such ([`Upload`]).
-//! Out: the response, taken apart again ([`Download`]). What can fail is either side, and then the stream
-//! breaks off.
+//! An ordinary exchange handles the request, so the same rules apply. It is connected to hyper
+//! through in-memory HTTP/1 bytes: [`Upload`] encodes the request body and [`Download`] decodes the
+//! response. A failure on either side aborts the stream.
 
 use std::collections::VecDeque;
 use std::io;

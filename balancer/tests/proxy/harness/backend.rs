@@ -1,4 +1,4 @@
-//! Servers that do what a test tells them, and keep what they received.
+//! Scripted servers that record what they receive.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};

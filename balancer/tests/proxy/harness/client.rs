@@ -1,4 +1,4 @@
-//! A client that sends bytes and sees bytes.
+//! A raw byte-level client.
 
 use std::net::SocketAddr;
 

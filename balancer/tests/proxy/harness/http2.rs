@@ -1,4 +1,4 @@
-//! Clients that speak HTTP/2, one by hyper and one that writes its frames by hand, and a server.
+//! HTTP/2 test peers: a hyper client, a raw frame client and a server.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! HTTP/1 messages, parsed from bytes as plainly as possible and apart from what is tested.
+//! A minimal HTTP/1 parser, independent of the code under test.
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 

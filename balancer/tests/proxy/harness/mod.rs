@@ -1,4 +1,4 @@
-//! A proxy over test servers, and what the tests wait with.
+//! A proxy in front of test servers, and wait helpers.
 
 pub(crate) mod backend;
 pub(crate) mod client;

@@ -1,4 +1,4 @@
-//! Calls of gRPC go to servers by HTTP/2, both ways at once and with their trailers.
+//! gRPC calls are forwarded over HTTP/2, with bidirectional streaming and trailers.
 
 use std::time::{Duration, Instant};
 

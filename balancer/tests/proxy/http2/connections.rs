@@ -1,4 +1,4 @@
-//! Connections by HTTP/2 begin, idle, drain and end.
+//! HTTP/2 connection lifecycle: setup, idling, draining and close.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Frames that no client should send, and what comes of each. What has no single meaning reaches no server.
+//! Handling of invalid frames. Ambiguous requests never reach a server.
 
 use crate::harness::http2::{
     CONTINUATION, DATA, END_HEADERS, END_STREAM, Frames, GOAWAY, HEADERS, PING, RST_STREAM,

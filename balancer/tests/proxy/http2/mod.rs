@@ -1,4 +1,4 @@
-//! Clients that speak HTTP/2 get what others get, over one connection.
+//! HTTP/2 clients get the same behaviour as others, over one connection.
 
 mod calls;
 mod connections;

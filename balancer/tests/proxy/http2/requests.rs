@@ -1,4 +1,4 @@
-//! Requests by HTTP/2 go to servers that speak HTTP/1, by the same rules as others.
+//! HTTP/2 requests are forwarded to HTTP/1 servers under the usual rules.
 
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
