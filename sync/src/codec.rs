@@ -1,14 +1,13 @@
 //! Frames on the wire. The only module that names bincode.
 //!
-//! A frame is a length (u32, big-endian, of all that follows), a codec number (u8)
-//! and a body. The codec number leaves room for a successor of bincode; peers that
-//! do not know a number say so and part. The types that are encoded live below here,
-//! apart from those of [`crate::model`]: they are a promise to other versions of
-//! this program, and the golden bytes in the tests hold us to it.
+//! A frame is a length (u32, big-endian, of all that follows), a codec number (u8) and a body. The
+//! codec number allows for a successor to bincode; a peer reports an unknown number and
+//! disconnects. Wire types live in the submodules, separate from [`crate::model`], because they
+//! must stay compatible with other versions. Golden-byte tests enforce that.
 //!
-//! Nothing is allocated by a peer's word: the length is checked before the body is
-//! read, bincode gets a limit that follows from the length of the frame, text and
-//! documents are borrowed from it, trailing bytes are refused, and no type is recursive.
+//! A peer cannot force large allocations: the length is checked before the body is read, bincode
+//! gets a limit that follows from the length of the frame, text and documents are borrowed from it,
+//! trailing bytes are refused, and no type is recursive.
 
 mod deltas;
 mod messages;

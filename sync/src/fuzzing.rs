@@ -1,12 +1,11 @@
-//! What must hold of every decoder, whatever bytes it is given.
+//! Properties that every decoder must satisfy for any input.
 //!
-//! In goes any input, out comes nothing, or a panic that says what is broken: a decoder
-//! that panics, takes something for what it is not, or gives back other than what it was
-//! given. One function for each kind of input; the fuzz targets (`tests/fuzz`), the replay
-//! of their corpus and the tests with random bytes all call these. Agents do not contain
-//! them: cargo-fuzz builds with `--cfg fuzzing`, which nothing else does.
+//! There is one function per kind of input. It panics with a description if a decoder panics,
+//! misinterprets input or fails to round-trip. The fuzz targets (`tests/fuzz`), corpus replay and
+//! random-input tests all call these functions. They are not compiled into the agent: only
+//! cargo-fuzz builds with `--cfg fuzzing`.
 //!
-//! How much may be allocated is measured by those who call, against [`bytes_max`].
+//! Callers check allocations against [`bytes_max`].
 
 use std::fmt::{Debug, Display};
 use std::str::FromStr;

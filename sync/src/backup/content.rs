@@ -1,4 +1,4 @@
-//! What is in the frames: writes, claims and the two texts, as bytes.
+//! Encoding of frame contents: writes, claims, the manifest and the end record.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -1,4 +1,4 @@
-//! Why bytes are not a backup that can be used.
+//! Errors from reading an invalid backup.
 
 use thiserror::Error;
 

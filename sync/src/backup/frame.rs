@@ -1,4 +1,4 @@
-//! What frames are, how they are chained, and how a seal is put on one and taken off.
+//! Frame layout, checksum chaining and encryption.
 
 use bytes::Bytes;
 use chacha20poly1305::aead::{Aead as _, Payload};

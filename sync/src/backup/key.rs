@@ -1,4 +1,4 @@
-//! The key of a backup: derived from a text that cannot be guessed.
+//! The backup encryption key, derived from a high-entropy secret.
 
 use std::fmt;
 

@@ -1,25 +1,24 @@
-//! Backups: all that a replica has in one file, and what is read of such a file.
+//! Writing and reading single-file backups of a replica.
 //!
-//! Owns the format and what makes a backup consistent. In: a store that goes on being written
-//! ([`Backup`]), or bytes from anywhere ([`Reader`]). Out: frames of bounded size; writes, each
-//! with its version, so that a restore merges them as if a peer had sent them, deletions
-//! included. It does no IO of its own and knows no runtime: bytes are pushed in and taken out.
-//! What can fail: the store; and bytes that are not what was written ([`BackupError`], which
-//! says which frame and where). Nothing is given out before its checksum has been seen to be
-//! right, and memory is bounded by a frame, whatever the bytes say.
+//! This module owns the format and its consistency guarantees. [`Backup`] turns a live store into
+//! frames of bounded size. [`Reader`] turns untrusted bytes into versioned writes, including
+//! tombstones, which a restore merges as if a peer had sent them. The module is sans-IO and needs
+//! no runtime. Errors come from the store or from corrupt input ([`BackupError`], with frame and
+//! offset). No data is returned before its checksum is verified, and memory is bounded by one frame
+//! for any input.
 //!
-//! **Consistency.** A backup is a pull by somebody who has nothing (`storage/scan.rs`): portions
-//! read one by one while writes go on, then what has changed meanwhile, until nothing has. It
-//! holds everything as it was at its end, and every write that was acknowledged before it began.
-//! One long transaction of the store would give its beginning instead; it would keep every page
-//! that is written meanwhile from being used again, and reading must not hold up the journal. The
-//! price: a document that changes while it is read may be in it twice, and where documents change
-//! faster than they are read for [`PASSES_MAX`] rounds, the backup gives up.
+//! **Consistency.** A backup is a pull by an empty replica (`storage/scan.rs`). It reads the store
+//! in portions while writes continue, then reads what changed, until nothing has. It contains the
+//! state at its end, including every write acknowledged before it began. One long read transaction
+//! would capture the state at the start instead, but it would prevent page reuse, and reads must
+//! not block the journal. As a result, a document that changes during the backup may appear twice,
+//! and the backup fails if writes outpace it for [`PASSES_MAX`] passes.
 //!
-//! **Restoring.** The writes go in as from a peer, then the claim. Until the claim, writes that
-//! were superseded before the backup are missing in the vector, which is true; an interrupted
-//! restore has brought what it has brought, and is repeated from the beginning. A backup of some
-//! collections only has no claim: its writes come back, and nothing is said of others.
+//! **Restoring.** The writes are applied as if from a peer, followed by the claim (the version
+//! vector that the backup covers). Until then, the vector correctly lacks writes that were
+//! superseded before the backup. An interrupted restore keeps what it applied and is rerun from the
+//! beginning. A backup of selected collections has no claim: it restores its writes and implies
+//! nothing about others.
 //!
 //! # Format, version 1
 //!
@@ -27,14 +26,14 @@
 //! before it, through the checksum of the frame before.
 //!
 //! ```text
-//! header   8  89 42 41 62 61 6b 0d 0a: no text, and telling when it was treated as one
+//! header   8  89 42 41 62 61 6b 0d 0a: not text; detects text-mode conversion
 //!          2  version, 1
-//!          1  sealing: 0 none, 1 XChaCha20-Poly1305
+//!          1  encryption: 0 none, 1 XChaCha20-Poly1305
 //!          1  0
-//!         19  nonce prefix, random; without sealing zeros
+//!         19  nonce prefix, random; without encryption zeros
 //!          1  0
 //!         16  key check: the first bytes of blake3, keyed with a key derived from the backup's
-//!             key for this purpose, of the 32 bytes before; without sealing zeros
+//!             key for this purpose, of the 32 bytes before; without encryption zeros
 //!         32  blake3 of the 48 bytes before
 //!
 //! frame    4  number, from 0
@@ -44,7 +43,7 @@
 //!         32  blake3 of: the checksum before this frame, number, kind, length, body
 //!
 //! manifest    JSON object (UTF-8): cluster, node, origin, began_ms, agent, collections (a list
-//!             of names, or null for all); members that are not known are passed over
+//!             of names, or null for all); unknown members are ignored
 //! writes      one after the other: length of the key (2), the key as in the store's table
 //!             `entries`, the write as in an entry of kind 2 (`storage/records.rs`)
 //! claim       one after the other: origin (24), count (4), and so many pairs of the first (8)
@@ -61,13 +60,13 @@
 //! 2 that follow the manifest. The body of each is a zstd skippable frame (RFC 8878, 3.1.2) around
 //! one compressed chunk, so a reader that does not know attachments sees a frame without writes.
 //!
-//! **Sealing** is STREAM (Hoang, Reyhanitabar, Rogaway, Vizár: "Online Authenticated-Encryption
+//! **Encryption** is STREAM (Hoang, Reyhanitabar, Rogaway, Vizár: "Online Authenticated-Encryption
 //! and its Nonce-Reuse Misuse-Resistance", 2015): the nonce of a frame is the prefix (19), its
-//! number (4) and 1 for the end, else 0 (1); associated data are the header's checksum and the
-//! nine bytes before the body. So a frame opens in its place in its file only, and no end can be
-//! made up. Checksums are of what is written, so that damage can be told without the key, and a
-//! wrong key (by the key check) from damage. The checksums keep nobody from changing a backup
-//! that is not sealed.
+//! number (4) and 1 for the end, else 0 (1); associated data are the header's checksum and the nine
+//! bytes before the body. A frame therefore decrypts only at its position in its own file, and an
+//! end frame cannot be forged. Checksums cover the stored bytes, so corruption is detectable
+//! without the key, and the key check distinguishes it from a wrong key. Checksums do not protect
+//! an unencrypted backup from tampering.
 
 mod content;
 mod error;

@@ -1,4 +1,4 @@
-//! Header and frames as they are read.
+//! Decodes and verifies the header and frames.
 
 use bytes::{Buf as _, BytesMut};
 

@@ -1,4 +1,4 @@
-//! Reading a backup: frames in their order, what is in them, and whether the totals agree.
+//! Reads a backup, validating frame order, contents and totals.
 
 use super::content;
 use super::frame::{Frame, Kind};

@@ -1,5 +1,5 @@
-//! A store of its own in which a backup's writes are put together to documents, so that they
-//! can be gone through in the order of their keys, whatever their number.
+//! A temporary store that merges a backup's writes into documents, so that any number of them can
+//! be iterated in key order.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Header and frames as they are written.
+//! Encodes the header and frames.
 
 use bytes::{Bytes, BytesMut};
 

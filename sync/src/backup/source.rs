@@ -1,4 +1,4 @@
-//! Making a backup of a store that goes on being written.
+//! Creates an online backup of a store.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, Read};

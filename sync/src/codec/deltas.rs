@@ -1,4 +1,4 @@
-//! A write, as it is on the wire.
+//! The wire format of a write.
 
 use bincode::{BorrowDecode, Decode, Encode};
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! A message, as it is on the wire.
+//! The wire format of a message.
 
 use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;

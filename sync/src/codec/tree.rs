@@ -1,4 +1,4 @@
-//! Messages beyond the full mesh, as they are on the wire.
+//! The wire format of broadcast tree messages.
 
 use bincode::{BorrowDecode, Decode, Encode};
 

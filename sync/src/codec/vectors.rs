@@ -1,14 +1,14 @@
-//! Version vectors in frames: exact, and as short as what they tell.
+//! A compact, lossless wire encoding of version vectors.
 //!
-//! Each life of a replica that writes is an origin for ever. After some thousand restarts
-//! vectors are most of what replicas tell each other, so they have a form of their own here:
-//! about eight bytes an origin. The vectors of one message mostly say the same, and are told
-//! together, in one list of the origins that any of them has:
+//! Every run of a replica that writes adds a permanent origin. After a few thousand restarts,
+//! vectors dominate the traffic, so they have their own encoding of about eight bytes per origin.
+//! The vectors in one message are usually similar and are encoded together, as one list of all
+//! their origins:
 //!
 //! ```text
 //! vectors   each replica: its id (16 bytes), how many origins, each of them
 //! origin    epoch, set of the first vector, and if others differ: the set of each other
-//! epoch     what it is above the one before it, twice, and 1 more if others differ:
+//! epoch     twice the delta from the previous epoch, plus 1 if others differ:
 //!           the lowest five bytes, and the rest as a number
 //! set       0: nothing
 //!           1, how many ranges, each of them
@@ -18,11 +18,11 @@
 //! number    seven bits a byte, the lowest first; the highest bit says that more follow
 //! ```
 //!
-//! Whatever vectors say, there is one way to tell it, and any other is refused.
+//! The encoding is canonical; any other form is rejected.
 //!
-//! The five bytes are what the random part of an epoch and the minutes between two lives take
-//! anyway. That they are always there bounds the memory for a frame by its length: an origin is
-//! much larger in memory, and that once for each vector.
+//! An epoch's random part and the minutes between two runs need five bytes anyway. Making them
+//! mandatory bounds a frame's decoded size by its length: an origin is much larger in memory, and
+//! is stored once per vector.
 
 use std::array;
 use std::borrow::Cow;

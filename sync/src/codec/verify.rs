@@ -1,4 +1,4 @@
-//! Questions and answers of comparisons on the wire.
+//! The wire format of verification requests and responses.
 
 use bincode::{BorrowDecode, Decode, Encode};
 use bytes::Bytes;

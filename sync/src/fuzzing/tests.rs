@@ -1,4 +1,4 @@
-//! The corpora of the fuzz targets replayed, and inputs made from them at random.
+//! Replays the fuzz corpora and random mutations of them.
 
 use std::collections::{BTreeSet, HashSet};
 use std::mem::discriminant;

@@ -1,14 +1,13 @@
-//! Hybrid logical clocks: wall-clock time that respects causality (Kulkarni, Demirbas et
-//! al., "Logical Physical Clocks", 2014), and that no wrong clock drags along.
+//! Hybrid logical clocks: wall-clock time that respects causality (Kulkarni, Demirbas et al.,
+//! "Logical Physical Clocks", 2014), with protection against wrong clocks.
 //!
 //! A timestamp is one `u64`: 48 bits of milliseconds since 1970 and a 16-bit
 //! counter. Comparing two of them as integers compares them in time.
 //!
-//! A clock takes over what it observes only within a bound of its own wall clock, and
-//! lets go of what it holds once its wall clock has been set back by more. So it is never
-//! further ahead than the bound, whatever others say and whatever it said itself. What is
-//! newer than a version that lies further ahead is found by that version's
-//! [`successor`](Timestamp::successor), and not by the clock.
+//! A clock adopts an observed timestamp only within a bound of its own wall clock, and resets if
+//! its wall clock is set back by more than that bound. It is therefore never further ahead than the
+//! bound, whatever it has received or issued. To supersede a version that is further ahead, a write
+//! uses that version's [`successor`](Timestamp::successor) instead of the clock.
 
 use std::fmt;
 

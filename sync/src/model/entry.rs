@@ -1,4 +1,4 @@
-//! What travels between replicas, and what a reader sees of a key.
+//! Replicated writes, and the entry that a reader sees for a key.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! Frontiers: of each origin, up to which of its writes.
+//! Frontiers: an upper bound on the sequence numbers of each origin.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Who wrote something, and as which of its writes.
+//! Identifiers of writers and of their writes.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Origins and writes that are told apart by small numbers, for tests.
+//! Origins and writes that are identified by small numbers, for tests.
 
 use super::{Dot, Epoch, Origin, ReplicaId, Seq};
 

@@ -1,4 +1,4 @@
-//! Version vectors with gaps: exactly which writes a replica has taken in.
+//! Version vectors with gaps: exactly which writes a replica has applied.
 //!
 //! Per origin the set of sequence numbers is kept as disjoint, non-adjacent
 //! ranges; without losses that is one range from 1. To *have* a write means that

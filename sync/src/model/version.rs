@@ -1,4 +1,4 @@
-//! Dots and versions: which write it was, and which of two writes wins.
+//! Dots identify writes; versions decide which of two writes wins.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,9 +1,8 @@
-//! Waiting until what others have written is here.
+//! Waits for remote writes to arrive.
 //!
-//! A frontier asks for all writes of an origin up to one. Some of them may be gone for
-//! good, because the store that made them was lost before anybody had them. A later one
-//! that did get through must not make its readers wait for ever, so what is lacking below
-//! a write that is here is waited for only while some peer has it
+//! A frontier requires all of an origin's writes up to a sequence number. Some may be permanently
+//! lost, because their store was lost before they replicated. Readers of a later write must not
+//! wait forever, so a gap below a local write is awaited only while some peer can fill it
 //! ([`Status::has_all_there_is`]).
 
 use std::sync::Arc;

@@ -1,15 +1,12 @@
-//! Whether the disk answers and works: the driver notes it, callers look.
+//! Disk health, recorded by the driver and read by callers.
 //!
-//! A disk can fail without an error: a sync that does not return, of a drive that dies,
-//! of a network file system that is away, of a volume that is throttled. The driver is
-//! inside it then and can tell nobody anything. So it notes when it goes in and when it
-//! comes out, and those who wait for it look at the clock: once a commit has taken
-//! longer than [`Options::disk_patience`](super::Options::disk_patience), the disk is
-//! stuck. Nothing runs for that while all is well, and no waiter is woken by a commit
-//! that is not its own.
+//! A disk can fail without an error: a sync may hang on a dying drive, an unreachable network file
+//! system or a throttled volume. The blocked driver cannot report that. It therefore records when
+//! each commit starts and ends, and waiters consider the disk stuck once a commit exceeds
+//! [`Options::disk_patience`](super::Options::disk_patience). This needs no background work, and a
+//! commit wakes only its own waiters.
 //!
-//! A failure that the disk does report is noted here too, until something could be
-//! written again.
+//! Disk errors are also recorded here, until a write succeeds again.
 
 use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::pin::pin;

@@ -1,34 +1,31 @@
 //! The thread that owns the replica and the store's only writer.
 //!
-//! A loop: wait for a command or the replica's deadline, take what else has arrived, write
-//! it all as one transaction, push its writes to the peers, make it durable, then reply,
-//! then send the rest. While the disk works, the next batch gathers: that is the whole of
-//! group commit. And the disks of the peers work at the same time: a write is on theirs
-//! after one sync and a hop, not two.
+//! The loop waits for a command or the replica's deadline, drains the queue into one transaction,
+//! pushes its writes to peers, makes it durable, replies, and sends the remaining messages. The
+//! next batch accumulates during the sync, which provides group commit. Peers sync concurrently, so
+//! a write is durable on them after one hop and one sync instead of two.
 //!
-//! While much comes from peers, what they push waits a moment for more of it, since a sync,
-//! an acknowledgement and a word to each watcher cost as much as many changes (compare
-//! PostgreSQL's `commit_delay`). A write of this node's own clients never waits for the clock,
-//! and takes along what does; nor does one that comes alone, wherever it was made.
+//! Under heavy peer traffic, pushes are briefly delayed to form larger batches, because a sync, an
+//! acknowledgement and notifying each watcher cost as much as many changes (compare PostgreSQL's
+//! `commit_delay`). A local client's write is never delayed and flushes the waiting pushes. An
+//! isolated write from any node is not delayed either.
 //!
-//! Where a few clients write at once, others are about to, and may only lack a processor to say
-//! so. They get it first, and join the commit ([`FEW_WRITES`]). Where processors are free, that
-//! takes no time; where they are not, a commit less is time for writes.
+//! When a few clients write concurrently, others may be waiting only for a CPU. The driver yields
+//! so that they can join the commit ([`FEW_WRITES`]). This is free when CPUs are idle and saves a
+//! commit when they are busy.
 //!
-//! A node that takes over a snapshot is asked for nothing yet, and a commit costs it as much as
-//! hundreds of documents. So there all that peers send waits for more of it, and for longer: an
-//! acknowledgement that somebody waits for comes some tens of milliseconds later.
+//! A bootstrapping node serves no requests yet, and a commit costs it as much as hundreds of
+//! documents. It therefore batches all peer messages, and for longer, which delays acknowledgements
+//! by some tens of milliseconds.
 //!
-//! While a snapshot is on its way, in either direction, another thread waits for the disk, and
-//! this one goes on: it reads and sends what peers want of a snapshot, or decodes what has come
-//! of one. For a few writes alone the hop between threads would cost more than it gains. Before
-//! each chunk that it reads, whoever waits for the processor gets it: the thread that is to ask
-//! the disk, and those that answer clients. So a snapshot is served in the time that they leave.
+//! While a snapshot is being sent or received, a second thread waits for the disk, and this one
+//! keeps reading and sending chunks or decoding them. For a few ordinary writes, the handoff would
+//! cost more than it saves. Before reading each chunk, the driver yields to the sync thread and to
+//! threads that serve clients, so snapshots use only spare CPU time.
 //!
-//! When the store fails, the writes of the batch are answered so, the replica goes
-//! back to what is on disk, and the thread goes on: a full disk refuses writes, and
-//! accepts them again when there is room. While the store does not answer at all, the
-//! thread stands still, and [`Disk`] tells those who wait for it.
+//! If the store fails, the batch's writes get an error, the replica rolls back to the on-disk
+//! state, and the thread continues. A full disk thus rejects writes until there is free space. If
+//! the store hangs, the thread blocks, and [`Disk`] reports that to waiters.
 
 use std::collections::HashMap;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! What callers hold: writes, reads, watches, peers, status.
+//! The caller's handle: writes, reads, watches, peers, status.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,20 +1,18 @@
-//! Who watches what: changes go straight to those that they concern.
+//! Dispatches changes to the matching watchers.
 //!
-//! A watcher that has caught up with the feed is *live*: it stands in the hub with its
-//! collection and prefix, and each commit puts what fits into its mailbox. A change
-//! looks up its own prefixes, of the lengths that somebody watches, so that it costs
-//! what it concerns and not what is watched; ten thousand watchers of other keys sleep
-//! on. What is sent is made into text once for all.
+//! A watcher that has caught up with the feed is *live*: it is registered by collection and prefix,
+//! and each commit puts matching changes in its mailbox. A change looks up its own prefixes at the
+//! watched lengths, so the cost depends on the matches; ten thousand watchers of other keys are not
+//! woken. Each change is serialized once for all watchers.
 //!
-//! A mailbox is small. A live watcher that does not empty it in time is live no longer:
-//! it goes on from the store's feed, as one that has just come, and so its slowness costs
-//! neither memory nor anybody's time. etcd divides its watchers in the same way.
+//! Mailboxes are small. A watcher that does not drain its mailbox in time falls back to reading the
+//! store's feed, like a new one, so it neither consumes memory nor delays others. etcd divides its
+//! watchers the same way.
 //!
-//! Whether a watcher has caught up is asked under the lock under which commits are told,
-//! so that it misses none and is told none twice.
+//! The catch-up check and commit dispatch use the same lock, so no change is missed or duplicated.
 //!
-//! Only changes of collections that somebody watches are collected at all. Which these are
-//! is fixed when a commit begins; who comes later, and for others, begins with the feed.
+//! Changes are collected only for watched collections. That set is fixed when a commit begins; a
+//! later watcher of another collection starts from the feed.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};

@@ -1,4 +1,4 @@
-//! Connections that peers open: greet, check, read.
+//! Inbound peer connections: handshake, validation and reading.
 
 use std::collections::HashMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! How far a peer is behind, and this node behind it and behind each origin of writes.
+//! Replication lag: of each peer, and of this node relative to each peer and origin.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,13 +1,11 @@
-//! Connections that this node opens: one task a peer and lane.
+//! Outbound connections: one task per peer and lane.
 //!
-//! The live lane is always up: it connects, greets, says so to the replica (which
-//! answers with its vector), and then sends what is queued for the peer and what
-//! comes on the ring. The bulk lane connects when there is something to send and
-//! hangs up when there has been nothing for a while.
+//! The live lane is always up. After the handshake it notifies the replica, which responds with its
+//! vector, and then sends from the peer's queue and the ring. The bulk lane connects on demand and
+//! closes when idle.
 //!
-//! Attempts that fail come at growing distances. A peer that was away and opens its own
-//! connection shows that it is back, and is tried at once: until both directions are up, it
-//! lacks what is written here.
+//! Failed attempts are retried with backoff. An inbound connection from the peer triggers an
+//! immediate retry, because the peer misses this node's writes until both directions are up.
 
 use std::collections::{BTreeSet, HashMap};
 use std::future::Future;

@@ -1,34 +1,33 @@
-//! The replica among its peers and callers: threads, connections, queues.
+//! The replica's IO layer: threads, connections and queues.
 //!
-//! - [`driver`](self): one thread owns the replica and the store's only writer. It
-//!   takes what has arrived, commits it, and hands out replies and messages. The links
-//!   live on the same thread, so that between a commit here and one there a message wakes
-//!   nobody but the other node.
-//! - [`Handle`]: what callers hold. Writes go through the driver; reads and watches
-//!   go to the store directly and see what is committed.
-//! - `links`: one task a peer that connects, greets, and sends what the replica says:
-//!   the live lane from the ring and a queue, the bulk lane (chunks of pulls) over a
-//!   connection of its own, so that catching up never stands in the way of the rest.
-//! - `arrival`: waiting until what others have written is here.
-//! - `lag`: how far behind a peer is, and this node, from what the replica and the links know.
-//! - `incoming`: one task a connection that greets and reads.
+//! - [`driver`](self): one thread owns the replica and the store's only writer. It commits pending
+//!   inputs and dispatches replies and messages. Links run on the same thread, so a message wakes
+//!   only the receiving node.
+//! - [`Handle`]: the caller's API. Writes go through the driver; reads and watches access committed
+//!   data directly.
+//! - `links`: one task per peer that connects and sends. The live lane sends from the ring and a
+//!   queue. The bulk lane (pull chunks) has its own connection, so catching up never blocks live
+//!   traffic.
+//! - `arrival`: waits for remote writes.
+//! - `lag`: computes replication lag from replica and link state.
+//! - `incoming`: one reader task per inbound connection.
 //! - `handshake`: the first frames of a connection, and version negotiation.
-//! - `hub`: tells watchers that have caught up of what concerns them.
-//! - `ring`: encoded pushes, once for all peers, with a cursor for each. There is no
-//!   queue for each peer to grow; who falls off the ring pulls from the disk.
-//! - [`verify`](self): comparing what all nodes hold, and mending it.
-//! - `disk`: whether the disk answers and works, as those see it who wait for the driver.
+//! - `hub`: dispatches changes to watchers that have caught up.
+//! - `ring`: pushes, encoded once, with a cursor per peer instead of a growing queue. A peer that
+//!   falls behind the ring pulls from disk.
+//! - [`verify`](self): compares and repairs the data of all nodes.
+//! - `disk`: disk health, as seen by callers waiting for the driver.
 //!
 //! Each connection carries messages one way, from the side that opened it; so each
 //! direction fails and recovers alone.
 //!
-//! Bounds: commands in the driver's queue ([`Options::commands_max`]), bytes of
-//! messages and writes not yet committed ([`Options::pending_bytes_max`]; readers and
-//! callers wait), bytes in the ring, changes in the mailbox of a watcher, messages queued for a peer (beyond it they are
-//! dropped; vectors and pulls make good for them), one frame in memory a connection.
-//! And in time: a write is answered within [`Options::disk_patience`] of the moment at
-//! which the disk ceased to answer, with an error that says whether it can have been done.
-//! Reads go on meanwhile, and so do the peers: what they send waits with them.
+//! These are bounded: the driver's command queue ([`Options::commands_max`]); uncommitted bytes of
+//! messages and writes ([`Options::pending_bytes_max`], with backpressure on readers and callers);
+//! the ring; each watcher's mailbox; each peer's queue (excess messages are dropped and recovered
+//! by anti-entropy); and one in-memory frame per connection. If the disk hangs, a write fails
+//! within [`Options::disk_patience`] of the start of the hang, with an error that says whether it
+//! may have been applied. Reads and peers keep working, and peers hold their outgoing data
+//! meanwhile.
 
 mod arrival;
 mod background;

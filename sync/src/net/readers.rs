@@ -1,9 +1,8 @@
-//! Reads by tasks of a runtime, which last as long as the disk takes.
+//! Limits concurrent blocking store reads on an async runtime.
 //!
-//! Owns: how many of them are under way. In: reads, from wherever. Out: the same, so that one
-//! worker of the runtime is always left for everything else: most reads find all in memory and
-//! are over in microseconds, for which no other thread is worth waking; but a disk that hangs
-//! would else hold up one worker after the other, and with the last of them the whole agent.
+//! Most reads are served from memory in microseconds, which does not justify waking another thread.
+//! A hung disk, however, would block one runtime worker after another, and finally the whole agent.
+//! The limit always leaves one worker free.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

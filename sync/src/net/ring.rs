@@ -1,8 +1,8 @@
 //! A ring of encoded frames with a cursor for each reader.
 //!
-//! The writer never waits. A frame stays until every reader has passed it, so that
-//! the ring is empty while all keep up; a reader that is further behind than the ring
-//! is deep loses frames, is told so, and gets what it lost by a pull.
+//! The writer never waits. A frame stays until every reader has passed it, so that the ring is
+//! empty while all keep up; a reader that is further behind than the ring's capacity loses frames,
+//! is notified, and recovers them with a pull.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,16 +1,15 @@
-//! Watching: each change once, in the order in which this replica took it in.
+//! Watches deliver each change once, in the order in which this replica applied it.
 //!
-//! A watcher reads the store's feed from its cursor on. Once it has come to its end it is
-//! told of each commit ([`super::hub`]), until it is too slow for that: then it reads on.
-//! One that has fallen behind what the feed keeps is told so, and one that saw what the store
-//! has lost since, because it was set back to an old copy.
+//! A watcher reads the store's feed from its cursor. At the end it switches to commit notifications
+//! ([`super::hub`]), and falls back to the feed if it is too slow. It gets an error if its cursor
+//! is no longer retained, or if it saw changes that were lost when the store was rolled back to an
+//! old copy.
 //!
-//! The feed names each document once, with its last change, and not for ever: it is no way
-//! to what is there. Who has nothing yet begins with a [`Snapshot`], all documents as they
-//! are, and goes on with a watch from a place that was taken before the first of them was
-//! read: it misses nothing, and what changed meanwhile it may see twice, in the same version
-//! or a later one. etcd's clients put the same together from a read and a watch from its
-//! revision; the lists that stream of Kubernetes are the model for doing it in one request.
+//! The feed lists each document once, with its last change, and has limited retention, so it cannot
+//! provide the full state. A new client starts with a [`Snapshot`] of all documents, then watches
+//! from a position taken before the first was read. It misses nothing, but may see a concurrent
+//! change twice, at the same or a later version. etcd clients do the same with a read and a watch
+//! from its revision; Kubernetes streaming lists are the model for doing it in one request.
 
 use std::collections::VecDeque;
 use std::fmt;

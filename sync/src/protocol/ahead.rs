@@ -1,33 +1,29 @@
-//! Writes with a date far ahead of this replica's clock (DESIGN §6, trap (c)).
+//! Writes with a timestamp far ahead of this replica's clock (DESIGN §6, trap (c)).
 //!
-//! **What is quarantined is the date, not the write.** A node whose clock is an hour ahead
-//! dates its writes an hour ahead, and a node whose clock is an hour behind finds all others
-//! ahead. To keep such writes out until their time has come would be wrong in both cases:
-//! the first would come up after an hour and win over everything written since; the second
-//! would see nothing of the cluster for an hour; and a date in the year 2099 would never
-//! come. So a write is taken in at once whatever its date, and acknowledged, claimed and
-//! passed on like any other; merging is by version as always, so replicas converge. But the
-//! date goes no further than the document that bears it:
+//! **The timestamp is quarantined, not the write.** A node whose clock is an hour fast stamps its
+//! writes an hour ahead, and a node an hour slow sees all others as ahead. Deferring such writes
+//! would be wrong in both cases. The first node's writes would surface an hour later and override
+//! everything written since; the second node would see nothing for an hour; and a write from 2099
+//! would never apply. Every write is therefore applied, acknowledged, claimed and forwarded
+//! immediately. Merging is by version as usual, so replicas converge. But the timestamp affects
+//! only its own document:
 //!
-//! - No clock takes it over (`model/clock.rs`), so nothing else is dated by it.
-//! - A write over such a document is dated by the document: one tick later than what it
-//!   was written over (`client_writes.rs`). So whoever writes over what he sees wins, on
-//!   every node, at once. A clock only ever decides between writes that did not know of
-//!   each other, and there the one ahead wins; hence its node should not take writes in the
-//!   first place, and the agent sees to that.
-//! - A clock that was set back begins anew from its wall clock, so that a node that was set
-//!   right is right with the next write, though its store holds dates of its own from
-//!   before.
+//! - No clock adopts it (`model/clock.rs`), so it does not spread to other documents.
+//! - An overwrite of such a document is stamped one tick after the version it replaces
+//!   (`client_writes.rs`), so it wins immediately on every node. Clocks decide only between
+//!   concurrent writes, where the fast clock wins. The agent therefore stops such a node from
+//!   accepting writes.
+//! - A clock that is set back restarts from the wall clock. A corrected node's next write has a
+//!   correct timestamp, even though its store holds later ones of its own.
 //!
-//! What it costs: the dates of one origin are not in the order of its writes, only those of
-//! one document are. Nothing but the order of writes to one document depends on dates.
+//! As a consequence, timestamps are monotonic per document but not per origin. Only the order of
+//! writes to one document depends on them.
 //!
-//! Owned here: the record of who wrote ahead, how much and until when; it is in the store,
-//! shown in the status, bounded by `WRITERS_MAX`, and an entry goes when its latest date
-//! has come. A date that only repeats what a document bore already is not held against
-//! its writer. It is a record for people: nothing depends on it. What can fail: a date
-//! beyond [`Timestamp::LAST`] breaks the rules of the wire; a document that bears the very
-//! last date cannot be written any more, and says so.
+//! This module records which writers were ahead, by how many writes and until when. The record is
+//! stored, shown in the status and bounded by `WRITERS_MAX`. An entry expires when its latest
+//! timestamp is reached. A timestamp inherited from the document does not count against its writer.
+//! The record is informational only. A timestamp beyond [`Timestamp::LAST`] is a protocol
+//! violation, and writes to a document with the maximum timestamp fail with an error.
 
 use std::collections::BTreeMap;
 

@@ -1,43 +1,37 @@
-//! Snapshots: taking over all that another replica has, in the order of the keys.
+//! Bootstrap: installing a snapshot of another replica, in key order.
 //!
-//! Who has little of what there is gets it so, because a pull in the order of the writes
-//! would look up every document by itself; and who may hold what others have deleted and
-//! forgotten since (`stability.rs`) gets it so, because a snapshot tells what is *not* there.
+//! A replica that lacks most of the data uses a snapshot, because a pull in write order would look
+//! up each document separately. So does a replica that may hold data whose tombstones were
+//! garbage-collected (`stability.rs`), because a snapshot also conveys what is *absent*.
 //!
-//! The server reads range after range of its keys and sends all documents of it, with its
-//! version vector at that moment. Both are what its store holds, and not what it has taken in
-//! since: so it may read while a transaction is being made durable, and what it says of itself
-//! is durable before it is told. The asker puts them in the place of what it has in that
-//! range. Of its own it keeps what the server has not seen: a write that the server's vector
-//! contains is in the server's document or was beaten there, and one that it does not
-//! contain is merged as ever. (This is how sets with a causal context merge: Almeida, Shoker,
-//! Baquero, "Delta State Replicated Data Types", 2018.) One exception: a replica that was
-//! given up, or lags behind the horizon, may have writes whose deletion nobody remembers any
-//! more. Those that are dated up to the server's floor are taken out, and kept aside
-//! ([`exported`](crate::storage::exported)) for people to decide about; and so are those that
-//! went on with a count that others know of, since a reset of it may be forgotten, too, with
-//! what else of the document is of that past.
+//! The server sends the documents of one key range after another, each with its current version
+//! vector. Both come from committed state, so it can read while a transaction is syncing and
+//! reports only durable data. The receiver replaces its own range, keeping the writes that the
+//! server has not seen. A write in the server's vector is either in its document or superseded; any
+//! other is merged as usual. (This is how CRDT sets with a causal context merge: Almeida, Shoker,
+//! Baquero, "Delta State Replicated Data Types", 2018.) There is one exception. A replica that was
+//! fenced or is behind the horizon may hold writes whose tombstones are gone. Writes at or below
+//! the server's low watermark are quarantined ([`exported`](crate::storage::exported)) for an
+//! operator to review. So are writes that continued a tally known to others, whose reset may also
+//! have been collected, along with the document's other parts from that history.
 //!
-//! At the end the asker has at least what the server had when it began, so that it may claim
-//! the vector of that moment, once all of it is in the dot index (`indexing.rs`); what came
-//! meanwhile it pulls. A snapshot that broke off is gone on with, at this server or another;
-//! then what all of them had is claimed. And so is every other write that a document holds:
-//! one that came while the snapshot was served, that the one server had and the next has not,
-//! or that a server held in the middle of a snapshot of its own. Somebody else may claim it
-//! later, and tell of it; but those that did may be gone, and then some would show what it
-//! says and others never hear of it.
+//! At the end, the receiver has at least what the server had at the start. It claims that vector
+//! once the dot index is complete (`indexing.rs`) and pulls later writes. An interrupted snapshot
+//! resumes from the same or another server, and the claim is then what all those servers had. The
+//! receiver also claims every other write in its documents: those that arrived during the transfer,
+//! that only an earlier server had, or that a server held during its own bootstrap. Other replicas
+//! might advertise them later, but those may be gone, leaving the writes visible on some nodes and
+//! unknown to the rest.
 //!
-//! A document whose writes were merged can be larger than a frame. It comes in pieces: chunks
-//! that end no range, each with some of its writes, before that which ends one with the rest.
-//! The server makes them of one state of it, and the asker puts them together before it looks
-//! at any.
+//! A merged document can exceed a frame. It is sent in pieces: chunks with some of its writes that
+//! do not close a range, then a closing chunk with the rest. The server takes all pieces from one
+//! state, and the receiver reassembles them before processing.
 //!
-//! Chunks are not compressed: a gigabit a second carries more than a replica takes in, and both
-//! sides need their processors for other work.
+//! Chunks are not compressed: a gigabit link is faster than a replica can apply them, and both
+//! sides need the CPU time.
 //!
-//! Memory: some chunks, a document that comes in pieces, and a thousand entries of the asker's
-//! own; where it has more in the range of a chunk than that, it takes several transactions
-//! over it.
+//! Memory use is a few chunks, one document being reassembled, and a thousand of the receiver's own
+//! entries. A range with more local entries takes several transactions.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;

@@ -1,13 +1,13 @@
-//! Writes of clients: checked, planned, merged into the store, pushed, and answered when
+//! Client writes are validated, planned, merged into the store, pushed, and acknowledged once
 //! enough peers have them.
 //!
-//! A write takes effect as a whole or not at all, and shares a transaction with other
-//! writes. So all its operations are planned first, each over what the ones before it
-//! would leave; nothing is stored before the last of them is known to be good.
+//! A write is atomic but shares its transaction with other writes. All its operations are therefore
+//! planned first, each on the result of the previous ones. Nothing is stored until all are known to
+//! be valid.
 //!
-//! **A write is newer than everything its key holds here**: dated by this replica's clock,
-//! or, where the document bears a date that the clock has not taken over (`ahead.rs`), one
-//! tick later than that.
+//! **A write is newer than everything its key holds locally.** Its timestamp comes from this
+//! replica's clock, or is one tick after the document's if the clock has not adopted that
+//! (`ahead.rs`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,9 @@
-//! Commits: what has arrived, in one transaction.
+//! Commits pending inputs in one transaction.
 //!
-//! [`stage`] takes it in and gives the pushes, [`finish`] makes it durable and gives all else,
-//! [`serve`] reads for peers what is no part of it, also between the two. Who needs no halves
-//! calls [`commit`]. When the store fails, the replica goes back to what it holds.
+//! [`stage`] applies the inputs and returns the pushes. [`finish`] makes the transaction durable
+//! and returns the other outputs. [`serve`] reads for peers outside the transaction and may run
+//! between the two. [`commit`] combines both phases. If the store fails, the replica rolls back to
+//! the stored state.
 
 use super::{Input, Now, Output, Replica, RequestId};
 use crate::storage::{Storage, StoreError};

@@ -1,4 +1,4 @@
-//! What a replica has done, in numbers.
+//! A replica's activity counters.
 
 use std::ops::Add;
 

@@ -1,4 +1,4 @@
-//! New origins: one for each life of a replica.
+//! New origins: one for each run of a replica.
 
 use super::{Now, Replica};
 use crate::model::{Origin, VersionVector};

@@ -1,4 +1,4 @@
-//! Messages of peers: what they push, what they have, what they acknowledge.
+//! Handles peer messages: pushes, version vectors and acknowledgements.
 
 use std::sync::Arc;
 

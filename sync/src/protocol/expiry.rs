@@ -1,27 +1,24 @@
-//! Documents that expire: their watchers are told, once, on each node by its own clock.
+//! Document expiry: each node notifies its watchers once, by its own clock.
 //!
-//! That a document is out of sight from a moment on is a matter of its parts and of the
-//! reader's clock, the same on all nodes (`model/document/view.rs`). What is done here is
-//! local: at that moment the document gets a position in this node's feed. Nothing is sent.
+//! Visibility depends only on a document's parts and the reader's clock, by the same rule on all
+//! nodes (`model/document/view.rs`). This module's work is local: it gives an expiring document a
+//! position in this node's feed and sends nothing.
 //!
-//! Owned: when the next moment comes, and where the index is to be read from
-//! (`storage/expiries.rs`). In: the time ([`Input::Tick`](super::Input), which is due at
-//! that moment) and documents as they are stored. Out: changes for watchers. At most
-//! [`EXPIRED_MAX`] documents and about [`EXPIRED_BYTES_MAX`] in a transaction; what is left
-//! is due at once, so that clients' writes come between. A write to a document whose
-//! moment has come lets it expire first (`storage/state.rs`).
+//! It tracks the next expiry time and the scan position in the index (`storage/expiries.rs`),
+//! updated as documents are stored. An [`Input::Tick`](super::Input) at that time produces the
+//! changes for watchers. A transaction expires at most [`EXPIRED_MAX`] documents and about
+//! [`EXPIRED_BYTES_MAX`]. The rest is rescheduled immediately, so client writes can interleave. A
+//! write to an overdue document expires it first (`storage/state.rs`).
 //!
-//! A wall clock that is set forward lets documents expire early, as it does for readers;
-//! when it is set back, readers see them again, and watchers are not told a second time.
-//! What can fail is the store; it is tried again after [`PAUSE`].
+//! Setting the wall clock forward expires documents early, as it does for readers. Setting it back
+//! makes them readable again, but watchers are not notified twice. A store failure is retried after
+//! [`PAUSE`].
 //!
-//! **Why the values stay.** It would be good to drop them now, and it would be wrong: a
-//! write that was made in time on another node, say one that puts the expiry off, may come
-//! later than the moment and bring back into sight what was written before. A node that
-//! had dropped the values would then show something else than one that had not, and no
-//! rule that looks at the document alone can tell whether such a write is on its way
-//! (`model/document/tests/expiry.rs` shows one). Values go once every node has all
-//! that was written up to the moment: then the document is deleted by a write (`stability.rs`).
+//! **Why the values are kept.** A write made on another node before the expiry, such as one that
+//! extends it, may arrive afterwards and make earlier values visible again. A node that had dropped
+//! them would diverge, and the document alone cannot show whether such a write is in flight (see
+//! `model/document/tests/expiry.rs`). Once every node has all writes up to the expiry time, a write
+//! deletes the document (`stability.rs`).
 
 use std::time::Duration;
 

@@ -1,20 +1,19 @@
-//! Writes whose deletion may have been forgotten: which they are, where they come back by a
-//! backup, and what becomes of those that were kept aside.
+//! Quarantined writes, whose tombstones may have been garbage-collected: detecting them during a
+//! restore, and resolving them.
 //!
-//! **Backups.** A write that this replica has had is not taken in again, whether it knows of
-//! a deletion or has let go of it: its vector says so. A write of a replica that was given
-//! up, dated up to the floor and never seen here, is what a returning node has to leave at
-//! the door (`bootstrap.rs`), and is kept aside in the same way. It is not claimed either: others may
-//! have had it in time, and then it comes from them. A replica that was never in the
-//! roster belongs to another cluster, or to one that lost all its disks: nothing of it was
-//! ever deleted here, so that its writes are merged as ever. While a snapshot is taken over
-//! the vector claims nothing, so that nothing can be told apart: then nothing is restored.
+//! **Backups.** A write in this replica's vector is never applied again, whether or not its
+//! tombstone still exists. An unseen write from a fenced replica, at or below the low watermark, is
+//! quarantined as it would be on a returning node (`bootstrap.rs`). It is not claimed, so it can
+//! still arrive from peers that received it in time. A replica that was never in the roster belongs
+//! to another cluster, or to one that lost all its disks. None of its writes were deleted here, so
+//! they merge as usual. During bootstrap the vector claims nothing and cannot distinguish these
+//! cases, so restores are refused.
 //!
-//! **Decisions.** People say of writes that were kept aside that they are to be made again,
-//! as new writes which nothing forgotten has beaten, or forgotten. Both are one transaction
-//! with the removal, so that a count is never added twice. Where nobody has such a write it is claimed
-//! from then on, so that another restore does not bring it up again. What can fail: the collection
-//! takes no such write, or somebody has decided meanwhile; then nothing is done.
+//! **Resolution.** An operator either discards a quarantined write or reapplies it as a new write,
+//! which no collected tombstone supersedes. Either happens in the same transaction as its removal,
+//! so a counter is never incremented twice. If no replica has the write, it is then claimed, so
+//! another restore does not bring it back. Nothing changes if the collection rejects the write or
+//! it was already resolved.
 
 use super::{
     AckTarget, Decide, Now, Operation, Output, Replica, WriteReceipt, WriteRefused, WriteRequest,

@@ -1,23 +1,20 @@
-//! The dot index of what a snapshot has brought, made afterwards.
+//! Deferred construction of the dot index for a snapshot.
 //!
-//! A snapshot comes in the order of the keys, and the dot index is in the order of the
-//! writes, [`chunks::CHUNK`] of them to a row. To index each document as it comes would read,
-//! write and journal another row for each: most of the price of a bootstrap. So documents are
-//! taken over without it. The dots of many are gathered as they come, then sorted, and each of
-//! their rows is written once for all of them. (Databases load indexes so, too: all rows
-//! first, then the sorted index.)
+//! A snapshot arrives in key order, but the dot index is in write order, with [`chunks::CHUNK`]
+//! writes per row. Indexing each document on arrival would read, write and journal a different row
+//! each time and dominate the cost of bootstrap. Instead, dots are collected and sorted, and each
+//! row is written once per batch, as in a database bulk load.
 //!
-//! Until that is done the store says after which key documents are not indexed
-//! ([`Settlement::unindexed`](crate::storage::Settlement)): nothing of a snapshot is claimed,
-//! pulls are not served, no backup is begun. The other tables are complete at all times. A
-//! write whose dot is not in the index yet, and that is taken in a second time, is taken for
-//! known; therefore what is not indexed outlives the snapshot that brought it, and a restart.
+//! Until then, the store records the key after which documents are unindexed
+//! ([`Settlement::unindexed`](crate::storage::Settlement)). In that state the snapshot is not
+//! claimed, pulls are not served and no backup starts. The other tables are always complete. An
+//! unindexed write that arrives again is treated as known, so the unindexed state outlives both the
+//! snapshot and a restart.
 //!
-//! Writes come in meanwhile. They index themselves; what they take the place of, and was
-//! gathered, is taken out again ([`Indexing::note`]). Anything else that happens (a failed
-//! commit, a repair, a snapshot that begins elsewhere) forgets what was gathered: then the
-//! documents after the last key that is known to be indexed are read once more, when no more
-//! of them come.
+//! Concurrent writes index themselves and remove the collected dots that they supersede
+//! ([`Indexing::note`]). Any other event (a failed commit, a repair, a snapshot that starts
+//! elsewhere) discards the collected dots. The documents after the last indexed key are then reread
+//! once no more are arriving.
 //!
 //! Memory: [`Config::index_bytes`](super::Config::index_bytes).
 

@@ -1,4 +1,4 @@
-//! What goes into a replica and what comes out.
+//! A replica's inputs and outputs.
 
 use std::time::Duration;
 

@@ -1,10 +1,9 @@
-//! When a replica made its writes, as far as that matters for how late a peer is.
+//! Approximate times of a replica's writes, for measuring peer lag.
 //!
-//! To remember a moment for each write would cost as much as the writes. A mark is a
-//! number and the moment of the write that bears it; those after it, up to the next
-//! mark, were made before that one. When there are too many marks, those go without which
-//! the gap around them is still small against its age: a moment is known within
-//! [`MARK_INTERVAL`] or a part of its age ([`PRECISION`]).
+//! Storing a time for each write would cost as much as the writes. A mark holds one write's
+//! sequence number and time; writes between two marks were made before the later one. When there
+//! are too many marks, those whose removal leaves a gap that is small for its age are dropped.
+//! Times are accurate to [`MARK_INTERVAL`] or a fraction of their age ([`PRECISION`]).
 
 use std::collections::VecDeque;
 use std::time::Duration;

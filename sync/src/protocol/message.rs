@@ -1,4 +1,4 @@
-//! What replicas say to each other.
+//! Messages between replicas.
 
 use super::bootstrap::SnapshotChunk;
 use super::replica_status::Standing;

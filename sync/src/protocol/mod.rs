@@ -1,33 +1,31 @@
 //! The replica as a state machine, without IO.
 //!
-//! [`Replica::handle`] takes one [`Input`] (a client's write, a peer's message, the
-//! passing of time) and a transaction of the store; [`Replica::drain`] gives the
-//! [`Output`]s. The driver handles everything that has arrived in **one**
-//! transaction ([`stage`]), gives the pushes to the peers, makes it durable ([`finish`]),
-//! and only then releases the other outputs: first the replies, then the messages. So
-//! "persist before reply before transmit" is not a rule that each input must obey but a
-//! property of the loop, and group commit comes for free: what arrives during one fsync
-//! shares the next. Why pushes may go first is said at [`Replica::take_early`].
+//! [`Replica::handle`] takes one [`Input`] (a client's write, a peer's message, the passing of
+//! time) and a transaction of the store; [`Replica::drain`] returns the [`Output`]s. The driver
+//! handles everything that has arrived in **one** transaction ([`stage`]), sends the pushes to the
+//! peers, makes it durable ([`finish`]), and only then releases the other outputs: first the
+//! replies, then the messages. So "persist before reply before transmit" is not a rule that each
+//! input must obey but a property of the loop, and group commit comes for free: what arrives during
+//! one fsync shares the next. [`Replica::take_early`] explains why pushes may go first.
 //!
 //! This differs from a list of `Persist` outputs in one point: the core reads and
 //! writes the store through [`crate::storage::Writer`] while it handles an input.
 //! It therefore sees its own uncommitted writes without keeping a second copy of
 //! them, and still knows neither files nor threads.
 //!
-//! How data moves:
-//! - **Push.** A replica sends its own writes to all peers while it makes them
-//!   durable. In a full mesh it does not pass on the writes of others.
-//! - **Pull.** Every second peers tell each other their version vectors; a gap in
-//!   the pushed sequence is seen at once. Who lacks something asks for it
-//!   (`pull.rs`); writes reach nodes that their writer cannot reach this way.
-//! - **Dates.** A write is taken in whatever its date, but a date far ahead of this
-//!   replica's clock moves nothing beyond the document that bears it (`ahead.rs`).
-//! - **Expiry.** When a document's time is over, this replica's watchers are told
-//!   (`expiry.rs`); peers need not be, since they find the same.
-//! - **Size.** Beyond [`Mesh::peers_max`] peers a replica links to few of them
-//!   (`overlay.rs`), and writes are passed on along a tree (`tree/`).
-//! - **Acknowledgement.** A replica tells the writer of a push up to where it has
-//!   the writes on disk; `acks=N` waits for that.
+//! - **Push.** A replica sends its own writes to all peers while making them durable. In a full
+//!   mesh it does not forward other replicas' writes.
+//! - **Pull (anti-entropy).** Peers exchange version vectors every second, and a gap in the pushed
+//!   sequence is detected immediately. A replica requests what it lacks (`pull.rs`), so writes also
+//!   reach nodes that their writer cannot.
+//! - **Timestamps.** A write is applied regardless of its timestamp, but one far ahead of this
+//!   replica's clock affects only its own document (`ahead.rs`).
+//! - **Expiry.** A replica notifies its watchers when a document expires (`expiry.rs`). Peers
+//!   detect the expiry independently.
+//! - **Scale.** With more than [`Mesh::peers_max`] peers, a replica links to only a few
+//!   (`overlay.rs`), and writes are forwarded along a tree (`tree/`).
+//! - **Acknowledgement.** A replica reports to a push's writer how far its writes are durable;
+//!   `acks=N` waits for that.
 
 mod ahead;
 mod bootstrap;

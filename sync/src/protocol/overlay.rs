@@ -1,25 +1,22 @@
-//! Who links to whom.
+//! The overlay topology.
 //!
-//! In goes the list of members, out come the neighbours of one of them; nothing is kept
-//! and nothing can fail. All replicas compute it alike from the list alone, so nobody has
-//! to agree with anybody about a link. Where lists differ for a while, as they do whenever
-//! somebody joins, links differ for as long, and only those near the newcomer.
+//! A pure, infallible function maps the member list to one member's neighbours. All replicas
+//! compute the same result, so links need no negotiation. While lists differ, as during a join,
+//! only the links near the new member differ.
 //!
-//! Up to [`Mesh::peers_max`] peers everyone links to everyone. Beyond it, members stand on
-//! several rings, on each at a place that the hash of their name gives, and link to whoever
-//! comes before and after them on each (Law and Siu, "Distributed construction of random
-//! expander networks", 2003). With as many rings as the number of members has bits, that is:
+//! Up to [`Mesh::peers_max`] peers form a full mesh. In larger clusters, members are placed on
+//! several rings by a hash of their name and link to their predecessor and successor on each (Law
+//! and Siu, "Distributed construction of random expander networks", 2003). The number of rings is
+//! the bit length of the member count, which gives:
 //!
-//! - at most two links a ring, whatever the hashes are: 20 among 1,000. Successors at powers
-//!   of two, as in Chord, would be as many on average, but several times that for whoever
-//!   comes after a wide gap, and whoever takes them by rank has all ranks behind a newcomer
-//!   shifted;
-//! - few hops, since each ring is another shuffle: every neighbour has other neighbours;
-//! - connected also when a third fails at once: a replica is cut off when all its neighbours
-//!   fail, with a probability of n to the power of -3.2;
-//! - little moves: on each ring a newcomer stands between two that were linked, and no other
-//!   link changes. When the number of members passes a power of two, everyone gets two links
-//!   more, or loses two.
+//! - At most two links per ring for any hashes: 20 among 1,000. Chord-style successors at powers of
+//!   two would have the same average, but several times more for a member after a wide gap.
+//!   Choosing them by rank would shift all ranks after a new member.
+//! - Few hops, because each ring is a different permutation.
+//! - Connectivity when a third of the members fail at once. A replica is isolated when all its
+//!   neighbours fail, with probability n to the power of -3.2.
+//! - Little churn: a new member splits one link per ring and changes no others. When the member
+//!   count crosses a power of two, every member gains or loses two links.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What a replica knows about its peers, and how it tells about it.
+//! Per-peer state and status reporting.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! Documents that are larger than a frame, on their way in a snapshot.
+//! Splits and reassembles snapshot documents that are larger than a frame.
 //!
-//! In: the writes of a document, or chunks as they come. Out: pieces that each fit a frame,
-//! and chunks with whole documents. What can fail: pieces that do not belong together, or
-//! more of them than anybody's document has; the snapshot is then asked for anew.
+//! The sender splits a document's writes into pieces that fit a frame. The receiver rebuilds chunks
+//! of whole documents. Mismatched pieces, or more than any document can have, cause the snapshot to
+//! be requested again.
 
 use super::SnapshotChunk;
 use super::pull::Pulling;

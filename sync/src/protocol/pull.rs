@@ -1,12 +1,11 @@
-//! Serving and making pulls: how a replica gets what it lacks.
+//! Anti-entropy pulls: how a replica fetches missing writes.
 //!
-//! The asker sends its version vector; the server sends every live write that the
-//! vector lacks, in chunks, and with the last chunk a **claim**: the vector that
-//! the asker may then take as its own. The claim is what carries the knowledge of
-//! superseded writes, which no longer exist anywhere to be sent.
+//! The requester sends its version vector; the server sends every live write that the vector lacks,
+//! in chunks, and with the last chunk a **claim**: the vector that the requester may then take as
+//! its own. The claim is what carries the knowledge of superseded writes, which no longer exist
+//! anywhere to be sent.
 //!
-//! Why the claim is right, while the server goes on taking in writes, stands with the
-//! [`Scan`] that reads them.
+//! [`Scan`] explains why the claim is correct under concurrent writes.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,15 +1,13 @@
-//! Putting the store right on demand (`verify`): documents in place of what their keys hold,
-//! index and feed as the documents say, and the digest that is kept.
+//! On-demand repair (`verify`) of documents, the index, the feed and the stored digest.
 //!
-//! It goes through the replica like any write, so that digest, index, feed, vector and
-//! watchers stay one: but not by merging, which keeps what is there where the same write says
-//! two things. What a mended document rests on is in from then on.
+//! Repairs go through the replica like writes, so the digest, index, feed, vector and watchers stay
+//! consistent. They replace instead of merging, because a merge keeps the local copy when two
+//! copies of one write disagree. The writes in a repaired document count as applied afterwards.
 //!
-//! **The digest** is right only as of one moment, and summing up a million documents takes
-//! seconds. So the sum is made in steps between other inputs: keys before where it stands are
-//! in it, and a change to one of them changes the sum as it changes the digest that is kept.
-//! When the last key is in, the two must be equal. One sum at a time; a failed transaction
-//! ends it.
+//! **The digest** is valid only for one point in time, and summing a million documents takes
+//! seconds. It is therefore recomputed incrementally between other inputs. A change to a key that
+//! was already scanned updates both the partial sum and the stored digest. After the last key, the
+//! two must be equal. Only one recomputation runs at a time, and a failed transaction cancels it.
 
 use std::ops::ControlFlow;
 

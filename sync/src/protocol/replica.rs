@@ -1,8 +1,8 @@
 //! The replica: one struct, one `handle`, outputs to drain.
 //!
-//! Here is its life: open, take in, end a transaction, give out, go back. What it does
-//! with each kind of input is beside: `client_writes.rs`, `exchange.rs` (what peers
-//! say), `sessions.rs` (pulls), `repair.rs` (what puts the store right), `epoch.rs`.
+//! This file has the lifecycle: open, handle inputs, end a transaction, drain outputs and roll
+//! back. The handlers are in `client_writes.rs`, `exchange.rs` (peer messages), `sessions.rs`
+//! (pulls), `repair.rs` and `epoch.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

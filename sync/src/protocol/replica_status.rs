@@ -1,22 +1,21 @@
-//! How replicas stand to each other: whom one takes something from, who joins whom, and who
-//! was away for too long.
+//! Replica status: which peers are trusted, which side joins the other, and which were absent too
+//! long.
 //!
-//! A peer is trusted if it is of the [roster](super::stability), was not fenced, and has all of
-//! the horizon: from any other may come what was deleted and forgotten since. Whoever finds
-//! that it is not to be trusted itself (it was fenced, or lacks something of the horizon of a
-//! cluster that it is of) begins a new epoch, claims nothing any more, and takes over a
-//! snapshot.
+//! A peer is trusted if it is in the [roster](super::stability), is not fenced, and has every write
+//! in the horizon. Any other peer could resurrect data whose tombstones were garbage-collected. A
+//! replica that learns it is untrusted (fenced, or behind its cluster's horizon) starts a new
+//! epoch, drops its claims and installs a snapshot.
 //!
-//! **Joining.** Two replicas that do not know each other take each other in if neither can
-//! have a write that a deletion beat which the other has let go of: all of the one were born
-//! after the floor of the other. If not, one joins the other by a snapshot: who has no past,
-//! or is alone with it; of two that are alone the younger. Two clusters with a history each
-//! do not mix; nothing is exchanged between them until people decide. Whom one member has
-//! taken in the others learn of from its roster. Two do not take each other in at the same
-//! moment: who has taken in a peer that cannot do the same any more joins it by a snapshot.
+//! **Joining.** Two replicas that do not know each other admit each other if neither can hold a
+//! write whose tombstone the other has collected: all replicas of one side were created after the
+//! other's low watermark. Otherwise one bootstraps from the other: the one with no history or no
+//! peers, or the younger if both are alone. Two clusters that both have history exchange nothing
+//! until an operator decides. Members learn of admitted replicas from each other's rosters.
+//! Admission is not atomic: a replica that admitted a peer which can no longer reciprocate
+//! bootstraps from that peer.
 //!
-//! In goes what peers tell, out come trust and the wish for a snapshot. What can fail: two
-//! old copies may each lack what the other has let go of; then neither gives way.
+//! Peers' status messages produce trust decisions and snapshot requests. Two old copies may each
+//! lack what the other has collected; in that case neither yields.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

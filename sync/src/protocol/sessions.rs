@@ -1,5 +1,4 @@
-//! The sessions of pulls, made and served, as the replica conducts them; what a pull is
-//! and why it is right stands in `pull.rs`.
+//! Manages outgoing and incoming pull sessions. `pull.rs` describes pulls and why they are correct.
 
 use std::collections::VecDeque;
 

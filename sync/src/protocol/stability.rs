@@ -1,38 +1,36 @@
-//! What is settled: when a deletion need not be remembered any more, and what becomes of a
-//! replica that was away for too long (DESIGN §6, trap (d)).
+//! Causal stability: when tombstones can be garbage-collected, and how long-absent replicas are
+//! fenced (DESIGN §6, trap (d)).
 //!
-//! **Letting go.** Every replica tells the others how it stands ([`Standing`](super::Standing)):
-//! what it has, and a *floor*, a date up to which it will never again date a write of its own
-//! (it lies [`Config::tombstone_age`](super::Config::tombstone_age) behind all clocks it knows
-//! of, and is durable before it is told). A deletion is let go of here when it is dated up to
-//! the lowest floor of all replicas, every one of them has told to have it, and this one has
-//! all that they have told to have. Then nobody can still send, nor ever write, anything that
-//! the deletion would have beaten. The replicas are those of the *roster*, a durable list that
-//! all tell each other, and not those that happen to live.
+//! **Garbage collection.** Every replica reports its status ([`Standing`](super::Standing)): its
+//! version vector and a *low watermark* (`floor`), at or below which it will never stamp another
+//! write. The watermark trails all known clocks by
+//! [`Config::tombstone_age`](super::Config::tombstone_age) and is durable before it is reported. A
+//! tombstone is collected when it is at or below every replica's watermark, every replica has
+//! reported having it, and this replica has everything that they reported. No replica can then send
+//! or create a write that the tombstone would supersede. "Every replica" means the *roster*, a
+//! durable list that replicas exchange, not only the live ones.
 //!
-//! **The horizon** is what everyone had when this replica last let go of something. A replica
-//! that lacks any of it (an old copy of its disk was restored, say) may hold what was deleted
-//! meanwhile: it is *stale*. Nothing is taken from it, and a pull would not mend it. It takes
-//! over a snapshot instead (`bootstrap.rs`).
+//! **The horizon** is the set of writes that all replicas had at this replica's last collection. A
+//! replica that lacks any of them (for example, after its disk was restored from an old copy) may
+//! hold deleted data and is *stale*. Its data is not accepted, and a pull cannot repair it. It
+//! installs a snapshot instead (`bootstrap.rs`).
 //!
-//! **Fencing.** A replica that nobody has heard of for
-//! [`Config::absent_max`](super::Config::absent_max) would keep all others from letting go
-//! for ever. It is fenced: from then on nothing is taken from it. Only more than half of the
-//! roster does that, so that of two halves that cannot see each other at most one goes on;
-//! and only when all that are left have told that they have fenced it does it count for
-//! letting go no more. Time during which fewer than half are here does not count: a cluster
-//! that was switched off fences nobody. When the replica is back it learns that it is fenced,
-//! takes a new identity, and takes over a snapshot.
+//! **Fencing.** An absent replica would block collection forever. After
+//! [`Config::absent_max`](super::Config::absent_max) without contact it is fenced, and its data is
+//! no longer accepted. Fencing requires a majority of the roster, so at most one side of a
+//! partition proceeds. Collection ignores the replica only once all remaining replicas report
+//! having fenced it. Time with fewer than half present does not count, so a cluster that was shut
+//! down fences no replica. A returning replica learns that it is fenced, takes a new identity and
+//! installs a snapshot.
 //!
-//! **Beyond the full mesh** (`overlay.rs`) a replica hears how its neighbours stand and not
-//! how all do. There they are counted, by going round (`tree/census.rs`), and who was counted
-//! is here.
+//! **Beyond the full mesh** (`overlay.rs`), a replica receives only its neighbours' status. A
+//! census aggregates the rest (`tree/census.rs`), and counted replicas are considered present.
 //!
-//! What can fail: a clock that is far behind keeps the floor down, and an absent replica
-//! keeps everybody from letting go until it is fenced: both cost room, and no data. Where half
-//! of the roster or more stays away, that is until people say that it is not waited for
-//! ([`Input::GiveUp`](super::Input::GiveUp)). Who left in good order counts like who was lost:
-//! all of those may be back, and go on together, where nobody who stayed can see it.
+//! A clock that is far behind holds the watermark down, and an absent replica blocks collection
+//! until it is fenced. Both cost space but lose no data. If half of the roster or more stays
+//! absent, an operator must fence those replicas ([`Input::GiveUp`](super::Input::GiveUp)).
+//! Replicas that left gracefully count as absent too, because they could restart and continue
+//! together, unseen by the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

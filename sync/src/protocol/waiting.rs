@@ -1,4 +1,4 @@
-//! Writes of clients that wait for the disks of peers.
+//! Client writes that wait for peers to acknowledge them as durable.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! How much of a snapshot is under way: chunks that were sent and are not answered yet.
+//! The snapshot flow-control window: chunks sent but not yet acknowledged.
 //!
-//! Bounded by number and by bytes. Many small chunks keep the asker busy; but a chunk with one
-//! large document is many times as large as others, and as many of those would fill its memory.
+//! The window is bounded by count and by bytes. Many small chunks keep the receiver busy, but the
+//! same number of chunks with large documents would exhaust its memory.
 
 use std::collections::VecDeque;
 

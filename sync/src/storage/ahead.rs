@@ -1,7 +1,6 @@
-//! The record of writes that came with a date far ahead (`protocol/ahead.rs`): one value
-//! in `meta`, a writer after the other as origin 24, writes u64, date u64, and of the last
-//! document its length u16 and its key as in `entries`. All of it is bounded by the bound
-//! on the writers.
+//! The record of writes with timestamps far ahead (`protocol/ahead.rs`). It is one value in `meta`
+//! that holds, for each writer: origin 24, writes u64, timestamp u64, and the last document's key
+//! length u16 and key as in `entries`. The limit on writers bounds its size.
 
 use super::records::{self, Cursor};
 use super::{Reader, StoreError, Table, Writer};

@@ -1,9 +1,8 @@
 //! Dense numbers mapped to short texts, many to a row.
 //!
-//! The dot index and the feed map numbers that are given one after the other to keys of
-//! documents. With a row each they would cost more than the documents: most of the price
-//! of a row is finding its place and copying its page. So [`CHUNK`] numbers share a row,
-//! which as a rule is written by one commit.
+//! The dot index and the feed map consecutive numbers to document keys. With a row each they would
+//! cost more than the documents: most of the cost of a row is finding its place and copying its
+//! page. So [`CHUNK`] numbers share a row, which is usually written by one commit.
 //!
 //! A row is a list, ascending by number, of: the number's place in its chunk (u8), the
 //! length of the text (u16), the text.

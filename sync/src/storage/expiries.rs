@@ -1,18 +1,17 @@
 //! The expiry index: which documents expire when.
 //!
-//! Owns the table of moments still to come: a row for each document whose expiry has not
-//! been told to this node's watchers, ordered by moment. It is kept with the documents, in
-//! the same transactions. A document whose moment has come gets a new position in the feed
-//! (so that watchers see it end, in order, once, and also after a restart) and the mark
-//! that it is read as expired there; its writes, dots and digest stay as they are, so that
-//! nothing of this concerns other nodes.
+//! The table has one row, ordered by time, for each document whose expiry has not been reported to
+//! this node's watchers. It is updated in the same transactions as the documents. An expiring
+//! document gets a new feed position and is marked as expired there, so watchers see the expiry
+//! once, in order, even after a restart. Its writes, dots and digest do not change, so other nodes
+//! are unaffected.
 //!
-//! In: documents as they are stored (`set`, `remove`), and the time. Out: whose moment
-//! has come ([`due`]), when the next comes ([`first`]). What can fail is the medium; and
-//! stores of older formats have no index: [`complete`] makes one when they are opened.
+//! `set` and `remove` maintain the index. [`due`] returns the expired documents and [`first`] the
+//! next expiry time. Only storage can fail. [`complete`] builds the index when a store in an older
+//! format is opened.
 //!
-//! Memory: none; the index is in the store. In a scan, rows that were removed lately may
-//! still have to be passed over, so a scan begins where the last one ended.
+//! The index keeps no state in memory. Each scan resumes where the last ended, to avoid skipping
+//! over recently removed rows again.
 
 use std::ops::ControlFlow;
 

@@ -1,9 +1,9 @@
-//! Writes that were taken out of the state and wait for people to decide about them
-//! (`protocol/bootstrap.rs`): in `meta`, so that they survive everything that the state survives.
+//! Quarantined writes that await an operator's decision (`protocol/bootstrap.rs`). They are stored
+//! in `meta`, so they are as durable as the state.
 //!
-//! In go writes, each under the next number; out come pages of them, in that order, until
-//! they are forgotten. A number is never given twice, so that who has looked at one and
-//! decides later decides about that one. What can fail: reading and writing the store.
+//! Writes are numbered sequentially and listed in pages, in that order, until discarded. Numbers
+//! are never reused, so a later decision applies to the write that was reviewed. Only store access
+//! can fail.
 //!
 //! | key | value |
 //! |---|---|

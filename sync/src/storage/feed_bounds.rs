@@ -1,14 +1,13 @@
-//! How much of the past the feed keeps.
+//! Feed retention limits.
 //!
-//! The feed names changes by reference while they are the last of their key, and keeps the
-//! whole document once another change has come: so its positions are bounded by number,
-//! and what it keeps of the past by bytes. What is beyond either bound goes, the oldest
-//! first; a reader that stood there is told so.
+//! The feed references a key's latest change and stores the whole document once that change is
+//! superseded. Positions are therefore bounded by count, and superseded documents by bytes. The
+//! oldest entries beyond either bound are trimmed, and a reader positioned there is notified.
 //!
-//! No transaction clears a backlog: each change removes a few positions, and more of them
-//! the larger the document is that it added. So removing costs no more than writing did,
-//! and the bytes are beyond their bound by [`STEP_BYTES`] a position of the feed at most,
-//! even where all positions before the first large document are small or live ones.
+//! Trimming is incremental: each change removes a few positions, and more if it added a larger
+//! document. Trimming thus costs no more than writing. The byte limit is exceeded by at most
+//! [`STEP_BYTES`] per feed position, even if all positions before the first large document are
+//! small or live.
 
 use super::chunks::row_of;
 use super::records;

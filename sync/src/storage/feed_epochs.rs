@@ -1,23 +1,22 @@
-//! The epochs of the feed: by them a place in it is known again, or known to be lost.
+//! Feed epochs, which show whether a cursor is still valid.
 //!
-//! A data directory may be set back to an old copy of itself. What the feed got since that
-//! copy was made is lost then, and other changes get its positions. Who has seen the lost ones
-//! must not go on among the others: it would miss changes, and never know. The store cannot
-//! tell that it was set back, and its peers only where writes of its own were lost.
+//! When a data directory is rolled back to an old copy, later feed entries are lost and their
+//! positions are reused. A watcher that saw the lost entries must not resume, because it would
+//! silently miss changes. The store cannot detect the rollback, and peers can only if the replica's
+//! own writes were lost.
 //!
-//! So each opening of a replica begins an epoch of the feed before anything else, and a place
-//! is told as an epoch and a position. The epochs before it end where the feed ends then: a place
-//! of theirs that lies further on is lost, and so is any place of an epoch that the store has
-//! never heard of. PostgreSQL tells its timelines apart in the same way. An origin's epochs would
-//! not do: a life that writes nothing itself begins none, and its feed goes on all the same.
+//! Opening a replica therefore first starts a new feed epoch, and a cursor consists of an epoch and
+//! a position. Earlier epochs end at the current end of the feed. A cursor past its epoch's end, or
+//! in an unknown epoch, is invalid. PostgreSQL timelines work the same way. Origin epochs would not
+//! suffice: a run without local writes starts none, yet its feed advances.
 //!
-//! Owns the value `epochs` in `meta`: the present epoch u64, then those before it, the latest
+//! Owns the value `epochs` in `meta`: the current epoch u64, then those before it, the latest
 //! first, each as its number u64 and the position u64 at which it ended. They are kept as long as
-//! their places are, and at most [`PAST_MAX`] of them. A store that has no such value, as all
-//! had before there were epochs of the feed, is in epoch 0.
+//! their positions are, and at most [`PAST_MAX`] of them. A store that has no such value, because
+//! it predates feed epochs, is in epoch 0.
 //!
-//! What it does not see: a machine that is set back together with its memory. There nothing is
-//! opened.
+//! Rolling back a machine together with its memory is not detected, because the store is not
+//! reopened.
 
 use super::records::Cursor;
 use super::state::{self, FeedEnds};

@@ -1,4 +1,4 @@
-//! What must hold of the decoders of the store; see [`crate::fuzzing`].
+//! Properties of the store's decoders; see [`crate::fuzzing`].
 
 use std::fmt::Debug;
 

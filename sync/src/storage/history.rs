@@ -1,24 +1,22 @@
 //! Older versions of documents, for collections that ask for them.
 //!
-//! **Each node keeps what it went through itself.** When a change takes the place of a
-//! version that was the present one here, that version is kept. A node to which a change
-//! came late, when a newer one was here already, never had it as the present one and does
-//! not list it; a node that joins has no older versions. So histories of two nodes may
-//! differ in what they hold, never in what a version is. This is the lawful choice without
-//! a cost on the wire: histories take no part in replication, and nothing depends on them.
+//! **History is local to each node.** A version is kept when a change supersedes it as this node's
+//! current version. A version that arrived after a newer one was never current and is not listed,
+//! and a new node has no history. Nodes may therefore list different versions, but never disagree
+//! on a version's content. This is correct at no network cost: history is not replicated, and
+//! nothing depends on it.
 //!
-//! Owns the table: of each key its older versions by their place in the feed, and a summary
-//! of them. In: a version that is superseded (`keep`), in the transaction of the change
-//! that does so. Out: the versions of a key ([`versions`]). Bounded, for each key, by number
-//! and age as its collection asks for ([`Keep`]), and by [`BYTES_MAX`]; what is beyond goes
-//! with the next change, the oldest first and at most `REMOVED_MAX` at once, and is not
-//! shown before. What was kept under a policy that has been taken away stays on the disk
-//! until the document changes under one again. What can fail is the medium.
+//! The table holds each key's older versions by feed position, and a summary. `keep` stores a
+//! version in the transaction that supersedes it, and [`versions`] lists them. Each key is bounded
+//! by its collection's count and age limits ([`Keep`]) and by [`BYTES_MAX`]. Excess versions are
+//! hidden, and the next change removes up to `REMOVED_MAX` of them, oldest first. If the policy is
+//! removed, existing history stays on disk until the document changes under a policy again. Only
+//! storage can fail.
 //!
-//! A key in the table is the length of the document's key u16, that key as in `entries`,
-//! and the position u64, big-endian; the value when it was superseded (u64, milliseconds
-//! since 1970), then the record as in `entries`. At position 0 stands the summary: how many
-//! u64, their bytes u64, and no later than the first position u64.
+//! A key in the table is the length of the document's key u16, that key as in `entries`, and the
+//! position u64, big-endian; the value is the time when it was superseded (u64, milliseconds since
+//! 1970), then the record as in `entries`. Position 0 holds the summary: count u64, total bytes
+//! u64, and a lower bound of the first position u64.
 
 use std::ops::ControlFlow;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The documents that are there, of one collection or all, a step at a time.
+//! Paginated listing of the live documents in one collection or all.
 
 use std::ops::ControlFlow;
 

@@ -1,11 +1,10 @@
-//! Where replicated data lives.
+//! Storage for replicated data.
 //!
-//! The seam is small: eight ordered tables of bytes ([`Table`]), a read view and an
-//! atomic, durable transaction ([`Storage`]). [`MemoryStorage`] implements it for tests
-//! and simulations, [`JournaledStorage`] for agents: a journal over a redb file
-//! ([`RedbStorage`], which is a store by itself too). What the tables hold is
-//! written once, above the seam: [`records`] draws the bytes, [`state`] keeps the
-//! tables consistent with each other.
+//! The interface is small: eight ordered tables of bytes ([`Table`]), a read view and an atomic,
+//! durable transaction ([`Storage`]). [`MemoryStorage`] implements it for tests and simulations,
+//! [`JournaledStorage`] for agents: a journal over a redb file ([`RedbStorage`], which is a store
+//! by itself too). What the tables hold is written once, above the interface: [`records`] defines
+//! the byte layout, [`state`] keeps the tables consistent with each other.
 //!
 //! Contract of a transaction: when [`Storage::write`] has returned `Ok`, everything
 //! it wrote survives the loss of the process and of power; when it has returned

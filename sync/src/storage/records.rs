@@ -5,21 +5,21 @@
 //! |---|---|---|
 //! | meta | `format` | u32, 4 |
 //! | meta | `origin` | replica 16 bytes, epoch u64 |
-//! | meta | `clock` | u64, the latest hybrid timestamp issued or taken over |
-//! | meta | `ahead` | who wrote with dates far ahead, drawn in `ahead.rs` |
+//! | meta | `clock` | u64, the latest hybrid timestamp issued or adopted |
+//! | meta | `ahead` | writers with timestamps far ahead, see `ahead.rs` |
 //! | meta | `feed` | u64 head, u64 floor: the last position given, the last one trimmed |
-//! | meta | `epochs` | the epochs of the feed, drawn in `feed_epochs.rs` |
+//! | meta | `epochs` | the epochs of the feed, see `feed_epochs.rs` |
 //! | meta | `past` | u64, the bytes of all values in `past` |
 //! | meta | `expiries` | u8, 1: `expiries` is complete |
 //! | meta | `digest` | 32 bytes, sum mod 2^256 over all entries (see [`super::state`]) |
-//! | meta | `roster`, `floor`, `heard`, `horizon`, `fill`, `unindexed` | what is settled, drawn in `stability.rs` |
-//! | meta | `exported`, `exports` | writes that were taken out, drawn in `exported.rs` |
+//! | meta | `roster`, `floor`, `heard`, `horizon`, `fill`, `unindexed` | causal stability state, see `stability.rs` |
+//! | meta | `exported`, `exports` | quarantined writes, see `exported.rs` |
 //! | meta | `journal` | u64 seq, u64 segment: the last record of the journal that is in this file, and the oldest segment that may hold later ones |
 //! | entries | collection, 0x00, key | an entry, see below |
-//! | dots | origin 24, row u64 | of each seq from 32·row on: the key of `entries` in which this write has a say (see `chunks.rs`) |
+//! | dots | origin 24, row u64 | of each seq from 32·row on: the key of `entries` that contains this write (see `chunks.rs`) |
 //! | feed | row u64 | of each position from 32·row on: the key of `entries` whose last change this is |
 //! | past | position u64 | once a later change took its place: length of the key u16, the key, and the old record as in `entries` |
-//! | expiries | u64, key of `entries` | nothing: the document expires at so many milliseconds since 1970, which watchers have not been told |
+//! | expiries | u64, key of `entries` | nothing: the document expires at so many milliseconds since 1970, and watchers have not been notified |
 //! | history | see `history.rs` | older versions of documents, where they are asked for |
 //! | vector | origin 24 | pairs of u64, first and last of each range of sequence numbers |
 //! | checksums | see `redb/checksums.rs` | optional; rebuilt when missing or out of date |
@@ -36,13 +36,12 @@
 //! - 3: the same, and at its feed position the document is seen as it is once its expiry
 //!   has come.
 //!
-//! Format 1 has no journal, entries of kinds 0 and 1 only, a row for each
-//! dot (`dots`: origin 24, seq u64 → key) and one for each position of the feed (`feed`:
-//! position u64 → 0x00 and the key; or 0x01 and what `past` has now). Format 3 lacks
-//! `expiries` and `history`, and entries of kind 3. Both become format 4 when they are opened.
-//! Format 2, the first with a journal, was never released and is refused: that journal may
-//! hold rows of tables that are no more. The journal's own bytes are drawn in
-//! `journal/segment.rs`.
+//! Format 1 has no journal, entries of kinds 0 and 1 only, a row for each dot (`dots`: origin 24,
+//! seq u64 → key) and one for each position of the feed (`feed`: position u64 → 0x00 and the key;
+//! or 0x01 and what `past` has now). Format 3 lacks `expiries` and `history`, and entries of
+//! kind 3. Both become format 4 when they are opened. Format 2, the first with a journal, was never
+//! released and is refused: that journal may hold rows of tables that no longer exist. The
+//! journal's own bytes are described in `journal/segment.rs`.
 //!
 //! An origin is its replica (16 bytes) and its epoch (u64). A change is kept in the
 //! feed by reference while it is the live one, so that a document that is written

@@ -4,9 +4,8 @@
 //! "quick repair" keeps the allocator state with every commit, so that a store is
 //! open at once after `kill -9`, whatever its size.
 //!
-//! A store is never begun silently in the place of one that was there: a marker
-//! file beside it tells "had a store" from "is new", because redb itself takes an
-//! empty file for a new database.
+//! A lost store is never silently replaced with a new one. A marker file records that a store
+//! existed, because redb treats an empty file as a new database.
 
 use std::fs;
 use std::io;

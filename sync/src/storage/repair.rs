@@ -1,8 +1,8 @@
-//! Changes that put a store right: a document in place of what its key holds, whatever that
-//! is; index, vector and feed as the documents say.
+//! Store repairs: replacing a key's document, and rebuilding index, vector and feed entries from
+//! the documents.
 //!
-//! They belong to the same transaction as everything else that changes, and trust nothing of
-//! what they mend: a row that should name this key and names another one is left alone.
+//! Repairs share a transaction with other changes and do not trust the data being repaired. A row
+//! that should refer to this key but refers to another is left alone.
 
 use bytes::Bytes;
 

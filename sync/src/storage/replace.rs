@@ -1,5 +1,4 @@
-//! Documents put in the place of others, other than by merging a write: what a snapshot
-//! brings, and what is let go of when it is settled.
+//! Replaces documents without merging, for snapshot installation and garbage collection.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;

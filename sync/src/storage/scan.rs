@@ -1,21 +1,18 @@
-//! All that a store has and somebody lacks, read in bounded portions while it is written.
+//! Reads the writes that another replica lacks, in bounded portions, under concurrent writes.
 //!
-//! Owns the place of such a reading; pulls and backups are made of it. In: what the other
-//! has. Out: live writes, and with the last portion a **claim**: the vector that the other
-//! may then take as its own. The claim is what carries the knowledge of superseded writes,
-//! which no longer exist anywhere to be sent.
+//! Pulls and backups are built on this scan. Given the receiver's vector, it yields live writes and
+//! finally a **claim**: the vector that the receiver may then adopt. The claim accounts for
+//! superseded writes, which no longer exist to be sent.
 //!
-//! The claim must not be early (DESIGN §6, trap (a)): a superseded write counts as had only
-//! when a successor of it is. While the reading goes on writes are taken in, and one of these
-//! may supersede a write that has not been read yet; its successor then has a dot that may
-//! have been passed. So it is read in passes. A pass goes over all dots that the other lacks
-//! of a *goal*, the vector when the pass began. If the vector is still the goal when the pass
-//! ends, nothing has changed meanwhile and the goal can be claimed. Otherwise another pass
-//! covers what came since; it is shorter than the one before as long as reading is faster
-//! than writing. By induction on the chain of successors, each write of the claim or one that
-//! supersedes it was read.
+//! The claim must not be premature (DESIGN §6, trap (a)): a superseded write counts as received
+//! only if a successor was. A concurrent write may supersede an unread one, and its own dot may
+//! already have been passed. The scan therefore runs in passes. Each covers the dots that the
+//! receiver lacks from a *goal*, the vector at the start of the pass. If the vector still equals
+//! the goal at the end, the goal can be claimed. Otherwise another pass covers the new writes;
+//! passes shrink as long as reading outpaces writing. By induction on the chain of successors,
+//! every claimed write or a successor of it was read.
 //!
-//! What can fail: the store, after which the portion can be asked for again.
+//! After a store error, the same portion can be requested again.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;

@@ -1,12 +1,12 @@
-//! What a replica knows about what is settled (`protocol/stability.rs`): six values in `meta`.
+//! Persistent causal stability state (`protocol/stability.rs`): six values in `meta`.
 //!
 //! | key | value |
 //! |---|---|
-//! | `roster` | a replica after the other: its id 16 bytes, fenced u8 (0 or 1), born u64, absent u64 in ms, length of its name u16, the name |
-//! | `floor` | u64, a timestamp |
+//! | `roster` | for each replica: its id 16 bytes, fenced u8 (0 or 1), born u64, absent u64 in ms, length of its name u16, the name |
+//! | `floor` | u64, a timestamp: the low watermark |
 //! | `heard` | u64, a timestamp; absent where it is 0 |
-//! | `horizon` | an origin after the other: origin 24, count u32 of ranges, first and last u64 of each |
-//! | `fill` | 0 or 1 u8: nothing is taken from this replica until it is done; length u16 and key as in `entries`, up to which it is done; the claim, drawn as `horizon` |
+//! | `horizon` | for each origin: origin 24, count u32 of ranges, first and last u64 of each |
+//! | `fill` | bootstrap progress. 0 or 1 u8: peers accept nothing from this replica until it is done; length u16 and key as in `entries`, up to which it is done; the claim, encoded like `horizon` |
 //! | `unindexed` | a key as in `entries`, or nothing: documents after it may be missing in the dot index |
 
 use super::records::{self, Cursor};

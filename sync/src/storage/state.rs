@@ -1,11 +1,10 @@
-//! What the tables mean together: state, dot index, feed, vector and digest, kept
-//! consistent by being changed in one transaction and only here.
+//! Keeps the state, dot index, feed, vector and digest consistent, by changing them only here and
+//! in one transaction.
 //!
-//! **Feed.** Every change that is taken in gets the next local position, and so does the
-//! end of a document that expires (`expiries.rs`). Watchers and sinks read from a position
-//! on and see each change once, in order. The last positions are kept (`feed_bounds.rs`);
-//! a reader that stood further back is told so, and so is one that had read what the store has
-//! lost since (`feed_epochs.rs`).
+//! **Feed.** Every applied change gets the next local position, and so does a document's expiry
+//! (`expiries.rs`). Watchers and sinks read from a position on and see each change once, in order.
+//! The last positions are kept (`feed_bounds.rs`); a reader that is further behind is notified, and
+//! so is one that had read changes that the store has since lost (`feed_epochs.rs`).
 //!
 //! **Digest.** The sum mod 2^256 of `blake3(key, version)` over all entries, tombstones
 //! included; of an entry of several parts, all parts and their versions go in. It does not depend on the order in which changes came, so

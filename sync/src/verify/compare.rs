@@ -1,4 +1,4 @@
-//! One key on several nodes: whether what they hold differs truly, and in which parts.
+//! Compares one key across nodes: whether the copies really diverge, and in which parts.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

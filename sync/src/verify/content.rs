@@ -1,17 +1,16 @@
-//! Digests of contents: of a key with everything that its row says, but for its place in the
-//! feed, which is each node's own, and for what only remembers a deletion.
+//! Content digests: a key and its whole row, except for tombstones and the node-local feed
+//! position.
 //!
-//! **Deletions.** Nodes let go of a settled deletion at different times, so one that is still
-//! remembered must count as one that is not: a document goes into its digest as it will be
-//! when all of it is settled, and one of which nothing is left then as a key without a row.
-//! (To leave out only what *is* settled would need one floor that all go by, and nothing
-//! follows from a deletion that one node lacks as long as nobody has the document.) A
-//! document that was deleted and is *there* on one node differs as before. So does a row
-//! with a write that its own node's index does not know: that one is damaged.
+//! **Tombstones.** Nodes garbage-collect at different times, so a retained tombstone must hash like
+//! a collected one. A document is hashed as it will be once fully causally stable; if nothing would
+//! remain, it counts as a key without a row. (Omitting only the tombstones that are *already*
+//! stable would need a common low watermark, and a missing tombstone is harmless while no node has
+//! the document.) A deleted document that is *present* on one node still differs. So does a row
+//! with a write missing from its node's index, which is corrupt.
 //!
-//! A promise to other versions of this program: the hash is over the row as
-//! [`records`] draws it in format 3, without bytes 40 to 48. A row
-//! that cannot be decoded has a digest too. A key without a row has the digest of zeros.
+//! This must stay compatible across versions: the hash is over the row as [`records`] encodes it in
+//! format 3, without bytes 40 to 48. A row that cannot be decoded has a digest too. A key without a
+//! row has the digest of zeros.
 
 use std::borrow::Cow;
 

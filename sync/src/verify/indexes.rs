@@ -1,10 +1,10 @@
-//! Whether a store's own tables say the same: every write of every document is in the dot
-//! index and in the version vector, its last change in the feed; and every row of index and
-//! feed points to a document that has what it says.
+//! Checks a store's internal consistency. Every write of every document must be in the dot index
+//! and the version vector, and its last change in the feed. Every index and feed row must point to
+//! a matching document.
 //!
-//! Stretch by stretch, each in one snapshot: within a snapshot all must agree, because one
-//! transaction changes them all. The digest that the store keeps is checked elsewhere, since
-//! it takes all documents at one moment (`protocol/repair.rs`).
+//! Each range is checked in one read snapshot, where all tables must agree because they change in
+//! one transaction. The stored digest needs all documents at one point in time and is checked in
+//! `protocol/repair.rs`.
 
 use std::ops::ControlFlow;
 

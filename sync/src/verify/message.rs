@@ -1,5 +1,5 @@
-//! What is asked of a node, and what it answers. Keys are those of the table `entries`, so
-//! that one which cannot be decoded can be named too.
+//! Verification requests and responses. They use raw `entries` keys, so they can also refer to keys
+//! that cannot be decoded.
 
 use bytes::Bytes;
 

@@ -1,20 +1,19 @@
-//! What a key is to hold on every node, from what each holds now.
+//! Plans a key's repair from the copies on all nodes.
 //!
-//! A function of what the nodes hold, so that whoever asks comes to the same: writes of
-//! different names merge, as they always do, and nothing that one node has and others lack is
-//! dropped. Copies of **one** write that contradict each other cannot all be right:
-//! 1. A copy that its own node's index does not know is a damaged name, and counts only where
-//!    there is no other document.
-//! 2. A value that breaks the rules for its part yields to one that does not.
-//! 3. Then what most nodes hold wins.
-//! 4. Then the greater hash: arbitrary, but the same everywhere. The plan says so, because a
-//!    person should look first.
+//! The plan depends only on the copies, so every initiator gets the same result.
+//! Distinct writes merge as usual, and nothing is dropped because other nodes lack it.
+//! Conflicting copies of **one** write are resolved in this order:
+//! 1. A copy missing from its own node's index has a corrupt identifier, and counts only if there
+//!    is no other document.
+//! 2. A valid value wins over one that is invalid for its part.
+//! 3. The value that most nodes hold wins.
+//! 4. The greater hash wins. This is arbitrary but deterministic, and the plan flags it for an
+//!    operator to review.
 //!
-//! One case is not decided at all: a part that half of the nodes or more lack altogether, and
-//! that is so old that a deletion of it may have been let go of. It was deleted and came back
-//! with an old disk, say, or those that lack it have lost it. To delete it would lose it in
-//! the second case, and to restore it would bring it back in the first, so that a person has
-//! to write it again or to delete it.
+//! One case is left unresolved: a part that at least half of the nodes lack, and that is old enough
+//! for its tombstone to have been garbage-collected. It may have been deleted and returned with an
+//! old disk, or the other nodes may have lost it. Deleting it could lose data and restoring it
+//! could resurrect data, so an operator must rewrite or delete it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,8 +1,7 @@
-//! Answers from a store: digests of ranges, keys, documents.
+//! Store queries for verification: range digests, keys and documents.
 //!
-//! Each function reads one bounded stretch. While a stretch is read a commit may have to
-//! wait (`storage/journal`), so stretches are small, and whoever walks far takes a new
-//! snapshot for each.
+//! Each function reads one bounded range. A read can block a commit (`storage/journal`), so ranges
+//! are small and long scans take a new snapshot for each.
 
 use std::ops::ControlFlow;
 

@@ -1,4 +1,4 @@
-//! Comparing, planning and mending, on stores that are damaged at random.
+//! Comparison, planning and repair on randomly corrupted stores.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Every change of a backup's bytes is told, and none of them costs more than a frame.
+//! Every corruption of a backup is detected, at the cost of at most one frame.
 
 use proptest::prelude::*;
 

@@ -1,4 +1,4 @@
-//! What a backup holds while writes go on, and what it brings back.
+//! What a backup contains under concurrent writes, and what it restores.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Backups of replicas in memory, and what becomes of their bytes.
+//! Backup tests on in-memory replicas.
 
 mod bytes;
 mod meaning;

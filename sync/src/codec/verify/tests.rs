@@ -1,4 +1,4 @@
-//! Questions and answers survive the wire, and garbage does not pass.
+//! Verification requests and responses round-trip, and garbage is rejected.
 
 use proptest::prelude::*;
 

@@ -1,12 +1,11 @@
-//! A write as the operation that brings about the same anew.
+//! Converts a quarantined write into an operation that reapplies it.
 //!
-//! Where a write was taken out of the state, its version must not come back: what beat it may
-//! be forgotten. What it wanted can be done again under a new version, and how depends on
-//! what the document is *now*: a tally is a running total, so only what is missing from it is
-//! added; a removal of elements names additions, and takes off those that are still there.
-//! In goes the write, the document and the time, out comes what a client would ask for, or
-//! nothing where it is no use any more. Nothing can fail; the collection's merge rule may
-//! refuse the operation like anybody's.
+//! The write's version must not return to the state, because whatever superseded it may have been
+//! garbage-collected. Its intent can be reapplied under a new version, based on the *current*
+//! document. A tally is a running total, so only the missing amount is added. A set removal removes
+//! those of its additions that are still present. Given the write, the document and the time, the
+//! result is a client operation, or nothing if the write is obsolete. This cannot fail, but the
+//! collection's merge rule may reject the operation like any other.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

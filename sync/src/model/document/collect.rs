@@ -1,30 +1,25 @@
-//! Letting go of what only remembers a deletion.
+//! Tombstone garbage collection.
 //!
-//! A deletion must be remembered for as long as what it deleted may still arrive from
-//! somewhere. Once that is over it is *settled*, and only takes room. Two things must
-//! hold of what is let go here, and both follow from this: a part is dropped only if
-//! **nothing speaks through it** (no reader sees a difference) and **nothing settled could
-//! ever arrive that it would have beaten**.
+//! A tombstone must be kept while the data it deleted may still arrive. After that it is *causally
+//! stable* and only wastes space. A part is dropped only if **no reader can see a difference** and
+//! **no causally stable write that it supersedes can still arrive**.
 //!
-//! Nodes let go at different times and may then be written to, so the outcome must not
-//! depend on who did it first: what is written over a document that lost such parts must
-//! mean the same beside one that still has them. Therefore whoever writes relies on
-//! nothing that may be dropped; a counter whose tally was reset begins a new one
-//! (`plan/counter.rs`). What an expiry has hidden is not dropped here, since what is written
-//! later may end the expiry, and it would come to light where it is still there. An expired
-//! document is first [buried](Document::burial), by a write like any other.
+//! Nodes collect at different times and keep accepting writes, so a write must mean the same
+//! whether or not the parts were collected. Writers therefore rely on nothing collectable; a
+//! counter whose tally was reset starts a new one (`plan/counter.rs`). Parts hidden by an expiry
+//! are not dropped here, because a later write may cancel the expiry and reveal them on nodes that
+//! kept them. An expired document is first [deleted](Document::burial) by an ordinary write.
 //!
-//! The parts of the greatest version stay unless all goes: a document's version never
-//! goes back. Its resets may go beside another part of it: by its amount and not by its
-//! version one reset takes the place of another, so that where a greater one was still
-//! remembered when it came it is not there.
+//! The parts with the greatest version stay unless the whole document is dropped, so a document's
+//! version never decreases. That version's resets may be dropped if another of its parts remains.
+//! Resets supersede each other by amount, not version, so a node that still held a greater reset
+//! never stored this one.
 //!
-//! **Removed fields.** A removal hides the field of that name in the root, if there is one,
-//! and says that there is a document, if only an empty one. So it goes where the root has no
-//! such field and a later field is there, removed or not. That cannot change any more: a root
-//! that is still to come is newer than the removal and ends it, and what ends or hides the
-//! later field does the same to all that is older. What stays is bounded: the removals that
-//! hide a field of the root, and the latest.
+//! **Removed fields.** A field tombstone hides the root's field of that name, if any, and implies
+//! that the document exists, even if empty. It is dropped when the root has no such field and a
+//! later field exists, removed or not. That condition is permanent: any future root is newer and
+//! supersedes the tombstone, and whatever supersedes or hides the later field does the same to all
+//! older parts. The remainder is bounded: tombstones that hide a root field, and the latest one.
 
 use std::collections::BTreeSet;
 

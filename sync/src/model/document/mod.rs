@@ -1,14 +1,13 @@
-//! A document that can be written anywhere and merges the same way everywhere.
+//! The document CRDT: writable on any node, with the same merge result on all.
 //!
-//! A document is a set of [parts](Part). Each part is a register in which the write
-//! of the greatest rank stays, and a [root](Part::Root) puts an end to what is older
-//! than it. So every merge is a product of registers: **commutative, associative and
-//! idempotent** by construction, whatever the parts mean. The merge rule that is
-//! configured for a collection does not take part in merging at all; it only decides
-//! which parts a client's operation writes ([`plan()`]). Nodes may disagree about the
-//! configuration for a while and still hold the same documents.
+//! A document is a set of [parts](Part). Each part is a register in which the highest-ranked write
+//! wins, and a [root](Part::Root) supersedes older parts. So every merge is a product of registers:
+//! **commutative, associative and idempotent** by construction, whatever the parts mean. The merge
+//! rule that is configured for a collection does not take part in merging at all; it only decides
+//! which parts a client's operation writes ([`plan()`]). Nodes may disagree about the configuration
+//! for a while and still hold the same documents.
 //!
-//! What a reader sees is worked out from the parts (`view`), never stored.
+//! The visible value is computed from the parts (`view`) and never stored.
 
 mod again;
 mod collect;

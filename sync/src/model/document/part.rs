@@ -1,4 +1,4 @@
-//! Parts of a document and what a write says about them.
+//! The parts of a document and the values that a write assigns to them.
 
 use bytes::Bytes;
 use thiserror::Error;

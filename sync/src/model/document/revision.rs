@@ -1,4 +1,4 @@
-//! Names of states of a document, for clients that write only if nothing changed.
+//! Revisions: identifiers of document states, for conditional writes.
 
 use std::fmt;
 use std::str::FromStr;

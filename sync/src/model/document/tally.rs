@@ -1,4 +1,4 @@
-//! What the tallies of a counter come to.
+//! Computes a counter's value from its tallies.
 
 use std::collections::BTreeMap;
 

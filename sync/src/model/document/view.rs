@@ -1,4 +1,4 @@
-//! What a reader sees of a document.
+//! The visible value of a document.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Going on from a cursor after restarts, and after the store was set back to an old copy.
+//! Resuming from a cursor after a restart or a rollback to an old copy of the store.
 
 use super::*;
 use crate::storage::{Finish, Table};

@@ -1,4 +1,4 @@
-//! A replica on a disk that is full, or that does not answer.
+//! A replica on a full or hung disk.
 
 use std::sync::Condvar;
 use std::sync::atomic::AtomicUsize;

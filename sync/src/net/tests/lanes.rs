@@ -1,4 +1,4 @@
-//! What one lane, or one peer, holds up and what it does not.
+//! Isolation between lanes and between peers.
 
 use tokio::io::{AsyncRead, AsyncWrite, copy, split};
 use tokio::sync::watch;

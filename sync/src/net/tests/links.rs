@@ -1,4 +1,4 @@
-//! What is sent of all that is queued for a peer.
+//! Which of a peer's queued messages are sent.
 
 use tokio::io::DuplexStream;
 use tokio::sync::mpsc;

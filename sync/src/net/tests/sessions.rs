@@ -1,4 +1,4 @@
-//! Waiting for what others have written, and seeing what is late.
+//! Waiting for remote writes, and reporting lag.
 
 use super::*;
 use crate::model::{Dot, Epoch, Frontier, Origin, ReplicaId};

@@ -1,4 +1,4 @@
-//! What is settled, over connections: snapshots, and what becomes of replicas that are given up.
+//! Causal stability over connections: snapshots and fenced replicas.
 
 use super::*;
 use crate::model::document::Merge;

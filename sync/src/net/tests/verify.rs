@@ -1,4 +1,4 @@
-//! Comparing and mending over connections.
+//! Verification and repair over connections.
 
 use super::*;
 use crate::model::document::Part;

@@ -1,4 +1,4 @@
-//! A node that takes part in a comparison: this one, or a peer over a connection.
+//! The client for one participant in a comparison: this node, or a peer over a connection.
 
 use std::io;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Keys that differ: truly, or because something is on its way; and what becomes of them.
+//! Separates real divergence from in-flight writes, and handles the divergent keys.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

@@ -1,19 +1,18 @@
-//! Comparing the stores of all nodes, and mending them (`crate::verify` says how it is
-//! judged).
+//! Compares and repairs the stores of all nodes (`crate::verify` describes the algorithm).
 //!
-//! - `responder`: answers questions from this node's store. A few comparisons at a time; others
-//!   are told to come back.
-//! - `asked`: a node that is asked: this one, or a peer over a connection of its own
-//!   ([`Lane::Verify`](crate::codec::Lane)), so that neither pushes nor pulls wait for it.
-//! - `walk`: from the first key to the last, a handful of ranges at a time.
-//! - `judge`: keys that differ: look, let the nodes come level, look again; then mend.
+//! - `responder`: serves requests from this node's store. It allows a few concurrent comparisons
+//!   and tells others to retry.
+//! - `client`: queries this node, or a peer over a dedicated connection
+//!   ([`Lane::Verify`](crate::codec::Lane)) that blocks neither pushes nor pulls.
+//! - `walk`: scans the key space, a few ranges at a time.
+//! - `judge`: rechecks differing keys after the nodes catch up, then repairs them.
 //! - `heal`: replaces this node's corrupt documents in the background.
-//! - `tables`: each node's own tables.
-//! - `report`: what is asked for, and what comes out.
+//! - `tables`: checks each node's internal tables.
+//! - `report`: options and results.
 //!
-//! In goes a wish ([`VerifyOptions`]); out comes a [`Report`], also where nodes could not be
-//! asked: it names them. One at a time from a node. It holds a page of keys or documents of
-//! each node in memory, and lists of findings that are bounded.
+//! A run takes [`VerifyOptions`] and returns a [`Report`], which also lists nodes that could not be
+//! queried. A node starts one run at a time. Memory use is one page of keys or documents per node,
+//! plus bounded lists of findings.
 
 mod client;
 mod heal;

@@ -1,4 +1,4 @@
-//! What is asked for, and what came out.
+//! Verification options and results.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Answers from this node's store, to peers and to this node itself.
+//! Serves verification requests from this node's store, for peers and for this node.
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Each node's own tables: checked against each other, and set right. All nodes at once, a
-//! stretch each.
+//! Cross-checks and repairs each node's internal tables, on all nodes concurrently, one range at a
+//! time.
 
 use bytes::Bytes;
 

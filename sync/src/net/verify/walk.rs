@@ -1,4 +1,4 @@
-//! From the first key to the last: digests of ranges, and the keys of those that differ.
+//! Scans the key space, comparing range digests and listing the keys of ranges that differ.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,4 @@
-//! How much of a snapshot is in memory, on either side. What it means is for the simulation.
+//! Snapshot memory use on both sides. The simulation tests the semantics.
 
 use bytes::Bytes;
 

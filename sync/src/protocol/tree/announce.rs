@@ -1,4 +1,4 @@
-//! What a replica has, told to its neighbours as it changes.
+//! Announces changes of a replica's version vector to its neighbours.
 
 use std::sync::Arc;
 use std::time::Duration;

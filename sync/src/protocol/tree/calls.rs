@@ -1,20 +1,18 @@
-//! Calling the roll: who has the writes of somebody on disk, beyond his neighbours.
+//! Roll calls: collecting acknowledgements from replicas beyond the writer's neighbours.
 //!
-//! The question goes over all links, each replica passing it on once, so that it finds its
-//! way whatever the tree looks like. Answers go back to whoever brought the question, and
-//! are gathered there: by name, so that one that comes twice counts once. A link adds the
-//! name of its peer itself; nobody can answer in the name of a neighbour.
+//! The query is flooded over all links, and each replica forwards it once, so it does not depend on
+//! the tree. Responses return along the query's path and are deduplicated by name. Each link adds
+//! its own peer's name, so no replica can respond on behalf of a neighbour.
 //!
-//! Nothing is asked unless a write waits: for acknowledgements of more peers than are linked,
-//! or of linked ones that have not answered for a second; then a second later again. So
-//! `acks=all` takes a way there and back besides the disks of all, and another second for
-//! each answer that is lost on the way. What cannot be answered in time leaves the write
-//! durable and its answer incomplete, as in a mesh.
+//! A query is sent only when a write needs more acknowledgements than there are links, or linked
+//! peers have not responded for a second. It is repeated every second. `acks=all` thus takes one
+//! round trip plus disk time, and one more second per lost response. On timeout the write stays
+//! durable and its result is incomplete, as in a mesh.
 //!
-//! The roll is also called for who wants to know where a write is that does not wait
-//! ([`Input::CallRoll`](crate::protocol::Input::CallRoll)). It may be one of an earlier life of
-//! this replica, or of a node that is gone, about which nobody else asks. Such a question stands
-//! among those of others, as one that this replica has brought itself.
+//! [`Input::CallRoll`](crate::protocol::Input::CallRoll) also locates writes that are not waiting,
+//! such as those from an earlier run of this replica or from a departed node, which no other
+//! replica queries. Such a query is tracked with the forwarded ones, with this replica as its
+//! source.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,35 +1,34 @@
-//! How all replicas stand, where each hears of its neighbours only.
+//! Aggregates the status of all replicas when each hears only from its neighbours.
 //!
-//! What is settled ([`stability`](super::super::stability)) depends on all of the roster: the lowest
-//! floor, what everyone has, and what anyone has. Beyond a full mesh nobody is told how all
-//! stand, and to tell everyone of everyone would cost the square of their number. But all
-//! three can be gathered on the way, in any order and as often as one likes: the sum of two
-//! censuses does not depend on their order, and who is counted twice changes nothing (as in
-//! Nath, Gibbons, Seshan, Anderson, "Synopsis Diffusion for Robust Aggregation in Sensor
-//! Networks", 2004).
+//! Causal stability ([`stability`](super::super::stability)) needs three values over the whole
+//! roster: the minimum low watermark, and the intersection and union of the version vectors.
+//! Sending every status to every replica would have quadratic cost. All three can be aggregated in
+//! transit instead, because merging censuses is order-independent and idempotent (as in Nath,
+//! Gibbons, Seshan, Anderson, "Synopsis Diffusion for Robust Aggregation in Sensor Networks",
+//! 2004).
 //!
-//! So each replica keeps one [`Census`], adds to it how it stands itself, merges what its
-//! neighbours tell it, and tells them what they have not: after as many tellings as the
-//! overlay is wide all of them hold the same, and it counts everyone. A census has a number;
-//! the higher one takes the place of the lower. A new one is begun by whoever finds first
-//! that the present one is as old as a round of letting go.
+//! Each replica keeps one [`Census`], adds its own status, merges its neighbours' censuses and
+//! sends them what they lack. After as many exchanges as the overlay's diameter, all hold the same
+//! complete census. A census with a higher number replaces a lower one. The first replica to find
+//! the current census one collection round old starts the next.
 //!
-//! - **To let go** by a census asks for what it asks for in a mesh: all of the own roster, and
-//!   all that anyone who was counted knew of, were counted or given up by all who were. What
-//!   each said of itself is older than in a mesh. Floors, what one has, and whom one knows of
-//!   only grow, but for a replica that takes over a snapshot or comes back with an old copy
-//!   of its disk; it could only be given wrongly by a neighbour. So before it lets go a
-//!   replica looks whether its own neighbours have still all that everyone had.
-//! - **Who was heard of** neither in a census nor in the one before was away for as long as it
-//!   lasted, unless it is missed for the first time: it may have come when others had been
-//!   counted. A census lasts longer than it takes to go round, and one telling may be lost.
-//!   Who takes over a snapshot is heard of by its neighbours, and waited for.
+//! - **Garbage collection** has the same condition as in a mesh: every replica in the local roster,
+//!   or known to a counted replica, was counted or was fenced by all counted replicas. The statuses
+//!   are older than in a mesh, but watermarks, vectors and rosters only grow. The exception is a
+//!   replica that installs a snapshot or returns with an old copy of its disk, and only a neighbour
+//!   could send it wrong data. Before collecting, a replica therefore checks that its neighbours
+//!   still have everything in the intersection.
+//! - **Absence.** A replica missing from a census and the previous one counts as absent for that
+//!   census's duration, unless it is missed for the first time: it may have joined after others
+//!   were counted. A census lasts longer than its propagation time and tolerates one lost
+//!   announcement. A bootstrapping replica is reported as present by its neighbours and is waited
+//!   for.
 //!
-//! In go standings of this replica and censuses of trusted neighbours, out come the same and
-//! what is settled. Bounds: one census; no more lines than a roster has; one that does not fit
-//! a frame is neither made by a merge nor told, since who takes a part of what others have for
-//! all of it would let go too early. What can fail: who takes over a snapshot is not counted,
-//! nor who cannot be reached; then deletions wait, as they do in a mesh.
+//! The inputs are this replica's status and trusted neighbours' censuses; the outputs are censuses
+//! and the causally stable state. There is one census, no longer than a roster. A census that would
+//! exceed a frame is neither merged nor sent, because a truncated union would cause premature
+//! collection. Bootstrapping and unreachable replicas are not counted, which delays collection, as
+//! in a mesh.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,8 @@
-//! Which origins have changed since a peer was last told.
+//! Tracks which origins have changed since the last announcement to a peer.
 //!
-//! Changes are counted from 1, which is what there was in the beginning; of each origin only the latest counts, so that there are no
-//! more than there are origins. Who was told of all up to a number is told of those after.
+//! Changes are numbered from 1, the initial state. Only each origin's latest change is kept, so the
+//! number of origins bounds the log. A peer that is current up to one number is sent the later
+//! changes.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Getting what was told of and has not come.
+//! Requests writes that were announced but have not arrived.
 
 use std::time::Duration;
 

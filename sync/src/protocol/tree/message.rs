@@ -1,4 +1,4 @@
-//! What replicas say to each other beyond the full mesh.
+//! Broadcast tree messages.
 
 use super::Census;
 use crate::model::{Delta, Origin, PeerId, Seq, VersionVector};

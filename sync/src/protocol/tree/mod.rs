@@ -1,43 +1,41 @@
-//! Beyond the full mesh: writes go along a tree that repairs itself.
+//! A self-repairing broadcast tree for clusters too large for a full mesh.
 //!
-//! In a cluster too large for a mesh, a replica links to few others (`overlay.rs`), and
-//! whoever takes in a pushed write for the first time passes it on. This is Plumtree (Leitão,
-//! Pereira, Rodrigues, "Epidemic Broadcast Trees", 2007), with version vectors in the place
-//! of its lists of messages:
+//! A replica links to few others (`overlay.rs`), and forwards each pushed write when it first
+//! receives it. This is Plumtree (Leitão, Pereira, Rodrigues, "Epidemic Broadcast Trees", 2007),
+//! with version vectors in the place of its lists of messages:
 //!
-//! - **Eager** links carry writes, **lazy** ones only word of them. A link begins as eager.
-//!   A push that brings nothing new, and came sooner by another link, makes its link lazy
-//!   on both sides (*prune*). What is left of the eager links is a tree.
-//! - **Word** is what has changed of the sender's vector since it was last told on this link
-//!   ([`Have`]): after a tenth of a second on lazy links, every second on all. Tellings are
-//!   numbered, and each says up to where the other side's were heard: what was lost is told
-//!   again, so that a whole vector is told once for each link, and a link without news costs
-//!   a few bytes. (Tellings of the whole now and then would cost more and mend later.)
-//! - A write that was told of and has not come within once to twice
-//!   [`Config::graft_timeout`](super::Config::graft_timeout) is asked for where it was told
-//!   of, and makes that link eager (*graft*). The time is drawn: when a whole branch has come
-//!   off, one of it asks, and the others get it by the links that they have. When an eager
-//!   link goes down, a lazy one takes its place at once.
-//! - What is no longer at hand to be given (`recent.rs`), or lacks for too long, or is too
-//!   much, is pulled, as in a mesh; it is not passed on, but word of it goes out on all
-//!   links. Nothing rests on the tree but time.
+//! - **Eager** links carry writes; **lazy** links carry only announcements. Links start eager. A
+//!   duplicate push that already arrived over another link makes its link lazy on both sides
+//!   (*prune*). The remaining eager links form a tree.
+//! - An **announcement** ([`Have`]) contains the changes to the sender's vector since the last one
+//!   on that link. It is sent after a tenth of a second on lazy links and every second on all
+//!   links. Announcements are numbered, acknowledge the peer's, and are retransmitted if lost. A
+//!   full vector is thus sent once per link, and an idle link costs a few bytes. (Periodic full
+//!   vectors would cost more and repair later.)
+//! - An announced write that does not arrive within one to two times
+//!   [`Config::graft_timeout`](super::Config::graft_timeout) is requested from the announcer, which
+//!   makes that link eager (*graft*). The timeout is randomized, so one replica of a detached
+//!   branch grafts and the others receive the write over existing links. When an eager link fails,
+//!   a lazy one replaces it immediately.
+//! - Writes that are no longer cached (`recent.rs`), missing for too long or too numerous are
+//!   pulled, as in a mesh. They are announced on all links but not forwarded. The tree affects only
+//!   latency, not correctness.
 //!
-//! **One tree, shared by all writers.** A tree for each writer takes half the hops between
-//! two leaves. But it costs a flood of duplicates for each, and each life of a replica is a
-//! new writer; with many who write seldom, all trees would be cold for ever.
+//! **All writers share one tree.** Per-writer trees would halve the hops between two leaves, but
+//! each costs a flood of duplicates, and every run of a replica is a new writer. With many
+//! infrequent writers, the trees would never warm up.
 //!
-//! **Who counts as a peer with a write on disk** (`calls.rs`): the neighbours acknowledge to
-//! the writer directly, whoever passed the write on. Where more are asked for than there are
-//! neighbours, or those do not answer, the roll is called: the question goes over all links,
-//! and answers with names come back the way by which it came.
+//! **Acknowledgements** (`calls.rs`). Neighbours acknowledge directly to the writer, regardless of
+//! who forwarded the write. If more acknowledgements are needed or neighbours do not respond, a
+//! query is flooded over all links, and named responses return along its path.
 //!
-//! **How all stand** is counted by going round (`census.rs`).
+//! **Replica status** is aggregated by a census (`census.rs`).
 //!
-//! Owned here: eager and lazy, what was told and heard, the latest writes. Bounds: writes at
-//! hand by [`Config::recent_bytes`](super::Config::recent_bytes), writes asked for at once by
-//! [`GRAFT_WRITES_MAX`], origins in a telling by [`TELLING_RANGES_MAX`] (the rest goes with
-//! the next), calls that are open by number and time. What can fail: the tree falls apart
-//! where two prunes cross, or a peer dies unnoticed; then word arrives, and a graft follows.
+//! This module owns link modes, announcement state and recent writes.
+//! [`Config::recent_bytes`](super::Config::recent_bytes) bounds the cache, [`GRAFT_WRITES_MAX`] the
+//! writes per request, and [`TELLING_RANGES_MAX`] the origins per announcement (the rest go in the
+//! next). Open roll calls are bounded in number and time. Crossing prunes or an undetected peer
+//! failure can split the tree; the next announcement then triggers a graft.
 
 mod announce;
 mod calls;

@@ -1,14 +1,15 @@
-//! The latest writes, as they came: to pass them on, and to give them to who asks.
+//! A cache of recent writes in their original form, for forwarding and grafts.
 //!
-//! The store keeps what a key holds, and not each write to it; a write that was superseded
-//! is nowhere but here, and a peer that lacks it may be given it only as it was (DESIGN §6,
-//! trap (a)). Bounded by bytes, the oldest go first; who asks for one that is gone pulls.
+//! The store keeps each key's state, not each write. A superseded write exists only here, and may
+//! be sent to a peer only unmodified (DESIGN §6, trap (a)). The cache is bounded by bytes and
+//! evicts the oldest writes first. A peer that needs an evicted write pulls.
 //!
-//! What everyone has told to have, or is as old as what is settled, goes before anything is
-//! let go of by that (`stability.rs`): who is given it afterwards would take it for new.
+//! Writes that all replicas have, or that are old enough to be causally stable, are evicted before
+//! the corresponding garbage collection (`stability.rs`). A later recipient would mistake them for
+//! new writes.
 //!
-//! What a transaction brought is pushed once, and given to nobody who asks before it is
-//! durable: where the transaction is lost, it is not here.
+//! A transaction's writes are pushed once, but are served on request only after they are durable.
+//! If the transaction is lost, they are not cached.
 
 use std::collections::{BTreeMap, VecDeque};
 

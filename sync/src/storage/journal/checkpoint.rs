@@ -1,4 +1,4 @@
-//! Bringing what is in memory into the base, on a thread of its own.
+//! Flushes memtables to the base file on a background thread.
 
 use std::iter::Peekable;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,4 +1,4 @@
-//! What must hold of the decoders of the journal; see [`crate::fuzzing`].
+//! Properties of the journal's decoders; see [`crate::fuzzing`].
 
 use super::memtables::Batch;
 use super::segment::{self, HEADER_BYTES, Header};

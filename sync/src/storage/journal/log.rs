@@ -1,5 +1,5 @@
-//! The journal as a chain of segments: appended to at its end, replayed at opening,
-//! cut off at its beginning once the file has what it says.
+//! The write-ahead log: a chain of segments that is appended to, replayed on open, and truncated
+//! from the front after a checkpoint.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};

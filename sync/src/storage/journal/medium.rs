@@ -1,4 +1,4 @@
-//! Where segments lie: a directory, or in tests a disk that loses and tears.
+//! Segment storage: a directory, or a test disk that loses and tears writes.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};

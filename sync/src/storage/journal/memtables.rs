@@ -1,4 +1,4 @@
-//! Changes in memory, and reading through several layers of them.
+//! Memtables, and merged reads across several of them.
 
 use std::iter::Peekable;
 use std::ops::ControlFlow;

@@ -1,33 +1,29 @@
-//! A store that answers after one short write to a log: journal, memory, file.
+//! A store with a write-ahead log (the journal), memtables and a base file.
 //!
-//! Owns: the journal of a data directory and what it says that the redb file does
-//! not hold yet. In: transactions. Out: durable transactions, reads over all layers.
+//! This module owns a data directory's journal and the changes that are not yet in the redb file.
+//! It provides durable transactions and reads across the memtables and the file.
 //!
-//! redb alone makes a transaction durable with two syncs and a copy of every page on
-//! the way to each row. Here a transaction is **one record appended to a journal and
-//! one sync** ([`log`]); what it changed is kept in memory ([`memtables`]), over the
-//! file; and a thread of its own brings it into the file in batches of some megabytes
-//! ([`checkpoint`]), where rows that changed often are written once and pages that
-//! hold many rows are copied once. This is how PostgreSQL, SQLite (in WAL mode) and
-//! every LSM tree do it; redb stays the sorted base, with its checksums and its
-//! atomic commits. What a snapshot brings goes straight into the file ([`through`]).
+//! redb alone needs two syncs per transaction and copies every page on the path to each row. Here a
+//! transaction is **one journal append and one sync** ([`log`]). Its changes stay in memory
+//! ([`memtables`]) until a background thread flushes them in batches of a few megabytes
+//! ([`checkpoint`]), which writes hot rows and shared pages only once. PostgreSQL, SQLite (in WAL
+//! mode) and LSM trees work the same way. redb remains the sorted base, with its checksums and
+//! atomic commits. Snapshot data is written directly to the file ([`through`]).
 //!
 //! Opening replays the records that the file lacks: some megabytes at most.
 //!
-//! What can fail on the way by the journal, and what then:
-//! - The journal cannot be written: the transaction has not happened. Room on the disk
-//!   that comes back is used at once.
-//! - Its sync fails: what the kernel kept is unknown, so that part of the journal is
-//!   never trusted again: the next segment's header says where the last good record of
-//!   this one ends (compare Rebello et al., "Can Applications Recover from fsync
-//!   Failures?", 2020).
-//! - The file cannot be written (a full disk): the changes stay in memory and in the
-//!   journal and are tried again; writes go on up to a bound, then they are refused.
-//! - A torn record at the very end is what a crash leaves: it was never acknowledged and
-//!   is dropped. Damage anywhere else is told as such: nothing is dropped in silence.
+//! - If a journal write fails, the transaction is not applied. Freed disk space is usable
+//!   immediately.
+//! - If a journal sync fails, the kernel's state is unknown, so that part of the journal is never
+//!   trusted again. The next segment's header records where the last good record ends (compare
+//!   Rebello et al., "Can Applications Recover from fsync Failures?", 2020).
+//! - If the file cannot be written (a full disk), the changes stay in memory and in the journal,
+//!   and the checkpoint is retried. Writes continue up to a limit and are then refused.
+//! - A torn final record results from a crash. It was never acknowledged and is dropped. Corruption
+//!   anywhere else is reported, never silently skipped.
 //!
-//! Lock order: `log`, `checkpoints`, `memtables`; `log`, then the segment that it makes ahead. A
-//! reader holds `memtables` shared while it reads, so reads are pages, not walks over everything.
+//! Lock order: `log`, `checkpoints`, `memtables`; `log`, then the preallocated segment. A reader
+//! holds `memtables` shared while it reads, so reads are paginated instead of scanning everything.
 
 mod checkpoint;
 #[cfg(any(test, fuzzing))]

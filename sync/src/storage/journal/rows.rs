@@ -1,15 +1,14 @@
 //! The changes of one table in memory, in the order of their keys.
 //!
-//! Most changes come in that order: what a transaction holds when it is taken in, and all that a
-//! snapshot brings. A tree would look up the place of each from its root, and most of what that
-//! costs is waiting for keys that lie anywhere in memory. Here each change is first looked for right
-//! behind the one before it. That holds where others come between them, too: while a snapshot is
-//! taken over, clients go on writing.
+//! Most changes arrive in key order, both from transactions and from snapshots. A tree would search
+//! from the root each time, mostly waiting on cache misses. This structure first tries the position
+//! after the previous change. That also works when other changes are interleaved, as when clients
+//! write during bootstrap.
 //!
-//! The rows lie in chunks of up to [`CHUNK_ROWS`], as in a B-tree of two levels. A full chunk is cut
-//! behind its middle, where the new row belongs if that is further on, so that rows that come in
-//! order leave full chunks; and what is cut off joins the next chunk if there is room. So of two
-//! neighbours one is half full at least, and there are few, in whatever order rows come.
+//! Rows are stored in chunks of up to [`CHUNK_ROWS`], like a two-level B-tree. A full chunk is
+//! split after its middle, or at the insertion point if that is later, so ordered inserts leave
+//! full chunks. The tail joins the next chunk if it fits. At least one of any two neighbours is
+//! therefore half full, which bounds the chunk count for any insertion order.
 
 use std::cmp::Ordering;
 

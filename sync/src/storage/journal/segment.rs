@@ -7,7 +7,7 @@
 //! | 12 | 8 | number of this segment |
 //! | 20 | 8 | length of the good part of the segment before it; 0 for the first |
 //! | 28 | 32 | random key of this segment's checksums |
-//! | 60 | 16 | blake3 of the above, cut |
+//! | 60 | 16 | blake3 of the above, truncated |
 //! | 76 | 4 | 0 |
 //!
 //! Later formats must keep the magic, the format and the checksum in place, so that an older
@@ -20,11 +20,11 @@
 //! | 4 | `0xB51C0DE5` |
 //! | 4 | length of the body |
 //! | 8 | sequence number, dense from 1 over all segments |
-//! | 16 | blake3 of the fields above and the body, keyed with the segment's key, cut |
+//! | 16 | blake3 of the fields above and the body, keyed with the segment's key, truncated |
 //! | n | body: for each change the table u8, 0 (removed) or 1 (set) u8, length of the key u16, length of the value u32, key, value |
 //!
-//! The key makes sure that nobody who writes documents can write what looks like a
-//! record, and that what an earlier use left in the segment does not.
+//! The key prevents both crafted documents and stale data in a reused segment from passing as
+//! records.
 
 use super::super::{StoreError, Table};
 use super::memtables::Batch;

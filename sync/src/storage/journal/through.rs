@@ -1,14 +1,14 @@
-//! Transactions that go straight into the base, while a snapshot is taken over.
+//! Transactions that bypass the journal during bootstrap.
 //!
-//! The journal pays for small transactions of scattered rows. A snapshot brings megabytes at a
+//! The journal pays off for small transactions of scattered rows. A snapshot brings megabytes at a
 //! time, in the order of the keys and each row once: the journal would only double what the disk
-//! has to write, and hold it in memory meanwhile. So each transaction is one of the base then, as
-//! atomic and as durable as any. (PostgreSQL loads new tables so, with `wal_level = minimal`.)
+//! has to write, and hold it in memory meanwhile. So each transaction commits directly to the base,
+//! as atomic and as durable as any. (PostgreSQL loads new tables this way, with
+//! `wal_level = minimal`.)
 //!
-//! That is sound only while nothing older can come to lie over it: no layer in memory, and no
-//! record that an opening would replay, be it one whose write or sync has failed. Otherwise, and
-//! where the base fails, the transaction goes by the journal as ever; a record does the same to a
-//! base that has it already.
+//! This is safe only if no older data can shadow the transaction. There must be no memtable and no
+//! record that would be replayed on open, including one whose write or sync failed. Otherwise, or
+//! if the base fails, the transaction uses the journal as usual; replaying a record is idempotent.
 
 use std::sync::atomic::Ordering;
 

@@ -1,11 +1,10 @@
-//! Many changes of one table, in the order of their keys.
+//! Bulk changes to one table in key order.
 //!
-//! An insert alone goes down from the root, and where its leaf is full leaves two that are
-//! half full: in the order of the keys each of them stays so. A cursor stays where it is, and
-//! fills the leaves. It takes rows only into the gap at which it stands, so it is for runs of
-//! rows between which the table has none: what a snapshot brings, and what is numbered one
-//! after the other. Where rows are scattered, opening a cursor for each would cost a second
-//! way down, so after each that was opened in vain more rows are inserted without one.
+//! A single insert descends from the root and splits a full leaf in half, so ordered inserts leave
+//! all leaves half full. A cursor keeps its position and fills leaves, but can insert only into the
+//! current gap. It suits runs with no existing rows in between, such as snapshot data and
+//! sequential numbers. For scattered rows a cursor costs a second descent, so each wasted cursor
+//! increases the number of rows inserted without one.
 
 use std::iter::Peekable;
 use std::ops::Bound;

@@ -1,9 +1,8 @@
-//! Where a snapshot has no entries.
+//! Caches a key range that has no entries in a read snapshot.
 //!
-//! Every write looks up what its key holds. Keys often come in order, and then each new one
-//! falls between the same two entries, which a search through the pages finds anew every
-//! time. So after some searches in vain it is noted how far there is nothing. Where keys come
-//! in no order, that costs one search more for many.
+//! Every write looks up its key. Ordered new keys all fall between the same two entries and would
+//! repeat the same search. After a few misses, the extent of the gap is cached. For unordered keys
+//! this adds one search per many lookups.
 
 /// Searches in vain before it is looked how far there is nothing.
 const SEARCHES: u32 = 32;

@@ -1,8 +1,8 @@
-//! A file in memory that knows what a loss of power would have left of it, at any moment.
+//! An in-memory file that simulates power loss at any point.
 //!
-//! A disk may do what it is asked to in any order, and in part, until a sync has returned. So
-//! the file keeps all that was done to it, in order, and each step is a [`Cut`]: what was synced
-//! before it is there, and of the rest any part is.
+//! Until a sync returns, a disk may apply writes partially and in any order. The file records all
+//! operations, and each step is a [`Cut`]: data synced before it survives, along with any subset of
+//! the rest.
 
 use std::fmt::{self, Debug};
 use std::sync::{Mutex, MutexGuard};

@@ -1,24 +1,22 @@
 //! A file that is written in runs of pages instead of page by page.
 //!
-//! redb writes the pages of a transaction one by one, in an order that has nothing to do with
-//! where they lie, right before it syncs them. Most of what a write of 4 KiB costs is the way
-//! into the kernel and a page of its cache; one of 64 KiB costs less than a third of sixteen
-//! small ones. And pages that were made together lie together. So they wait here until they
-//! are synced, or are too many, and are then written in the order of the file, those that
-//! follow one another with one call.
+//! redb writes a transaction's pages one at a time, out of file order, just before syncing. The
+//! cost of a 4 KiB write is mostly the system call and the page cache; one 64 KiB write costs less
+//! than a third of sixteen small ones. Pages allocated together are adjacent. They are therefore
+//! buffered until a sync or a size limit, then written in file order with one call per contiguous
+//! run.
 //!
-//! While a snapshot is taken over, long runs pass by the kernel's cache (`O_DIRECT`). To find
-//! room there for each page, to copy it and to write it from there later costs more than all
-//! else about the file, and who waits for a snapshot needs the processor. What clients write is
-//! kept in that cache, since they will read it.
+//! During bootstrap, long runs bypass the page cache (`O_DIRECT`). Allocating, copying and writing
+//! back cache pages would dominate the file's cost, and bootstrap needs the CPU time. Client writes
+//! stay cached, since clients will read them.
 //!
-//! What waits is read as if it were in the file. A write that fails stays here, is told to
-//! who asked for it to be written (a sync, or the write that was one too many), and is tried
-//! again with the next; nothing counts as written before a sync has said so. Between syncs no
-//! order of writes was ever promised.
+//! Reads see buffered pages. A failed write stays buffered, is reported to the operation that
+//! triggered the flush (a sync, or the write that exceeded the limit), and is retried with the next
+//! flush. Nothing is durable before a sync succeeds, and write order between syncs is not
+//! guaranteed.
 //!
-//! Locks: `writing` is held by who writes to the file; then, never for the length of a call to
-//! the kernel, `waiting`.
+//! Lock order: `writing`, held while writing to the file; then `waiting`, never held across a
+//! system call.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! Files of older formats, brought to the present one in a single transaction.
+//! Migrates files from older formats in a single transaction.
 
 use redb::{Database, Durability, ReadableTable, TableDefinition};
 

@@ -1,8 +1,7 @@
-//! JSON text, taken apart no further than a question needs.
+//! Lazily parsed JSON text.
 //!
-//! What a client wrote is kept as it was written: numbers keep their digits and
-//! objects their order. So objects are opened one level at a time ([`Members`]),
-//! and values are compared by their [`normal`] forms.
+//! Client JSON is stored verbatim: numbers keep their digits and objects their order. So objects
+//! are parsed one level at a time ([`Members`]), and values are compared by their [`normal`] forms.
 
 pub(super) mod normal;
 #[cfg(test)]

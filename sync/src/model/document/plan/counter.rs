@@ -1,8 +1,7 @@
 //! Operations on a counter.
 //!
-//! An origin writes the running total of its own additions and nobody else's, so that
-//! additions made at the same time add up. A put is an addition too: of what is
-//! missing from what its writer saw.
+//! Each origin writes only the running total of its own additions, so concurrent additions sum. A
+//! put adds the difference from the value that its writer saw.
 
 use bytes::Bytes;
 

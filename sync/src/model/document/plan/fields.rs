@@ -1,7 +1,7 @@
 //! Operations where each top-level field is a part of its own.
 //!
-//! A put writes only what differs from what its writer saw, so that two puts at the
-//! same time that change different fields both last.
+//! A put writes only what differs from what its writer saw, so that concurrent puts that change
+//! different fields are both preserved.
 
 use bytes::Bytes;
 

@@ -1,14 +1,13 @@
-//! From what a client asks for to the parts that say so.
+//! Translates a client operation into document parts.
 //!
-//! This is the one place where the merge rule of a collection counts. What it writes
-//! merges by itself (see the module above), so a rule that changes, or that two nodes
-//! see differently, changes what later operations write and nothing else.
+//! This is the only place where a collection's merge rule applies. The parts merge without it (see
+//! the parent module), so a changed rule, or one that differs between nodes, affects only what
+//! later operations write.
 //!
-//! **Writing over an expired document.** What expired must not shine through again
-//! under what is written now, and the expiry itself must go. So such a write always
-//! has a root, which ends both; what is still in sight (written late by someone who
-//! did not know of the expiry) goes into the root or is written afresh. A root spares
-//! tallies, so those out of sight are reset beside it.
+//! **Overwriting an expired document.** Expired data must not reappear, and the expiry itself must
+//! be cleared. Such a write therefore always includes a root, which supersedes both. Data that is
+//! still visible (written later by a node unaware of the expiry) goes into the root or is
+//! rewritten. A root does not supersede tallies, so hidden ones are also reset.
 
 mod counter;
 mod fields;

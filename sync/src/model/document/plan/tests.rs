@@ -1,4 +1,4 @@
-//! What operations are refused, and with which words.
+//! Rejected operations and their error messages.
 
 use super::super::tests::{World, bytes};
 use super::*;

@@ -1,4 +1,4 @@
-//! Making a write again, elsewhere.
+//! Reapplying a write on another replica.
 
 use super::*;
 

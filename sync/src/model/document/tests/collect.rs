@@ -1,4 +1,4 @@
-//! Letting go of settled deletions.
+//! Garbage collection of causally stable tombstones.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Documents that end by themselves.
+//! Document expiry.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Merging is commutative, associative and idempotent, and says truly what it did.
+//! Merging is commutative, associative and idempotent, and reports its effect accurately.
 
 use super::raw::raw_writes;
 use super::*;

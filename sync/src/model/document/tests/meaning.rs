@@ -1,5 +1,5 @@
-//! What comes of operations at the same time: nothing acknowledged is lost without
-//! having been seen by whoever overwrote or deleted it.
+//! Concurrent operations: an acknowledged write is lost only if the writer that overwrote or
+//! deleted it had seen it.
 
 use std::collections::BTreeMap;
 

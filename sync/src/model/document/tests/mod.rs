@@ -1,5 +1,5 @@
-//! Replicas of one document in one thread: what they write is planned as in earnest,
-//! and they meet when a test says so.
+//! Replicas of one document in one thread. They use the production planner and merge when the test
+//! tells them to.
 
 mod again;
 mod collect;

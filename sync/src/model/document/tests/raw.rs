@@ -1,4 +1,4 @@
-//! Writes that no plan would make, and bytes that nobody should send.
+//! Writes that the planner never produces, and invalid bytes.
 
 use super::*;
 

@@ -1,9 +1,8 @@
-//! The power fails, at every write and every sync of the file under the journal.
+//! Power loss at every write and sync of the base file.
 //!
-//! Segments of the journal are removed once the file has what they say. So what is missing in
-//! the file is missing for good, if a page was synced too late or not at all. Here a store
-//! works, and is then opened from what would have been left of it: as often as its file was
-//! written or synced, and in several ways each time.
+//! Journal segments are removed after a checkpoint, so a page that is synced late or never means
+//! permanent data loss. These tests run a workload, then reopen the store from several possible
+//! crash states for each write and sync.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
