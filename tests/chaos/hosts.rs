@@ -1,4 +1,4 @@
-//! The hosts themselves: nothing of them stays, whatever happens.
+//! Test hosts are always cleaned up.
 
 use std::fs;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Requests that a node has, and has not answered, when the way to it is cut.
+//! Requests that are in flight on a node when it is partitioned.
 
 use std::time::Duration;
 

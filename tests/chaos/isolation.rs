@@ -1,4 +1,4 @@
-//! One node is cut off from all others, and comes back.
+//! One node is isolated from all others and then reconnected.
 
 use std::time::{Duration, Instant};
 

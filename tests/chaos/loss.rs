@@ -1,4 +1,4 @@
-//! A bad network: of every five frames one is lost, at random.
+//! A network that randomly drops one frame in five.
 
 use std::time::Duration;
 

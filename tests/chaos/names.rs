@@ -1,4 +1,4 @@
-//! Seeds by one name that stands for many hosts, as a headless service is.
+//! A seed name that resolves to many hosts, like a headless service.
 
 use std::net::IpAddr;
 

@@ -1,8 +1,7 @@
-//! What one node sends to another is lost; the way back stays open.
+//! A one-way partition between two nodes.
 //!
-//! Gossip goes around the cut: others tell node 2 of node 1. So both stay what
-//! they are, and what needs the direct way, requests and replication, must go
-//! around as well.
+//! Other nodes relay gossip about node 1 to node 2, so neither changes state. Requests and
+//! replication, which use the direct path, must also route around the partition.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The seeds are gone: by whom a node finds the others then.
+//! Peer discovery when the seeds are gone.
 
 use std::net::SocketAddr;
 use std::time::Instant;

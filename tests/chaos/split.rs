@@ -1,4 +1,4 @@
-//! The cluster falls into two parts, both of which go on, and joins again.
+//! The cluster is partitioned, both sides keep working, and the partition heals.
 
 use std::time::{Duration, Instant};
 

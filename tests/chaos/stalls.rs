@@ -1,4 +1,4 @@
-//! Processes that stand still for a while and go on, as under a hypervisor.
+//! Processes that pause and resume, as under a hypervisor.
 
 use std::time::{Duration, Instant};
 

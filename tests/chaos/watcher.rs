@@ -1,8 +1,7 @@
-//! Every state in which any node sees any other, as it changes.
+//! Records every change in each node's view of the others.
 //!
-//! One task a node asks its API again and again. What lasts for less than
-//! [`INTERVAL`] can be missed; a node that does not answer, as one that is
-//! stopped, is asked again, and nothing is concluded from it.
+//! One task per node polls its API. States shorter than [`INTERVAL`] can be missed. An unresponsive
+//! node, such as a paused one, is polled again, and nothing is inferred from its silence.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

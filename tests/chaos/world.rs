@@ -1,4 +1,4 @@
-//! A cluster with a host for each node, and what tests ask of it.
+//! A cluster with a host for each node, and helpers to query it.
 //!
 //! Node `i` of the cluster is on host `i` of the network. Nodes 1 and 2 are the
 //! seeds of all, as in any cluster of the harness. Hosts without a node are kept

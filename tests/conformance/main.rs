@@ -1,8 +1,9 @@
-//! The proxy between clients and servers that nobody here wrote.
+//! The proxy between third-party clients and servers.
 //!
-//! Most tests are a script in Python with a server and its clients in it; this suite starts a proxy before
-//! the server. Packages come from `scripts/test`, which installs them below the target directory. Where
-//! they are missing a test says `skipped` with the reason; where the variable `CI` is set it fails instead.
+//! Most tests are a script in Python with a server and its clients in it; this suite starts a proxy
+//! in front of the server. Packages come from `scripts/test`, which installs them below the target
+//! directory. Where they are missing a test says `skipped` with the reason; where the variable `CI`
+//! is set it fails instead.
 
 #![forbid(unsafe_code)]
 

@@ -1,10 +1,8 @@
-//! The order of things at one write, as the kernel saw it: the request came, the journal
-//! was written and synced, and only then the answer went out.
+//! The system call order of a write: request, journal write, sync, and only then the response.
 //!
-//! In: a trace by strace of an agent that takes writes one at a time. Out: for each write
-//! its calls in order, or what is wrong with them ([`in_order`]). The other tests here kill
-//! agents; `kill -9` keeps what the kernel has, so none of them would notice a sync that is
-//! left out.
+//! [`in_order`] checks each write in an strace log of an agent that handles one write at a time.
+//! The other tests kill agents, but `kill -9` preserves the page cache, so they would not detect a
+//! missing sync.
 
 use std::fs;
 use std::path::Path;

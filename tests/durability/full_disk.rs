@@ -1,4 +1,4 @@
-//! A disk that gets full, and has room again.
+//! A disk that fills up and later has free space again.
 
 use std::fs;
 use std::time::{Duration, Instant};

@@ -1,19 +1,16 @@
-//! What was acknowledged stays: real processes that are killed, disks that fill, fail
-//! and hang.
+//! Acknowledged writes survive killed processes and full, failing or hung disks.
 //!
-//! Writers ([`writers`]) put documents under keys of their own as fast as they are
-//! answered, and note what was acknowledged, what was refused, and of what nobody
-//! knows. Whatever is done to the agents ([`world`]) meanwhile, in the end everything
-//! acknowledged must be there, everything refused must not, and nothing else may be.
+//! Closed-loop writers ([`writers`]) put documents under unique keys and record each write as
+//! acknowledged, refused or unknown. Whatever faults are injected ([`world`]), every acknowledged
+//! write must be present at the end, and no refused or unexpected one may be.
 //!
-//! `kill -9` keeps what the kernel has in memory, so this shows safety against the death
-//! of a process; the death of a machine is what the tests of the store simulate. That the
-//! journal is synced before an answer goes out is seen in the trace of an agent's system
-//! calls ([`acknowledged`]).
+//! `kill -9` preserves the page cache, so this suite covers process crashes; the store's own tests
+//! simulate power loss. A system call trace shows that the journal is synced before the response
+//! ([`acknowledged`]).
 //!
-//! Needs root for small disks, and strace for faults at syncs. Where one is missing a
-//! test says `skipped` with the reason; where the variable `CI` is set it fails instead.
-//! `CRASH_KILLS` sets how often agents are killed, `CRASH_SEED` repeats the moments.
+//! Needs root for small disks, and strace for faults at syncs. Where one is missing a test says
+//! `skipped` with the reason; where the variable `CI` is set it fails instead. `CRASH_KILLS` sets
+//! how often agents are killed, `CRASH_SEED` reproduces the timing.
 
 mod acknowledged;
 mod failing_disk;

@@ -1,4 +1,4 @@
-//! Readers that go on while something happens to the disk.
+//! Readers that keep running during disk faults.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

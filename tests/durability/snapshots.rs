@@ -1,4 +1,4 @@
-//! A node that is killed, or whose disk gets full, while it takes over a snapshot.
+//! A node that is killed, or whose disk gets full, while it installs a snapshot.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! A disk that does not answer for a while.
+//! A disk that hangs temporarily.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Agents whose processes and disks a test does harm to.
+//! Agents with process and disk fault injection.
 //!
 //! Only agents run, no servers beside them: data needs none, and half as many processes
 //! start twice as fast. Their files are beside the executables, on a disk that syncs.

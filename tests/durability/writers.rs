@@ -1,9 +1,8 @@
-//! Writers that note what became of each write, and the reckoning in the end.
+//! Writers that record each write's outcome, and the final check.
 //!
-//! Every document has a key of its own and says so, sealed: what is found under a key
-//! can be right, or wrong, but nothing between. A write is noted as acknowledged,
-//! refused (then nothing was changed), or unknown: one that was cut off, or whose answer
-//! says that it may or may not have been done.
+//! Every document has a unique key and is self-verifying, so a stored value is unambiguously right
+//! or wrong. A write is recorded as acknowledged, refused (nothing changed) or unknown
+//! (interrupted, or the response says that it may or may not have been applied).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Writes that wait for the disks of peers: answered once they are there, or with what was reached.
+//! Writes that wait for peer acknowledgements, and the partial result when too few arrive.
 
 use std::time::{Duration, Instant};
 

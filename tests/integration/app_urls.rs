@@ -1,4 +1,4 @@
-//! Servers that listen elsewhere than at an address by plain HTTP, and that other hosts do not reach by themselves.
+//! Servers that do not use plain HTTP over TCP, or that other hosts cannot reach directly.
 
 use std::convert::Infallible;
 use std::fs;

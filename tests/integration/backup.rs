@@ -1,4 +1,4 @@
-//! Backup and restore by the commands, against clusters that run.
+//! The backup and restore commands, against running clusters.
 
 use std::collections::BTreeMap;
 use std::fs;

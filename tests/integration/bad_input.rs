@@ -1,7 +1,7 @@
-//! What clients send that makes no sense or is too much, on purpose or not.
+//! Malformed and oversized client input.
 //!
-//! Each is refused with its own answer, changes nothing, and leaves an agent that answers
-//! and whose memory is bounded. What is refused for its meaning is in `documents`.
+//! Each input gets a specific error, changes nothing, and leaves the agent responsive with bounded
+//! memory. Semantic errors are tested in `documents`.
 
 use basic_tests::harness::cluster::Cluster;
 use basic_tests::harness::http::{Answer, Client};

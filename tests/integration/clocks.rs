@@ -1,4 +1,5 @@
-//! A node whose clock is an hour ahead: what it may do, who says so, and what is left of it.
+//! A node whose clock is an hour ahead: its restrictions, how it is reported, and the lasting
+//! effects.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Writes under a condition: done if the document is what the client thinks it is, and else not at all.
+//! Conditional writes are applied only if their precondition holds.
 
 use basic_tests::harness::cluster::Cluster;
 use basic_tests::harness::http::{Answer, Client};

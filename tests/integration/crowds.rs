@@ -1,4 +1,4 @@
-//! Many clients and many requests: who answers them, and what they cost the proxy.
+//! Many clients and requests: their distribution and their cost to the proxy.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

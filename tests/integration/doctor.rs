@@ -1,4 +1,4 @@
-//! `basic-agent doctor`, beside agents that run and for one that does not.
+//! `basic-agent doctor` with running and stopped agents.
 
 use std::fs;
 use std::io::{Read as _, Write as _};

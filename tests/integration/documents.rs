@@ -1,4 +1,4 @@
-//! Data: written on one node, read on all, refused where it makes no sense.
+//! Documents written on one node are readable on all; invalid ones are rejected.
 
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! What happened is told with its evidence, to whoever follows, and to hooks.
+//! Events and their evidence are delivered to subscribers and hooks.
 
 use std::collections::BTreeMap;
 use std::fs;

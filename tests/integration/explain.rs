@@ -1,4 +1,4 @@
-//! Bad inputs: each ends in a clear message and a defined state, as `status` tells it.
+//! Bad inputs: each ends in a clear message and a defined state, as `status` reports it.
 
 use std::fs;
 use std::net::UdpSocket;

@@ -1,4 +1,4 @@
-//! What a cluster costs: time to start, memory and processor at rest.
+//! A cluster's startup time, idle memory and idle CPU use.
 //!
 //! The figures are printed. Memory is held to its limit; times are held only
 //! to bounds that a busy machine keeps as well, and are measured by benches.

@@ -1,4 +1,4 @@
-//! Three nodes on [::1]: all that is done with addresses, done with IPv6 ones.
+//! Three nodes on [::1]: every use of addresses works with IPv6.
 
 use std::net::{IpAddr, Ipv6Addr};
 

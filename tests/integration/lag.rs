@@ -1,4 +1,4 @@
-//! How far the copies are apart can be seen, and since when.
+//! The size and age of replication lag are observable.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Leaving in good order: nobody loses a request, and nobody calls it a failure.
+//! A graceful leave loses no requests and is not reported as a failure.
 
 use std::time::Duration;
 

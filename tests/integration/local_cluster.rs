@@ -1,4 +1,4 @@
-//! `scripts/cluster` itself: what it answers when things are not as expected.
+//! Error handling in `scripts/cluster` itself.
 
 use std::net::TcpListener;
 

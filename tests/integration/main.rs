@@ -1,9 +1,8 @@
 //! End to end: real binaries, started by the real scripts, seen from outside.
 //!
-//! Each test has a cluster of its own, on its own ports and in its own
-//! directory. Several run side by side; those that measure run alone
-//! (`.config/nextest.toml`). They know what a user knows: commands,
-//! configuration files, HTTP answers, exit codes, logs.
+//! Each test has a cluster of its own, on its own ports and in its own directory. Several run side
+//! by side; those that measure run alone (`.config/nextest.toml`). They know what a user knows:
+//! commands, configuration files, HTTP responses, exit codes, logs.
 
 mod acknowledgements;
 mod app_urls;

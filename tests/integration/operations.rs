@@ -1,4 +1,4 @@
-//! What operators decide: on every node, on record, and without a lost request.
+//! Operator actions apply on every node, are recorded, and lose no requests.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,4 @@
-//! What the configuration says of a collection: how long its documents live, how large they may be, and for how long
-//! older versions are kept.
+//! Collection policies: document lifetime, size limits and history retention.
 
 use std::fs;
 use std::time::{Duration, Instant};

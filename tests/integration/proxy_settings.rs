@@ -1,5 +1,4 @@
-//! What `[proxy]` says holds for the agent as it runs: whom requests go to, how many and how late
-//! they may be, what is written down of them, and what clients that speak TLS see.
+//! `[proxy]` settings in a running agent: balancing, limits, timeouts, access logging and TLS.
 //!
 //! Each node has settings of its own, so that one cluster shows several.
 

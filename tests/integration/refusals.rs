@@ -1,4 +1,4 @@
-//! What an agent refuses to start with, and what it says then.
+//! Startup errors and their messages.
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener, UdpSocket};

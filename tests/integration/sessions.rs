@@ -1,4 +1,5 @@
-//! Sessions: a client finds on every node what it has written and seen, or is told that it is not there yet.
+//! Sessions: every node serves what a client has written or read, or reports that it has not
+//! arrived yet.
 
 use basic_tests::harness::cluster::Cluster;
 use basic_tests::harness::http::{Answer, Client};

@@ -1,4 +1,4 @@
-//! Deletions are let go of, and nodes that were away for too long come back by a snapshot.
+//! Tombstones are garbage-collected, and long-absent nodes rejoin from a snapshot.
 
 use std::fs;
 use std::io::Write as _;

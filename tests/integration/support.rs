@@ -1,4 +1,4 @@
-//! What the tests here have in common: asking a node, waiting for a view.
+//! Shared helpers for querying nodes and waiting for membership views.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Tasks in the plan's JSON: carried out by priority, confirmed by the nodes that they name, and never lost.
+//! Tasks in the plan's JSON: executed by priority, confirmed by the nodes that they name, and never
+//! lost.
 
 use std::fs;
 use std::io::Write as _;

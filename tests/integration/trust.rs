@@ -1,4 +1,4 @@
-//! Agents that do not belong together say so, and stay apart.
+//! Mismatched agents report the mismatch and do not form a cluster.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

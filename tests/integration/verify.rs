@@ -1,4 +1,4 @@
-//! A store that was changed behind its agent's back is found, and mended.
+//! Out-of-band changes to a store are detected and repaired.
 
 use std::fs;
 use std::io::Write as _;

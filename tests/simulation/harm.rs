@@ -1,9 +1,9 @@
-//! What the invariants rest on, taken out: a check of the checks.
+//! Mutation tests for the invariant checks.
 //!
-//! A harness that stays green whatever happens to the replicas shows nothing. So here
-//! something is taken out, from outside, through the seams that are there anyway: the
-//! store and the messages. The replicas are as they are; no switch is in them. Each
-//! [`Harm`] must be noticed by the invariant that it breaks ([`caught`]), within some seeds.
+//! A harness that always passes proves nothing. These tests remove one safeguard at a time through
+//! existing interfaces, the store and the messages, with no test switches in the replicas. Each
+//! [`Harm`] must be detected by the invariant that it breaks ([`caught`]) within a limited number
+//! of seeds.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -1,13 +1,13 @@
-//! What clients did and saw, and what must be true of it.
+//! The history of client operations, and its invariants.
 //!
-//! Invariants (their numbers as in the test plan): 1 an acknowledged write is never
-//! lost; 2 replicas converge, to what all writes together come to; 3 no deleted key comes back; 4 numbers of
-//! one origin only grow, as do its versions of one key, and a number is never given to two writes; 5 what one replica shows
-//! never goes back in time, and what is written there is newer than what was shown; and a
-//! watcher sees each change once, in order, also over restarts, and over another disk unless it
-//! is told to begin anew. Of dates: one that lies far ahead of its
-//! writer's clock continues the date of an earlier write of the same key. Of expiries: a
-//! watcher is told of each once, not before the replica's clock has come to it, and then.
+//! Invariants (their numbers as in the test plan): 1 an acknowledged write is never lost; 2
+//! replicas converge, to the merge of all writes; 3 no deleted key comes back; 4 numbers of one
+//! origin only grow, as do its versions of one key, and a number is never given to two writes; 5
+//! what one replica shows never goes back in time, and what is written there is newer than what was
+//! shown; and a watcher sees each change once, in order, across restarts, and across a disk
+//! replacement unless it is told to resynchronize. A timestamp far ahead of its writer's clock
+//! continues the timestamp of an earlier write of the same key. A watcher is notified of each
+//! expiry once, when the replica's clock reaches it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

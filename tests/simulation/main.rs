@@ -1,10 +1,10 @@
 //! Many replicas in one thread, from a seed: with loss, duplication, reordering,
 //! partitions, crashes, failing disks, and clocks that step and are up to an hour off.
 //!
-//! - [`options`]: what a run is made of, drawn from its seed.
+//! - [`options`]: a run's parameters, derived from its seed.
 //! - [`world`]: virtual time, the network, disks, crashes; drives the replicas.
 //! - [`history`]: what clients did and saw, and the invariants it must satisfy.
-//! - [`harm`]: what the invariants rest on, taken out, to see that they notice.
+//! - [`harm`]: mutation tests for the invariant checks.
 //! - [`large`]: clusters too large for a full mesh, with figures instead of faults.
 //! - [`runs`]: the tests: many seeds, repeatability, and named scenarios; those about wrong
 //!   clocks are in [`clocks`], those about single messages of a pull in [`pulls`].

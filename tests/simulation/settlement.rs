@@ -1,6 +1,5 @@
-//! Named scenarios of what is settled: deletions that are let go of, replicas that were away
-//! for too long, old copies of disks, halves of a cluster, and snapshots (DESIGN §6, trap
-//! (d)).
+//! Causal stability scenarios: tombstone garbage collection, long absences, disk rollbacks,
+//! partitions and snapshots (DESIGN §6, trap (d)).
 
 pub(crate) mod overlays;
 

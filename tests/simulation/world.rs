@@ -1,11 +1,10 @@
 //! Virtual time, disks and crashes.
 //!
-//! Everything that happens is an event at a moment. A replica takes in what has
-//! arrived when its disk is free, as the driver does: one commit for all of it, pushes and
-//! what peers want of a snapshot before it is durable, and all else after. A crash loses the
-//! inbox and the outputs that were not sent yet, and keeps the disk; or, where it comes before
-//! the commit was durable, perhaps not the commit. A commit can also fail without a crash,
-//! before its pushes were sent or after.
+//! This is a discrete-event simulation. Like the driver, a replica commits all pending inputs at
+//! once when its disk is idle. Pushes and snapshot chunks are sent before the commit is durable,
+//! and other outputs after. A crash loses the inbox and unsent outputs. It keeps the disk, except
+//! possibly a commit that was not yet durable. A commit can also fail without a crash, before or
+//! after its pushes are sent.
 
 mod checks;
 mod commits;

@@ -1,9 +1,9 @@
 //! What the fuzz targets have in common.
 //!
-//! A target is the name of a property: what must hold of any input stands beside the
-//! decoders (`sync/src/fuzzing.rs`, `agent/src/sessions.rs`), where ordinary tests call it
-//! too, with the inputs in `corpus/` and with random ones. Run a target by
-//! `scripts/soak fuzz`, or by `cargo +nightly fuzz run --fuzz-dir tests/fuzz -s none NAME`.
+//! Each target calls a property that is defined beside the decoders (`sync/src/fuzzing.rs`,
+//! `agent/src/sessions.rs`), where ordinary tests call it too, with the inputs in `corpus/` and
+//! with random ones. Run a target by `scripts/soak fuzz`, or by
+//! `cargo +nightly fuzz run --fuzz-dir tests/fuzz -s none NAME`.
 #![forbid(unsafe_code)]
 
 /// Holds a property to an input, and to its bound on memory.

@@ -1,4 +1,4 @@
-//! Questions and answers of stores that are compared.
+//! Verification requests and responses.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| basic_fuzz::check(

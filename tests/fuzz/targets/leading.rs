@@ -1,4 +1,4 @@
-//! Where a proxy leads what clients send, and what it says of them.
+//! The proxy's request routing and forwarding headers.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| basic_fuzz::check(

@@ -1,4 +1,4 @@
-//! What endpoints answer to a proxy.
+//! Endpoint responses to a proxy.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| basic_fuzz::check(

@@ -1,5 +1,5 @@
-//! Session tokens. They are the agent's, of which only their own file is compiled here: the
-//! whole of it would take minutes, and say nothing more about them.
+//! Session tokens. Only their source file is compiled: building the whole agent would take minutes
+//! and add no coverage.
 #![no_main]
 
 #[allow(dead_code)]

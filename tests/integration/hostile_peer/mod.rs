@@ -1,8 +1,8 @@
 //! A peer that has the cluster's secret and sends what no agent would send.
 //!
-//! It shows a certificate of the cluster, so that everything it says is read. What cannot
-//! be understood costs it the connection, what is not sound changes nothing, and what is
-//! sound is taken for what it is; the agent answers all the while, and its memory is bounded.
+//! It presents a valid cluster certificate, so all its messages are read. Undecodable messages
+//! close the connection, invalid ones change nothing, and valid ones are applied. The agent stays
+//! responsive with bounded memory.
 
 mod scene;
 

@@ -1,4 +1,4 @@
-//! An agent, and what makes up peers for it.
+//! An agent and its mock peers.
 
 use std::fs;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! What an agent tells Prometheus, while a peer stops, comes back, dies and starts again.
+//! An agent's Prometheus metrics while a peer stops, comes back, dies and starts again.
 
 mod exposition;
 

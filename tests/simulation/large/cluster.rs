@@ -1,4 +1,4 @@
-//! Many replicas on a sound network, and what passes over it.
+//! Many replicas on a reliable network, with traffic statistics.
 //!
 //! Leaner than [`crate::world`]: no faults but crashes, no history, and figures instead.
 //! Messages take up to 2 ms, commits up to 4 ms, and a peer's crash is noticed by the end of

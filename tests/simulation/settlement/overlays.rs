@@ -1,4 +1,4 @@
-//! Named scenarios of what is settled where each replica hears of its neighbours only.
+//! Causal stability scenarios in an overlay, where each replica hears only from its neighbours.
 
 use basic_sync::protocol::Mesh;
 

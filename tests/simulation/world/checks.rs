@@ -1,4 +1,4 @@
-//! What must hold of the replicas and their disks.
+//! Invariants of the replicas and their disks.
 
 use basic_sync::model::document::Document;
 use basic_sync::model::{Key, VersionVector};

@@ -1,4 +1,4 @@
-//! Commits of a replica, and how far they come.
+//! A replica's commits and their failure points.
 
 use basic_sync::protocol::{Message, Output, finish, serve, stage};
 use basic_sync::storage::{Finish, MemoryStorage, Reader, Storage, StoreError, Table, Writer};

@@ -1,4 +1,4 @@
-//! Who is connected to whom, and what becomes of a message on its way.
+//! Simulated connectivity and message delivery.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! Backups: made of a replica while all else goes on, and merged back into any other, later.
+//! Online backups of one replica, later merged into any other.
 //!
-//! The bytes are those of a backup file. Its writes go in part by part, each when the one before was
-//! answered, and then the claim, as the agent does it; a crash ends a restore.
+//! The real backup format is used. As in the agent, writes are applied in batches, each after the
+//! previous response, followed by the claim. A crash aborts the restore.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! What happens by chance in the turmoil of a run: clients write and read, clocks step,
-//! replicas crash and lose their disks.
+//! The random events of a run: clients write and read, clocks step, replicas crash and lose their
+//! disks.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A small HTTP/1.1 client that keeps its connections.
+//! A small HTTP/1.1 client with keep-alive.
 //!
 //! It speaks plain HTTP to loopback, limits time and size of every exchange,
 //! and tells a refused connection from a broken one. A request goes out once:

@@ -1,10 +1,9 @@
-//! A constant stream of requests that records what became of each.
+//! A constant-rate load generator that records each request's outcome.
 //!
-//! The stream is open: a request is due at its time whether or not earlier ones
-//! were answered, and its latency counts from that time, so that a pause of the
-//! server shows in full. At most [`IN_FLIGHT_MAX`] are under way; one that is
-//! due beyond that is recorded as failed, not left out. Every request carries an
-//! `X-Request-Id` of its own, by which a server can tell a repetition.
+//! The load is open-loop: a request is due at its time whether or not earlier ones have completed,
+//! and its latency counts from that time, so that a pause of the server shows in full. At most
+//! [`IN_FLIGHT_MAX`] are in flight; one that is due beyond that is recorded as failed, not omitted.
+//! Every request carries an `X-Request-Id` of its own, by which a server can detect a duplicate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;

@@ -1,9 +1,8 @@
 //! One node, agent and server, as children of a test.
 //!
-//! For tests that must see what `scripts/cluster` hides: exit codes, refused
-//! configurations, a node that belongs to no cluster. The children stay in the
-//! process group of the test, so that a runner that gives a test up takes them
-//! along, and are killed when their handle is dropped.
+//! For tests that must see what `scripts/cluster` hides: exit codes, refused configurations, a node
+//! that belongs to no cluster. The children stay in the process group of the test, so that a runner
+//! that cancels a test also stops them, and are killed when their handle is dropped.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};

@@ -1,4 +1,4 @@
-//! Ports: is one taken, and which range of them is free?
+//! Checks whether a port is in use and finds free port ranges.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};

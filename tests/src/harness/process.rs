@@ -1,9 +1,7 @@
-//! Processes: started detached, known beyond their pid, signalled, measured.
+//! Starts detached processes, and identifies, signals and measures them.
 //!
-//! A pid alone may by now belong to a stranger. A [`ProcessId`] also holds when
-//! the process started, and [`boot_id`] says of which run of the machine the
-//! pair speaks; a signal is sent only while all of it still fits. A zombie, dead
-//! but not yet collected by its parent, counts as gone.
+//! A pid may have been reused. A [`ProcessId`] therefore includes the start time, and [`boot_id`]
+//! identifies the boot. A signal is sent only if all of them match. A zombie counts as gone.
 
 use std::fs::{self, OpenOptions};
 use std::io;

@@ -1,4 +1,4 @@
-//! Our own contestant: agents, each beside a backend that costs next to nothing.
+//! The agents under test, each beside a minimal backend.
 
 use std::fs::File;
 use std::io::Write as _;

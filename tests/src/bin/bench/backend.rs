@@ -1,7 +1,7 @@
-//! What the proxies stand in front of: a server that costs next to nothing.
+//! A minimal backend for the proxy benchmarks.
 //!
-//! It answers every request with as many bytes as its path asks for, `/16384` for one, so that
-//! the proxy is what is measured. It reads requests without a body only, which is all that the
+//! It responds to every request with as many bytes as its path asks for, `/16384` for example, so
+//! that the proxy is what is measured. It reads requests without a body only, which is all that the
 //! load and the agents' health probes send.
 
 use std::net::SocketAddr;

@@ -1,12 +1,11 @@
 //! Bootstrap: a node with an empty disk joins one that has a million documents, while that
 //! one is written to.
 //!
-//! The documents are written in batches while the second node is down. Then writers that
-//! each wait for their answer show how many writes a second the node takes by itself, the
-//! second node is started, and the writers go on until it is ready, which it is when it has
-//! all that there is. Source and writers have one half of the processors, the new node has
-//! the other. A round counts only if documents looked up at random are on the new node, each
-//! with its value.
+//! The documents are written in batches while the second node is down. Then closed-loop writers
+//! show how many writes a second the node takes by itself, the second node is started, and the
+//! writers continue until it has all data and is ready. Source and writers have one half of the
+//! CPUs, the new node has the other. A round counts only if documents looked up at random are on
+//! the new node, each with its value.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

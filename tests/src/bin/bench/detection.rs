@@ -1,13 +1,12 @@
-//! Membership: a node that dies, one that leaves, all that start, and all at rest.
+//! Membership benchmarks: crash, leave, cold start and idle cost.
 //!
-//! Each contestant has a cluster (serf two: `lan` has its default timings, `local`
-//! its fastest). *Cold start*: all processes are started at once; until every one
-//! knows all others. *Idle*: what each process uses while nothing happens. *Crash*:
-//! one node, in turn, is killed (SIGKILL) after a random pause, so that this falls
-//! anywhere in the period in which a detector looks; until each other node says
-//! that it failed; then it is started again. *Leave*: one node is asked to leave in
-//! order, ours under a load of requests through the proxies of all others; until
-//! each other node says that it left. Every node's view counts by itself.
+//! Each contestant has a cluster (serf two: `lan` has its default timings, `local` its fastest).
+//! *Cold start*: all processes are started at once; until every one knows all others. *Idle*: what
+//! each process uses while nothing happens. *Crash*: one node, in turn, is killed (SIGKILL) after a
+//! random pause, so that this falls anywhere in the detector's period; until each other node
+//! reports that it failed; then it is started again. *Leave*: one node is asked to leave
+//! gracefully, ours under a load of requests through the proxies of all others; until each other
+//! node reports that it left. Every node's view is a separate sample.
 
 use std::time::Duration;
 

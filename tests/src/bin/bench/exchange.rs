@@ -1,9 +1,8 @@
-//! Requests over connections that are kept, as cheap as can be.
+//! A minimal keep-alive HTTP client.
 //!
-//! The writers share the machine with the clusters that they measure, so that what they
-//! spend is missing there: a client that understood all of HTTP took a quarter of it. This
-//! one knows what all contestants answer with, a head with `Content-Length` and a body, and
-//! fails at anything else. A connection that is closed while it is kept fails the bench too.
+//! The writers share the machine with the clusters under test, and a full HTTP client used a
+//! quarter of it. This client handles only what all contestants send, a head with `Content-Length`
+//! and a body. Any other response, or a closed keep-alive connection, fails the benchmark.
 
 use std::collections::HashMap;
 use std::io::Write as _;

@@ -1,10 +1,9 @@
-//! What clients notice when something happens to the servers behind the proxy.
+//! The client-visible effects of server failures behind the proxy.
 //!
-//! A steady load of reads and writes goes through the proxy of the first node of a cluster; then
-//! something happens to the others, and later it is undone. Every request has an id, by which the
-//! servers tell afterwards whether a write came twice. Where it concerns servers only, nginx stands
-//! before the same ones and goes through the same, after ours. It is set as the proxy bench sets it:
-//! it repeats reads by itself, and has its own rules for taking a server out.
+//! A steady load of reads and writes goes through the first node's proxy while a fault is injected
+//! on the other nodes and later reverted. Request ids let the servers detect duplicate writes.
+//! Faults that affect only servers are then repeated with nginx in front of the same servers. nginx
+//! is configured as in the proxy benchmark: it retries reads and has its own ejection rules.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
-//! What the figures of a bench are to keep to.
+//! Benchmark targets.
 //!
-//! Each table says of every goal whether it was kept. With `--check` one that was not, or could not be
-//! judged because its peer was not measured, ends the run with an error when all is measured.
+//! Each table shows whether each goal was met. With `--check`, a missed goal, or one whose peer was
+//! not measured, fails the run after all measurements finish.
 
 use std::fmt;
 

@@ -1,10 +1,9 @@
 //! What a request costs a proxy in user-space instructions.
 //!
-//! A time says as much about the machine as about the proxy; this figure is all but the same in
-//! every run, and takes seconds. Each proxy runs twice under callgrind, before few requests and
-//! before many, and what the second run took more is divided by the requests that it had more, so
-//! that start and end drop out. Of an agent only the workers of its proxy count; nginx is nothing
-//! else.
+//! Unlike a timing, this count is nearly identical in every run, and takes seconds to measure. Each
+//! proxy runs under callgrind twice, with few and with many requests. The difference in
+//! instructions is divided by the difference in requests, which cancels startup and shutdown. Only
+//! the agent's proxy workers are counted; nginx is counted whole.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,7 +1,7 @@
-//! An answer that goes on: its lines, as they arrive.
+//! Reads a streaming response line by line.
 //!
-//! A watch answers in lines, whether server-sent events (ours) or a JSON
-//! document a line (etcd's).
+//! A watch responds in lines, whether server-sent events (ours) or a JSON document per line
+//! (etcd's).
 
 use std::io::BufRead;
 use std::net::SocketAddr;

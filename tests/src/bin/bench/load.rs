@@ -1,10 +1,8 @@
-//! The load on a proxy: connections with one request under way at a time.
+//! The proxy load generator: connections with one request in flight each.
 //!
-//! Either the next request follows at once, which finds how much the proxy can carry, or it is
-//! due at a fixed rate, which finds what the proxy adds while nobody waits in line. A connection
-//! is kept for all its requests, or each has a new one. The client reads no more of HTTP than
-//! the length of the body: what it spends is spent on every contestant alike, and it should be
-//! little.
+//! Back-to-back requests measure throughput; a fixed rate measures added latency without queueing.
+//! Connections are either kept alive or opened per request. The client parses only the body length,
+//! to keep its overhead small and equal for all contestants.
 
 use std::fmt;
 use std::net::SocketAddr;

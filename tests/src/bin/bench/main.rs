@@ -1,17 +1,14 @@
-//! `scripts/bench`: our figures beside those of programs that people know.
+//! `scripts/bench`: benchmarks against well-known programs.
 //!
-//! Each bench gives the same work to an agent cluster and, in the same run on
-//! the same machine, to a peer: etcd for replication, serf for failure
-//! detection and all else about membership, nginx and HAProxy for the proxy,
-//! Galera for database replication.
-//! A peer that is not installed is named with the way to install it; nothing is
-//! left out in silence. Figures are medians over rounds, and every load is
-//! bounded in number and in time. Of the proxies, instructions can be counted
-//! instead, which needs no quiet machine.
-//! Everything runs on loopback, as children of this process, in a directory
-//! that goes away with them; when a bench fails, the directory stays.
+//! Each bench gives the same work to an agent cluster and, in the same run on the same machine, to
+//! a peer: etcd for replication, serf for failure detection and all else about membership, nginx
+//! and HAProxy for the proxy, Galera for database replication. A peer that is not installed is
+//! reported with installation instructions, never silently skipped. Figures are medians over
+//! rounds, and every load is bounded in number and in time. For the proxies, instructions can be
+//! counted instead, which needs no quiet machine. Everything runs on loopback, as children of this
+//! process, in a directory that goes away with them; when a bench fails, the directory stays.
 //!
-//! Exit codes: 0 done, 1 failed (with `--check` also when a goal was not kept), 2 wrong usage.
+//! Exit codes: 0 done, 1 failed (with `--check` also when a goal was not met), 2 wrong usage.
 
 #![forbid(unsafe_code)]
 

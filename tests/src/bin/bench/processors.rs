@@ -1,8 +1,7 @@
-//! The processors of this machine, dealt out to two sides as if each had a machine.
+//! Splits this machine's CPUs between two sides, as if each had its own machine.
 //!
-//! Where two nodes share processors, each one's work comes out of what the other gets done,
-//! and a measurement of one says as much about the other. Threads and children stay where
-//! the thread that makes them is, so that it is enough to move those that are there.
+//! Nodes that share CPUs distort each other's measurements. New threads and child processes inherit
+//! CPU affinity, so pinning the existing ones is enough.
 
 use std::fs;
 

@@ -1,9 +1,8 @@
-//! The proxy: requests in front of backends that cost next to nothing.
+//! The proxy benchmark, with minimal backends.
 //!
-//! Each load has a table of its own. All contestants stand before the same backends and take
-//! turns, round by round, so that whatever else the machine does meets them alike, and ours is
-//! compared with a peer within a round. The row `direct` is the load straight at a backend, the
-//! floor that no proxy can be below.
+//! Each load has its own table. All contestants use the same backends and alternate in each round,
+//! so background noise affects them equally; comparisons are made within a round. The `direct` row
+//! sends the load straight to a backend and is the baseline.
 
 use std::net::SocketAddr;
 use std::time::Duration;

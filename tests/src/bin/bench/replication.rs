@@ -1,11 +1,10 @@
 //! Replication: a write on one node until it is visible on all others.
 //!
-//! Each round starts a new cluster with empty stores. First one writer writes
-//! one document after the other: when is it acknowledged, and when has a watch
-//! on each other node told of it? Then 64 writers write as fast as they can:
-//! how many writes a second, and what processor time of the whole cluster does
-//! one cost? Then the same with the writers spread over all nodes. A round
-//! counts only if every acknowledged write was seen on every other node.
+//! Each round starts a new cluster with empty stores. First one writer writes one document after
+//! the other: when is it acknowledged, and when has a watch on each other node reported it? Then 64
+//! writers write as fast as they can: how many writes a second, and what CPU time of the whole
+//! cluster does one cost? Then the same with the writers spread over all nodes. A round counts only
+//! if every acknowledged write was seen on every other node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! What the benches have found so far: printed as it comes, or at the end as one JSON document.
+//! Benchmark results: printed as they arrive, or at the end as one JSON document.
 
 use std::fmt::Display;
 use std::io::{self, Write};

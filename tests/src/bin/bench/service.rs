@@ -1,4 +1,4 @@
-//! A program that is being measured: a child that ends in good order.
+//! A program under test, run as a child process and stopped gracefully.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Which keys the watches on the other nodes have told of, and when.
+//! Which keys the watches on the other nodes have reported, and when.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

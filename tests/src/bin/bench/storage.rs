@@ -1,12 +1,11 @@
-//! What documents and deletions cost: disk and memory of each, and that deletions which
-//! are older than they are remembered cost nothing.
+//! The disk and memory cost of documents and tombstones, and a check that garbage-collected
+//! tombstones cost nothing.
 //!
-//! First, with settings as they come: many documents are written to one cluster, and as
-//! many are written to another and deleted; the first node is looked at when its store has
-//! taken all of it in. Then a cluster that remembers deletions for some seconds only makes
-//! and deletes documents at a steady rate for several times as long; what it remembers and
-//! what its disk holds must not grow any more. A round counts only if both nodes of a
-//! cluster hold the same at the end.
+//! First, with default settings, many documents are written to one cluster, and as many are written
+//! to another and deleted. The first node is measured once its store has absorbed them. Then a
+//! cluster that keeps tombstones for a few seconds creates and deletes documents steadily for
+//! several times that long; its tombstone count and disk usage must level off. A round counts only
+//! if both nodes hold the same data at the end.
 
 use std::time::{Duration, Instant};
 

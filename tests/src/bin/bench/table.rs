@@ -1,4 +1,4 @@
-//! What a bench found: figures of each contestant, and ours against theirs.
+//! A result table: each contestant's figures, and the agent's relative to them.
 
 use std::collections::BTreeMap;
 use std::fmt;

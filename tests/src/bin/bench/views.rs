@@ -1,9 +1,7 @@
-//! When each agent sees a member in a state, by asking all of them at once.
+//! Measures when each agent sees a member in a state, by polling all of them concurrently.
 //!
-//! Each agent is asked again as soon as it may be: at most [`QUESTIONS`] questions
-//! a second go to all agents together, so that looking costs a large cluster no
-//! more than a small one. The time between two questions to one agent is how
-//! inexact a figure is.
+//! Polling is limited to [`QUESTIONS`] requests per second in total, so its cost does not grow with
+//! the cluster. The per-agent polling interval is the measurement's resolution.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

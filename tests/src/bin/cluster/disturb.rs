@@ -1,4 +1,4 @@
-//! `kill`, `stop`, `cont` and `leave`: what can happen to a node.
+//! `kill`, `stop`, `cont` and `leave`: commands that disrupt a node.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `down`: agents leave in good order, then the servers stop; or all are killed.
+//! `down`: agents leave gracefully, then the servers stop; or all are killed.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,12 +1,11 @@
 //! `scripts/cluster`: agents beside sample servers, on this machine.
 //!
-//! Starts, stops and disturbs a local cluster, and remembers it in one
-//! directory (`state`), so that each call is a process of its own and the
-//! cluster outlives it. Ports and files are those of
-//! [`basic_tests::harness::layout`]. A signal goes only to a process that this
-//! command started, however often pids are used again meanwhile.
+//! Starts, stops and disrupts a local cluster, and stores its state in one directory (`state`), so
+//! that each call is a process of its own and the cluster outlives it. Ports and files are those of
+//! [`basic_tests::harness::layout`]. A signal goes only to a process that this command started,
+//! even if pids are reused.
 //!
-//! Exit codes: 0 done, 1 failed, 2 wrong usage, 3 not running.
+//! Exit codes: 0 success, 1 failure, 2 usage error, 3 not running.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! What people read: lines, tables, colours only on a terminal.
+//! Human-readable output: lines, tables, colours only on a terminal.
 
 use std::io::{self, IsTerminal, Write};
 

@@ -1,4 +1,4 @@
-//! What a running node answers about itself.
+//! Queries a running node's status.
 
 use std::time::Duration;
 

@@ -1,9 +1,8 @@
-//! What is remembered of a cluster between two calls: `state.json`.
+//! Cluster state that persists between invocations: `state.json`.
 //!
-//! It holds the parameters and the processes. It is written whole, by renaming,
-//! under a lock that every command that changes something holds, so that two
-//! calls at the same time follow each other. A file of an earlier boot of the
-//! machine is read, but its processes are gone.
+//! It holds the parameters and the processes, and is replaced atomically. Every mutating command
+//! holds a lock, so concurrent invocations are serialized. A file from an earlier boot is still
+//! read, but its processes are treated as gone.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

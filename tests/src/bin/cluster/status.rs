@@ -1,4 +1,4 @@
-//! `status`, `env` and `logs`: looking without touching.
+//! `status`, `env` and `logs`: the read-only commands.
 
 use std::fs::File;
 use std::io;

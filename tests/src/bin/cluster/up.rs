@@ -1,4 +1,4 @@
-//! `up`: from nothing to a cluster that answers, or back to nothing.
+//! `up`: starts a cluster and waits until it is ready, or rolls back on failure.
 
 use std::fs;
 use std::path::{Path, PathBuf};

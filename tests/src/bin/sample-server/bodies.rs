@@ -1,4 +1,4 @@
-//! Bodies to look at: an echo of a request, many bytes, a slow stream.
+//! Test response bodies: an echo of a request, many bytes, a slow stream.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

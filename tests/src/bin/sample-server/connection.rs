@@ -1,9 +1,8 @@
-//! Connections that a request can have cut before a response head is written.
+//! Connections that a request can abort before the response head is written.
 //!
-//! A handler can break off a body (by an error in its stream), but has no means
-//! to answer nothing at all. So each accepted stream shares one flag with the
-//! requests on it: once set, every write fails, the HTTP server gives the
-//! connection up, and the client sees it close without an answer.
+//! A handler can abort a body with a stream error, but cannot omit the response. Each accepted
+//! stream therefore shares a flag with its requests. Once it is set, every write fails, the server
+//! drops the connection, and the client sees it close without a response.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,9 +1,8 @@
 //! How often each request id was seen: the proof that nothing is sent twice.
 //!
-//! An id is counted when the head of its request arrives, before its body is
-//! read and before any switch may delay or break off the answer, so that an
-//! attempt whose answer was lost counts as well. A server that is given a file
-//! remembers them there, so that being killed makes it forget nothing.
+//! An id is counted when the head of its request arrives, before its body is read and before any
+//! switch may delay or abort the response, so that an attempt whose response was lost counts as
+//! well. A server that is given a file persists the ids there, so they survive a kill.
 
 use std::collections::HashMap;
 use std::fs::File;

@@ -1,8 +1,7 @@
-//! Health as Basic Server reports it, and the switch that makes it ill.
+//! Health as Basic Server reports it, and the switch that makes it unhealthy.
 //!
-//! `PUT /control/health {"status":false,"delay":"30s"}` changes what the whole
-//! process answers from then on: 503 instead of 200, and, since the original
-//! hangs when its database hangs, after how long.
+//! `PUT /control/health {"status":false,"delay":"30s"}` changes the health response of the whole
+//! process: 503 instead of 200, and, since the original hangs when its database hangs, a delay.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};

@@ -1,10 +1,10 @@
 //! A stand-in for Basic Server: one ordinary HTTP server with its own data.
 //!
-//! It answers the routes of Basic Server that matter to a cluster (health,
-//! register, login, users, the author's cluster status), and a few more by
-//! which a test sees what reached it: `/whoami`, `/echo`, `/count`. Faults are
-//! asked for request by request, with headers (`switches`), or for the process
-//! through `/control/health`. Users are kept in SQLite, MariaDB or PostgreSQL.
+//! It serves the routes of Basic Server that matter to a cluster (health, register, login, users,
+//! JobFirst-compatible cluster status), and a few more by which a test sees what reached it:
+//! `/whoami`, `/echo`, `/count`. Faults are asked for request by request, with headers
+//! (`switches`), or for the process through `/control/health`. Users are kept in SQLite, MariaDB or
+//! PostgreSQL.
 //!
 //! It knows nothing of agents: no line here replicates, gossips or balances,
 //! which is what makes it a fair subject for the claim that a server need not

@@ -1,16 +1,15 @@
 //! Faults that a single request asks for, by its headers.
 //!
-//! | header | effect on the answer |
+//! | header | effect on the response |
 //! |---|---|
 //! | `X-Sample-Delay: 200ms` | sent after that time |
 //! | `X-Sample-Status: 503` | has this status |
 //! | `X-Sample-Body-Bytes: 1048576` | has a body of so many bytes |
 //! | `X-Sample-Abort: before-head` | none: the connection closes |
-//! | `X-Sample-Abort: mid-body` | breaks off in the body |
+//! | `X-Sample-Abort: mid-body` | is truncated in the body |
 //!
-//! The handler runs first, so a request whose answer is spoilt has had its
-//! effect all the same, as with a real server that dies at the wrong moment.
-//! A header that cannot be understood answers 400 and names itself.
+//! The handler runs first, so the request takes effect even if its response fails, as when a real
+//! server dies at the wrong moment. An invalid header gets a 400 response that names it.
 
 use std::io;
 use std::str::FromStr;

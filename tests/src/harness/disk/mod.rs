@@ -1,5 +1,5 @@
-//! Disks that do harm: [`SmallDisk`] gets full, [`SyncFault`] kills a process at a
-//! sync, lets the sync fail, or lets it hang.
+//! Disk fault injection: [`SmallDisk`] gets full, [`SyncFault`] kills a process at a sync, lets the
+//! sync fail, or lets it hang.
 //!
 //! Both need Linux and root, and a command each (`mount`, `strace`); without them they
 //! say what is missing.

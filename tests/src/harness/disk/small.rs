@@ -1,7 +1,7 @@
 //! A file system of some megabytes, in memory, that can be filled to its last byte.
 //!
-//! What is mounted names the process that mounted it, so that what a run that died
-//! has left is told from what is in use, and removed by the next.
+//! Each mount is named after its process, so the next run can identify and remove the mounts of a
+//! crashed run.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -1,4 +1,4 @@
-//! The commands `ip` and `nft`, told what to do by standard input.
+//! Runs `ip` and `nft` with a batch of commands on standard input.
 //!
 //! Both take a whole batch and stop at its first error; nft applies all of it or
 //! nothing. What they say when they fail is in the error.

@@ -1,7 +1,7 @@
-//! What a run that died has left: its processes, hosts, names, bridge and filter.
+//! Cleans up a crashed run's processes, hosts, names, bridge and filter.
 //!
-//! A name tells the process that made it ([`PREFIX`]); what belongs to a process
-//! that is gone is removed, and nothing else is touched.
+//! Each name identifies the process that made it ([`PREFIX`]); what belongs to a process that is
+//! gone is removed, and nothing else is touched.
 
 use std::collections::BTreeSet;
 use std::fs;

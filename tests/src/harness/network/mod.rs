@@ -1,17 +1,16 @@
-//! Hosts of our own: network namespaces on a bridge, and faults between them.
+//! Virtual hosts: network namespaces on a bridge, and faults between them.
 //!
 //! ```text
 //!   host 1 (eth0) ─ v1 ┐
-//!   host 2 (eth0) ─ v2 ┼─ bridge, where a filter drops frames; a foot of this
+//!   host 2 (eth0) ─ v2 ┼─ bridge, where a filter drops frames; the test
 //!   host 3 (eth0) ─ v3 ┘  machine is on it too, so that a test reaches every host
 //! ```
 //!
-//! The filter sees what is forwarded from port to port, not what comes from this
-//! machine or goes to it: a host that is cut off from all others still answers
-//! the test. All names begin with [`PREFIX`] and the process id, so that runs do
-//! not meet, and what a run that died has left is told from what is in use and
-//! removed by the next. Neighbours are permanent: a cut would else poison them.
-//! A host knows no names but those it is told ([`Network::point_name`]).
+//! The filter sees only traffic forwarded between ports, so the test can still reach an isolated
+//! host. All names start with [`PREFIX`] and the process id, so runs do not collide and the next
+//! run can remove a crashed run's leftovers. Neighbour entries are permanent, because a partition
+//! would otherwise invalidate them. A host resolves only the names set with
+//! [`Network::point_name`].
 //!
 //! Needs Linux, root, and the commands `ip` and `nft`; without them
 //! [`Network::create`] fails with the reason.

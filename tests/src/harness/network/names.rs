@@ -1,9 +1,8 @@
-//! Names on our hosts: files of their own in the place of the machine's.
+//! Per-host name resolution files.
 //!
-//! `ip netns exec` lays every file of `/etc/netns/NAMESPACE` over the one of that
-//! name in `/etc`, for the process that it starts. A process sees what is written
-//! into the file later, and would not see a file that replaces it. Nobody answers
-//! at the name server of a host, so what is not in its file is no name there.
+//! `ip netns exec` bind-mounts each file in `/etc/netns/NAMESPACE` over its counterpart in `/etc`.
+//! The started process sees later writes to the file, but not a replacement file. Hosts have no
+//! working name server, so only names in the file resolve.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

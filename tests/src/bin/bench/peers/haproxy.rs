@@ -1,7 +1,7 @@
-//! HAProxy as a reverse proxy: a thread a core, which is its default.
+//! HAProxy as a reverse proxy: one thread per core, which is its default.
 //!
-//! Set beyond its defaults: the time limits that it asks for, round-robin, and that a new
-//! connection of a client may use a kept one to a server, as with nginx and ours.
+//! Non-default settings: the required timeouts, round-robin, and upstream connection reuse for new
+//! clients, as in nginx and the agent.
 
 use std::fmt::Write;
 use std::net::SocketAddr;

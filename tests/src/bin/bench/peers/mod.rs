@@ -1,4 +1,4 @@
-//! The programs that ours is measured beside.
+//! The programs that the agent is compared with.
 //!
 //! Each runs with its own defaults, except for what the work itself demands;
 //! the file of each says what was set and why.

@@ -1,7 +1,7 @@
-//! nginx as a reverse proxy: a worker a core, upstream connections kept.
+//! nginx as a reverse proxy, with one worker per core and upstream keep-alive.
 //!
-//! Set beyond its defaults: workers and kept connections as any guide for a
-//! proxy does, no access log, and no limit to the requests of a connection.
+//! Non-default settings: the usual worker and keep-alive settings for a proxy, no access log, and
+//! no limit on requests per connection.
 
 use std::fmt::Write;
 use std::net::SocketAddr;
