@@ -20,9 +20,9 @@ fn a_backup_that_is_not_whole_leaves_no_file() {
     let path = path.to_str().unwrap();
     let header = Sealer::plain().header();
     for (body, message) in [
-        (&header[..], "cut off"),
-        (&b"{\"items\":[]}"[..], "no backup"),
-        (&b""[..], "no backup"),
+        (&header[..], "truncated"),
+        (&b"{\"items\":[]}"[..], "not a Basic Agent backup"),
+        (&b""[..], "not a Basic Agent backup"),
     ] {
         let server = Server::answering(stream(body));
         let outcome = run(&["backup", "-o", path, "--api", &server.url()]);

@@ -10,7 +10,7 @@ fn file_is_refused(contents: &str, problems: &[&str]) {
 
 #[test]
 fn a_name_that_no_collection_can_have_is_refused_with_the_rule() {
-    let rule = "cannot name a collection: use 1 to 64 of a-z, 0-9, '-', '_' and '.', beginning with a letter or digit";
+    let rule = "is not a valid collection name: use 1 to 64 of a-z, 0-9, '-', '_' and '.', beginning with a letter or digit";
     for (file, problem) in [
         (
             "\n[collections.Users]",

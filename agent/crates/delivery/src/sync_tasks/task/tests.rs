@@ -153,7 +153,7 @@ fn what_makes_no_sense_is_refused_with_the_reason() {
         ),
         (
             &with_data("User Data", json!({"id": 1})),
-            "cannot name a collection",
+            "is not a valid collection name",
         ),
     ] {
         let refusal = refusal(body);
