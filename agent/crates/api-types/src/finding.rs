@@ -136,6 +136,11 @@ impl Finding {
         Self::new(Severity::Warning, code, fact)
     }
 
+    /// Whether its severity is `error`.
+    pub fn is_error(&self) -> bool {
+        self.severity == Severity::Error
+    }
+
     /// Sets the node concerned.
     pub fn about(self, node: impl ToString) -> Self {
         Self {

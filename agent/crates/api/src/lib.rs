@@ -132,6 +132,7 @@ impl Api {
         Self::with_database(parts, None)
     }
 
+    /// The same, with the replicated database.
     pub fn with_database(parts: Parts, database: Option<Database>) -> Self {
         let watches = room::Watches::new(parts.config.api.watches_max.into());
         Self(Arc::new(Shared {

@@ -44,7 +44,7 @@ pub enum HooksOn {
 
 impl CommandLine {
     /// A command of these words.
-    #[cfg(test)]
+    #[doc(hidden)]
     pub fn new(words: Vec<String>) -> Self {
         Self(words)
     }

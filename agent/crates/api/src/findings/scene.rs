@@ -15,7 +15,7 @@ use basic_sync::net::{DiskStatus, LinkStatus};
 use basic_sync::protocol::PeerStatus;
 use basic_sync::storage::{DatedAhead, RosterLine};
 
-use super::{Code, Facts, Finding, Severity};
+use super::{Code, Facts, Finding};
 use basic_agent_config::{Config, Sources};
 use basic_agent_control::clock::OwnClockAhead;
 use basic_agent_control::host::{DiskSpace, OpenFiles};
@@ -163,12 +163,6 @@ impl Scene {
             [finding] if finding.code == code => finding.clone(),
             other => panic!("expected one {code:?}, found {other:#?}"),
         }
-    }
-}
-
-impl Finding {
-    pub(super) fn is_error(&self) -> bool {
-        self.severity == Severity::Error
     }
 }
 

@@ -1,16 +1,12 @@
 //! Decisions in a one-node cluster with real membership.
 
-use std::net::UdpSocket;
-use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use basic_balancer::{
     Admission, Balancer, Endpoint, EndpointId, HashKey, Preference, RouteConfig, Routes,
     SpreadRule, Strategy, Target,
 };
-use basic_membership::{
-    AnnouncedState, Cluster, Config, GossipKey, Identity, Keyring, MemberState, Metadata,
-};
+use basic_membership::{Cluster, Identity, MemberState};
 use basic_sync::model::{PeerId, ReplicaId, Timestamp};
 use basic_sync::net::Handle;
 use basic_sync::storage::{

@@ -1,11 +1,7 @@
 //! Records on a replica in memory.
 
-use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
-use basic_sync::net::{Connecting, Connector, Options, Peer};
-use basic_sync::storage::MemoryStorage;
 use futures_util::FutureExt as _;
 use serde_json::{Value, json};
 use tokio::time::timeout;

@@ -9,12 +9,12 @@ use super::*;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-pub async fn soon<T>(future: impl Future<Output = T>) -> T {
+pub(crate) async fn soon<T>(future: impl Future<Output = T>) -> T {
     timeout(PATIENCE, future).await.expect("it happens in time")
 }
 
 /// An app that is a listener, and its relay, told to stop by the sender.
-pub async fn app() -> (TcpListener, Arc<Relay>, watch::Sender<bool>) {
+pub(crate) async fn app() -> (TcpListener, Arc<Relay>, watch::Sender<bool>) {
     let app = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let (stop, stopping) = watch::channel(false);
     let target = app.local_addr().unwrap().into();
