@@ -47,10 +47,10 @@ require_database() {
     esac >/dev/null
 }
 
-# require_database_suite DIR: the Python packages of tests/database. Run it from the repository's root.
-require_database_suite() {
+# require_e2e_suite DIR: the Python packages of tests/e2e. Run it from the repository's root.
+require_e2e_suite() {
     local packages
-    mapfile -t packages <tests/database/requirements.txt
+    mapfile -t packages <tests/e2e/requirements.txt
     require_python "$1" "${packages[@]}"
 }
 

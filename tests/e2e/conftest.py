@@ -33,6 +33,8 @@ def pytest_configure():
 
 
 def pytest_generate_tests(metafunc):
+    if "engine" not in metafunc.fixturenames:
+        return
     marker = metafunc.definition.get_closest_marker
     only = marker("engines")
     names = [name for name in ENGINES if not only or name in only.args]
@@ -42,8 +44,10 @@ def pytest_generate_tests(metafunc):
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item, call):
     report = yield
-    if report.failed and call.when == "call" and "cluster" in item.funcargs:
-        report.sections.extend(item.funcargs["cluster"].diagnostics())
+    if report.failed and call.when == "call":
+        for value in item.funcargs.values():
+            if isinstance(value, Cluster):
+                report.sections.extend(value.diagnostics())
     return report
 
 
@@ -85,6 +89,15 @@ def cluster(engine, databases, directory):
     """Three nodes that are not started yet."""
     parallel(lambda database: database.wipe(), databases[engine])
     nodes = Cluster(directory, databases[engine])
+    yield nodes
+    for node in nodes:
+        node.kill()
+
+
+@pytest.fixture
+def agents(directory):
+    """Three nodes without a database that are not started yet."""
+    nodes = Cluster(directory, [None] * 3)
     yield nodes
     for node in nodes:
         node.kill()

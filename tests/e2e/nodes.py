@@ -1,4 +1,4 @@
-"""Three nodes, each with an agent, an app and a database."""
+"""Three nodes, each with an agent, an app and optionally a database."""
 
 import json
 import secrets
@@ -13,6 +13,12 @@ ITEMS = (
     "CREATE TABLE items (id AUTO_ID, name VARCHAR(40) NOT NULL UNIQUE, amount INT)",
     "INSERT INTO items (name, amount) VALUES ('apple', 1), ('pear', 2)",
 )
+
+
+def toml(value):
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{toml(key)} = {toml(each)}" for key, each in value.items()) + "}"
+    return json.dumps(value, ensure_ascii=False)
 
 
 def account(port, action, name):
@@ -35,14 +41,16 @@ class Node:
             "proxy": {"listen": f"127.0.0.1:{self.proxy}", "workers": 1},
             "app": {"url": f"http://127.0.0.1:{self.app_port}", "probes_down": 5},
             "gossip": {"phi": 12.0},
-            "database": {"url": database.url, "apply_wait": "10s"},
-            'routes."/api/v1/auth/login"': {"access": "read"},
         }
+        if database:
+            self.settings["database"] = {"url": database.url, "apply_wait": "10s"}
+            self.settings['routes."/api/v1/auth/login"'] = {"access": "read"}
 
     def start_app(self):
         if not self.app.running:
             server = BINARIES / "sample-server"
-            self.app.start(server, "--port", self.app_port, "--database", self.db.url)
+            database = ("--database", self.db.url) if self.db else ()
+            self.app.start(server, "--port", self.app_port, *database)
             wait(request, self.app_port, "/health")
 
     def start(self, **database_settings):
@@ -50,11 +58,14 @@ class Node:
         self.start_app()
         if database_settings:
             self.settings["database"].update(database_settings)
+        self.write_config()
+        self.agent.start(AGENT, "run", "--config", self.config)
+
+    def write_config(self):
         with self.config.open("w") as file:
             for table, values in self.settings.items():
                 file.write(f"[{table}]\n")
-                file.writelines(f"{key} = {json.dumps(value)}\n" for key, value in values.items())
-        self.agent.start(AGENT, "run", "--config", self.config)
+                file.writelines(f"{key} = {toml(value)}\n" for key, value in values.items())
 
     def kill(self):
         self.agent.kill()
@@ -141,13 +152,17 @@ class Cluster(list):
             node.start(**settings)
         self.wait_ready(self[:nodes])
 
+    def configure(self, table, **values):
+        for node in self:
+            node.settings.setdefault(table, {}).update(values)
+
     def wait_ready(self, nodes=None):
         nodes = nodes or self
 
         def ready():
             for node in nodes:
                 node.get("/readyz").expect(200)
-                for replica in map(node.replica, nodes):
+                for replica in map(node.replica, nodes if node.db else []):
                     assert replica["state"] == "ready" and replica["serving"], replica
                 health = node.settings["app"].get("health", "/health")
                 assert node.rotation(health) >= {other.name for other in nodes}
@@ -187,7 +202,7 @@ class Cluster(list):
     def diagnostics(self):
         for node in self:
             parts = [node.agent.tail(40), node.app.tail(10)]
-            if node.db.process:
+            if node.db and node.db.process:
                 parts.append(node.db.process.tail(10))
             try:
                 parts.append(request(node.api, "/v1/database").text)

@@ -156,11 +156,11 @@ class Response:
         return self.headers["Basic-Node"]
 
 
-def request(port, path, body=None, headers=None):
-    """Sends a GET, or a POST if there is a body. A dict is sent as JSON."""
+def request(port, path, body=None, headers=None, method=None):
+    """Sends by default a GET, or a POST if there is a body. A dict is sent as JSON."""
     if isinstance(body, dict):
-        body, headers = json.dumps(body), {"Content-Type": "application/json"}
+        body, headers = json.dumps(body), {"Content-Type": "application/json"} | (headers or {})
     with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT)) as connection:
-        connection.request("GET" if body is None else "POST", path, body, headers or {})
+        connection.request(method or ("GET" if body is None else "POST"), path, body, headers or {})
         response = connection.getresponse()
         return Response(response.status, response.read().decode(), response.headers)
