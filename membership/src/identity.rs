@@ -413,7 +413,7 @@ mod tests {
     fn a_crash_between_write_and_rename_loses_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let first = Identity::load_or_create(dir.path(), None, at(1_000)).unwrap();
-        fs::write(dir.path().join("identity.json.tmp"), b"{\"form").unwrap();
+        fs::write(dir.path().join("identity.json.new"), b"{\"form").unwrap();
         let second = Identity::load_or_create(dir.path(), None, at(2_000)).unwrap();
         assert_eq!(second.id, first.id);
     }

@@ -43,7 +43,8 @@ pub mod leave;
 pub mod member;
 pub mod metadata;
 pub mod name;
-mod replace;
+#[doc(hidden)]
+pub mod replace;
 pub mod roster;
 mod seeds;
 mod stall;

@@ -1,30 +1,36 @@
-//! Atomic replacement of a small file in the data directory.
+//! Atomically replaces a small private file.
 //!
-//! The path always holds the complete old or new file, even after a crash: a temporary file is
-//! written, synced and renamed into place. Only the owner may read it (mode 0600).
+//! The new content is written to a temporary file, synced and renamed into place. The path always holds the
+//! complete old or new file, even after a crash. Only the owner may read it (mode 0600).
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
 
-/// Puts `bytes` at `path`, whose extension is `json`.
+/// Puts `bytes` at `path`.
 ///
 /// # Errors
-/// What the system said; the file is then the one before.
-pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = path.with_extension("json.tmp");
+/// What the operating system says; the file is then the one before.
+pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut draft = path.as_os_str().to_owned();
+    draft.push(".new");
+    let draft = PathBuf::from(draft);
+    // One that a crash left behind may have other permissions.
+    match fs::remove_file(&draft) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
     let mut file = OpenOptions::new()
         .write(true)
-        .create(true)
-        .truncate(true)
+        .create_new(true)
         .mode(0o600)
-        .open(&temporary)?;
+        .open(&draft)?;
     file.write_all(bytes)?;
     file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    match path.parent() {
-        Some(directory) => File::open(directory)?.sync_all(),
-        None => Ok(()),
-    }
+    fs::rename(&draft, path)?;
+    let directory = path
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty());
+    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }

@@ -5,7 +5,7 @@
 //! as if a peer had sent them. A partial restore is safe to leave or to retry from the start, and the response
 //! reports its progress.
 //!
-//! Records about one cluster's nodes and secrets ([`System::is_bound`]) are not restored: "n2 is removed" would
+//! Records about one cluster's nodes and secrets ([`records::is_bound`]) are not restored: "n2 is removed" would
 //! stop a new n2, and no node could decrypt the keys. These writes are not marked as seen either, so a returning
 //! node of the old cluster still replicates them.
 //!
@@ -434,7 +434,7 @@ impl Restore {
 }
 
 fn is_bound(delta: &Delta) -> bool {
-    System::named(delta.key.collection().as_str()).is_some_and(System::is_bound)
+    records::is_bound(delta.key.collection().as_str())
 }
 
 /// A moment that a backup tells of, as text.

@@ -210,7 +210,7 @@ pub(super) async fn collections(State(api): State<Api>) -> Result<Json<Collectio
         let names = replica.collections()?;
         let names = names
             .into_iter()
-            .filter(|name| System::named(name.as_str()).is_none());
+            .filter(|name| !name.as_str().starts_with(RESERVED_PREFIX));
         let line = |name: Collection| {
             Ok(CollectionLine {
                 documents: !replica.documents(&name, "", None, 1)?.documents.is_empty(),

@@ -48,7 +48,7 @@ pub(super) async fn submit(State(api): State<Api>, body: Body) -> Result<Respons
     match api.sync_tasks.submit(task).await.map_err(refused)? {
         Submitted::Known(view) => Ok(Json(view).into_response()),
         Submitted::New(view) => {
-            let location = format!("/v1/sync/tasks/{}", escaped(&view.task_id));
+            let location = format!("/v1/sync/tasks/{}", basic_agent_http::escape(&view.task_id));
             let body = Json(Accepted {
                 task_id: &view.task_id,
                 status: view.told.status,
@@ -129,30 +129,9 @@ fn refused(error: SubmitError) -> Problem {
         SubmitError::Record(error) => data::record_failed(error),
     }
 }
-
-/// An id as one segment of a path (RFC 3986, section 2.3).
-fn escaped(id: &str) -> String {
-    let mut text = String::new();
-    for byte in id.bytes() {
-        match byte {
-            b'-' | b'_' | b'~' => text.push(char::from(byte)),
-            byte if byte.is_ascii_alphanumeric() => text.push(char::from(byte)),
-            // Dots too: a segment of nothing but dots is a step up, or none.
-            byte => text.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_id_stays_one_segment_of_a_path() {
-        assert_eq!(escaped("user_sync-1~x"), "user_sync-1~x");
-        assert_eq!(escaped("../a b?梁"), "%2E%2E%2Fa%20b%3F%E6%A2%81");
-    }
 
     #[test]
     fn every_status_is_found_by_its_name() {

@@ -4,6 +4,7 @@ use std::num::NonZeroU64;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
+use basic_agent_http::retry::RetryPolicy;
 use tokio::time::sleep;
 
 use basic_agent_config::Printable;
@@ -12,9 +13,8 @@ use super::CliError;
 use super::client::{Client, Event, Target};
 use super::output::Output;
 
-/// First and longest pause before connecting again.
-const RECONNECT_MIN: Duration = Duration::from_millis(200);
-const RECONNECT_MAX: Duration = Duration::from_secs(5);
+const RECONNECT: RetryPolicy =
+    RetryPolicy::unlimited(Duration::from_millis(200), Duration::from_secs(5));
 
 /// Hands each event after `cursor` to `take`, once and in order, until there were `count`; then says where to go on.
 /// `target` says what to ask for, given the cursor.
@@ -62,7 +62,7 @@ impl Progress {
         target: impl Fn(Option<&str>) -> Target,
         mut take: impl FnMut(&Event, &mut Output) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
-        let mut pause = RECONNECT_MIN;
+        let mut retry = 0;
         loop {
             let before = self.events;
             let target = target(self.cursor.as_deref());
@@ -77,10 +77,10 @@ impl Progress {
                 Err(error) => return Err(error),
             }
             if self.events > before {
-                pause = RECONNECT_MIN;
+                retry = 0;
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(RECONNECT_MAX);
+            retry += 1;
+            sleep(RECONNECT.backoff(retry)).await;
         }
     }
 

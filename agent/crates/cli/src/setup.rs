@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf, absolute};
 use basic_membership::{IdentityError, NodeId};
 
 use super::CliError;
-use basic_agent_config::replace::replace;
 use basic_agent_config::{
     Config, ConfigErrors, Environment, FlagValue, Loaded, SECRET_FILE_NAME, SET, Sources,
 };
 use basic_agent_control::keys::{KeyFileError, TokenError};
+use basic_membership::replace::replace;
 
 /// Name of the configuration file where none is given.
 pub(super) const FILE_DEFAULT: &str = "basic-agent.toml";

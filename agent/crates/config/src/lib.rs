@@ -30,7 +30,6 @@ mod probe;
 mod problem;
 mod redact;
 mod render;
-pub mod replace;
 mod route;
 mod schema;
 mod secrets;

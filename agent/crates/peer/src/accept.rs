@@ -204,9 +204,11 @@ impl Reception {
             .ok_or(Refusal::NoCommonProtocol)?;
         let (places, places_max) = match protocol {
             Protocol::App => (&self.app_places, self.limits.app_connections_max),
-            Protocol::Sync | Protocol::Gossip | Protocol::Join | Protocol::Database => {
-                (&self.places, self.limits.connections_max)
-            }
+            Protocol::Sync
+            | Protocol::Gossip
+            | Protocol::Join
+            | Protocol::Database
+            | Protocol::Control => (&self.places, self.limits.connections_max),
         };
         let place = places.clone().try_acquire_owned();
         let place = place.map_err(|_| Refusal::Full(places_max))?;

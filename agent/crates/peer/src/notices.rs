@@ -4,10 +4,10 @@
 //! forever. Each address is logged once per interval, with the number of suppressed messages. The table is bounded:
 //! while it is full for the current interval, further addresses share one entry.
 
-use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use dashmap::DashMap;
 
 use tokio::time::Instant;
 
@@ -18,7 +18,7 @@ const ADDRESSES_MAX: usize = 256;
 /// Decides which notices are said.
 #[derive(Debug, Default)]
 pub(super) struct Notices {
-    addresses: Mutex<HashMap<Option<IpAddr>, Entry>>,
+    addresses: DashMap<Option<IpAddr>, Entry>,
 }
 
 #[derive(Debug)]
@@ -31,10 +31,7 @@ impl Notices {
     /// Whether to speak about this address now: then `Some` with the number of
     /// notices that were held back since the last one.
     pub(super) fn admit(&self, address: IpAddr, now: Instant) -> Option<u64> {
-        let mut addresses = self
-            .addresses
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let addresses = &self.addresses;
         let mut key = Some(address);
         if !addresses.contains_key(&key) && addresses.len() >= ADDRESSES_MAX {
             addresses.retain(|_, entry| now.duration_since(entry.said) < INTERVAL);
@@ -42,7 +39,7 @@ impl Notices {
                 key = None;
             }
         }
-        let Some(entry) = addresses.get_mut(&key) else {
+        let Some(mut entry) = addresses.get_mut(&key) else {
             addresses.insert(
                 key,
                 Entry {
@@ -95,10 +92,10 @@ mod tests {
             ADDRESSES_MAX + 1,
             "each up to the bound, then one for all others"
         );
-        assert!(notices.addresses.lock().expect("not poisoned").len() <= ADDRESSES_MAX + 1);
+        assert!(notices.addresses.len() <= ADDRESSES_MAX + 1);
 
         let later = start + INTERVAL;
         assert_eq!(notices.admit(IpAddr::from([192, 0, 2, 1]), later), Some(0));
-        assert_eq!(notices.addresses.lock().expect("not poisoned").len(), 1);
+        assert_eq!(notices.addresses.len(), 1);
     }
 }

@@ -17,16 +17,19 @@ pub enum Protocol {
     Join,
     /// Replication of the app's database. Only an agent with `[database]` offers it.
     Database,
+    /// Requests for state that is not replicated, such as logs.
+    Control,
 }
 
 impl Protocol {
     /// Every protocol, in the order in which a listener prefers them.
-    pub const ALL: [Protocol; 5] = [
+    pub const ALL: [Protocol; 6] = [
         Protocol::Sync,
         Protocol::Gossip,
         Protocol::App,
         Protocol::Join,
         Protocol::Database,
+        Protocol::Control,
     ];
 
     /// The ALPN protocol name.
@@ -38,6 +41,7 @@ impl Protocol {
             Protocol::App => "basic-app/2",
             Protocol::Join => "basic-join/1",
             Protocol::Database => "basic-sql/1",
+            Protocol::Control => "basic-control/1",
         }
     }
 
@@ -48,7 +52,7 @@ impl Protocol {
             Protocol::Sync | Protocol::Gossip | Protocol::Join | Protocol::Database => {
                 Duration::from_secs(25)
             }
-            Protocol::App => Duration::from_secs(5),
+            Protocol::App | Protocol::Control => Duration::from_secs(5),
         }
     }
 

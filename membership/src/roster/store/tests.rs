@@ -69,7 +69,7 @@ fn a_crash_between_write_and_rename_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("roster.json");
     save(&path, &cluster(), &known(&["n1"])).unwrap();
-    fs::write(path.with_extension("json.tmp"), b"{\"form").unwrap();
+    fs::write(path.with_extension("json.new"), b"{\"form").unwrap();
     assert_eq!(load(&path, &cluster()).unwrap(), known(&["n1"]));
 }
 

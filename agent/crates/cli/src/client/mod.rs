@@ -24,8 +24,6 @@ use http::header::{ACCEPT, CONTENT_TYPE, ETAG, HOST, USER_AGENT};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::{Body, Incoming};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -208,10 +206,7 @@ impl Client {
             .uri(target.as_str())
             .header(HOST, self.url.host_port().to_string())
             .header(ACCEPT, "application/json")
-            .header(
-                USER_AGENT,
-                concat!("basic-agent/", env!("CARGO_PKG_VERSION")),
-            );
+            .header(USER_AGENT, basic_agent_http::USER_AGENT);
         if let Some(kind) = kind {
             request = request.header(CONTENT_TYPE, kind);
         }
@@ -248,15 +243,13 @@ impl Client {
                 ClientError::Broken { url, source }
             }
         };
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(broken)?;
-        // The connection does the reading and writing, and ends with the response. Its error, if it has one, comes out
-        // of the response too.
-        tokio::spawn(connection);
         // A caller that has raised the timeout expects a slow response.
         let asks = request.method() == Method::GET && self.answer_timeout <= ANSWER_TIMEOUT;
-        let responded = async { sender.send_request(request).await.map_err(broken) };
+        let responded = async {
+            basic_agent_http::exchange(stream, request)
+                .await
+                .map_err(broken)
+        };
         let response = if asks {
             let waited = QUESTION_TIMEOUT.min(self.answer_timeout);
             let silent = |_| Err(self.silent(waited, false));

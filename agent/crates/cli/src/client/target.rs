@@ -1,5 +1,7 @@
 //! Request targets: percent-encoded API paths and queries.
 
+use basic_agent_http::escape;
+
 /// The path and query of a request (RFC 9112, section 3.2.1).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Target {
@@ -19,12 +21,7 @@ impl Target {
     /// The same with one more segment, whatever characters it has.
     pub(crate) fn segment(mut self, segment: &str) -> Self {
         self.text.push('/');
-        match segment {
-            // Escaped in full, because a server may take a plain dot segment for a step up or none (RFC 3986, 5.2.4).
-            "." => self.text.push_str("%2E"),
-            ".." => self.text.push_str("%2E%2E"),
-            segment => escape_into(&mut self.text, segment),
-        }
+        self.text.push_str(&escape(segment));
         self
     }
 
@@ -33,7 +30,7 @@ impl Target {
         self.text.push(if self.has_query { '&' } else { '?' });
         self.text.push_str(name);
         self.text.push('=');
-        escape_into(&mut self.text, value);
+        self.text.push_str(&escape(value));
         self.has_query = true;
         self
     }
@@ -49,17 +46,6 @@ impl Target {
     /// The target as it is sent.
     pub(crate) fn as_str(&self) -> &str {
         &self.text
-    }
-}
-
-/// Appends `text`, every byte escaped that is not unreserved (RFC 3986, section 2.3).
-fn escape_into(target: &mut String, text: &str) {
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~') {
-            target.push(char::from(byte));
-        } else {
-            target.push_str(&format!("%{byte:02X}"));
-        }
     }
 }
 

@@ -8,8 +8,6 @@ use bytes::Bytes;
 use http::header::{CONNECTION, HOST, USER_AGENT};
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use tokio::time::timeout;
 
 /// Largest body that is read, in bytes; the members of the largest cluster take less.
@@ -106,10 +104,9 @@ async fn ask(
             _ => GetError::Connect { address, source },
         }
     })?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // It ends with the answer; its error, if it has one, comes out of the answer too.
-    tokio::spawn(connection);
-    let (head, body) = sender.send_request(request).await?.into_parts();
+    let (head, body) = basic_agent_http::exchange(stream, request)
+        .await?
+        .into_parts();
     let body = Limited::new(body, BODY_MAX).collect().await;
     let body = body.map_err(|error| match error.downcast::<hyper::Error>() {
         Ok(error) => GetError::NotHttp(*error),

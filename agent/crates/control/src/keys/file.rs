@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use basic_agent_config::PeerSecret;
-use basic_agent_config::replace::replace;
+use basic_membership::replace::replace;
 
 use super::ring::{Adoption, InstalledKey, KeyRing};
 

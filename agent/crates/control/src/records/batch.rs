@@ -8,7 +8,7 @@ use basic_sync::protocol::{Condition, Operation};
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::{RecordError, System};
+use super::{RecordError, Table};
 
 /// Records to write and to delete, all or none; see [`Records::write`](super::Records::write).
 #[derive(Debug, Default)]
@@ -23,11 +23,12 @@ impl Batch {
     /// [`RecordError::Key`], [`RecordError::Encode`].
     pub fn put<T: Serialize>(
         mut self,
-        system: System,
+        table: impl Into<Table>,
         key: &str,
         value: &T,
     ) -> Result<Self, RecordError> {
-        let operation = Operation::new(system.key(key)?, encode(system, key, value)?);
+        let table = table.into();
+        let operation = Operation::new(table.key(key)?, encode(table, key, value)?);
         self.operations.push(operation);
         Ok(self)
     }
@@ -38,12 +39,13 @@ impl Batch {
     /// [`RecordError::Key`], [`RecordError::Encode`].
     pub fn put_if<T: Serialize>(
         mut self,
-        system: System,
+        table: impl Into<Table>,
         key: &str,
         value: &T,
         condition: Condition,
     ) -> Result<Self, RecordError> {
-        let mut operation = Operation::new(system.key(key)?, encode(system, key, value)?);
+        let table = table.into();
+        let mut operation = Operation::new(table.key(key)?, encode(table, key, value)?);
         operation.condition = condition;
         self.operations.push(operation);
         Ok(self)
@@ -55,12 +57,13 @@ impl Batch {
     /// [`RecordError::Key`], [`RecordError::Encode`].
     pub fn put_for<T: Serialize>(
         mut self,
-        system: System,
+        table: impl Into<Table>,
         key: &str,
         value: &T,
         ttl: Duration,
     ) -> Result<Self, RecordError> {
-        let mut operation = Operation::new(system.key(key)?, encode(system, key, value)?);
+        let table = table.into();
+        let mut operation = Operation::new(table.key(key)?, encode(table, key, value)?);
         operation.ttl = Some(ttl);
         self.operations.push(operation);
         Ok(self)
@@ -70,8 +73,14 @@ impl Batch {
     ///
     /// # Errors
     /// [`InvalidName`].
-    pub fn put_text(mut self, system: System, key: &str, text: Bytes) -> Result<Self, InvalidName> {
-        let operation = Operation::new(system.key(key)?, Action::Put(text));
+    pub fn put_text(
+        mut self,
+        table: impl Into<Table>,
+        key: &str,
+        text: Bytes,
+    ) -> Result<Self, InvalidName> {
+        let table = table.into();
+        let operation = Operation::new(table.key(key)?, Action::Put(text));
         self.operations.push(operation);
         Ok(self)
     }
@@ -86,9 +95,10 @@ impl Batch {
     ///
     /// # Errors
     /// [`InvalidName`].
-    pub fn delete(mut self, system: System, key: &str) -> Result<Self, InvalidName> {
+    pub fn delete(mut self, table: impl Into<Table>, key: &str) -> Result<Self, InvalidName> {
+        let table = table.into();
         self.operations
-            .push(Operation::new(system.key(key)?, Action::Delete));
+            .push(Operation::new(table.key(key)?, Action::Delete));
         Ok(self)
     }
 
@@ -97,9 +107,14 @@ impl Batch {
     }
 }
 
-fn encode<T: Serialize>(system: System, key: &str, value: &T) -> Result<Action, RecordError> {
+fn encode<T: Serialize>(
+    table: impl Into<Table>,
+    key: &str,
+    value: &T,
+) -> Result<Action, RecordError> {
+    let table = table.into();
     let document = serde_json::to_vec(value).map_err(|source| RecordError::Encode {
-        collection: system.name(),
+        collection: table.name(),
         key: key.to_owned(),
         source,
     })?;

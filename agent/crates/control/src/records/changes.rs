@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use basic_sync::model::Collection;
 use basic_sync::net::{Handle, WatchError};
+use dashmap::DashMap;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::System;
+use super::{System, Table};
 
 /// Pause before the feed is read again after the store has failed.
 const FAILED_PAUSE: Duration = Duration::from_secs(1);
@@ -21,7 +22,7 @@ const FAILED_PAUSE: Duration = Duration::from_secs(1);
 /// Wakes whenever a collection has changed.
 #[derive(Debug)]
 pub struct Changes {
-    seen: watch::Receiver<u64>,
+    seen: watch::Receiver<()>,
 }
 
 impl Changes {
@@ -33,73 +34,60 @@ impl Changes {
     }
 }
 
-/// One counter of changes for each collection.
+/// One signal for each collection.
 #[derive(Debug)]
-pub(super) struct Signals([watch::Sender<u64>; System::ALL.len()]);
+pub(super) struct Signals(DashMap<Table, watch::Sender<()>>);
 
 impl Default for Signals {
     fn default() -> Self {
-        Self(System::ALL.map(|_| watch::Sender::new(0)))
+        Self(
+            System::ALL
+                .map(|system| (system.into(), watch::Sender::new(())))
+                .into_iter()
+                .collect(),
+        )
     }
 }
 
 impl Signals {
-    pub(super) fn of(&self, system: System) -> Changes {
-        let mut seen = self.sender(system).subscribe();
-        seen.mark_unchanged();
-        Changes { seen }
-    }
-
-    fn sender(&self, system: System) -> &watch::Sender<u64> {
-        let [
-            members,
-            audit,
-            keys,
-            probes,
-            probers,
-            tasks,
-            task_data,
-            proxy,
-            database,
-        ] = &self.0;
-        match system {
-            System::Members => members,
-            System::Audit => audit,
-            System::Keys => keys,
-            System::Probes => probes,
-            System::Probers => probers,
-            System::Tasks => tasks,
-            System::TaskData => task_data,
-            System::Proxy => proxy,
-            System::Database => database,
+    /// A feature's table is followed from its first use, so that an unused feature costs nothing.
+    pub(super) fn of(self: &Arc<Self>, table: Table, replica: &Handle) -> Changes {
+        let sender = self.0.entry(table).or_insert_with(|| {
+            let (signals, replica) = (Arc::clone(self), replica.clone());
+            tokio::spawn(async move { follow_always(&replica, table, &signals).await });
+            watch::Sender::new(())
+        });
+        Changes {
+            seen: sender.subscribe(),
         }
     }
 
-    fn send(&self, system: System) {
-        self.sender(system)
-            .send_modify(|count| *count = count.wrapping_add(1));
+    fn send(&self, table: Table) {
+        if let Some(sender) = self.0.get(&table) {
+            sender.send_replace(());
+        }
     }
 }
 
 /// Signals changes for as long as the replica runs. Begins with a signal for every collection, because what has
 /// changed before the first look at the feed is not known; so it does after a gap in the feed.
 pub(super) async fn signal(replica: Handle, signals: Arc<Signals>) {
-    let following = System::ALL.map(|system| follow_always(&replica, system, &signals));
+    let following = System::ALL.map(|system| follow_always(&replica, system.into(), &signals));
     join_all(following).await;
 }
 
-async fn follow_always(replica: &Handle, system: System, signals: &Signals) {
-    let Ok(collection) = Collection::new(system.name()) else {
+async fn follow_always(replica: &Handle, table: Table, signals: &Signals) {
+    let Ok(collection) = Collection::new(table.name()) else {
         return;
     };
     loop {
         let watching = replica.watch(Some(collection.clone()), "", None);
-        signals.send(system);
+        signals.send(table);
         let ended = match watching {
             Ok(mut watch) => loop {
                 // What came together is signalled once.
                 match watch.next_ready().await {
-                    Ok(_) => signals.send(system),
+                    Ok(_) => signals.send(table),
                     Err(error) => break error,
                 }
             },

@@ -12,9 +12,8 @@
 mod batch;
 mod changes;
 
-use std::collections::HashSet;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use basic_sync::model::document::Revision;
@@ -23,6 +22,7 @@ use basic_sync::net::{Handle, ReadError, WriteError};
 use basic_sync::protocol::{AckTarget, Operation, WriteRefused};
 use basic_sync::storage::state::Page;
 use bytes::Bytes;
+use dashmap::DashSet;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::warn;
@@ -101,7 +101,7 @@ pub enum RecordError {
 pub struct Records {
     replica: Handle,
     signals: Arc<Signals>,
-    mentioned: Arc<Mutex<HashSet<(String, Version)>>>,
+    mentioned: Arc<DashSet<(String, Version)>>,
 }
 
 impl System {
@@ -152,10 +152,38 @@ impl System {
             Self::Audit | Self::Proxy => false,
         }
     }
+}
+
+/// A reserved collection: a [`System`], or one that a feature declares as a constant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Table(&'static str);
+
+impl Table {
+    /// `name` begins with `agent.`; with `agent.state.` if a restore must leave the collection alone.
+    pub const fn new(name: &'static str) -> Self {
+        Self(name)
+    }
+
+    /// The name of the collection.
+    pub fn name(self) -> &'static str {
+        self.0
+    }
 
     fn key(self, name: &str) -> Result<Key, InvalidName> {
         Key::new(Collection::new(self.name())?, name)
     }
+}
+
+impl From<System> for Table {
+    fn from(system: System) -> Self {
+        Self(system.name())
+    }
+}
+
+/// Whether a collection describes one running cluster, so that a restore skips it.
+pub fn is_bound(collection: &str) -> bool {
+    collection.starts_with("agent.state.")
+        || System::named(collection).is_some_and(System::is_bound)
 }
 
 impl fmt::Debug for Records {
@@ -183,10 +211,10 @@ impl Records {
     /// [`RecordError`].
     pub fn get<T: DeserializeOwned>(
         &self,
-        system: System,
+        table: impl Into<Table>,
         key: &str,
     ) -> Result<Option<T>, RecordError> {
-        Ok(self.find(system, key)?.map(|(value, _)| value))
+        Ok(self.find(table, key)?.map(|(value, _)| value))
     }
 
     /// The same with the revision that it is at.
@@ -195,10 +223,11 @@ impl Records {
     /// [`RecordError`].
     pub fn find<T: DeserializeOwned>(
         &self,
-        system: System,
+        table: impl Into<Table>,
         key: &str,
     ) -> Result<Option<(T, Revision)>, RecordError> {
-        let entry = self.replica.entry(&system.key(key)?)?;
+        let table = table.into();
+        let entry = self.replica.entry(&table.key(key)?)?;
         let found = entry.and_then(|entry| Some((entry.value?, entry.revision)));
         let Some((document, revision)) = found else {
             return Ok(None);
@@ -207,7 +236,7 @@ impl Records {
         decoded
             .map(|value| Some((value, revision)))
             .map_err(|source| RecordError::Unintelligible {
-                collection: system.name(),
+                collection: table.name(),
                 key: key.to_owned(),
                 source,
             })
@@ -217,8 +246,9 @@ impl Records {
     ///
     /// # Errors
     /// [`RecordError`].
-    pub fn text(&self, system: System, key: &str) -> Result<Option<Bytes>, RecordError> {
-        let entry = self.replica.entry(&system.key(key)?)?;
+    pub fn text(&self, table: impl Into<Table>, key: &str) -> Result<Option<Bytes>, RecordError> {
+        let table = table.into();
+        let entry = self.replica.entry(&table.key(key)?)?;
         Ok(entry.and_then(|entry| entry.value))
     }
 
@@ -228,9 +258,9 @@ impl Records {
     /// [`RecordError::Read`].
     pub fn all<T: DeserializeOwned>(
         &self,
-        system: System,
+        table: impl Into<Table>,
     ) -> Result<Vec<(String, T)>, RecordError> {
-        self.some(system, |_: &T| true)
+        self.some(table, |_: &T| true)
     }
 
     /// The same of those that are wanted; the others take no memory.
@@ -239,10 +269,11 @@ impl Records {
     /// [`RecordError::Read`].
     pub fn some<T: DeserializeOwned>(
         &self,
-        system: System,
+        table: impl Into<Table>,
         is_wanted: impl Fn(&T) -> bool,
     ) -> Result<Vec<(String, T)>, RecordError> {
-        let collection = Collection::new(system.name())?;
+        let table = table.into();
+        let collection = Collection::new(table.name())?;
         let mut found = Vec::new();
         let mut after: Option<String> = None;
         loop {
@@ -275,11 +306,11 @@ impl Records {
     /// [`RecordError`].
     pub async fn put<T: Serialize>(
         &self,
-        system: System,
+        table: impl Into<Table>,
         key: &str,
         value: &T,
     ) -> Result<(), RecordError> {
-        let batch = Batch::default().put(system, key, value)?;
+        let batch = Batch::default().put(table, key, value)?;
         self.write(batch).await
     }
 
@@ -287,8 +318,8 @@ impl Records {
     ///
     /// # Errors
     /// [`RecordError`].
-    pub async fn delete(&self, system: System, key: &str) -> Result<bool, RecordError> {
-        match self.write(Batch::default().delete(system, key)?).await {
+    pub async fn delete(&self, table: impl Into<Table>, key: &str) -> Result<bool, RecordError> {
+        match self.write(Batch::default().delete(table, key)?).await {
             Ok(()) => Ok(true),
             Err(RecordError::Write(WriteError::Refused(WriteRefused::NotFound(_)))) => Ok(false),
             Err(error) => Err(error),
@@ -327,15 +358,12 @@ impl Records {
     }
 
     /// A signal for every change of a collection from now on, whichever node made it.
-    pub fn changes(&self, system: System) -> Changes {
-        self.signals.of(system)
+    pub fn changes(&self, table: impl Into<Table>) -> Changes {
+        self.signals.of(table.into(), &self.replica)
     }
 
     fn mention(&self, key: &Key, version: Version, error: &serde_json::Error) {
-        let mut mentioned = self
-            .mentioned
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mentioned = &self.mentioned;
         if mentioned.len() >= MENTIONED_MAX {
             mentioned.clear();
         }

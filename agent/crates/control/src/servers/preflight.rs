@@ -10,8 +10,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderName, Request, header};
 use http_body_util::Empty;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -34,25 +32,13 @@ async fn look(
     health: &HealthPath,
 ) -> Result<bool, Box<dyn std::error::Error + Send + Sync>> {
     let stream = TcpStream::connect(target).await?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let request = Request::get(health.as_str())
         .header(header::HOST, target.to_string())
         .header(header::CONNECTION, "close")
         .header(header::USER_AGENT, "basic-agent-preflight")
         .body(Empty::<Bytes>::new())?;
-    let response = sender.send_request(request);
-    tokio::select! {
-        response = response => Ok(response?.headers().contains_key(NODE_HEADER)),
-        // It can end before the response is seen; then the response says how.
-        ended = drive(connection) => match ended {},
-    }
-}
-
-/// Drives a connection, and never returns: what comes of it is told to whoever waits for it.
-async fn drive(connection: impl Future<Output = hyper::Result<()>>) -> std::convert::Infallible {
-    // An error here has been handed to the waiting request.
-    let _ = connection.await;
-    std::future::pending().await
+    let response = basic_agent_http::exchange(stream, request).await?;
+    Ok(response.headers().contains_key(NODE_HEADER))
 }
 
 #[cfg(test)]

@@ -31,7 +31,6 @@ pub mod front;
 pub mod queue;
 pub mod record;
 mod refusal;
-pub mod retry;
 mod runner;
 pub mod standing;
 mod statistics;
@@ -40,6 +39,7 @@ mod targets;
 pub mod task;
 pub mod timestamp;
 
+pub use basic_agent_http::retry;
 pub use front::{Submitted, SyncTasks};
 pub use record::{Status, TaskView};
 pub use refusal::SubmitError;

@@ -41,7 +41,7 @@ where
     W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
 {
     // The directives were parsed when the configuration was read, so none is lost here.
-    let filter = EnvFilter::builder().parse_lossy(config.level.as_str());
+    let filter = EnvFilter::builder().parse_lossy(directives(config.level.as_str()));
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
         // A failed write would be reported with `eprintln!`, which panics when standard error is what failed.
@@ -51,6 +51,37 @@ where
         LogFormat::Text => Box::new(lines.with_ansi(colour).finish()),
         LogFormat::Json => Box::new(lines.json().flatten_event(true).finish()),
     }
+}
+
+/// Translates public paths such as `basic_agent::api` to the crates in which their events originate.
+fn directives(level: &str) -> String {
+    const MOVED: [(&str, &str); 17] = [
+        ("wiring::clock", "control::clock"),
+        ("wiring::scrub", "control::scrub"),
+        ("wiring", "wiring"),
+        ("api", "api"),
+        ("cli", "cli"),
+        ("config", "config"),
+        ("peer_port", "peer"),
+        ("keys", "control::keys"),
+        ("names", "control::names"),
+        ("operations", "control::operations"),
+        ("records", "control::records"),
+        ("servers", "control::servers"),
+        ("sessions", "control::sessions"),
+        ("sync_tasks", "delivery::sync_tasks"),
+        ("events", "observe::events"),
+        ("telemetry", "observe::telemetry"),
+        ("tasks", "wiring::tasks"),
+    ];
+    MOVED
+        .iter()
+        .fold(level.to_owned(), |text, (public, actual)| {
+            text.replace(
+                &format!("basic_agent::{public}"),
+                &format!("basic_agent_{actual}"),
+            )
+        })
 }
 
 #[cfg(test)]
@@ -147,6 +178,16 @@ mod tests {
             text.contains("wanted") && !text.contains("unwanted"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn a_directive_may_name_a_public_path() {
+        for level in ["off,basic_agent=debug", "off,basic_agent::telemetry=debug"] {
+            assert!(
+                lines(&[("--log-level", level)], || tracing::debug!("wanted")).contains("wanted"),
+                "{level}"
+            );
+        }
     }
 
     #[test]

@@ -21,12 +21,10 @@ pub(super) fn of<'a>(
     agents.max_by_key(|member| (score(record, &member.id), &member.id))
 }
 
-/// Each part ends with a byte that none of them has, so that no two events are hashed alike.
 fn score(record: &Record, agent: &NodeId) -> [u8; 32] {
-    let fact = &record.fact;
-    let mut hasher = blake3::Hasher::new();
-    for part in [fact.node.as_str(), fact.kind.as_str(), agent.as_str()] {
-        hasher.update(part.as_bytes()).update(&[0]);
-    }
-    *hasher.finalize().as_bytes()
+    basic_agent_control::owner::score(&[
+        record.fact.node.as_str(),
+        record.fact.kind.as_str(),
+        agent.as_str(),
+    ])
 }

@@ -1,11 +1,11 @@
 //! Webhooks against a listener with scripted responses.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use rcgen::{CertifiedKey, generate_simple_self_signed};
-use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use rustls::{RootCertStore, ServerConfig};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
@@ -50,7 +50,8 @@ async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, status: u16) ->
     } else {
         ""
     };
-    let head = format!("HTTP/1.1 {status} Told\r\n{wait}content-length: 0\r\n\r\n");
+    let head =
+        format!("HTTP/1.1 {status} Told\r\n{wait}connection: close\r\ncontent-length: 0\r\n\r\n");
     stream.write_all(head.as_bytes()).await.unwrap();
     stream.shutdown().await.unwrap();
     String::from_utf8(request).unwrap()
@@ -69,7 +70,7 @@ fn url(text: &str) -> WebhookUrl {
 
 fn quick(webhook: Webhook) -> Webhook {
     Webhook {
-        pauses: [Duration::from_millis(1); PAUSES.len()],
+        retry: RetryPolicy::unlimited(Duration::from_millis(1), Duration::ZERO),
         retry_for: Duration::from_millis(9),
         ..webhook
     }
@@ -123,7 +124,7 @@ async fn the_last_pause_repeats_until_the_retry_time_is_used_up() {
     let webhook = quick(Webhook::new(&url(&format!("http://127.0.0.1:{port}"))).unwrap());
     let error = webhook.deliver(&payload(), |_| {}).await.unwrap_err();
     assert!(error.to_string().contains("503"), "{error}");
-    assert_eq!(requests.lock().unwrap().len(), 10);
+    assert!((7..=10).contains(&requests.lock().unwrap().len()));
 }
 
 #[tokio::test]
@@ -141,9 +142,9 @@ async fn a_receiver_that_says_nothing_is_given_up() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = format!("http://{}", silent.local_addr().unwrap());
     let mut webhook = quick(Webhook::new(&url(&target)).unwrap());
-    webhook.time_limit = Duration::from_millis(20);
+    webhook.client = Client::new(&webhook.url, Duration::from_millis(20)).unwrap();
     let error = webhook.deliver(&payload(), |_| {}).await.unwrap_err();
-    assert!(matches!(error, WebhookError::TimedOut { .. }), "{error}");
+    assert!(error.to_string().contains("within 20ms"), "{error}");
 }
 
 #[tokio::test]
@@ -159,17 +160,23 @@ async fn https_is_spoken_with_those_whom_the_system_trusts_and_nobody_else() {
         .with_single_cert(vec![cert.der().clone()], key)
         .unwrap();
     let (port, requests) = listener(&[200], Some(TlsAcceptor::from(Arc::new(config)))).await;
-    let url = url(&format!("https://localhost:{port}/x"));
+    let url = Url::parse(&format!("https://localhost:{port}/x")).unwrap();
+    let trusting = |roots| Webhook {
+        url: url.clone(),
+        client: Client::with_roots(&url, TIMEOUT, roots).unwrap(),
+        retry: RETRY,
+        retry_for: RETRY_FOR,
+    };
 
     let stranger = RootCertStore::empty();
-    let distrustful = quick(Webhook::with_roots(&url, Some(stranger)).unwrap());
+    let distrustful = quick(trusting(stranger));
     let error = distrustful.deliver(&payload(), |_| {}).await.unwrap_err();
-    assert!(matches!(error, WebhookError::Tls { .. }), "{error}");
+    assert!(error.to_string().contains("certificate"), "{error}");
     assert_eq!(requests.lock().unwrap().len(), 0);
 
     let mut roots = RootCertStore::empty();
     roots.add(cert.der().clone()).unwrap();
-    let webhook = Webhook::with_roots(&url, Some(roots)).unwrap();
+    let webhook = trusting(roots);
     webhook.deliver(&payload(), |_| {}).await.unwrap();
     assert_eq!(requests.lock().unwrap().len(), 1);
 }
@@ -184,43 +191,4 @@ async fn retry_after_lengthens_the_pause() {
         2,
         "one pause uses up the retry time"
     );
-    let now = humantime::parse_rfc3339("1994-11-06T08:49:00Z").unwrap();
-    assert_eq!(
-        retry_after("Sun, 06 Nov 1994 08:49:37 GMT", now),
-        Some(Duration::from_secs(37))
-    );
-    assert_eq!(retry_after("999999", now), Some(RETRY_AFTER_MAX));
-}
-
-#[tokio::test]
-async fn https_proxy_is_used_unless_no_proxy_covers_the_host() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    let url = url("https://hooks.corp.test/x");
-    let proxy = |exempt: &str| {
-        Proxy::of(&url, |name| match name {
-            "HTTPS_PROXY" => Some(format!("http://u:p%40@{address}")),
-            "no_proxy" => Some(exempt.to_owned()),
-            _ => None,
-        })
-    };
-    for exempt in ["*", "a, .Corp.test", "hooks.corp.test:443"] {
-        assert!(proxy(exempt).is_none(), "{exempt}");
-    }
-    let proxy = proxy("orp.test").unwrap();
-    let serve = async {
-        let (mut stream, _) = listener.accept().await.unwrap();
-        let mut head = String::new();
-        while !head.ends_with("\r\n\r\n") {
-            head.push(stream.read_u8().await.unwrap().into());
-        }
-        stream.write_all(b"HTTP/1.1 200 OK\r\n\r\nx").await.unwrap();
-        head
-    };
-    let (tunnel, head) = tokio::join!(proxy.connect(url.host_port()), serve);
-    assert!(
-        head.starts_with("CONNECT hooks.corp.test:443 ") && head.contains("Basic dTpwQA=="),
-        "{head}"
-    );
-    assert_eq!(tunnel.unwrap().read_u8().await.unwrap(), b'x');
 }

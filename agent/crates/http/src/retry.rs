@@ -48,6 +48,20 @@ pub struct Delivery {
 }
 
 impl RetryPolicy {
+    /// A policy without a limit on retries.
+    pub const fn unlimited(interval: Duration, longest: Duration) -> Self {
+        Self {
+            retries: u32::MAX,
+            interval,
+            longest,
+        }
+    }
+
+    /// [`RetryPolicy::delay`] with jitter from the system's random source.
+    pub fn backoff(&self, retry: u32) -> Duration {
+        self.delay(retry, getrandom::u64().unwrap_or_default())
+    }
+
     /// Time before a retry, the first being number 1. `random` is uniform over all numbers.
     pub fn delay(&self, retry: u32, random: u64) -> Duration {
         let doublings = retry.saturating_sub(1).min(31);

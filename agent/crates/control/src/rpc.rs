@@ -1,0 +1,177 @@
+//! Requests from one agent to another over the peer port, for state that is not replicated.
+//!
+//! A connection carries one call as three frames, each a big-endian `u32` length and JSON: the method's name, the
+//! request, and `{"Ok": response}` or `{"Err": message}`. An agent of a version without the method gives an error.
+
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use basic_agent_peer::{Connector, Incoming, PeerStream, Protocol};
+use basic_membership::{Cluster, Member, MemberState, NodeId};
+use dashmap::DashMap;
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt as _, stream};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::value::{RawValue, to_raw_value};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+/// The largest request or response, in bytes.
+const FRAME_MAX: u32 = 16 << 20;
+/// Calls that are served at once, and that one fan-out makes at once.
+const CALLS_MAX: usize = 64;
+/// How long a peer may take to send a request or to read a response.
+const TRANSFER_MAX: Duration = Duration::from_secs(10);
+
+type Outcome = Result<Box<RawValue>, String>;
+type Handler = dyn Fn(&RawValue) -> BoxFuture<'static, Outcome> + Send + Sync;
+
+/// Calls other agents and serves their calls. Clones share the handlers.
+#[derive(Clone)]
+pub struct Rpc {
+    cluster: Cluster,
+    connector: Connector,
+    handlers: Arc<DashMap<&'static str, Arc<Handler>>>,
+}
+
+impl Rpc {
+    /// Without handlers.
+    pub fn new(cluster: Cluster, connector: Connector) -> Self {
+        Self {
+            cluster,
+            connector,
+            handlers: Arc::default(),
+        }
+    }
+
+    /// Registers the handler of a method. It is cancelled when the caller disconnects.
+    pub fn handle<Q, R, F>(
+        &self,
+        method: &'static str,
+        handler: impl Fn(Q) -> F + Send + Sync + 'static,
+    ) where
+        Q: DeserializeOwned,
+        R: Serialize,
+        F: Future<Output = Result<R, String>> + Send + 'static,
+    {
+        self.handlers.insert(
+            method,
+            Arc::new(move |request| {
+                let response = serde_json::from_str(request.get()).map(&handler);
+                Box::pin(async move {
+                    let response = response.map_err(|error| error.to_string())?.await?;
+                    to_raw_value(&response).map_err(|error| error.to_string())
+                })
+            }),
+        );
+    }
+
+    /// Calls a method on one member, which may be this node.
+    pub async fn call<R: DeserializeOwned>(
+        &self,
+        member: &Member,
+        method: &str,
+        request: &impl Serialize,
+        limit: Duration,
+    ) -> io::Result<R> {
+        let request = to_raw_value(request)?;
+        let calling = async {
+            if member.is_self {
+                return Ok(self.dispatch(method, &request).await);
+            }
+            if !member.is_present() {
+                return Err(io::Error::other("the node is down"));
+            }
+            let (mut stream, name) = self
+                .connector
+                .connect(member.peer, Protocol::Control)
+                .await
+                .map_err(io::Error::other)?;
+            if name.as_str() != member.id.as_str() {
+                return Err(io::Error::other("another node has its address"));
+            }
+            write(&mut stream, &method).await?;
+            write(&mut stream, &request).await?;
+            read::<Outcome>(&mut stream).await
+        };
+        let response = timeout(limit, calling).await??.map_err(io::Error::other)?;
+        Ok(serde_json::from_str(response.get())?)
+    }
+
+    /// Calls a method on every member, including this node, in the order of their ids. A failed node gives an error.
+    pub async fn call_all<R: DeserializeOwned>(
+        &self,
+        method: &str,
+        request: &impl Serialize,
+        limit: Duration,
+    ) -> Vec<(NodeId, io::Result<R>)> {
+        let members = self.cluster.members();
+        let calls: Vec<_> = members
+            .iter()
+            .filter(|member| member.is_present() || member.state == MemberState::Failed)
+            .map(|member| async move {
+                (
+                    member.id.clone(),
+                    self.call(member, method, request, limit).await,
+                )
+            })
+            .collect();
+        stream::iter(calls).buffered(CALLS_MAX).collect().await
+    }
+
+    /// Serves calls until the peer port closes.
+    pub async fn serve(self, mut incoming: mpsc::Receiver<Incoming>) {
+        let mut calls = JoinSet::new();
+        while let Some(Incoming { stream, .. }) = incoming.recv().await {
+            if calls.len() >= CALLS_MAX {
+                calls.join_next().await;
+            }
+            calls.spawn(self.clone().respond(stream));
+        }
+    }
+
+    async fn respond(self, mut stream: PeerStream) -> io::Result<()> {
+        let method: String = timeout(TRANSFER_MAX, read(&mut stream)).await??;
+        let request: Box<RawValue> = timeout(TRANSFER_MAX, read(&mut stream)).await??;
+        tokio::select! {
+            outcome = self.dispatch(&method, &request) => timeout(TRANSFER_MAX, write(&mut stream, &outcome)).await?,
+            _ = stream.read_u8() => Ok(()),
+        }
+    }
+
+    async fn dispatch(&self, method: &str, request: &RawValue) -> Outcome {
+        let handler = self.handlers.get(method).map(|found| Arc::clone(&found));
+        handler.ok_or_else(|| format!("this agent does not serve {method}"))?(request).await
+    }
+}
+
+impl fmt::Debug for Rpc {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Rpc").finish_non_exhaustive()
+    }
+}
+
+async fn write(stream: &mut PeerStream, value: &impl Serialize) -> io::Result<()> {
+    let json = serde_json::to_vec(value)?;
+    stream
+        .write_u32(json.len().try_into().map_err(io::Error::other)?)
+        .await?;
+    stream.write_all(&json).await?;
+    stream.flush().await
+}
+
+async fn read<T: DeserializeOwned>(stream: &mut PeerStream) -> io::Result<T> {
+    let length = stream.read_u32().await?;
+    if length > FRAME_MAX {
+        return Err(io::Error::other(format!(
+            "the message exceeds {FRAME_MAX} bytes"
+        )));
+    }
+    let mut json = Vec::new();
+    stream.take(length.into()).read_to_end(&mut json).await?;
+    Ok(serde_json::from_slice(&json)?)
+}
