@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 pub mod agent;
+mod features;
 
 pub use basic_agent_api as api;
 pub use basic_agent_cli::{self as cli, doctor};

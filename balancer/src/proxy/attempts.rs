@@ -144,7 +144,7 @@ impl Search<'_> {
             Needs::Some
         };
         let turn = queue.join(now, needs);
-        let limit = turn.timers(worker.config.timeouts.queue);
+        let limit = turn.patience(worker.config.timeouts.queue);
         let found = poll_fn(|cx| {
             if turn.poll_first(cx).is_ready() {
                 let at = Instant::now();

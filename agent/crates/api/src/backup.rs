@@ -42,7 +42,7 @@ use super::operations::{BODY_MAX, actor, decode, words_of};
 use super::problem::Problem;
 use super::server::ClientAddress;
 use basic_agent_control::operations::Actor;
-use basic_agent_control::records::{RecordError, System};
+use basic_agent_control::records::{self, RecordError};
 
 /// The media type of a backup. A page of another site cannot send it without asking, as with JSON.
 const MEDIA_TYPE: &str = basic_agent_api_types::BACKUP_TYPE;

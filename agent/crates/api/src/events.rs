@@ -172,7 +172,7 @@ fn timestamp(text: &str) -> Option<SystemTime> {
     let (local, zone) = text.split_at_checked("2026-01-31T12:00:00".len())?;
     let text = format!("{local}{}", zone.replace(' ', "+"));
     let time: jiff::Timestamp = text.parse().or_else(|_| format!("{text}Z").parse()).ok()?;
-    Some(time.into())
+    time.try_into().ok()
 }
 
 fn limit(text: Option<&str>) -> Result<usize, Problem> {

@@ -123,23 +123,40 @@ struct Shared {
     parts: Parts,
     watches: room::Watches,
     requests_cut: Arc<AtomicBool>,
-    database: Option<Database>,
+    features: Features,
+}
+
+/// What features add to the API.
+#[derive(Default)]
+pub struct Features {
+    /// The replicated database.
+    pub database: Option<Database>,
+    /// Sources of findings and metrics.
+    pub monitored: Vec<Arc<dyn basic_agent_control::monitor::Monitored>>,
+    /// Routes that carry their own state.
+    pub routes: Vec<utoipa_axum::router::OpenApiRouter>,
+}
+
+impl std::fmt::Debug for Features {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Features").finish_non_exhaustive()
+    }
 }
 
 impl Api {
     /// Around the parts of a running agent.
     pub fn new(parts: Parts) -> Self {
-        Self::with_database(parts, None)
+        Self::with_features(parts, Features::default())
     }
 
-    /// The same, with the replicated database.
-    pub fn with_database(parts: Parts, database: Option<Database>) -> Self {
+    /// The same, with features.
+    pub fn with_features(parts: Parts, features: Features) -> Self {
         let watches = room::Watches::new(parts.config.api.watches_max.into());
         Self(Arc::new(Shared {
             parts,
             watches,
             requests_cut: Arc::default(),
-            database,
+            features,
         }))
     }
 
@@ -149,7 +166,7 @@ impl Api {
     }
 
     fn database(&self) -> Option<&Database> {
-        self.0.database.as_ref()
+        self.0.features.database.as_ref()
     }
 
     fn watches(&self) -> &room::Watches {

@@ -108,7 +108,7 @@ fn every_collection_is_reserved_and_found_by_its_name() {
     for system in System::ALL {
         assert!(system.name().starts_with(RESERVED_PREFIX));
         assert_eq!(System::named(system.name()), Some(system));
-        assert!(system.key("k").is_ok());
+        assert!(Table::from(system).key("k").is_ok());
     }
     assert_eq!(System::named("users"), None);
 }

@@ -1,0 +1,160 @@
+//! What every other part builds on: the replica, the peer port, membership and events.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use basic_balancer::Target;
+use basic_membership::Cluster;
+use basic_sync::net::Handle;
+use tokio::sync::watch;
+use tracing::error;
+
+use crate::config::Config;
+use crate::error::RunError;
+use crate::events::Events;
+use crate::keys::OpenedKeys;
+use crate::operations::{self};
+use crate::peer_port::{self, Connector, Credentials, Limits, Protocol, Routes};
+use crate::records::Records;
+use crate::tasks::Tasks;
+use crate::wiring::{namesake, peers, settings};
+
+use super::open::Node;
+use basic_agent_control::rpc::Rpc;
+
+/// Peer connections that wait to be taken up by what they are for.
+const INCOMING_WAITING: usize = 64;
+
+#[derive(Clone)]
+pub(crate) struct Core {
+    pub(crate) cluster: Cluster,
+    pub(crate) replica: Handle,
+    pub(crate) records: Records,
+    pub(crate) events: Events,
+    pub(crate) rpc: Rpc,
+    pub(crate) connector: Connector,
+    pub(crate) advertised: std::net::SocketAddr,
+    pub(crate) peer_statistics: Arc<peer_port::Statistics>,
+}
+
+impl Core {
+    /// `routes` has the peer protocols that the caller serves.
+    pub(super) async fn start(
+        config: &Config,
+        node: Node,
+        keys: &OpenedKeys,
+        app: &Target,
+        mut routes: Routes,
+        closed: watch::Receiver<bool>,
+        tasks: &mut Tasks,
+    ) -> Result<Self, RunError> {
+        let Node {
+            store,
+            identity,
+            udp,
+            peers,
+            api_address,
+        } = node;
+        let advertised = config.peer.advertised(peers.address());
+        let credentials = keys.credentials.clone();
+        let connector = Connector::new(&credentials, Connector::TIMEOUT_DEFAULT);
+        let incoming_control = routes.serve(Protocol::Control, INCOMING_WAITING);
+        let incoming_sync = routes.serve(Protocol::Sync, INCOMING_WAITING);
+        let incoming_gossip = routes.serve(Protocol::Gossip, INCOMING_WAITING);
+        let incoming_join = routes.serve(Protocol::Join, INCOMING_WAITING);
+        let peer_statistics = Arc::new(peer_port::Statistics::default());
+
+        let replication_connector = Arc::new(peers::ReplicationConnector::new(connector.clone()));
+        let replica = basic_sync::net::start(
+            Arc::new(store),
+            settings::replication(config, identity.id.as_str()),
+            replication_connector,
+        )?;
+        let (records, signalling) = Records::new(replica.clone());
+        if let Some(removed) = operations::apply::own_removal(&records, &identity)? {
+            return Err(removed.into());
+        }
+        tasks.spawn("record changes", signalling);
+        let (events, events_background) = Events::open(
+            &config.node.data_dir,
+            &config.events,
+            &identity,
+            SystemTime::now(),
+        )?;
+        tasks.spawn_on(
+            replica.connections(),
+            "replication from peers",
+            peers::serve_replication(incoming_sync, replica.clone()),
+        );
+        let (large_frames, large_frames_task) =
+            peers::large_frames(connector.clone(), advertised, incoming_gossip);
+        tasks.spawn("large gossip frames", large_frames_task);
+
+        let serving = serve_peers(peers, credentials, routes, peer_statistics.clone(), closed);
+        tasks.spawn_on(replica.connections(), "peer port", serving);
+        if let Some(files) = keys.certificate_files.clone() {
+            let watching = peer_port::watch_files(keys.credentials.clone(), files);
+            tasks.spawn("certificate files", watching);
+        }
+        let origin = replica.status().borrow().origin;
+        let direct = settings::direct(&config.app).await;
+        let announced_app =
+            settings::announced_app(&config.app, direct.as_ref().unwrap_or(app), advertised);
+        let cluster = Cluster::join(
+            settings::membership(config, identity, advertised)?,
+            keys.keyring.clone(),
+            udp,
+            settings::metadata(config, &origin.to_string(), api_address, announced_app),
+            Some(large_frames),
+        )
+        .await?;
+        tasks.spawn("gossip", {
+            let cluster = cluster.clone();
+            async move { cluster.stopped().await }
+        });
+        tasks.spawn("replication", {
+            let replica = replica.clone();
+            async move { replica.stopped().await }
+        });
+        tasks.spawn(
+            "join checks",
+            namesake::answer(incoming_join, cluster.clone()),
+        );
+        let (writing, recording, telling) =
+            events_background.into_tasks(&events, &cluster, records.clone());
+        tasks.spawn("event journal", writing);
+        tasks.spawn("events", recording);
+        tasks.spawn("hooks", telling);
+        let rpc = Rpc::new(cluster.clone(), connector.clone());
+        tasks.spawn("calls from peers", rpc.clone().serve(incoming_control));
+        Ok(Self {
+            cluster,
+            replica,
+            records,
+            events,
+            rpc,
+            connector,
+            advertised,
+            peer_statistics,
+        })
+    }
+}
+
+async fn serve_peers(
+    listener: peer_port::Listener,
+    credentials: Credentials,
+    routes: Routes,
+    statistics: Arc<peer_port::Statistics>,
+    mut closed: watch::Receiver<bool>,
+) {
+    let closing = async move {
+        // A sender that is gone closes it as well.
+        let _ = closed.wait_for(|closed| *closed).await;
+    };
+    let served = listener
+        .serve(&credentials, routes, Limits::default(), statistics, closing)
+        .await;
+    if let Err(error) = served {
+        error!(%error, "the peer port failed");
+    }
+}

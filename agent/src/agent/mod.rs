@@ -1,0 +1,230 @@
+//! The agent's lifecycle.
+//!
+//! Start: open the store and bind all listeners, so that a failure leaves nothing behind. Then join the cluster,
+//! catch up, and only then take traffic.
+//!
+//! Stop, on a signal or `leave`: announce the drain, finish requests in flight, flush writes to peers, leave, close.
+
+pub(crate) mod core;
+mod open;
+mod signals;
+mod start;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use basic_balancer::RunningProxy;
+use basic_balancer::probe::ProbeHandle;
+use basic_membership::{AnnouncedState, Cluster};
+use basic_sql::Database;
+use basic_sync::net::Handle;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tracing::{error, info, warn};
+
+use crate::config::{Config, Loaded, PeerSecret};
+use crate::error::RunError;
+use crate::events::{Events, StopReason};
+use crate::operations::{self, Removed};
+use crate::records::Records;
+use crate::tasks::Tasks;
+use crate::wiring::readiness;
+use open::Opened;
+use signals::Signals;
+
+/// How long the API stays up after requests were cut off, so that `leave`, which polls it, can report them.
+const CUT_NOTICE: Duration = Duration::from_secs(1);
+/// How long peers may take to store this node's last writes when it stops.
+const FLUSH_MAX: Duration = Duration::from_secs(3);
+/// How long the announcement that this node drains travels before it leaves: gossip
+/// reaches every node of a small cluster within three rounds.
+const DRAIN_ROUNDS: u32 = 3;
+/// How long gossip may take to take up an announcement, ...
+const ANNOUNCE_MAX: Duration = Duration::from_secs(5);
+/// ... and to leave.
+const LEAVE_MAX: Duration = Duration::from_secs(5);
+/// How long the store may take to close.
+const CLOSE_MAX: Duration = Duration::from_secs(10);
+/// The task that brings other nodes' requests to the app, until there are no more.
+const RELAY_TASK: &str = "requests from peers";
+/// The task that serves the API; it answers to the last.
+const API_TASK: &str = "API";
+
+/// Runs the agent until it is told to stop.
+///
+/// # Errors
+/// [`RunError`]: it could not start, or a part of it failed.
+pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
+    let mut signals = Signals::new().map_err(RunError::Signals)?;
+    let (stop, mut stopping) = watch::channel(false);
+    let starting = async {
+        let opened = Opened::open(&loaded.config, &secret).await?;
+        Agent::start(opened, loaded.config, stop).await
+    };
+    let mut agent = tokio::select! {
+        started = starting => started?,
+        name = signals.next() => {
+            info!(signal = name, "stopped during startup");
+            return Ok(());
+        }
+    };
+
+    // Given up where it stands when the agent is told to stop.
+    let mut removed = None;
+    let outcome = {
+        let mut activation = pin!(agent.activation());
+        let mut removal = pin!(agent.removal());
+        let mut active = false;
+        loop {
+            tokio::select! {
+                () = &mut activation, if !active => active = true,
+                name = signals.next() => {
+                    info!(signal = name, "stopping");
+                    agent.events.stopping(&StopReason::Signal(name));
+                    break Ok(());
+                }
+                _ = stopping.wait_for(|stop| *stop) => {
+                    info!("asked to leave; stopping");
+                    agent.events.stopping(&StopReason::Asked);
+                    break Ok(());
+                }
+                by = &mut removal => {
+                    info!(by = by.order.by, why = by.order.why, "removed from the cluster; leaving gracefully");
+                    agent.events.stopping(&StopReason::Removed);
+                    removed = Some(by);
+                    break Ok(());
+                }
+                ended = agent.tasks.ended() => break Err(ended),
+            }
+        }
+    };
+    if let Err(error) = &outcome {
+        error!(%error, "stopping");
+        agent
+            .events
+            .stopping(&StopReason::Defect(error.to_string()));
+    }
+    tokio::select! {
+        () = agent.stop() => {}
+        name = signals.next() => warn!(signal = name, "second signal received; stopping immediately"),
+    }
+    if let Some(removed) = removed {
+        warn!("{removed}");
+    }
+    Ok(outcome?)
+}
+
+/// Everything that runs.
+struct Agent {
+    config: Config,
+    cluster: Cluster,
+    replica: Handle,
+    records: Records,
+    database: Option<Database>,
+    events: Events,
+    proxy: RunningProxy,
+    probe: ProbeHandle,
+    requests_cut: Arc<AtomicBool>,
+    tasks: Tasks,
+    /// Told to finish what is under way: requests for the app from other nodes' proxies.
+    draining: watch::Sender<bool>,
+    /// Told to close: the peer port and the API.
+    closing: watch::Sender<bool>,
+    began: Instant,
+}
+
+impl Agent {
+    /// Catches up, and then takes traffic.
+    fn activation(&self) -> impl Future<Output = ()> + use<> {
+        let cluster = self.cluster.clone();
+        let replica = self.replica.clone();
+        let database = self.database.clone();
+        let began = self.began;
+        async move {
+            announce(&cluster, AnnouncedState::CatchingUp).await;
+            readiness::caught_up(&cluster, &replica).await;
+            if let Some(database) = database {
+                database.started().await;
+            }
+            announce(&cluster, AnnouncedState::Active).await;
+            info!(took_ms = began.elapsed().as_millis(), "ready");
+        }
+    }
+
+    /// Waits until an operator removes this node.
+    fn removal(&self) -> impl Future<Output = Removed> + use<> {
+        operations::apply::removed_meanwhile(self.cluster.clone(), self.records.clone())
+    }
+
+    /// Stops in order. Nothing that was acknowledged is lost, at whatever point it is
+    /// cut off; every wait has an end.
+    async fn stop(mut self) {
+        // A node that is still catching up takes no traffic, and must not be listed as
+        // one that can take some if need be.
+        if self.cluster.metadata().announced == AnnouncedState::Active {
+            announce(&self.cluster, AnnouncedState::Draining).await;
+            sleep(self.config.gossip.interval * DRAIN_ROUNDS).await;
+        }
+        self.draining.send_replace(true);
+        let limit = self.config.shutdown_timeout();
+        let (drained, relayed) = tokio::join!(
+            self.proxy.shutdown(limit),
+            timeout(limit, self.tasks.until_ended(RELAY_TASK)),
+        );
+        if relayed.is_err() {
+            warn!("requests from other nodes were aborted at the shutdown timeout");
+        }
+        if drained.cut > 0 {
+            warn!(
+                requests = drained.cut,
+                "requests were aborted at the shutdown timeout"
+            );
+        }
+        if relayed.is_err() || drained.cut > 0 {
+            self.requests_cut.store(true, Ordering::Relaxed);
+            sleep(CUT_NOTICE).await;
+        }
+        if let Some(database) = &self.database {
+            database.flush().await;
+        }
+        self.replica.end_writes();
+        if !self.replica.flush(FLUSH_MAX).await {
+            warn!(
+                "this node's last writes are not yet durable on its peers; they replicate when it returns"
+            );
+        }
+        self.probe.stop().await;
+        match timeout(LEAVE_MAX, self.cluster.leave()).await {
+            Ok(Ok(report)) if !report.unconfirmed.is_empty() => {
+                warn!(unconfirmed = ?report.unconfirmed, "not every member acknowledged that this node is leaving");
+            }
+            Ok(Ok(_)) => {}
+            Ok(Err(error)) => warn!(%error, "could not leave the cluster gracefully"),
+            Err(_) => warn!("could not leave the cluster gracefully: gossip is not responding"),
+        }
+        self.closing.send_replace(true);
+        // The last answers of the API, the one to a request to leave among them.
+        self.tasks.until_ended(API_TASK).await;
+        if timeout(CLOSE_MAX, self.replica.shutdown()).await.is_err() {
+            warn!("cannot close the store: its disk is not responding");
+        }
+        self.events.close().await;
+        self.tasks.stop().await;
+        info!("stopped");
+    }
+}
+
+/// Announces a state, and waits until gossip has taken it up, within reason.
+async fn announce(cluster: &Cluster, state: AnnouncedState) {
+    let announced = cluster.set_metadata(|metadata| metadata.announced = state);
+    match timeout(ANNOUNCE_MAX, announced).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => warn!(%error, ?state, "the new state could not be announced"),
+        Err(_) => warn!(
+            ?state,
+            "the new state could not be announced: gossip is not responding"
+        ),
+    }
+}

@@ -1,0 +1,93 @@
+//! Opens the store and binds every listener, before anything runs.
+
+use std::fs;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::time::SystemTime;
+
+use basic_balancer::{Balancer, Proxy, ServerTls, Target};
+use basic_membership::Identity;
+use basic_sync::storage::JournaledStorage;
+use tokio::net::TcpListener;
+
+use crate::config::{Config, PeerSecret};
+use crate::error::RunError;
+use crate::keys::OpenedKeys;
+use crate::peer_port::{self, PeerPort};
+use crate::wiring::settings;
+
+/// Memory for pages of the store.
+const STORE_CACHE_BYTES: usize = 32 * 1024 * 1024;
+
+/// Everything that is opened and bound before anything runs.
+pub(super) struct Opened {
+    pub(super) node: Node,
+    pub(super) api: TcpListener,
+    pub(super) balancer: Balancer,
+    pub(super) proxy: Proxy,
+    /// What clients see that speak TLS.
+    pub(super) client_tls: Option<ServerTls>,
+    pub(super) keys: OpenedKeys,
+    pub(super) app: Target,
+}
+
+/// The part that the core takes over.
+pub(super) struct Node {
+    pub(super) store: JournaledStorage,
+    pub(super) identity: Identity,
+    pub(super) udp: std::net::UdpSocket,
+    pub(super) peers: peer_port::Listener,
+    pub(super) api_address: std::net::SocketAddr,
+}
+
+impl Opened {
+    pub(super) async fn open(config: &Config, secret: &PeerSecret) -> Result<Self, RunError> {
+        let data_dir = &config.node.data_dir;
+        let data_dir_error = |source| RunError::DataDir {
+            path: data_dir.clone(),
+            source,
+        };
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(data_dir)
+            .map_err(data_dir_error)?;
+        // The store first: it also keeps a second agent out of the directory.
+        let store = JournaledStorage::open(data_dir, STORE_CACHE_BYTES)?;
+        let configured = config
+            .node
+            .id
+            .as_ref()
+            .map(|id| id.as_str().parse())
+            .transpose()?;
+        let identity = Identity::load_or_create(data_dir, configured, SystemTime::now())?;
+
+        let address = config.api.listen;
+        let api = TcpListener::bind(address).await;
+        let api = api.map_err(|source| RunError::BindApi { address, source })?;
+        let balancer = Balancer::new(settings::balancer(config));
+        let keys = OpenedKeys::open(config, identity.id.as_str(), secret)?;
+        let certificate = config.proxy.certificate();
+        let client_tls = certificate.map(|files| files.open()).transpose()?;
+        let mut proxy_config = settings::proxy(config, &identity, &keys.affinity);
+        proxy_config.tls.clone_from(&client_tls);
+        let proxy = Proxy::bind(config.proxy.listen, balancer.clone(), proxy_config)?;
+        let (udp, peers) = PeerPort::bind(config.peer.listen)?.into_parts();
+
+        let app = settings::app(config).await?;
+        Ok(Self {
+            node: Node {
+                store,
+                identity,
+                udp,
+                peers,
+                api_address: api.local_addr().unwrap_or(address),
+            },
+            api,
+            balancer,
+            proxy,
+            client_tls,
+            keys,
+            app,
+        })
+    }
+}

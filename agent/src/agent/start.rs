@@ -1,0 +1,278 @@
+//! Starts the parts in order: the core, the traffic path, the control plane and the API.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use basic_balancer::probe::{Probe, ProbeHandle};
+use basic_balancer::{Balancer, Proxy, Target};
+use basic_sql::Database;
+use tokio::sync::watch;
+use tracing::info;
+
+use crate::api::{self, Api};
+use crate::config::Config;
+use crate::error::RunError;
+use crate::operations::{self, ConflictLatch, Operations, Strategies};
+use crate::peer_port::{Protocol, Routes};
+use crate::servers::{self, Registry};
+use crate::sync_tasks::SyncTasks;
+use crate::tasks::Tasks;
+use crate::wiring::clock::ClockGuard;
+use crate::wiring::relay::Relay;
+use crate::wiring::scrub::Scrub;
+use crate::wiring::targets::Targets;
+use crate::wiring::{database, health, readiness, routing, settings};
+
+use super::core::Core;
+use super::open::Opened;
+use super::{API_TASK, Agent, RELAY_TASK};
+use crate::features::{self, Context};
+
+/// Queued peer connections for the app or the database; many arrive at once when a load begins.
+const INCOMING_APP_WAITING: usize = 256;
+
+impl Agent {
+    pub(super) async fn start(
+        opened: Opened,
+        config: Config,
+        stop: watch::Sender<bool>,
+    ) -> Result<Self, RunError> {
+        let began = Instant::now();
+        let mut tasks = Tasks::default();
+        let (closing, closed) = watch::channel(false);
+        let (draining, is_draining) = watch::channel(false);
+        let Opened {
+            node,
+            api,
+            balancer,
+            proxy,
+            client_tls,
+            keys,
+            app,
+        } = opened;
+        let api_address = node.api_address;
+
+        let mut routes = Routes::new();
+        let relay = Relay::new(app.clone(), config.proxy.connect_timeout, is_draining);
+        tasks.spawn(
+            RELAY_TASK,
+            relay.serve(routes.serve(Protocol::App, INCOMING_APP_WAITING)),
+        );
+        let database = database::settings(&config, node.identity.id.as_str()).map(|settings| {
+            (
+                settings,
+                routes.serve(Protocol::Database, INCOMING_APP_WAITING),
+            )
+        });
+        let core = Core::start(
+            &config,
+            node,
+            &keys,
+            &app,
+            routes,
+            closed.clone(),
+            &mut tasks,
+        )
+        .await?;
+        let Core {
+            cluster,
+            replica,
+            records,
+            events,
+            ..
+        } = core.clone();
+        let (latch, clock, scrub) = start_guards(&config, &core, &mut tasks)?;
+        if let Some((files, tls)) = config.proxy.certificate().zip(client_tls) {
+            tasks.spawn("certificate for clients", files.watch(tls));
+        }
+
+        let (database, replicating) = database
+            .map(|(settings, incoming)| {
+                database::open(
+                    settings,
+                    core.connector.clone(),
+                    incoming,
+                    cluster.clone(),
+                    replica.clone(),
+                    records.clone(),
+                )
+            })
+            .unzip();
+        let (registry, probe) = start_routing(
+            &config, &core, &proxy, &balancer, app, &database, &mut tasks,
+        );
+        // Before there is anybody to send requests to, clients wait in the kernel's queue.
+        readiness::discover(&config, core.advertised, &cluster, &replica).await;
+        if let Some(replicating) = replicating {
+            tasks.spawn("database", replicating);
+        }
+        let proxy = database::gate(proxy, database.as_ref(), &config)
+            .await
+            .run()?;
+
+        let operations = Operations::new(
+            cluster.clone(),
+            replica.clone(),
+            records.clone(),
+            balancer.clone(),
+            latch,
+        );
+        let audit = operations.audit().clone();
+        let routes = proxy.routes().clone();
+        let strategies = Strategies::new(records.clone(), balancer.clone(), routes, audit.clone());
+        tasks.spawn("proxy strategy", strategies.clone().keep_applying());
+        let keys = keys.run(cluster.clone(), records.clone(), audit.clone());
+        tasks.spawn("keys", keys.clone().follow());
+        let (sync_tasks, carrying_out) =
+            SyncTasks::open(&config, cluster.clone(), replica.clone(), records.clone())?;
+        tasks.spawn("sync tasks", carrying_out);
+
+        let context = Context {
+            config: &config,
+            core: &core,
+            audit: &audit,
+            database: database.as_ref(),
+        };
+        let features = features::start(&context, &mut tasks).await?;
+        let parts = api::Parts {
+            config: config.clone(),
+            cluster: cluster.clone(),
+            replica: replica.clone(),
+            balancer,
+            proxy: proxy.metrics().clone(),
+            proxy_address: proxy.local_addr(),
+            app_health: probe.watch(),
+            peer_port: core.peer_statistics,
+            events: events.clone(),
+            records: records.clone(),
+            operations,
+            strategies,
+            clock,
+            scrub,
+            keys,
+            registry,
+            sync_tasks,
+            stop,
+            began,
+            transfers: api::transfers(),
+        };
+        let api_state = Api::with_features(parts, features);
+        let requests_cut = Arc::clone(api_state.requests_cut());
+        tasks.spawn(API_TASK, api::serve(api, api_state, closed));
+        info!(node = %cluster.identity().id, cluster = %config.node.cluster, peer = %core.advertised, api = %api_address, proxy = %proxy.local_addr(), "started");
+        Ok(Self {
+            config,
+            cluster,
+            replica,
+            records,
+            database,
+            events,
+            proxy,
+            probe,
+            requests_cut,
+            tasks,
+            draining,
+            closing,
+            began,
+        })
+    }
+}
+
+/// Applies operator decisions, and watches for a duplicate id, a wrong clock and diverging data.
+fn start_guards(
+    config: &Config,
+    core: &Core,
+    tasks: &mut Tasks,
+) -> Result<(ConflictLatch, ClockGuard, Scrub), RunError> {
+    let Core {
+        cluster,
+        replica,
+        records,
+        ..
+    } = core;
+    operations::apply::apply(cluster, records)?;
+    tasks.spawn(
+        "operator decisions",
+        operations::apply::keep_applying(cluster.clone(), records.clone()),
+    );
+    tasks.spawn(
+        "data of removed nodes",
+        operations::apply::keep_giving_up(cluster.clone(), records.clone(), replica.clone()),
+    );
+    let latch = ConflictLatch::new(cluster.clone(), replica.clone());
+    tasks.spawn(
+        "two nodes with one id",
+        latch.clone().watch(core.advertised),
+    );
+    let clock = ClockGuard::default();
+    tasks.spawn(
+        "clock",
+        clock.clone().watch(cluster.clone(), replica.clone()),
+    );
+    let scrub = Scrub::default();
+    tasks.spawn(
+        "data verification",
+        scrub.clone().run(
+            config.replication.verify_interval,
+            cluster.clone(),
+            replica.clone(),
+        ),
+    );
+    Ok((latch, clock, scrub))
+}
+
+/// Probes the apps and keeps the balancer's endpoints current.
+fn start_routing(
+    config: &Config,
+    core: &Core,
+    proxy: &Proxy,
+    balancer: &Balancer,
+    app: Target,
+    database: &Option<Database>,
+    tasks: &mut Tasks,
+) -> (Registry, ProbeHandle) {
+    let Core {
+        cluster,
+        replica,
+        records,
+        ..
+    } = core;
+    let (registry, following) = Registry::new(records.clone(), proxy.local_addr());
+    tasks.spawn("servers without an agent", following);
+    tasks.spawn(
+        "probes of servers without an agent",
+        servers::prober::run(registry.clone(), cluster.clone(), settings::pace(config)),
+    );
+
+    tasks.spawn(
+        "endpoints",
+        routing::feed_serving(
+            cluster.clone(),
+            registry.clone(),
+            balancer.clone(),
+            replica.clone(),
+            Targets::new(
+                app.clone(),
+                config.proxy.app_networks.clone(),
+                core.connector.clone(),
+                tokio::runtime::Handle::current(),
+            ),
+            database.clone(),
+        ),
+    );
+    tasks.spawn(
+        "replication peers",
+        routing::feed_replication(cluster.clone(), replica.clone()),
+    );
+
+    let probe = Probe::spawn_with(settings::probe(config, app), config.app.probe_options());
+    tasks.spawn(
+        "write health",
+        health::announce_writes(cluster.clone(), replica.clone()),
+    );
+    tasks.spawn(
+        "app health",
+        health::announce(cluster.clone(), probe.watch()),
+    );
+    (registry, probe)
+}
