@@ -118,7 +118,7 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
 
 /// Everything that runs.
 struct Agent {
-    config: Config,
+    settings: watch::Sender<Arc<Config>>,
     cluster: Cluster,
     replica: Handle,
     records: Records,
@@ -161,14 +161,15 @@ impl Agent {
     /// Stops in order. Nothing that was acknowledged is lost, at whatever point it is
     /// cut off; every wait has an end.
     async fn stop(mut self) {
+        let config = self.settings.borrow().clone();
         // A node that is still catching up takes no traffic, and must not be listed as
         // one that can take some if need be.
         if self.cluster.metadata().announced == AnnouncedState::Active {
             announce(&self.cluster, AnnouncedState::Draining).await;
-            sleep(self.config.gossip.interval * DRAIN_ROUNDS).await;
+            sleep(config.gossip.interval * DRAIN_ROUNDS).await;
         }
         self.draining.send_replace(true);
-        let limit = self.config.shutdown_timeout();
+        let limit = config.shutdown_timeout();
         let (drained, relayed) = tokio::join!(
             self.proxy.shutdown(limit),
             timeout(limit, self.tasks.until_ended(RELAY_TASK)),

@@ -127,11 +127,19 @@ impl Agent {
             SyncTasks::open(&config, cluster.clone(), replica.clone(), records.clone())?;
         tasks.spawn("sync tasks", carrying_out);
 
+        let (settings, current) = watch::channel(Arc::new(config.clone()));
         let context = Context {
             config: &config,
             core: &core,
             audit: &audit,
             database: database.as_ref(),
+            settings: current,
+            balancer: &balancer,
+            proxy_metrics: proxy.metrics(),
+            app_health: probe.watch(),
+            keys: &keys,
+            operations: &operations,
+            registry: &registry,
         };
         let features = features::start(&context, &mut tasks).await?;
         let parts = api::Parts {
@@ -161,7 +169,7 @@ impl Agent {
         tasks.spawn(API_TASK, api::serve(api, api_state, closed));
         info!(node = %cluster.identity().id, cluster = %config.node.cluster, peer = %core.advertised, api = %api_address, proxy = %proxy.local_addr(), "started");
         Ok(Self {
-            config,
+            settings,
             cluster,
             replica,
             records,

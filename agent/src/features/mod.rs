@@ -1,24 +1,41 @@
 //! Starts the features that build on the core, one module each, and collects what they add to the API.
 
+use std::sync::Arc;
+
+use basic_balancer::Balancer;
+use basic_balancer::metrics::ProxyMetrics;
+use basic_balancer::probe::AppHealth;
 use basic_sql::Database;
+use tokio::sync::watch;
 
 use crate::agent::core::Core;
 use crate::api::Features;
 use crate::config::Config;
 use crate::error::RunError;
-use crate::operations::AuditLog;
+use crate::keys::Keys;
+use crate::operations::{AuditLog, Operations};
+use crate::servers::Registry;
 use crate::tasks::Tasks;
 
 /// The running parts that features use.
 pub(crate) struct Context<'a> {
+    /// The settings at startup.
     pub(crate) config: &'a Config,
+    /// The current settings, which change on reload.
+    pub(crate) settings: watch::Receiver<Arc<Config>>,
     pub(crate) core: &'a Core,
     pub(crate) audit: &'a AuditLog,
     pub(crate) database: Option<&'a Database>,
+    pub(crate) balancer: &'a Balancer,
+    pub(crate) proxy_metrics: &'a Arc<ProxyMetrics>,
+    pub(crate) app_health: watch::Receiver<AppHealth>,
+    pub(crate) keys: &'a Keys,
+    pub(crate) operations: &'a Operations,
+    pub(crate) registry: &'a Registry,
 }
 
-pub(crate) async fn start(context: &Context<'_>, _tasks: &mut Tasks) -> Result<Features, RunError> {
-    let features = Features {
+pub(crate) async fn start(context: &Context<'_>, tasks: &mut Tasks) -> Result<Features, RunError> {
+    let mut features = Features {
         database: context.database.cloned(),
         ..Features::default()
     };

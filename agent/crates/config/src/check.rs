@@ -6,11 +6,7 @@ use std::time::Duration;
 use super::address::{AppUrl, HostPort};
 use super::origin::{Origin, Origins};
 use super::problem::Problem;
-use super::schema::{
-    API_LISTEN, APP_ADVERTISE, APP_HTTP2, APP_URL, KeyId, PEER_ADVERTISE, PEER_LISTEN, PEER_SEEDS,
-    PEER_TLS_CA, PEER_TLS_CERT, PEER_TLS_KEY, PROXY_LISTEN, PROXY_TLS_CERT, PROXY_TLS_KEY,
-    REPLICATION_ABSENT_MAX, REPLICATION_TOMBSTONE_AGE,
-};
+use super::schema::{KeyId, api, app, peer, proxy, replication};
 use super::settings::Config;
 
 /// A value that another one does not go with, or that would be unsafe.
@@ -155,9 +151,9 @@ struct Found {
 
 fn listeners(config: &Config) -> [(KeyId, SocketAddr); 3] {
     [
-        (PEER_LISTEN.id(), config.peer.listen),
-        (API_LISTEN.id(), config.api.listen),
-        (PROXY_LISTEN.id(), config.proxy.listen),
+        (peer::LISTEN.id(), config.peer.listen),
+        (api::LISTEN.id(), config.api.listen),
+        (proxy::LISTEN.id(), config.proxy.listen),
     ]
 }
 
@@ -170,8 +166,11 @@ fn absence(config: &Config) -> Vec<Found> {
         return Vec::new();
     }
     vec![Found {
-        key: REPLICATION_ABSENT_MAX.id(),
-        compared: vec![REPLICATION_ABSENT_MAX.id(), REPLICATION_TOMBSTONE_AGE.id()],
+        key: replication::ABSENT_MAX.id(),
+        compared: vec![
+            replication::ABSENT_MAX.id(),
+            replication::TOMBSTONE_AGE.id(),
+        ],
         conflict: Conflict::AbsentTooShort {
             absent_max,
             tombstone_age,
@@ -223,8 +222,8 @@ fn own_address(config: &Config) -> Vec<Found> {
         .into_iter()
         .filter(|(_, listen)| is_app(listen));
     own.map(|(key, _)| Found {
-        key: APP_URL.id(),
-        compared: vec![APP_URL.id(), key],
+        key: app::URL.id(),
+        compared: vec![app::URL.id(), key],
         conflict: Conflict::OwnAddress {
             url: config.app.url.to_string(),
             own: key.to_string(),
@@ -241,11 +240,11 @@ fn is_link_local(ip: IpAddr) -> bool {
 fn advertise(config: &Config) -> Vec<Found> {
     let (listen, compared) = (
         config.peer.listen,
-        vec![PEER_LISTEN.id(), PEER_ADVERTISE.id()],
+        vec![peer::LISTEN.id(), peer::ADVERTISE.id()],
     );
     let found = match config.peer.advertise {
         None if listen.ip().is_unspecified() => {
-            (PEER_LISTEN.id(), Conflict::AdvertiseRequired { listen })
+            (peer::LISTEN.id(), Conflict::AdvertiseRequired { listen })
         }
         Some(advertise)
             if advertise.ip().is_unspecified()
@@ -253,7 +252,7 @@ fn advertise(config: &Config) -> Vec<Found> {
                 || advertise.port() == 0 =>
         {
             (
-                PEER_ADVERTISE.id(),
+                peer::ADVERTISE.id(),
                 Conflict::AdvertiseUnusable { advertise },
             )
         }
@@ -268,7 +267,7 @@ fn advertise(config: &Config) -> Vec<Found> {
 
 fn seeds(config: &Config) -> Vec<Found> {
     let listen = config.peer.listen;
-    let compared = vec![PEER_LISTEN.id(), PEER_SEEDS.id()];
+    let compared = vec![peer::LISTEN.id(), peer::SEEDS.id()];
     // Names are not resolved here: what they stand for may change, and a check should not need the network.
     let beyond = config.peer.seeds.iter().find(|seed| {
         seed.socket_address()
@@ -281,7 +280,7 @@ fn seeds(config: &Config) -> Vec<Found> {
                 listen,
             };
             vec![Found {
-                key: PEER_SEEDS.id(),
+                key: peer::SEEDS.id(),
                 compared,
                 conflict,
             }]
@@ -294,11 +293,11 @@ fn secret(config: &Config, is_given: bool) -> Vec<Found> {
     if is_given || config.peer.insecure {
         return Vec::new();
     }
-    let listen = (PEER_LISTEN.id(), config.peer.listen);
+    let listen = (peer::LISTEN.id(), config.peer.listen);
     let advertise = config
         .peer
         .advertise
-        .map(|address| (PEER_ADVERTISE.id(), address));
+        .map(|address| (peer::ADVERTISE.id(), address));
     let exposed = [Some(listen), advertise]
         .into_iter()
         .flatten()
@@ -314,13 +313,13 @@ fn secret(config: &Config, is_given: bool) -> Vec<Found> {
 fn certificate(config: &Config) -> Vec<Found> {
     let (peer, proxy) = (&config.peer, &config.proxy);
     let for_peers = [
-        (PEER_TLS_CERT.id(), peer.tls_cert.is_some()),
-        (PEER_TLS_KEY.id(), peer.tls_key.is_some()),
-        (PEER_TLS_CA.id(), peer.tls_ca.is_some()),
+        (peer::TLS_CERT.id(), peer.tls_cert.is_some()),
+        (peer::TLS_KEY.id(), peer.tls_key.is_some()),
+        (peer::TLS_CA.id(), peer.tls_ca.is_some()),
     ];
     let for_clients = [
-        (PROXY_TLS_CERT.id(), proxy.tls_cert.is_some()),
-        (PROXY_TLS_KEY.id(), proxy.tls_key.is_some()),
+        (proxy::TLS_CERT.id(), proxy.tls_cert.is_some()),
+        (proxy::TLS_KEY.id(), proxy.tls_key.is_some()),
     ];
     let all = "[peer] tls_cert, tls_key and tls_ca";
     let peers = incomplete(&for_peers, all);
@@ -348,7 +347,7 @@ fn api(config: &Config) -> Vec<Found> {
     if listen.ip().is_loopback() || config.peer.insecure {
         return Vec::new();
     }
-    let key = API_LISTEN.id();
+    let key = api::LISTEN.id();
     vec![Found {
         key,
         compared: vec![key],
@@ -358,15 +357,15 @@ fn api(config: &Config) -> Vec<Found> {
 
 fn app(config: &Config) -> Vec<Found> {
     let otherwise = match &config.app.url {
-        AppUrl::Https(_) => Some((APP_URL.id(), "[app] url is an https URL")),
-        _ if config.app.http2 => Some((APP_HTTP2.id(), "[app] http2 is set")),
+        AppUrl::Https(_) => Some((app::URL.id(), "[app] url is an https URL")),
+        _ if config.app.http2 => Some((app::HTTP2.id(), "[app] http2 is set")),
         _ => None,
     };
     if let (Some((key, otherwise)), Some(app)) = (otherwise, &config.app.advertise) {
         let app = app.clone();
         return vec![Found {
-            key: APP_ADVERTISE.id(),
-            compared: vec![APP_ADVERTISE.id(), key],
+            key: app::ADVERTISE.id(),
+            compared: vec![app::ADVERTISE.id(), key],
             conflict: Conflict::AppDiffers { app, otherwise },
         }];
     }
@@ -381,8 +380,8 @@ fn app(config: &Config) -> Vec<Found> {
         return Vec::new();
     };
     vec![Found {
-        key: APP_ADVERTISE.id(),
-        compared: vec![APP_ADVERTISE.id(), PEER_LISTEN.id(), PEER_ADVERTISE.id()],
+        key: app::ADVERTISE.id(),
+        compared: vec![app::ADVERTISE.id(), peer::LISTEN.id(), peer::ADVERTISE.id()],
         conflict: Conflict::AppUnreachable { app: app.clone() },
     }]
 }

@@ -84,6 +84,26 @@ pub enum RunError {
     /// A part of the agent ended.
     #[error("the agent had to stop")]
     Task(#[from] TaskEnded),
+    /// A feature could not start.
+    #[error("cannot start {name}")]
+    Feature {
+        /// The feature.
+        name: &'static str,
+        /// The cause.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+}
+
+impl RunError {
+    /// A function for `map_err` that names the feature that could not start.
+    pub fn feature<E: Into<Box<dyn std::error::Error + Send + Sync>>>(
+        name: &'static str,
+    ) -> impl FnOnce(E) -> Self {
+        move |source| Self::Feature {
+            name,
+            source: source.into(),
+        }
+    }
 }
 
 fn in_use(error: &io::Error) -> &'static str {

@@ -3,8 +3,20 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::{Initial, Key, KeyId};
+use super::{AnyKey, Initial, Key, KeyId};
 use crate::database::{DatabaseUrl, TablePatterns, Topology, Writes};
+
+pub(super) static KEYS: &[&dyn AnyKey] = &[
+    &URL,
+    &INSTALL_URL,
+    &PASSWORD_FILE,
+    &TOPOLOGY,
+    &EXCLUDE,
+    &WRITES,
+    &APPLY_WAIT,
+    &REQUIRE_MAJORITY,
+    &ID_STRIDE,
+];
 
 const fn id(name: &'static str) -> KeyId {
     KeyId {

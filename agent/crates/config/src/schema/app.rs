@@ -1,0 +1,128 @@
+//! The keys of `[app]`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::{AnyKey, Initial, Key, KeyId};
+use crate::address::{AppUrl, HealthPath, HostPort};
+use crate::probe::{ProbeHeader, ProbeHost, ProbeMode, StatusRange};
+
+pub(super) static KEYS: &[&dyn AnyKey] = &[
+    &URL,
+    &TLS_CA,
+    &HTTP2,
+    &HEALTH,
+    &WEIGHT,
+    &ADVERTISE,
+    &PROBE,
+    &PROBE_HOST,
+    &PROBE_HEADERS,
+    &PROBE_STATUSES,
+    &PROBE_INTERVAL,
+    &PROBE_TIMEOUT,
+    &PROBES_UP,
+    &PROBES_DOWN,
+];
+
+const fn id(name: &'static str) -> KeyId {
+    KeyId { table: "app", name }
+}
+
+pub(crate) static URL: Key<AppUrl> = Key::new(
+    id("url"),
+    Initial::Default("http://127.0.0.1:8080"),
+    "URL of the local app; https://host:port for TLS, unix:/path for a Unix socket.",
+)
+.with_flag("--app-url");
+
+pub(crate) static TLS_CA: Key<PathBuf> = Key::new(
+    id("tls_ca"),
+    Initial::Unset {
+        example: "/etc/app/ca.pem",
+    },
+    "PEM file with the certificates used to verify an https app. If unset, any certificate is accepted on this host, and the system roots are used for other hosts.",
+);
+
+pub(crate) static HTTP2: Key<bool> = Key::new(
+    id("http2"),
+    Initial::Default("false"),
+    "Use only HTTP/2 with the app, by prior knowledge or ALPN. gRPC calls always use HTTP/2.",
+);
+
+pub(crate) static HEALTH: Key<HealthPath> = Key::new(
+    id("health"),
+    Initial::Default("/health"),
+    "Health check path; /grpc.health.v1.Health/Check uses gRPC.",
+)
+.with_flag("--app-health");
+
+pub(crate) static WEIGHT: Key<u16> = Key::new(
+    id("weight"),
+    Initial::Default("100"),
+    "Share of the requests relative to other nodes; 0 receives none.",
+)
+.within(0, u16::MAX)
+.with_flag("--weight");
+
+pub(crate) static ADVERTISE: Key<HostPort> = Key::new(
+    id("advertise"),
+    Initial::Unset {
+        example: "10.0.0.1:8080",
+    },
+    "host:port at which other nodes connect directly to the app. Defaults to that of the url; if the url is local to this host, requests go through this agent.",
+)
+.with_flag("--app-advertise");
+
+pub(crate) static PROBE: Key<ProbeMode> = Key::new(
+    id("probe"),
+    Initial::Default("http"),
+    "How the server is probed: http requests the health path, tcp only connects.",
+);
+
+pub(crate) static PROBE_HOST: Key<ProbeHost> = Key::new(
+    id("probe_host"),
+    Initial::Unset {
+        example: "example.org",
+    },
+    "Host header of HTTP probes; by default the host of the url.",
+);
+
+pub(crate) static PROBE_HEADERS: Key<Vec<ProbeHeader>> = Key::new(
+    id("probe_headers"),
+    Initial::Default(""),
+    "Extra headers of HTTP probes, each written as Name: value.",
+);
+
+pub(crate) static PROBE_STATUSES: Key<Vec<StatusRange>> = Key::new(
+    id("probe_statuses"),
+    Initial::Default("200-399"),
+    "Statuses, or ranges of them, that count as healthy.",
+);
+
+pub(crate) static PROBE_INTERVAL: Key<Duration> = Key::new(
+    id("probe_interval"),
+    Initial::Default("1s"),
+    "Interval between health probes.",
+)
+.within(Duration::from_millis(50), Duration::from_secs(60));
+
+pub(crate) static PROBE_TIMEOUT: Key<Duration> = Key::new(
+    id("probe_timeout"),
+    Initial::Default("1s"),
+    "Timeout of a health probe.",
+)
+.within(Duration::from_millis(50), Duration::from_secs(60));
+
+pub(crate) static PROBES_UP: Key<u16> = Key::new(
+    id("probes_up"),
+    Initial::Default("1"),
+    "Consecutive successful probes before the app receives requests.",
+)
+.within(1, 100);
+
+pub(crate) static PROBES_DOWN: Key<u16> = Key::new(
+    id("probes_down"),
+    Initial::Default("2"),
+    "Consecutive failed probes before the app stops receiving requests.",
+)
+.within(1, 100);
