@@ -1,5 +1,6 @@
 //! Requests, responses and error codes of the HTTP API.
 
+pub mod access;
 pub mod event_kind;
 pub mod finding;
 

@@ -9,6 +9,7 @@
 mod author;
 mod backup;
 mod batch;
+mod caller;
 mod conditions;
 mod data;
 mod database;
