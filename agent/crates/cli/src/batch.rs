@@ -6,7 +6,7 @@ use bytes::Bytes;
 use clap::Args;
 
 use super::CliError;
-use super::client::{Answer, BatchReceipt, Client, Target};
+use super::client::{BatchReceipt, Client, Response, Target};
 use super::data::{DocumentError, WriteArgs, all_acks, print_acks, read_document};
 use super::flags::{ClientArgs, FormatArgs};
 use super::output::Output;
@@ -45,7 +45,7 @@ impl Batch {
 }
 
 /// The versions, one a line, in the order of the operations.
-fn print(answer: &Answer, json: bool, output: &mut Output) -> Result<(), CliError> {
+fn print(answer: &Response, json: bool, output: &mut Output) -> Result<(), CliError> {
     let receipt: BatchReceipt = answer.json()?;
     if json {
         output.document(&answer.body)?;

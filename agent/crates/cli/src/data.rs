@@ -12,7 +12,7 @@ use serde::de::IgnoredAny;
 
 use super::CliError;
 use super::batch::Batch;
-use super::client::{Answer, Client, Collections, DataPage, Target, WriteReceipt};
+use super::client::{Client, Collections, DataPage, Response, Target, WriteReceipt};
 use super::flags::{ClientArgs, FormatArgs};
 use super::history::History;
 use super::output::Output;
@@ -319,7 +319,7 @@ impl List {
 }
 
 /// The version alone on standard output, for scripts; how many peers have it on standard error.
-fn print_written(answer: Answer, json: bool, output: &mut Output) -> Result<(), CliError> {
+fn print_written(answer: Response, json: bool, output: &mut Output) -> Result<(), CliError> {
     let is_partial = answer.is_partial;
     let receipt: WriteReceipt = answer.json()?;
     if json {

@@ -104,7 +104,7 @@ impl Exported {
             "by": self.by.or_else(user),
             "why": self.why,
         });
-        let patient = client.with_answer_timeout(PATIENCE);
+        let patient = client.with_timeout(PATIENCE);
         let target = Target::new("/v1/sync/exported");
         let answer = patient.post(target, order.to_string().into()).await?;
         let decided: ExportedDecision = answer.json()?;

@@ -42,7 +42,7 @@ mod token;
 mod verify;
 mod watch;
 
-mod client;
+use basic_agent_client as client;
 
 #[cfg(test)]
 mod tests;

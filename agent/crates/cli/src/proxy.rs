@@ -6,7 +6,7 @@ use clap::builder::PossibleValuesParser;
 use serde_json::json;
 
 use super::CliError;
-use super::client::{Client, Endpoint, Order, Proxy as Answer, Route, Target};
+use super::client::{Client, Endpoint, Order, Proxy as Response, Route, Target};
 use super::flags::{ClientArgs, FormatArgs};
 use super::operate::user;
 use super::output::{Colour, Output};
@@ -75,7 +75,7 @@ impl Proxy {
         if self.format.json {
             return output.document(&answer.body);
         }
-        let proxy: Answer = answer.json()?;
+        let proxy: Response = answer.json()?;
         let plain = |text: Option<&str>| Printable::plain(text.unwrap_or("-")).to_string();
         let decided = proxy.decision.as_ref().map(|order| {
             let why = order.why.as_ref();
@@ -113,7 +113,7 @@ fn routes(routes: &[Route]) -> Table {
 }
 
 /// How requests are spread, and who decided it.
-fn rules(proxy: &Answer) -> Table {
+fn rules(proxy: &Response) -> Table {
     let mut table = Table::new(&["REQUESTS", "STRATEGY", "HASH", "PREFER", "BY", "WHY"]);
     let mut row = |words: [Option<&str>; 4], order: Option<&Order>| {
         let by = order.and_then(|order| order.by.as_deref());
@@ -209,7 +209,7 @@ impl Strategy {
             if self.format.json {
                 return output.document(&answer.body);
             }
-            let proxy: Answer = answer.json()?;
+            let proxy: Response = answer.json()?;
             let text = rules(&proxy).render(output);
             return output.text(&text);
         };

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::CliError;
 use super::client::{
-    Answer, Client, ClientError, DifferingKey, Hold, KeyName, Target, Verification,
+    Client, ClientError, DifferingKey, Hold, KeyName, Response, Target, Verification,
     VerificationProgress,
 };
 use super::flags::{ClientArgs, FormatArgs};
@@ -113,8 +113,8 @@ async fn ask(
     body: String,
     limit: Duration,
     output: &mut Output,
-) -> Result<Answer, CliError> {
-    let patient = client.with_answer_timeout(limit.saturating_add(SLACK));
+) -> Result<Response, CliError> {
+    let patient = client.with_timeout(limit.saturating_add(SLACK));
     let answer = patient.post(target, body.into());
     tokio::pin!(answer);
     let watched = io::stderr().is_terminal();
@@ -136,7 +136,7 @@ async fn progress(client: &Client) -> Result<VerificationProgress, ClientError> 
 }
 
 fn show(
-    answer: &Answer,
+    answer: &Response,
     format: FormatArgs,
     repair: bool,
     output: &mut Output,

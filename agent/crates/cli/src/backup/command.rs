@@ -90,7 +90,7 @@ impl Take {
         let collections = Some(collections.as_str()).filter(|names| !names.is_empty());
         let target = Target::new("/v1/backup").optional("collections", collections);
         // The response begins once the database has been read.
-        let client = client.with_answer_timeout(crate::database::TIMEOUT);
+        let client = client.with_timeout(crate::database::TIMEOUT);
         let stream = client.download(target).await?;
         let copied = self.copy(stream, key, &mut sink, output).await;
         output.end_progress();

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::super::CliError;
-use super::super::client::{Answer, Client, ClientError, Target};
+use super::super::client::{Client, ClientError, Response, Target};
 use super::super::flags::{ClientArgs, FormatArgs};
 use super::super::operate::user;
 use super::super::output::Output;
@@ -61,7 +61,7 @@ pub(crate) struct Restore {
     format: FormatArgs,
 }
 
-/// Answer of `POST /v1/restore`.
+/// Response of `POST /v1/restore`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Restored {
@@ -112,7 +112,7 @@ impl Restore {
         key: Option<&BackupKey>,
         client: &Client,
         output: &mut Output,
-    ) -> Result<Answer, CliError> {
+    ) -> Result<Response, CliError> {
         let mut source = Source::open(&self.file, key)?;
         let mut sealer = Sealer::plain();
         let (bytes, taken) = mpsc::channel(2);
@@ -144,11 +144,16 @@ impl Restore {
         }
         drop(bytes);
         let waited = timeout(PAUSE_MAX, answer).await;
-        let silent = |_| Err::<Answer, ClientError>(client.gave_up(PAUSE_MAX));
+        let silent = |_| Err::<Response, ClientError>(client.gave_up(PAUSE_MAX));
         Ok(waited.unwrap_or_else(silent)?)
     }
 
-    fn print(&self, answer: &Answer, survey: &Survey, output: &mut Output) -> Result<(), CliError> {
+    fn print(
+        &self,
+        answer: &Response,
+        survey: &Survey,
+        output: &mut Output,
+    ) -> Result<(), CliError> {
         if self.format.json {
             return output.document(&answer.body);
         }

@@ -122,7 +122,7 @@ impl Database {
         environment: Environment,
         output: &mut Output,
     ) -> Result<(), CliError> {
-        let client = Client::new(self.client.api(&environment)?).with_answer_timeout(TIMEOUT);
+        let client = Client::new(self.client.api(&environment)?).with_timeout(TIMEOUT);
         let online = block_on(self.online(&client, output));
         let stopped = matches!(
             online,

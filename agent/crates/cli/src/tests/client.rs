@@ -107,7 +107,7 @@ fn an_api_that_is_no_url_is_refused_as_usage() {
 fn an_agent_that_says_nothing_is_given_up() {
     let server = Server::start(|_| Reply::Silence);
     let url = HttpUrl::parse(&server.url()).unwrap();
-    let client = Client::new(url).with_answer_timeout(Duration::from_millis(100));
+    let client = Client::new(url).with_timeout(Duration::from_millis(100));
     // Dropped before the server, which waits for the connection to be closed.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -11,15 +11,15 @@ use hyper::body::{Frame, Incoming};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::{ANSWER_MAX, Answer, Client, ClientError, Target};
+use super::{Client, ClientError, RESPONSE_MAX, Response, Target};
 use basic_agent_config::HttpUrl;
 
-/// How long the agent may be silent within an answer.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// How long the agent may be silent within a response.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A long answer, read piece by piece.
+/// A long response, read piece by piece.
 #[derive(Debug)]
-pub(crate) struct Download {
+pub struct Download {
     url: HttpUrl,
     body: Incoming,
 }
@@ -29,12 +29,12 @@ impl Download {
     ///
     /// # Errors
     /// If the connection broke, or nothing came for a minute.
-    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
+    pub async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
         loop {
-            let Ok(frame) = timeout(PAUSE_MAX, self.body.frame()).await else {
+            let Ok(frame) = timeout(IDLE_TIMEOUT, self.body.frame()).await else {
                 return Err(ClientError::Silent {
                     url: self.url.clone(),
-                    waited: PAUSE_MAX,
+                    waited: IDLE_TIMEOUT,
                     changes: false,
                 });
             };
@@ -56,7 +56,7 @@ impl Download {
 
 impl Client {
     /// Asks for something long.
-    pub(crate) async fn download(&self, target: Target) -> Result<Download, ClientError> {
+    pub async fn download(&self, target: Target) -> Result<Download, ClientError> {
         let request = self.build(Method::GET, &target, None)?;
         let stream = self.connect().await?;
         let response = self.in_time(false, self.send(stream, request)).await?;
@@ -67,12 +67,12 @@ impl Client {
     }
 
     /// Posts something long, whose bytes come out of `pieces`. How long it may take, the caller knows.
-    pub(crate) async fn upload(
+    pub async fn upload(
         &self,
         target: Target,
         kind: &str,
         pieces: mpsc::Receiver<Bytes>,
-    ) -> Result<Answer, ClientError> {
+    ) -> Result<Response, ClientError> {
         let pieces = stream::unfold(pieces, |mut pieces| async {
             let bytes = pieces.recv().await?;
             Some((Ok::<_, Infallible>(Frame::data(bytes)), pieces))
@@ -81,8 +81,8 @@ impl Client {
         let request = self.build_with(Method::POST, &target, Some(kind), Box::pin(body))?;
         let stream = self.connect().await?;
         let response = self.send(stream, request).await?;
-        let body = self.read(response.into_body(), ANSWER_MAX).await?;
-        Ok(Answer {
+        let body = self.read(response.into_body(), RESPONSE_MAX).await?;
+        Ok(Response {
             version: None,
             body,
             is_partial: false,
@@ -90,7 +90,7 @@ impl Client {
     }
 
     /// The agent took too long.
-    pub(crate) fn gave_up(&self, waited: Duration) -> ClientError {
+    pub fn gave_up(&self, waited: Duration) -> ClientError {
         self.silent(waited, true)
     }
 }

@@ -9,18 +9,18 @@ const EVENT_MAX: usize = 8 * 1024 * 1024;
 
 /// One event.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Event {
+pub struct Event {
     /// What it says.
-    pub(crate) data: String,
+    pub data: String,
     /// Where to continue after it: the id that was last sent, with this event or before it.
-    pub(crate) id: Option<String>,
+    pub id: Option<String>,
     /// Its name, where it has one.
-    pub(crate) kind: Option<String>,
+    pub kind: Option<String>,
 }
 
 impl Event {
     /// Whether it is no change, but what stands between the documents and the changes of a watch.
-    pub(crate) fn ends_snapshot(&self) -> bool {
+    pub fn ends_snapshot(&self) -> bool {
         self.kind.as_deref() == Some("snapshot-end")
     }
 }

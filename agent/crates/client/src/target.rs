@@ -4,14 +4,14 @@ use basic_agent_http::escape;
 
 /// The path and query of a request (RFC 9112, section 3.2.1).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Target {
+pub struct Target {
     text: String,
     has_query: bool,
 }
 
 impl Target {
     /// A path of the API such as `/v1/members`, known to need no escapes.
-    pub(crate) fn new(path: &'static str) -> Self {
+    pub fn new(path: &'static str) -> Self {
         Self {
             text: path.to_owned(),
             has_query: false,
@@ -19,14 +19,14 @@ impl Target {
     }
 
     /// The same with one more segment, whatever characters it has.
-    pub(crate) fn segment(mut self, segment: &str) -> Self {
+    pub fn segment(mut self, segment: &str) -> Self {
         self.text.push('/');
         self.text.push_str(&escape(segment));
         self
     }
 
     /// The same with a parameter.
-    pub(crate) fn parameter(mut self, name: &'static str, value: &str) -> Self {
+    pub fn parameter(mut self, name: &'static str, value: &str) -> Self {
         self.text.push(if self.has_query { '&' } else { '?' });
         self.text.push_str(name);
         self.text.push('=');
@@ -36,7 +36,7 @@ impl Target {
     }
 
     /// The same with a parameter if there is a value.
-    pub(crate) fn optional(self, name: &'static str, value: Option<&str>) -> Self {
+    pub fn optional(self, name: &'static str, value: Option<&str>) -> Self {
         match value {
             Some(value) => self.parameter(name, value),
             None => self,
@@ -44,7 +44,7 @@ impl Target {
     }
 
     /// The target as it is sent.
-    pub(crate) fn as_str(&self) -> &str {
+    pub fn as_str(&self) -> &str {
         &self.text
     }
 }

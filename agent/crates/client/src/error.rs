@@ -11,7 +11,7 @@ use basic_agent_config::{HttpUrl, Printable};
 
 use super::sse::EventError;
 
-/// Why there is no answer to use.
+/// Why there is no response to use.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// Nothing could be connected to, so nothing was changed.
@@ -56,7 +56,7 @@ pub enum ClientError {
         /// What cannot be read.
         source: hyper::Error,
     },
-    /// The connection ended before the answer did. What was asked for may have been done all the same.
+    /// The connection ended before the response did. What was asked for may have been done all the same.
     #[error(
         "the response from {url} was interrupted; if it is an agent, the request may or may not have been applied"
     )]
@@ -69,7 +69,7 @@ pub enum ClientError {
     /// The request cannot be written as HTTP; nothing was sent.
     #[error("the request cannot be sent")]
     Request(#[source] http::Error),
-    /// More than any answer of ours.
+    /// More than any response of ours.
     #[error("the response is larger than {} MiB; narrow the request with --prefix or --limit", .max >> 20)]
     AnswerTooLarge {
         /// The limit in bytes.
@@ -78,7 +78,7 @@ pub enum ClientError {
     /// Not what the API answers.
     #[error("unexpected response for an agent of this version; is something else listening there?")]
     Unintelligible(#[source] serde_json::Error),
-    /// An answer without what is needed to go on.
+    /// A response without what is needed to go on.
     #[error("the response has no field \"{field}\"; is the agent a different version?")]
     Incomplete {
         /// The field.
@@ -130,12 +130,12 @@ impl ClientError {
     }
 
     /// Whether the command was wrong: the agent understood it, and it makes no sense.
-    pub(crate) fn is_wrong_usage(&self) -> bool {
+    pub fn is_wrong_usage(&self) -> bool {
         matches!(self, Self::Refused { refusal } if refusal.status == StatusCode::BAD_REQUEST)
     }
 
     /// Whether asking again later, unchanged, may go better.
-    pub(crate) fn is_passing(&self) -> bool {
+    pub fn is_passing(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::Silent { .. } | Self::Broken { .. } => true,
             Self::Refused { refusal } => {
@@ -154,7 +154,7 @@ impl ClientError {
 
 impl Refusal {
     /// A refusal with the body that came with it, whatever that is.
-    pub(super) fn new(status: StatusCode, body: &[u8]) -> Self {
+    pub(crate) fn new(status: StatusCode, body: &[u8]) -> Self {
         Self {
             status,
             problem: serde_json::from_slice(body).unwrap_or_default(),
@@ -162,11 +162,11 @@ impl Refusal {
     }
 
     /// Whether it says nothing of itself, as every refusal of an agent does.
-    pub(super) fn is_silent(&self) -> bool {
+    pub(crate) fn is_silent(&self) -> bool {
         self.problem == ProblemDetails::default()
     }
 
-    /// The status of the answer.
+    /// The status of the response.
     pub fn status(&self) -> StatusCode {
         self.status
     }

@@ -11,288 +11,288 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-/// Answer of `GET /v1/members`.
+/// Response of `GET /v1/members`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Members {
+pub struct Members {
     #[serde(rename = "self")]
-    pub(crate) own_id: Option<String>,
-    pub(crate) members: Vec<Member>,
+    pub own_id: Option<String>,
+    pub members: Vec<Member>,
 }
 
 /// One member of the cluster.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Member {
-    pub(crate) id: Option<String>,
-    pub(crate) state: Option<String>,
+pub struct Member {
+    pub id: Option<String>,
+    pub state: Option<String>,
     /// Whether it has an agent; a server that was registered has none.
-    pub(crate) agent: Option<bool>,
+    pub agent: Option<bool>,
     /// Whether it is heard by the agent that is asked.
-    pub(crate) live: Option<bool>,
-    pub(crate) addresses: Option<Addresses>,
-    pub(crate) labels: Option<BTreeMap<String, Value>>,
-    pub(crate) weight: Option<u64>,
-    pub(crate) app: Option<App>,
-    pub(crate) since: Option<Moment>,
-    pub(crate) phi: Option<f64>,
+    pub live: Option<bool>,
+    pub addresses: Option<Addresses>,
+    pub labels: Option<BTreeMap<String, Value>>,
+    pub weight: Option<u64>,
+    pub app: Option<App>,
+    pub since: Option<Moment>,
+    pub phi: Option<f64>,
     /// Whether the agent that is asked reaches its app.
-    pub(crate) reachable: Reachable,
+    pub reachable: Reachable,
     /// What operators have decided about it.
-    pub(crate) decision: Value,
+    pub decision: Value,
 }
 
 /// Whether an agent reaches a member's app.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Reachable {
-    pub(crate) ok: Option<bool>,
+pub struct Reachable {
+    pub ok: Option<bool>,
 }
 
 /// Where a member is reached.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Addresses {
-    pub(crate) peer: Option<String>,
-    pub(crate) api: Option<String>,
-    pub(crate) app: Option<String>,
+pub struct Addresses {
+    pub peer: Option<String>,
+    pub api: Option<String>,
+    pub app: Option<String>,
 }
 
 /// The server beside a member.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct App {
-    pub(crate) url: Option<String>,
-    pub(crate) healthy: Option<bool>,
+pub struct App {
+    pub url: Option<String>,
+    pub healthy: Option<bool>,
     /// The node whose agent says so, where that is not the agent beside it.
-    pub(crate) by: Option<String>,
-    pub(crate) since: Option<Moment>,
-    pub(crate) reason: Option<String>,
+    pub by: Option<String>,
+    pub since: Option<Moment>,
+    pub reason: Option<String>,
 }
 
-/// Answer of `GET /v1/status`.
+/// Response of `GET /v1/status`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Status {
-    pub(crate) database: Option<basic_sql::Report>,
-    pub(crate) cluster: Option<String>,
+pub struct Status {
+    pub database: Option<basic_sql::Report>,
+    pub cluster: Option<String>,
     #[serde(rename = "self")]
-    pub(crate) own_id: Option<String>,
-    pub(crate) state: Option<String>,
-    pub(crate) ready: Option<bool>,
-    pub(crate) requests_cut: bool,
-    pub(crate) version: Option<String>,
-    pub(crate) uptime_seconds: Option<f64>,
+    pub own_id: Option<String>,
+    pub state: Option<String>,
+    pub ready: Option<bool>,
+    pub requests_cut: bool,
+    pub version: Option<String>,
+    pub uptime_seconds: Option<f64>,
     /// How many members are in which state, `total` among them.
-    pub(crate) members: BTreeMap<String, Value>,
-    pub(crate) app: Option<App>,
-    pub(crate) proxy: Option<Proxy>,
-    pub(crate) sync: Option<Sync>,
-    pub(crate) gossip: Option<Gossip>,
-    pub(crate) disk: Option<Disk>,
-    pub(crate) findings: Vec<Finding>,
+    pub members: BTreeMap<String, Value>,
+    pub app: Option<App>,
+    pub proxy: Option<Proxy>,
+    pub sync: Option<Sync>,
+    pub gossip: Option<Gossip>,
+    pub disk: Option<Disk>,
+    pub findings: Vec<Finding>,
 }
 
 /// Gossip as the agent sees it.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Gossip {
-    pub(crate) advertised: Option<String>,
-    pub(crate) tick_delay_max_ms: Option<u64>,
-    pub(crate) last_inbound_ms: Option<u64>,
-    pub(crate) heartbeat_age_max_ms: Option<u64>,
-    pub(crate) phi_max: Option<f64>,
-    pub(crate) phi_limit: Option<f64>,
-    pub(crate) clock_offset_max_ms: Option<i64>,
+pub struct Gossip {
+    pub advertised: Option<String>,
+    pub tick_delay_max_ms: Option<u64>,
+    pub last_inbound_ms: Option<u64>,
+    pub heartbeat_age_max_ms: Option<u64>,
+    pub phi_max: Option<f64>,
+    pub phi_limit: Option<f64>,
+    pub clock_offset_max_ms: Option<i64>,
 }
 
 /// The disk under the agent's data.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Disk {
-    pub(crate) free_bytes: Option<u64>,
-    pub(crate) total_bytes: Option<u64>,
+pub struct Disk {
+    pub free_bytes: Option<u64>,
+    pub total_bytes: Option<u64>,
 }
 
 /// The proxy for clients.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Proxy {
-    pub(crate) listen: Option<String>,
-    pub(crate) requests: Option<u64>,
-    pub(crate) failed: Option<u64>,
-    pub(crate) retried: Option<u64>,
-    pub(crate) strategy: Option<String>,
-    pub(crate) hash: Option<String>,
-    pub(crate) prefer: Option<String>,
+pub struct Proxy {
+    pub listen: Option<String>,
+    pub requests: Option<u64>,
+    pub failed: Option<u64>,
+    pub retried: Option<u64>,
+    pub strategy: Option<String>,
+    pub hash: Option<String>,
+    pub prefer: Option<String>,
     /// Who decided on the strategy.
-    pub(crate) decision: Option<Order>,
-    pub(crate) endpoints: Vec<Endpoint>,
-    pub(crate) routes: Vec<Route>,
+    pub decision: Option<Order>,
+    pub endpoints: Vec<Endpoint>,
+    pub routes: Vec<Route>,
 }
 
 /// A path whose requests are carried by rules of their own.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Route {
-    pub(crate) path: Option<String>,
-    pub(crate) strategy: Option<String>,
-    pub(crate) hash: Option<String>,
+pub struct Route {
+    pub path: Option<String>,
+    pub strategy: Option<String>,
+    pub hash: Option<String>,
     /// Who decided on them.
-    pub(crate) decision: Option<Order>,
-    pub(crate) answers: Option<u64>,
-    pub(crate) errors: Option<u64>,
+    pub decision: Option<Order>,
+    pub answers: Option<u64>,
+    pub errors: Option<u64>,
 }
 
 /// A server that the proxy sends requests to.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Endpoint {
-    pub(crate) id: Option<String>,
-    pub(crate) target: Option<String>,
-    pub(crate) admission: Option<String>,
-    pub(crate) in_flight: Option<u64>,
-    pub(crate) requests: Option<u64>,
-    pub(crate) failures: Option<u64>,
-    pub(crate) ejected: Option<bool>,
-    pub(crate) ejected_because: Option<String>,
-    pub(crate) ejected_for_ms: Option<u64>,
-    pub(crate) weight: Option<u64>,
-    pub(crate) share_percent: Option<u64>,
-    pub(crate) errors: Option<u64>,
-    pub(crate) latency_ms: Option<f64>,
-    pub(crate) last_error: Option<String>,
+pub struct Endpoint {
+    pub id: Option<String>,
+    pub target: Option<String>,
+    pub admission: Option<String>,
+    pub in_flight: Option<u64>,
+    pub requests: Option<u64>,
+    pub failures: Option<u64>,
+    pub ejected: Option<bool>,
+    pub ejected_because: Option<String>,
+    pub ejected_for_ms: Option<u64>,
+    pub weight: Option<u64>,
+    pub share_percent: Option<u64>,
+    pub errors: Option<u64>,
+    pub latency_ms: Option<f64>,
+    pub last_error: Option<String>,
 }
 
 /// Who decided something, and why.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Order {
-    pub(crate) by: Option<String>,
-    pub(crate) why: Option<String>,
+pub struct Order {
+    pub by: Option<String>,
+    pub why: Option<String>,
 }
 
 /// Replication with the peers.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Sync {
-    pub(crate) caught_up: Option<bool>,
-    pub(crate) peers: Vec<SyncPeer>,
+pub struct Sync {
+    pub caught_up: Option<bool>,
+    pub peers: Vec<SyncPeer>,
 }
 
 /// Replication with one peer.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct SyncPeer {
-    pub(crate) id: Option<String>,
-    pub(crate) connected: Option<bool>,
-    pub(crate) silent_ms: Option<u64>,
-    pub(crate) behind: Option<u64>,
-    pub(crate) behind_ms: Option<u64>,
-    pub(crate) unacknowledged: Option<u64>,
-    pub(crate) unacknowledged_ms: Option<u64>,
-    pub(crate) last_error: Option<String>,
+pub struct SyncPeer {
+    pub id: Option<String>,
+    pub connected: Option<bool>,
+    pub silent_ms: Option<u64>,
+    pub behind: Option<u64>,
+    pub behind_ms: Option<u64>,
+    pub unacknowledged: Option<u64>,
+    pub unacknowledged_ms: Option<u64>,
+    pub last_error: Option<String>,
 }
 
 /// Something that is not as it should be.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Finding {
-    pub(crate) severity: Option<String>,
-    pub(crate) fact: Option<String>,
-    pub(crate) since: Option<Moment>,
-    pub(crate) cause: Option<String>,
-    pub(crate) evidence: Option<Lines>,
-    pub(crate) next: Option<Lines>,
+pub struct Finding {
+    pub severity: Option<String>,
+    pub fact: Option<String>,
+    pub since: Option<Moment>,
+    pub cause: Option<String>,
+    pub evidence: Option<Lines>,
+    pub next: Option<Lines>,
 }
 
 /// One line or several.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
-pub(crate) enum Lines {
+pub enum Lines {
     One(String),
     Several(Vec<String>),
 }
 
-/// Answer of a decision about a node.
+/// Response of a decision about a node.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Decided {
+pub struct Decided {
     /// `done`, or `unchanged` if it was so already.
-    pub(crate) result: Option<String>,
-    pub(crate) state: Option<String>,
+    pub result: Option<String>,
+    pub state: Option<String>,
     /// Whether it ended a conflict of two nodes with one id.
-    pub(crate) ended_conflict: bool,
+    pub ended_conflict: bool,
     /// All that is in force about the node.
-    pub(crate) decision: Value,
+    pub decision: Value,
 }
 
-/// Answer of `GET /v1/audit`.
+/// Response of `GET /v1/audit`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct AuditRecords {
-    pub(crate) items: Vec<AuditRecord>,
+pub struct AuditRecords {
+    pub items: Vec<AuditRecord>,
 }
 
 /// One decision of an operator.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct AuditRecord {
-    pub(crate) at: Option<String>,
-    pub(crate) action: Option<String>,
-    pub(crate) node: Option<String>,
-    pub(crate) by: Option<String>,
-    pub(crate) from: Option<String>,
-    pub(crate) on: Option<String>,
-    pub(crate) why: Option<String>,
-    pub(crate) before: Value,
-    pub(crate) after: Value,
+pub struct AuditRecord {
+    pub at: Option<String>,
+    pub action: Option<String>,
+    pub node: Option<String>,
+    pub by: Option<String>,
+    pub from: Option<String>,
+    pub on: Option<String>,
+    pub why: Option<String>,
+    pub before: Value,
+    pub after: Value,
 }
 
-/// Answer of a write.
+/// Response of a write.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct WriteReceipt {
-    pub(crate) version: Option<String>,
-    pub(crate) acks: Option<u64>,
+pub struct WriteReceipt {
+    pub version: Option<String>,
+    pub acks: Option<u64>,
 }
 
-/// Answer of `POST /v1/data:batch`.
+/// Response of `POST /v1/data:batch`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct BatchReceipt {
-    pub(crate) results: Vec<WriteReceipt>,
-    pub(crate) acks: Option<u64>,
+pub struct BatchReceipt {
+    pub results: Vec<WriteReceipt>,
+    pub acks: Option<u64>,
 }
 
-/// Answer of `GET /v1/data`.
+/// Response of `GET /v1/data`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Collections {
-    pub(crate) items: Vec<CollectionLine>,
+pub struct Collections {
+    pub items: Vec<CollectionLine>,
 }
 
 /// One collection.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct CollectionLine {
-    pub(crate) name: String,
+pub struct CollectionLine {
+    pub name: String,
     /// Whether it has any.
-    pub(crate) documents: bool,
+    pub documents: bool,
 }
 
-/// Answer of `GET /v1/data/{collection}`.
+/// Response of `GET /v1/data/{collection}`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct DataPage {
-    pub(crate) items: Vec<DataItem>,
+pub struct DataPage {
+    pub items: Vec<DataItem>,
     /// The key after which the next page begins.
-    pub(crate) next: Option<String>,
+    pub next: Option<String>,
 }
 
 /// A document that prints on one line, with its numbers as they were written.
 #[derive(Debug, Default, Deserialize)]
-pub(crate) struct DocumentText(Box<RawValue>);
+pub struct DocumentText(Box<RawValue>);
 
 impl std::fmt::Display for DocumentText {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -304,88 +304,88 @@ impl std::fmt::Display for DocumentText {
 /// One document of a page.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct DataItem {
-    pub(crate) key: String,
-    pub(crate) version: Option<String>,
-    pub(crate) value: DocumentText,
+pub struct DataItem {
+    pub key: String,
+    pub version: Option<String>,
+    pub value: DocumentText,
 }
 
-/// Answer of `GET /v1/data/{collection}/{key}/history`.
+/// Response of `GET /v1/data/{collection}/{key}/history`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct HistoryPage {
+pub struct HistoryPage {
     /// The newest first.
-    pub(crate) versions: Vec<HistoryVersion>,
+    pub versions: Vec<HistoryVersion>,
     /// Where the next page begins.
-    pub(crate) next: Option<String>,
+    pub next: Option<String>,
 }
 
 /// One version of a document.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct HistoryVersion {
-    pub(crate) version: String,
-    pub(crate) time: String,
-    pub(crate) op: String,
+pub struct HistoryVersion {
+    pub version: String,
+    pub time: String,
+    pub op: String,
     /// `expired`: it was not a client that deleted it.
-    pub(crate) reason: Option<String>,
-    pub(crate) value: Option<DocumentText>,
+    pub reason: Option<String>,
+    pub value: Option<DocumentText>,
 }
 
 /// One event of `GET /v1/watch`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Change {
-    pub(crate) collection: String,
-    pub(crate) key: String,
-    pub(crate) version: Option<String>,
-    pub(crate) op: String,
+pub struct Change {
+    pub collection: String,
+    pub key: String,
+    pub version: Option<String>,
+    pub op: String,
     /// `expired`: it was not a client that deleted it.
-    pub(crate) reason: Option<String>,
-    pub(crate) value: Option<DocumentText>,
+    pub reason: Option<String>,
+    pub value: Option<DocumentText>,
 }
 
-/// Answer of `GET /v1/events`.
+/// Response of `GET /v1/events`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct EventPage {
+pub struct EventPage {
     /// Each as it came.
-    pub(crate) events: Vec<Box<RawValue>>,
+    pub events: Vec<Box<RawValue>>,
     /// The event after which the next page begins.
-    pub(crate) next: Option<u64>,
+    pub next: Option<u64>,
 }
 
 /// One event of `GET /v1/events`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct NodeEvent {
-    pub(crate) at: Option<String>,
-    pub(crate) kind: Option<String>,
-    pub(crate) node: Option<String>,
-    pub(crate) from: Option<String>,
-    pub(crate) to: Option<String>,
-    pub(crate) cause: EventCause,
-    pub(crate) evidence: BTreeMap<String, Value>,
+pub struct NodeEvent {
+    pub at: Option<String>,
+    pub kind: Option<String>,
+    pub node: Option<String>,
+    pub from: Option<String>,
+    pub to: Option<String>,
+    pub cause: EventCause,
+    pub evidence: BTreeMap<String, Value>,
 }
 
 /// Why an event happened.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct EventCause {
-    pub(crate) text: Option<String>,
+pub struct EventCause {
+    pub text: Option<String>,
 }
 
 /// A point in time: RFC 3339, or milliseconds since 1970.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(untagged)]
-pub(crate) enum Moment {
+pub enum Moment {
     Milliseconds(u64),
     Text(String),
 }
 
 impl Lines {
     /// The lines.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &str> {
+    pub fn iter(&self) -> impl Iterator<Item = &str> {
         let lines = match self {
             Self::One(line) => std::slice::from_ref(line),
             Self::Several(lines) => lines.as_slice(),
@@ -396,7 +396,7 @@ impl Lines {
 
 impl Moment {
     /// How long ago it was, such as `3m 12s`; the text itself if it is no time.
-    pub(crate) fn age(&self, now: SystemTime) -> String {
+    pub fn age(&self, now: SystemTime) -> String {
         let moment = match self {
             Self::Milliseconds(ms) => {
                 SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(*ms))
@@ -413,7 +413,7 @@ impl Moment {
 }
 
 /// A duration in its two largest units, such as `3m 12s` or `2days 4h`.
-pub(crate) fn age(duration: Duration) -> String {
+pub fn age(duration: Duration) -> String {
     let whole = Duration::from_secs(duration.as_secs());
     let text = humantime::format_duration(whole).to_string();
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")

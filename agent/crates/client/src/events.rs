@@ -10,14 +10,14 @@ use super::sse::{Event, Parser};
 
 /// A stream of events.
 #[derive(Debug)]
-pub(crate) struct EventStream {
+pub struct EventStream {
     url: HttpUrl,
     body: Incoming,
     parser: Parser,
 }
 
 impl EventStream {
-    pub(super) fn new(url: HttpUrl, body: Incoming) -> Self {
+    pub(crate) fn new(url: HttpUrl, body: Incoming) -> Self {
         Self {
             url,
             body,
@@ -29,7 +29,7 @@ impl EventStream {
     ///
     /// # Errors
     /// If the connection broke, or the stream cannot be read.
-    pub(crate) async fn next(&mut self) -> Result<Option<Event>, ClientError> {
+    pub async fn next(&mut self) -> Result<Option<Event>, ClientError> {
         while !self.parser.has_event() {
             match self.body.frame().await {
                 Some(Ok(frame)) => {
@@ -50,7 +50,7 @@ impl EventStream {
     }
 
     /// Where to continue after what has been read: the last id that the agent sent.
-    pub(crate) fn last_id(&self) -> Option<&str> {
+    pub fn last_id(&self) -> Option<&str> {
         self.parser.last_id()
     }
 }
