@@ -119,7 +119,7 @@ mod tests {
         for host in [
             "evil.example",
             "localhost.evil.example",
-            "169.254.169.254",
+            "192.0.2.1",
             "",
             "a b",
             "127.0.0.1.evil.example",

@@ -6,7 +6,6 @@
 //! `guard` turns away what a browser on some other page, or another name for this
 //! address, might send.
 
-mod author;
 mod backup;
 mod batch;
 mod caller;
@@ -19,15 +18,15 @@ mod extract;
 mod findings;
 mod guard;
 mod history;
+mod jobfirst;
 mod keys;
+mod limits;
 mod members;
 mod metrics;
 mod operations;
-mod patience;
 mod problem;
 mod proxy;
 mod reachable;
-mod room;
 mod server;
 mod servers;
 mod sessions;
@@ -37,6 +36,7 @@ mod sync_tasks;
 mod verify;
 mod vitals;
 mod watch;
+mod write_timeout;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -122,7 +122,7 @@ pub struct Api(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     parts: Parts,
-    watches: room::Watches,
+    watches: limits::Watches,
     requests_cut: Arc<AtomicBool>,
     features: Features,
 }
@@ -152,7 +152,7 @@ impl Api {
 
     /// The same, with features.
     pub fn with_features(parts: Parts, features: Features) -> Self {
-        let watches = room::Watches::new(parts.config.api.watches_max.into());
+        let watches = limits::Watches::new(parts.config.api.watches_max.into());
         Self(Arc::new(Shared {
             parts,
             watches,
@@ -170,7 +170,7 @@ impl Api {
         self.0.features.database.as_ref()
     }
 
-    fn watches(&self) -> &room::Watches {
+    fn watches(&self) -> &limits::Watches {
         &self.0.watches
     }
 }
@@ -208,8 +208,8 @@ fn routes(api: Api) -> Router {
         .route("/v1/keys/rotate", post(keys::rotate))
         .route("/v1/keys/{id}/retire", post(keys::retire))
         .route("/v1/audit", get(operations::audit))
-        .route("/api/v1/cluster/status", get(author::status))
-        .route("/api/v1/cluster/nodes", get(author::list))
+        .route("/api/v1/cluster/status", get(jobfirst::status))
+        .route("/api/v1/cluster/nodes", get(jobfirst::list))
         .route("/v1/data:batch", post(batch::write))
         .route("/v1/data", get(data::collections))
         .route("/v1/data/{collection}", get(data::list))

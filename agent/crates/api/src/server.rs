@@ -1,5 +1,5 @@
-//! Serves API connections with a connection limit (`room.rs`), a request header timeout, a write timeout
-//! (`patience.rs`) and a shutdown timeout. Requests that `guard.rs` rejects never reach the routes.
+//! Serves API connections with a connection limit (`limits.rs`), a request header timeout, a write timeout
+//! (`write_timeout.rs`) and a shutdown timeout. Requests that `guard.rs` rejects never reach the routes.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -22,8 +22,8 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 use super::guard;
-use super::patience::{Impatient, PATIENCE};
-use super::room::{Place, Places};
+use super::limits::{ConnectionPermit, Connections};
+use super::write_timeout::{WRITE_TIMEOUT, WriteTimeout};
 
 /// How long a request's head may take, and how long a connection may be idle.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -47,19 +47,19 @@ pub(super) async fn serve(
     local_only: bool,
     mut closed: watch::Receiver<bool>,
 ) {
-    let places = Places::new();
+    let permits = Connections::new();
     let mut connections = JoinSet::new();
     loop {
         let accepting = async {
-            let place = places.next().await;
-            (listener.accept().await, place)
+            let permit = permits.next().await;
+            (listener.accept().await, permit)
         };
         tokio::select! {
-            (accepted, place) = accepting => match accepted {
+            (accepted, permit) = accepting => match accepted {
                 Ok((stream, client)) => {
                     let client = ClientAddress(client);
                     let (routes, closed) = (routes.clone(), closed.clone());
-                    let serving = serve_one(stream, client, place, routes, local_only, closed);
+                    let serving = serve_one(stream, client, permit, routes, local_only, closed);
                     connections.spawn(serving);
                 }
                 Err(error) => {
@@ -81,7 +81,7 @@ pub(super) async fn serve(
 async fn serve_one(
     stream: TcpStream,
     client: ClientAddress,
-    place: Place,
+    permit: ConnectionPermit,
     routes: Router,
     local_only: bool,
     mut closed: watch::Receiver<bool>,
@@ -95,14 +95,17 @@ async fn serve_one(
             return Either::Left(ready(Ok::<_, Infallible>(problem.into_response())));
         }
         request.extensions_mut().insert(client);
-        request.extensions_mut().insert(place.clone());
+        request.extensions_mut().insert(permit.clone());
         Either::Right(routes.call(request))
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(BUFFER_MAX)
-        .serve_connection(TokioIo::new(Impatient::new(stream, PATIENCE)), service);
+        .serve_connection(
+            TokioIo::new(WriteTimeout::new(stream, WRITE_TIMEOUT)),
+            service,
+        );
     let mut connection = std::pin::pin!(connection);
     let served = tokio::select! {
         served = connection.as_mut() => served,

@@ -25,8 +25,8 @@ use tokio::time::timeout;
 use super::Api;
 use super::data;
 use super::extract::Params;
+use super::limits::{self, WatchPermit, WatchSlot};
 use super::problem::Problem;
-use super::room::{self, Door, Watching};
 
 /// About how many bytes an event takes besides its key and its document.
 const HEAD_BYTES: usize = 224;
@@ -92,7 +92,7 @@ pub(super) async fn watch(
     State(api): State<Api>,
     Params(query): Params<WatchQuery>,
     headers: HeaderMap,
-    door: Door,
+    slot: WatchSlot,
 ) -> Result<Response, Problem> {
     let collection = query.collection.as_deref().filter(|name| !name.is_empty());
     collection.map_or(Ok(()), data::readable)?;
@@ -115,13 +115,13 @@ pub(super) async fn watch(
         }
     };
     let (snapshot, watch) = begun.map_err(refusal)?;
-    let watching = door.enter()?;
+    let watching = slot.acquire()?;
     let headers = [
         (header::CONTENT_TYPE, "text/event-stream"),
         (header::CACHE_CONTROL, "no-cache"),
     ];
     let body = Body::from_stream(Sending::stream(snapshot, watch, watching));
-    Ok(room::last((headers, body).into_response()))
+    Ok(limits::close_after((headers, body).into_response()))
 }
 
 /// Where a watch of changes begins; `None` is now.
@@ -154,7 +154,7 @@ struct Sending {
     /// The documents that come first, and how many have come.
     snapshot: Option<(Snapshot, u64)>,
     watch: Watch,
-    _watching: Watching,
+    _watching: WatchPermit,
 }
 
 impl Sending {
@@ -163,7 +163,7 @@ impl Sending {
     fn stream(
         snapshot: Option<Snapshot>,
         watch: Watch,
-        watching: Watching,
+        watching: WatchPermit,
     ) -> impl Stream<Item = Result<Bytes, Infallible>> {
         // The first event carries only the cursor, so that a client that sees no change can
         // resume all the same.

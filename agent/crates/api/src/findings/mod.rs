@@ -13,8 +13,8 @@ mod keys;
 mod members;
 mod network;
 mod own;
+mod replicas;
 mod servers;
-mod settled;
 mod writes;
 
 #[cfg(test)]
@@ -102,7 +102,7 @@ pub(super) fn all(facts: &Facts<'_>) -> Vec<Finding> {
         .chain(apps::findings(facts))
         .chain(servers::findings(facts))
         .chain(network::findings(facts))
-        .chain(settled::findings(facts))
+        .chain(replicas::findings(facts))
         .chain(clocks::findings(facts))
         .chain(facts.database.into_iter().flat_map(database::findings))
         .chain(disk::findings(facts))

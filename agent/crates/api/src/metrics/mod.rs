@@ -3,16 +3,16 @@
 //! Values are read from existing state at scrape time; nothing is counted specially, and nothing runs between
 //! scrapes. Each file covers one subject, with a struct of values and a collector that writes them to a metrics
 //! encoder. Names start with `basic_agent_`, except for the standard [`process`] metrics and the
-//! JobFirst-compatible ones ([`author`]).
+//! JobFirst-compatible ones ([`jobfirst`]).
 //!
 //! Unknown values are omitted rather than reported as zero. Labels contain node names, origins and fixed words,
 //! never error text. High-cardinality families are capped, and a separate family reports the uncapped count.
 
 mod accept;
-mod author;
 mod database;
 mod events;
 mod gossip;
+mod jobfirst;
 mod node;
 mod origins;
 mod peers;
@@ -53,7 +53,7 @@ pub(super) async fn metrics(State(api): State<Api>, headers: HeaderMap) -> Respo
 fn gathered(api: &Api) -> Registry {
     let mut all = Registry::default();
     all.register_collector(Box::new(process::Process::now()));
-    all.register_collector(Box::new(author::Author::of(api)));
+    all.register_collector(Box::new(jobfirst::JobFirst::of(api)));
     let own = all.sub_registry_with_prefix(PREFIX);
     own.register_collector(Box::new(node::Node::of(api)));
     own.register_collector(Box::new(gossip::Gossip::of(api)));

@@ -10,7 +10,7 @@ use prometheus_client::collector::Collector;
 use serde_json::json;
 
 use super::*;
-use crate::author::NodeCounts;
+use crate::jobfirst::NodeCounts;
 use crate::sync::CountersView;
 use basic_agent_control::host::DiskSpace;
 use basic_agent_delivery::sync_tasks::Statistics;
@@ -368,7 +368,7 @@ fn tasks_are_told_of_under_our_names_and_the_authors() {
             "sync_target_tasks_total{target=\"n2\",outcome=\"failed\"} 0"
         ]
     );
-    let author = author::Author {
+    let author = jobfirst::JobFirst {
         nodes: NodeCounts {
             total: 3,
             active: 2,

@@ -5,7 +5,7 @@
 //! from [`Watches`]; if none is free, the client is asked to retry. The connection closes when the watch ends,
 //! because it no longer holds a permit.
 //!
-//! [`Places`] issues permits to new connections, and [`Door`] upgrades them to watches. Only the acceptor ever
+//! [`Connections`] issues permits to new connections, and [`WatchSlot`] upgrades them to watches. Only the acceptor ever
 //! waits.
 
 use std::convert::Infallible;
@@ -23,93 +23,93 @@ use super::problem::Problem;
 /// Connections for requests at once; newcomers wait in the kernel's queue.
 const REQUESTS_MAX: usize = 4096;
 
-/// The places for connections that are not watches.
-pub(super) struct Places(Arc<Semaphore>);
+/// The permits for connections that are not watches.
+pub(super) struct Connections(Arc<Semaphore>);
 
-impl Places {
+impl Connections {
     pub(super) fn new() -> Self {
         Self(Arc::new(Semaphore::new(REQUESTS_MAX)))
     }
 
-    /// Waits for a place.
-    pub(super) async fn next(&self) -> Place {
+    /// Waits for a permit.
+    pub(super) async fn next(&self) -> ConnectionPermit {
         // Never closed.
         let permit = self.0.clone().acquire_owned().await.ok();
-        Place(Arc::new(Mutex::new(permit)))
+        ConnectionPermit(Arc::new(Mutex::new(permit)))
     }
 }
 
-/// The place of a connection; an extension of each of its requests.
+/// The permit of a connection; an extension of each of its requests.
 #[derive(Clone, Debug)]
-pub(super) struct Place(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
+pub(super) struct ConnectionPermit(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
 
-impl Place {
+impl ConnectionPermit {
     /// Gives it to another connection.
-    fn give_up(&self) {
+    fn release(&self) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
 }
 
-/// The places for watches.
+/// The permits for watches.
 #[derive(Clone, Debug)]
 pub(super) struct Watches {
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     max: usize,
 }
 
 impl Watches {
     pub(super) fn new(max: usize) -> Self {
-        let room = Arc::new(Semaphore::new(max));
-        Self { room, max }
+        let permits = Arc::new(Semaphore::new(max));
+        Self { permits, max }
     }
 
     /// How many there are now.
     pub(super) fn count(&self) -> usize {
-        self.max - self.room.available_permits()
+        self.max - self.permits.available_permits()
     }
 }
 
 /// Where a request may become a watch.
-pub(super) struct Door {
+pub(super) struct WatchSlot {
     watches: Watches,
-    place: Option<Place>,
+    permit: Option<ConnectionPermit>,
 }
 
-impl FromRequestParts<Api> for Door {
+impl FromRequestParts<Api> for WatchSlot {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Infallible> {
         Ok(Self {
             watches: api.watches().clone(),
-            place: parts.extensions.get().cloned(),
+            permit: parts.extensions.get().cloned(),
         })
     }
 }
 
-/// A place among the watches, for as long as it is held.
+/// A permit among the watches, for as long as it is held.
 #[derive(Debug)]
-pub(super) struct Watching(#[expect(dead_code, reason = "held, not read")] OwnedSemaphorePermit);
+pub(super) struct WatchPermit(#[expect(dead_code, reason = "held, not read")] OwnedSemaphorePermit);
 
-impl Door {
+impl WatchSlot {
     /// Makes the connection that of a watch; where no more are taken, says so.
-    pub(super) fn enter(self) -> Result<Watching, Problem> {
-        let Watches { room, max } = self.watches;
-        let permit = room.try_acquire_owned().map_err(|_| {
+    pub(super) fn acquire(self) -> Result<WatchPermit, Problem> {
+        let Watches { permits, max } = self.watches;
+        let permit = permits.try_acquire_owned().map_err(|_| {
             Problem::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 format!("limit of {max} watches reached on this node ([api] watches_max)"),
             )
             .with_next("watch on another node, or raise [api] watches_max")
         })?;
-        if let Some(place) = self.place {
-            place.give_up();
+        if let Some(permit) = self.permit {
+            permit.release();
         }
-        Ok(Watching(permit))
+        Ok(WatchPermit(permit))
     }
 }
 
 /// The answer that begins a watch: nothing comes after it on its connection.
-pub(super) fn last(mut response: Response) -> Response {
+pub(super) fn close_after(mut response: Response) -> Response {
     let close = HeaderValue::from_static("close");
     response.headers_mut().insert(header::CONNECTION, close);
     response
@@ -121,23 +121,23 @@ mod tests {
 
     #[tokio::test]
     async fn a_watch_gives_its_place_back_and_takes_one_of_its_own() {
-        let places = Places::new();
+        let permits = Connections::new();
         let watches = Watches::new(1);
-        let place = places.next().await;
-        assert_eq!(places.0.available_permits(), REQUESTS_MAX - 1);
-        let door = |place: &Place| Door {
+        let permit = permits.next().await;
+        assert_eq!(permits.0.available_permits(), REQUESTS_MAX - 1);
+        let slot = |permit: &ConnectionPermit| WatchSlot {
             watches: watches.clone(),
-            place: Some(place.clone()),
+            permit: Some(permit.clone()),
         };
-        let watching = door(&place).enter().unwrap();
-        assert_eq!(places.0.available_permits(), REQUESTS_MAX);
+        let watching = slot(&permit).acquire().unwrap();
+        assert_eq!(permits.0.available_permits(), REQUESTS_MAX);
         assert_eq!(watches.count(), 1);
         // Who is refused stays what it was.
-        let other = places.next().await;
-        assert!(door(&other).enter().is_err());
-        assert_eq!(places.0.available_permits(), REQUESTS_MAX - 1);
+        let other = permits.next().await;
+        assert!(slot(&other).acquire().is_err());
+        assert_eq!(permits.0.available_permits(), REQUESTS_MAX - 1);
         drop(watching);
         assert_eq!(watches.count(), 0);
-        door(&other).enter().unwrap();
+        slot(&other).acquire().unwrap();
     }
 }

@@ -14,11 +14,11 @@ use prometheus_client::encoding::DescriptorEncoder;
 
 use super::proxy::ENDPOINTS_MAX;
 use crate::Api;
-use crate::author::{NodeCounts, node_counts};
+use crate::jobfirst::{NodeCounts, node_counts};
 use basic_agent_control::monitor::Encoder;
 
 #[derive(Debug)]
-pub(super) struct Author {
+pub(super) struct JobFirst {
     pub(super) nodes: NodeCounts,
     /// That were sound.
     pub(super) requests: u64,
@@ -27,7 +27,7 @@ pub(super) struct Author {
     pub(super) tasks_failed: u64,
 }
 
-impl Author {
+impl JobFirst {
     pub(super) fn of(api: &Api) -> Self {
         let statistics = api.sync_tasks.statistics();
         let endpoints = api.balancer.snapshot(Instant::now());
@@ -41,7 +41,7 @@ impl Author {
     }
 }
 
-impl Collector for Author {
+impl Collector for JobFirst {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut encoder = Encoder::new(encoder);
         encoder.untyped(

@@ -1,7 +1,7 @@
 //! Write timeout for API connections.
 //!
 //! A client that stops reading could hold its connection, the response and the kernel's buffers indefinitely. A
-//! write that makes no progress for [`PATIENCE`] therefore fails and closes the connection. The timer runs only
+//! write that makes no progress for [`WRITE_TIMEOUT`] therefore fails and closes the connection. The timer runs only
 //! while a write is pending, so an idle watch stays open.
 
 use std::io::{self, IoSlice};
@@ -13,27 +13,27 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
 /// How long a peer may take nothing.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// See the module's documentation.
-pub(super) struct Impatient<S> {
+pub(super) struct WriteTimeout<S> {
     stream: S,
-    patience: Duration,
+    timeout: Duration,
     /// Ends the wait under way; there is none while the peer takes what it gets.
     limit: Option<Pin<Box<Sleep>>>,
 }
 
-impl<S> Impatient<S> {
-    pub(super) fn new(stream: S, patience: Duration) -> Self {
+impl<S> WriteTimeout<S> {
+    pub(super) fn new(stream: S, timeout: Duration) -> Self {
         Self {
             stream,
-            patience,
+            timeout,
             limit: None,
         }
     }
 
     /// What has come of a write, or the end of the wait for it.
-    fn judge<T>(
+    fn check<T>(
         &mut self,
         written: Poll<io::Result<T>>,
         context: &mut Context<'_>,
@@ -42,8 +42,8 @@ impl<S> Impatient<S> {
             self.limit = None;
             return written;
         }
-        let patience = self.patience;
-        let limit = self.limit.get_or_insert_with(|| Box::pin(sleep(patience)));
+        let timeout = self.timeout;
+        let limit = self.limit.get_or_insert_with(|| Box::pin(sleep(timeout)));
         limit.as_mut().poll(context).map(|()| {
             let error = "the client is not reading the response";
             Err(io::Error::new(io::ErrorKind::TimedOut, error))
@@ -51,7 +51,7 @@ impl<S> Impatient<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Impatient<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeout<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -61,14 +61,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for Impatient<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Impatient<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.judge(written, context)
+        self.check(written, context)
     }
 
     fn poll_write_vectored(
@@ -77,7 +77,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Impatient<S> {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
-        self.judge(written, context)
+        self.check(written, context)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -86,7 +86,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Impatient<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.stream).poll_flush(context);
-        self.judge(flushed, context)
+        self.check(flushed, context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -104,28 +104,28 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_write_fails_when_nothing_was_taken_for_too_long() {
         let (near, mut far) = tokio::io::duplex(8);
-        let mut near = Impatient::new(near, PATIENCE);
+        let mut near = WriteTimeout::new(near, WRITE_TIMEOUT);
         let began = Instant::now();
         let writing = tokio::spawn(async move {
             let written = near.write_all(&[7; 32]).await;
             (written, began.elapsed())
         });
-        // Each time just before patience is at its end.
+        // Each time just before timeout is at its end.
         for _ in 0..2 {
-            sleep(PATIENCE - Duration::from_secs(1)).await;
+            sleep(WRITE_TIMEOUT - Duration::from_secs(1)).await;
             far.read_exact(&mut [0; 8]).await.unwrap();
         }
         let (written, waited) = writing.await.unwrap();
         assert_eq!(written.unwrap_err().kind(), io::ErrorKind::TimedOut);
-        assert!(waited >= 2 * (PATIENCE - Duration::from_secs(1)) + PATIENCE);
+        assert!(waited >= 2 * (WRITE_TIMEOUT - Duration::from_secs(1)) + WRITE_TIMEOUT);
     }
 
     #[tokio::test(start_paused = true)]
     async fn who_is_sent_nothing_may_be_silent_for_any_time() {
         let (near, mut far) = tokio::io::duplex(8);
-        let mut near = Impatient::new(near, PATIENCE);
+        let mut near = WriteTimeout::new(near, WRITE_TIMEOUT);
         for _ in 0..3 {
-            sleep(10 * PATIENCE).await;
+            sleep(10 * WRITE_TIMEOUT).await;
             near.write_all(&[7; 8]).await.unwrap();
             far.read_exact(&mut [0; 8]).await.unwrap();
         }
