@@ -3,6 +3,7 @@
 pub mod access;
 pub mod event_kind;
 pub mod finding;
+pub mod problem;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -10,6 +11,19 @@ use std::time::{SystemTime, UNIX_EPOCH};
 pub const RESERVED_PREFIX: &str = "agent.";
 /// The media type of a backup.
 pub const BACKUP_TYPE: &str = "application/vnd.basic-agent.backup";
+
+/// Who requests a change and why, for the audit log.
+#[derive(
+    Debug, Default, serde::Serialize, serde::Deserialize, utoipa::ToSchema, utoipa::IntoParams,
+)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct Attribution {
+    /// Who requests it.
+    pub by: Option<String>,
+    /// The reason.
+    pub why: Option<String>,
+}
 
 /// A moment as RFC 3339 text in UTC. One after the year 9999, which only a faulty
 /// peer can announce, is no text.

@@ -16,13 +16,13 @@ use basic_sync::model::{Collection, Frontier, InvalidName, Key, VALUE_BYTES_MAX}
 use basic_sync::net::{ReadError, WriteError};
 use basic_sync::protocol::{AckTarget, Condition, Operation, WriteReceipt, WriteRefused};
 use basic_sync::storage::state::Page;
-use http_body_util::{BodyExt, LengthLimitError, Limited};
+
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use tokio::time::timeout;
 
 use super::Api;
 use super::conditions::Preconditions;
+pub(super) use super::extract::collect;
 use super::extract::{Named, Params};
 use super::history;
 use super::problem::Problem;
@@ -32,8 +32,6 @@ use basic_agent_control::records::{RESERVED_PREFIX, RecordError, System};
 /// Documents on one page of a list unless asked otherwise, and at most.
 const PAGE_DEFAULT: usize = 100;
 pub(super) const PAGE_MAX: usize = 1000;
-/// How long a body may take to arrive.
-const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a request waits for other nodes unless asked otherwise, and at most: for what its session has seen, and a
 /// write for the disks of peers.
 const WAIT_DEFAULT: Duration = Duration::from_secs(5);
@@ -396,32 +394,13 @@ pub(super) async fn carry_out(
     Ok(session.leave(api, answer))
 }
 
-/// All of a body of at most `most` bytes.
-pub(super) async fn collect(body: Body, most: usize) -> Result<Bytes, Problem> {
-    let collecting = Limited::new(body, most).collect();
-    let collected = timeout(BODY_TIMEOUT, collecting)
-        .await
-        .map_err(|_| Problem::new(StatusCode::REQUEST_TIMEOUT, "timed out receiving the body"))?;
-    match collected {
-        Ok(collected) => Ok(collected.to_bytes()),
-        Err(error) if error.is::<LengthLimitError>() => Err(Problem::new(
-            StatusCode::PAYLOAD_TOO_LARGE,
-            format!(
-                "the body exceeds the limit of {most} bytes; split it, or store a reference to the large content"
-            ),
-        )),
-        Err(_) => Err(Problem::bad_request(
-            "the body ended before it was complete",
-        )),
-    }
-}
-
 /// Refuses what is kept from clients.
 pub(super) fn readable(collection: &str) -> Result<(), Problem> {
     match System::named(collection) {
         Some(System::Keys) => {
             let detail = "the collection agent.keys holds encrypted secrets and cannot be read";
             Err(Problem::new(StatusCode::FORBIDDEN, detail)
+                .with_code("reserved-collection")
                 .with_next("`basic-agent keys list` lists the keys"))
         }
         _ => Ok(()),
@@ -448,7 +427,9 @@ pub(super) fn writable(collection: &str) -> Result<(), Problem> {
     let detail = format!(
         "the collection \"{collection}\" is reserved for the agents and is read-only in the data API"
     );
-    Err(Problem::new(StatusCode::FORBIDDEN, detail).with_next(next))
+    Err(Problem::new(StatusCode::FORBIDDEN, detail)
+        .with_code("reserved-collection")
+        .with_next(next))
 }
 
 pub(super) fn key(collection: &str, name: &str) -> Result<Key, Problem> {
@@ -560,6 +541,12 @@ pub(super) fn write_failed(error: WriteError) -> Problem {
         },
     };
     let problem = Problem::new(status, error.to_string());
+    let problem = match error {
+        WriteError::HeldBack(_) | WriteError::DiskStuck(_) => problem.with_code("writes-refused"),
+        WriteError::Unknown | WriteError::Unanswered(_) => problem.with_code("outcome-unknown"),
+        WriteError::Refused(WriteRefused::Filling) => problem.with_code("bootstrapping"),
+        _ => problem,
+    };
     match next {
         Some(next) => problem.with_next(next),
         None => problem,

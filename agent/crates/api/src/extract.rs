@@ -1,10 +1,30 @@
-//! Path and query extractors that report invalid input as a [`Problem`].
+//! Extractors that report invalid input as a [`Problem`].
 
-use axum::extract::{FromRequestParts, Path, Query};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
+use axum::http::StatusCode;
 use axum::http::request::Parts;
+use basic_agent_control::operations::Actor;
+use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde::de::DeserializeOwned;
+use tokio::time::timeout;
 
 use super::problem::Problem;
+use super::server::ClientAddress;
+
+/// How long a body may take to arrive.
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A JSON body of at most `MAX` bytes. An empty body reads as `{}`.
+pub(super) struct JsonBody<T, const MAX: usize = 16_384>(pub(super) T);
+
+/// The sender of a request.
+pub(super) struct Caller {
+    pub(super) address: IpAddr,
+}
 
 /// The parts of the path, decoded.
 pub(super) struct Named<T>(pub(super) T);
@@ -33,4 +53,57 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Params<T> {
             Err(rejection) => Err(Problem::bad_request(rejection.body_text())),
         }
     }
+}
+
+impl<S: Send + Sync, T: DeserializeOwned, const MAX: usize> FromRequest<S> for JsonBody<T, MAX> {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
+        let bytes = collect(request.into_body(), MAX).await?;
+        decode(if bytes.is_empty() { b"{}" } else { &bytes }).map(Self)
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Caller {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
+        let ClientAddress(client) = parts.extensions.get().expect("set for every request");
+        Ok(Self {
+            address: client.ip().to_canonical(),
+        })
+    }
+}
+
+impl Caller {
+    /// The actor for the audit log.
+    pub(super) fn actor(&self, by: Option<String>, why: Option<String>) -> Result<Actor, Problem> {
+        Actor::new(by.as_deref(), Some(self.address), why.as_deref())
+            .map_err(|error| Problem::bad_request(error.to_string()))
+    }
+}
+
+/// All of a body of at most `most` bytes.
+pub(super) async fn collect(body: Body, most: usize) -> Result<Bytes, Problem> {
+    let collecting = Limited::new(body, most).collect();
+    let collected = timeout(BODY_TIMEOUT, collecting)
+        .await
+        .map_err(|_| Problem::new(StatusCode::REQUEST_TIMEOUT, "timed out receiving the body"))?;
+    match collected {
+        Ok(collected) => Ok(collected.to_bytes()),
+        Err(error) if error.is::<LengthLimitError>() => Err(Problem::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            format!(
+                "the body exceeds the limit of {most} bytes; split it, or store a reference to the large content"
+            ),
+        )),
+        Err(_) => Err(Problem::bad_request(
+            "the body ended before it was complete",
+        )),
+    }
+}
+
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
+    serde_json::from_slice(bytes)
+        .map_err(|error| Problem::bad_request(format!("invalid request body: {error}")))
 }

@@ -138,7 +138,7 @@ fn not_rotated(error: RotateError) -> Problem {
         RotateError::Record(error) => return data::record_failed(error),
         RotateError::Secret(_) | RotateError::Random(_) => return Problem::internal(&error),
     };
-    Problem::new(StatusCode::CONFLICT, error.to_string()).with_next(next)
+    Problem::conflict("rotation-blocked", error.to_string()).with_next(next)
 }
 
 fn not_retired(error: RetireError) -> Problem {
@@ -148,12 +148,12 @@ fn not_retired(error: RetireError) -> Problem {
             Problem::new(StatusCode::NOT_FOUND, detail).with_next("`basic-agent keys list`")
         }
         RetireError::InUse { .. } => {
-            Problem::new(StatusCode::CONFLICT, detail).with_next("`basic-agent keys rotate`")
+            Problem::conflict("key-in-use", detail).with_next("`basic-agent keys rotate`")
         }
         RetireError::Needed { members, way, .. } => {
-            Problem::new(StatusCode::CONFLICT, detail).with_next(next_step(&members, way))
+            Problem::conflict("key-needed", detail).with_next(next_step(&members, way))
         }
-        RetireError::Away { .. } => Problem::new(StatusCode::CONFLICT, detail).with_next(
+        RetireError::Away { .. } => Problem::conflict("members-away", detail).with_next(
             "start them so that they install the newer key, or retire it with --force and run `basic-agent join` on them with a new token",
         ),
         RetireError::Record(error) => data::record_failed(error),

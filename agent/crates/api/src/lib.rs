@@ -23,6 +23,7 @@ mod keys;
 mod limits;
 mod members;
 mod metrics;
+mod openapi;
 mod operations;
 mod problem;
 mod proxy;
@@ -186,11 +187,13 @@ impl std::ops::Deref for Api {
 /// Serves the API until `closed` says that the agent stops.
 pub async fn serve(listener: TcpListener, api: Api, closed: tokio::sync::watch::Receiver<bool>) {
     let local_only = api.config.api.listen.ip().is_loopback();
-    server::serve(listener, routes(api), local_only, closed).await;
+    let watches = api.watches().clone();
+    server::serve(listener, routes(api), watches, local_only, closed).await;
 }
 
 fn routes(api: Api) -> Router {
-    Router::new()
+    let features = api.0.features.routes.clone();
+    let core = Router::new()
         .route("/healthz", get(status::alive))
         .route("/readyz", get(status::ready))
         .route("/metrics", get(metrics::metrics))
@@ -243,7 +246,11 @@ fn routes(api: Api) -> Router {
         )
         .route("/v1/sync/repair", post(verify::repair))
         .merge(database::routes())
+        .with_state(api);
+    let all = features
+        .into_iter()
+        .fold(core.into(), utoipa_axum::router::OpenApiRouter::merge);
+    openapi::documented(all)
         .fallback(problem::no_such_path)
         .method_not_allowed_fallback(problem::no_such_method)
-        .with_state(api)
 }

@@ -17,7 +17,6 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::Api;
 use super::problem::Problem;
 
 /// Connections for requests at once; newcomers wait in the kernel's queue.
@@ -75,12 +74,16 @@ pub(super) struct WatchSlot {
     permit: Option<ConnectionPermit>,
 }
 
-impl FromRequestParts<Api> for WatchSlot {
+impl<S: Send + Sync> FromRequestParts<S> for WatchSlot {
     type Rejection = Infallible;
 
-    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Infallible> {
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
         Ok(Self {
-            watches: api.watches().clone(),
+            watches: parts
+                .extensions
+                .get()
+                .cloned()
+                .expect("set for every request"),
             permit: parts.extensions.get().cloned(),
         })
     }
@@ -99,6 +102,7 @@ impl WatchSlot {
                 StatusCode::SERVICE_UNAVAILABLE,
                 format!("limit of {max} watches reached on this node ([api] watches_max)"),
             )
+            .with_code("too-many-watches")
             .with_next("watch on another node, or raise [api] watches_max")
         })?;
         if let Some(permit) = self.permit {

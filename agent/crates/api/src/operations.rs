@@ -2,13 +2,13 @@
 
 use std::net::IpAddr;
 
+pub(super) use super::extract::decode;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::Api;
@@ -173,17 +173,17 @@ fn problem(error: OperationError) -> Problem {
     match error {
         OperationError::Unknown { .. } => Problem::new(StatusCode::NOT_FOUND, detail)
             .with_next("`basic-agent members` lists them"),
-        OperationError::Removed { .. } => Problem::new(StatusCode::CONFLICT, detail)
+        OperationError::Removed { .. } => Problem::conflict("member-removed", detail)
             .with_next("print a token with `basic-agent token` here, and join there"),
-        OperationError::LastOne { .. } => Problem::new(StatusCode::CONFLICT, detail)
+        OperationError::LastOne { .. } => Problem::conflict("last-member", detail)
             .with_next("`basic-agent status` shows why the other nodes receive no requests"),
-        OperationError::HasLeft { node } => Problem::new(StatusCode::CONFLICT, detail)
+        OperationError::HasLeft { node } => Problem::conflict("member-left", detail)
             .with_next(format!("`basic-agent remove {node}`")),
-        OperationError::NotByOperator { node } => Problem::new(StatusCode::CONFLICT, detail)
+        OperationError::NotByOperator { node } => Problem::conflict("member-unreachable", detail)
             .with_next(format!(
                 "start the agent on {node}, or `basic-agent remove {node}`"
             )),
-        OperationError::RivalHeard(conflict) => Problem::new(StatusCode::CONFLICT, detail)
+        OperationError::RivalHeard(conflict) => Problem::conflict("identity-conflict", detail)
             .with_next(format!(
                 "stop the agent at {}, then try again; it counts as gone half a minute after its last heartbeat",
                 conflict.rival
@@ -226,9 +226,4 @@ fn share(number: &Value) -> Result<u32, Problem> {
             "weight must be an integer from 0 to {WEIGHT_MAX}, or null for the one that the node announces"
         ))
     })
-}
-
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
-    serde_json::from_slice(bytes)
-        .map_err(|error| Problem::bad_request(format!("invalid request body: {error}")))
 }

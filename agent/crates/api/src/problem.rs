@@ -4,67 +4,57 @@ use axum::Json;
 use axum::extract::Request;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use basic_agent_api_types::problem::{MEDIA_TYPE, ProblemDetails, default_code};
+use basic_agent_control::records::RecordError;
+use basic_sync::net::{ReadError, WriteError};
 use serde::Serialize;
+use tokio::task::JoinError;
 
-/// An error as a client sees it.
+use super::data;
+
+/// The result of a handler that returns JSON.
+pub(super) type Reply<T> = Result<Json<T>, Problem>;
+
+/// An error response.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Problem {
-    #[serde(rename = "type")]
-    kind: &'static str,
-    title: &'static str,
-    status: u16,
-    detail: String,
-    /// What to do now, where the status does not say it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    next: Option<String>,
-    /// Which of several operations is refused, counted from 0.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    operation: Option<usize>,
-    /// A stable name for programs.
-    #[serde(rename = "code", skip_serializing_if = "Option::is_none")]
-    name: Option<Box<str>>,
-    #[serde(skip)]
-    code: StatusCode,
-}
+pub(super) struct Problem(Box<ProblemDetails>);
 
 impl Problem {
-    /// With this status, and a `detail` that says what to do about it.
-    pub(super) fn new(code: StatusCode, detail: impl Into<String>) -> Self {
-        let title = code.canonical_reason().unwrap_or("Error");
-        Self {
-            kind: "about:blank",
-            title,
-            status: code.as_u16(),
+    /// A problem with the default code of its status.
+    pub(super) fn new(status: StatusCode, detail: impl Into<String>) -> Self {
+        Self(Box::new(ProblemDetails {
+            kind: "about:blank".into(),
+            title: status.canonical_reason().unwrap_or("Error").into(),
+            status: status.as_u16(),
+            code: default_code(status.as_u16()).into(),
             detail: detail.into(),
             next: None,
             operation: None,
-            name: None,
-            code,
-        }
+        }))
     }
 
-    pub(super) fn with_code(self, code: impl ToString) -> Self {
-        Self {
-            name: Some(code.to_string().into()),
-            ..self
-        }
+    /// A 409 with a specific code.
+    pub(super) fn conflict(code: &str, detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::CONFLICT, detail).with_code(code)
     }
 
-    /// The same with what to do now.
-    pub(super) fn with_next(self, next: impl Into<String>) -> Self {
-        Self {
-            next: Some(next.into()),
-            ..self
-        }
+    /// Sets a specific code. A released code never changes.
+    pub(super) fn with_code(mut self, code: impl ToString) -> Self {
+        self.0.code = code.to_string();
+        self
     }
 
-    /// The same, about one operation of several: `name` begins the detail.
-    pub(super) fn of_operation(self, index: usize, name: &str) -> Self {
-        Self {
-            detail: format!("operations[{index}] ({name}): {}", self.detail),
-            operation: Some(index),
-            ..self
-        }
+    /// Sets the next step.
+    pub(super) fn with_next(mut self, next: impl Into<String>) -> Self {
+        self.0.next = Some(next.into());
+        self
+    }
+
+    /// Names the batch operation that failed.
+    pub(super) fn of_operation(mut self, index: usize, name: &str) -> Self {
+        self.0.detail = format!("operations[{index}] ({name}): {}", self.0.detail);
+        self.0.operation = Some(index);
+        self
     }
 
     /// The request itself is wrong.
@@ -88,11 +78,35 @@ impl Problem {
     }
 }
 
+impl From<RecordError> for Problem {
+    fn from(error: RecordError) -> Self {
+        data::record_failed(error)
+    }
+}
+
+impl From<WriteError> for Problem {
+    fn from(error: WriteError) -> Self {
+        data::write_failed(error)
+    }
+}
+
+impl From<ReadError> for Problem {
+    fn from(error: ReadError) -> Self {
+        Self::internal(&error)
+    }
+}
+
+impl From<JoinError> for Problem {
+    fn from(error: JoinError) -> Self {
+        Self::internal(&error)
+    }
+}
+
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let code = self.code;
+        let code = StatusCode::from_u16(self.0.status).expect("taken from a StatusCode");
         let mut response = (code, Json(self)).into_response();
-        let kind = HeaderValue::from_static("application/problem+json");
+        let kind = HeaderValue::from_static(MEDIA_TYPE);
         response.headers_mut().insert(header::CONTENT_TYPE, kind);
         if matches!(
             code,
@@ -106,7 +120,7 @@ impl IntoResponse for Problem {
     }
 }
 
-/// Answers for paths that do not exist.
+/// The response for paths that do not exist.
 pub(super) async fn no_such_path(request: Request) -> Problem {
     let path: String = request.uri().path().chars().take(200).collect();
     Problem::new(
@@ -115,9 +129,10 @@ pub(super) async fn no_such_path(request: Request) -> Problem {
             "no route for {path}; the API is at /v1/status, /v1/members, /v1/data and /v1/watch"
         ),
     )
+    .with_code("no-route")
 }
 
-/// Answers for methods that a path does not have.
+/// The response for methods that a path does not have.
 pub(super) async fn no_such_method(request: Request) -> Problem {
     let path: String = request.uri().path().chars().take(200).collect();
     Problem::new(

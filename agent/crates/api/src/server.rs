@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 use super::guard;
-use super::limits::{ConnectionPermit, Connections};
+use super::limits::{ConnectionPermit, Connections, Watches};
 use super::write_timeout::{WRITE_TIMEOUT, WriteTimeout};
 
 /// How long a request's head may take, and how long a connection may be idle.
@@ -44,6 +44,7 @@ pub(super) struct ClientAddress(pub(super) SocketAddr);
 pub(super) async fn serve(
     listener: TcpListener,
     routes: Router,
+    watches: Watches,
     local_only: bool,
     mut closed: watch::Receiver<bool>,
 ) {
@@ -59,7 +60,7 @@ pub(super) async fn serve(
                 Ok((stream, client)) => {
                     let client = ClientAddress(client);
                     let (routes, closed) = (routes.clone(), closed.clone());
-                    let serving = serve_one(stream, client, permit, routes, local_only, closed);
+                    let serving = serve_one(stream, client, permit, routes, watches.clone(), local_only, closed);
                     connections.spawn(serving);
                 }
                 Err(error) => {
@@ -83,6 +84,7 @@ async fn serve_one(
     client: ClientAddress,
     permit: ConnectionPermit,
     routes: Router,
+    watches: Watches,
     local_only: bool,
     mut closed: watch::Receiver<bool>,
 ) {
@@ -95,6 +97,7 @@ async fn serve_one(
             return Either::Left(ready(Ok::<_, Infallible>(problem.into_response())));
         }
         request.extensions_mut().insert(client);
+        request.extensions_mut().insert(watches.clone());
         request.extensions_mut().insert(permit.clone());
         Either::Right(routes.call(request))
     });

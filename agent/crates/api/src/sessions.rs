@@ -123,7 +123,9 @@ fn refused(error: TokenError) -> Problem {
         }
         TokenError::OtherCluster => "start a session in this cluster with `Basic-Session: new`",
     };
-    Problem::bad_request(format!("the Basic-Session header {error}")).with_next(next)
+    Problem::bad_request(format!("the Basic-Session header {error}"))
+        .with_code("invalid-session")
+        .with_next(next)
 }
 
 fn not_here(error: &WaitError, limit: Duration, status: &Status) -> Problem {
@@ -144,7 +146,7 @@ fn not_here(error: &WaitError, limit: Duration, status: &Status) -> Problem {
         humantime::format_duration(limit),
         named.join(", ")
     );
-    Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail).with_next(
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail).with_code("session-behind").with_next(
         "retry, or use the node that had the data; `basic-agent sync status` shows the lag. If a node has \
          since lost its disk or been restored from a backup, its last writes may never arrive: start a \
          new session with `Basic-Session: new`",

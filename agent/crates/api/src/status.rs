@@ -167,7 +167,7 @@ fn describe(api: &Api) -> Status {
     let journal = api.events.journal().status();
     let hooks = api.events.hooks().status();
     let database = super::database::report(api);
-    let findings = findings::all(&findings::Facts {
+    let mut findings = findings::all(&findings::Facts {
         config: &api.config,
         own_id: &api.cluster.identity().id,
         own_address,
@@ -199,6 +199,14 @@ fn describe(api: &Api) -> Status {
         uptime: api.began.elapsed(),
         now: SystemTime::now(),
     });
+    findings.extend(
+        api.0
+            .features
+            .monitored
+            .iter()
+            .flat_map(|feature| feature.findings()),
+    );
+    findings.sort_by_key(|finding| (finding.severity, finding.code));
     let peers = api.replica.lags().into_iter().filter_map(|lag| {
         // Beyond a full mesh, most are neither linked to nor heard of.
         let known = lag.status.filter(|known| known.near)?;

@@ -118,7 +118,7 @@ fn refused(error: SubmitError) -> Problem {
     match error {
         SubmitError::Unknown { .. } => Problem::bad_request(detail)
             .with_next("`basic-agent members` lists the members; targets must be of kind `node`, since a server stores no data; an empty target_nodes means all nodes"),
-        SubmitError::OtherContents(_) => Problem::new(StatusCode::CONFLICT, detail),
+        SubmitError::OtherContents(_) => Problem::conflict("task-id-taken", detail),
         SubmitError::Full(_) => Problem::new(StatusCode::TOO_MANY_REQUESTS, detail).with_next(
             "send it again later, with a higher priority, or to another node; GET /v1/sync/tasks?status=retrying shows \
              whether a target is down",

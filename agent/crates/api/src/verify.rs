@@ -241,9 +241,9 @@ fn limit(text: Option<&str>) -> Result<Duration, Problem> {
 fn problem(error: VerifyError) -> Problem {
     let detail = error.to_string();
     match error {
-        VerifyError::UnderWay => Problem::new(StatusCode::CONFLICT, detail)
+        VerifyError::UnderWay => Problem::conflict("in-progress", detail)
             .with_next("`curl /v1/sync/verify` on this agent shows the progress"),
-        VerifyError::Incomplete { .. } => Problem::new(StatusCode::CONFLICT, detail).with_next(
+        VerifyError::Incomplete { .. } => Problem::conflict("members-away", detail).with_next(
             "bring it back or remove it with `basic-agent remove`, then retry; or use only the available nodes (--partial, or ?partial=true in the API)",
         ),
         VerifyError::Own(_) => Problem::new(StatusCode::INTERNAL_SERVER_ERROR, detail),

@@ -26,11 +26,14 @@ mod tasks;
 mod tests;
 
 use std::fmt;
+use std::sync::Arc;
 
 use axum::extract::State;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
-use prometheus_client::encoding::{prometheus_text, text};
+use basic_agent_control::monitor::{Encoder, Monitored};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, prometheus_text, text};
 use prometheus_client::registry::Registry;
 
 use super::Api;
@@ -67,7 +70,19 @@ fn gathered(api: &Api) -> Registry {
     if let Some(configured) = api.database() {
         own.register_collector(Box::new(database::Database(configured.report())));
     }
+    for feature in &api.0.features.monitored {
+        own.register_collector(Box::new(Feature(feature.clone())));
+    }
     all
+}
+
+#[derive(Debug)]
+struct Feature(Arc<dyn Monitored>);
+
+impl Collector for Feature {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        self.0.metrics(&mut Encoder::new(encoder))
+    }
 }
 
 impl Format {
