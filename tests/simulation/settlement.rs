@@ -2,6 +2,7 @@
 //! partitions and snapshots (DESIGN §6, trap (d)).
 
 pub(crate) mod overlays;
+mod reclaim;
 
 use std::time::Duration;
 

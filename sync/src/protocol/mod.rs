@@ -46,6 +46,7 @@ mod peers;
 mod pieces;
 mod pull;
 mod random;
+mod reclaim;
 mod repair;
 mod replica;
 mod replica_status;

@@ -27,11 +27,7 @@ use super::{Message, Now, Output, Replica};
 use crate::model::{Origin, PeerId, ReplicaId, Timestamp, VersionVector};
 use crate::storage::{Fill, RosterLine};
 
-/// Replicas in the roster at most; beyond it new ones are not taken in.
-///
-/// One that was given up makes no room. By its line it learns of that when it is back, and
-/// who joins meanwhile learns to take nothing from it; and before deletions are let go of, all
-/// must have told that they have given up the same (`stability.rs`).
+/// The most replicas in the roster; beyond it none is admitted. Fenced ones are reclaimed (`reclaim.rs`).
 pub const ROSTER_MAX: usize = 4096;
 
 /// How a replica stands, as it tells its peers.
@@ -73,6 +69,8 @@ pub(super) struct Stood {
     pub(super) horizon: VersionVector,
     pub(super) sound: bool,
     pub(super) fenced: BTreeSet<ReplicaId>,
+    /// The replicas that it has not fenced; kept only while slots are reclaimed.
+    pub(super) members: Option<BTreeSet<ReplicaId>>,
 }
 
 /// Whether anything is taken from a peer.
@@ -107,6 +105,7 @@ impl Stability {
     /// after all that the member had let go of, and this replica lets go of nothing beyond
     /// what that member has told of together with this roster.
     pub(super) fn learn(&mut self, told: &[RosterLine]) {
+        let cutoff = self.cutoff();
         for line in told {
             let room = self.roster.len() < ROSTER_MAX;
             match self.roster.get_mut(&line.replica) {
@@ -115,7 +114,7 @@ impl Stability {
                     self.dirty = true;
                 }
                 Some(_) => {}
-                None if room => self.admit(line.clone()),
+                None if room && !cutoff.excludes(line, self.floor) => self.admit(line.clone()),
                 None => {}
             }
         }
@@ -185,7 +184,7 @@ impl Replica {
                     self.need_fill(now);
                 }
             } else {
-                foreign = !knows_us;
+                foreign = !knows_us || self.settled.reclaims();
             }
             let gave_us_up = told
                 .roster
@@ -209,6 +208,13 @@ impl Replica {
             horizon: told.horizon,
             sound: told.sound,
             fenced,
+            members: self.settled.reclaims().then(|| {
+                told.roster
+                    .iter()
+                    .filter(|line| !line.fenced)
+                    .map(|line| line.replica)
+                    .collect()
+            }),
         };
         // What a cluster let go of that this replica was not of is nothing that it lacks.
         let stale = knows_us && stood.sound && !self.vector.covers(&stood.horizon);
@@ -256,7 +262,7 @@ impl Replica {
     /// other up the one with fewer members does, or the younger.
     fn gives_in(&self, told: &Standing) -> bool {
         let replica = told.origin.replica;
-        if !self.settled.is_fenced(replica) {
+        if !self.settled.is_fenced(replica) && !self.settled.may_have_forgotten(replica) {
             return true;
         }
         let age = |roster: &[RosterLine], of: ReplicaId| {
@@ -279,6 +285,10 @@ impl Replica {
     fn gives_way(&self, told: &Standing) -> bool {
         if self.settled.floor == Timestamp::default() {
             return true;
+        }
+        // The other may be a forgotten replica, whose roster is long out of date.
+        if self.settled.reclaims() {
+            return false;
         }
         let age = |line: &RosterLine| (line.born, line.replica);
         let own: Vec<_> = self.settled.members().map(age).collect();

@@ -268,6 +268,7 @@ impl Replica {
             .peers
             .iter()
             .all(|(name, known)| !known.member || met(name))
+            && !self.settled.reclaims()
         {
             return;
         }
@@ -305,13 +306,7 @@ impl Replica {
         let own = self.header.origin.replica;
         let mut upto = self.settled.floor;
         let mut all = self.vector.clone();
-        let fenced: BTreeSet<ReplicaId> = self
-            .settled
-            .roster
-            .values()
-            .filter(|line| line.fenced)
-            .map(|line| line.replica)
-            .collect();
+        let cutoff = self.settled.cutoff();
         let stood: Vec<&Stood> = self
             .peers
             .values()
@@ -325,7 +320,15 @@ impl Replica {
             return None;
         }
         for one in &stood {
-            let agrees = one.fenced.is_superset(&fenced);
+            let forgot = |line: &RosterLine| {
+                cutoff.excludes(line, one.floor)
+                    && one
+                        .members
+                        .as_ref()
+                        .is_some_and(|members| !members.contains(&line.replica))
+            };
+            let mut fenced = self.settled.roster.values().filter(|line| line.fenced);
+            let agrees = fenced.all(|line| one.fenced.contains(&line.replica) || forgot(line));
             if !agrees || !one.sound || !self.vector.covers(&one.vector) {
                 return None;
             }
@@ -345,6 +348,7 @@ impl Replica {
         if upto == Timestamp::default() || swept == Some(&(upto, all.clone())) {
             return;
         }
+        self.reclaim_slots(upto);
         self.forget_recent(upto, &all);
         self.settled.horizon.merge(&all);
         self.look_for_horizon_everywhere();

@@ -108,7 +108,11 @@ impl Census {
     }
 
     /// Whether all that it, or this roster, knows of were counted, or given up by all.
-    fn is_complete(&self, roster: &BTreeMap<ReplicaId, RosterLine>) -> bool {
+    fn is_complete(
+        &self,
+        roster: &BTreeMap<ReplicaId, RosterLine>,
+        omitted: impl Fn(&RosterLine) -> bool,
+    ) -> bool {
         let is_given_up = |replica: &ReplicaId| roster.get(replica).is_some_and(|line| line.fenced);
         let is_settled = |replica: &ReplicaId| {
             let line = self.lines.get(replica).copied().unwrap_or_default();
@@ -117,7 +121,11 @@ impl Census {
                 false => line.counted,
             }
         };
-        self.lines.keys().chain(roster.keys()).all(is_settled)
+        let expected = roster.values().filter(|line| !omitted(line));
+        self.lines
+            .keys()
+            .chain(expected.map(|line| &line.replica))
+            .all(is_settled)
     }
 
     /// How its number stands to another.
@@ -212,7 +220,12 @@ impl Replica {
             self.note_absence(&lately, lasted);
         }
         let own = self.header.origin.replica;
-        let roster = self.settled.roster.values();
+        let cutoff = self.settled.cutoff();
+        let roster = self
+            .settled
+            .roster
+            .values()
+            .filter(|line| !cutoff.excludes(line, self.settled.floor));
         let lines = roster.map(|line| {
             let counted = Counted {
                 counted: line.replica == own,
@@ -316,7 +329,9 @@ impl Replica {
         counting.look_at = now.elapsed + self.config.vector_interval / TELLINGS;
         let census = &self.tree.counting.census;
         let has_all = || self.vector.covers(&census.all) && self.vector.covers(&census.some);
-        if !census.is_complete(&self.settled.roster) || !has_all() {
+        let cutoff = self.settled.cutoff();
+        let omitted = |line: &RosterLine| cutoff.excludes(line, census.floor);
+        if !census.is_complete(&self.settled.roster, omitted) || !has_all() {
             return None;
         }
         let has_still = |known: &Peer| match &known.stood {
@@ -468,7 +483,7 @@ mod tests {
             ..Census::default()
         };
         let roster = BTreeMap::from([line(1, false), line(2, false), line(3, true)]);
-        let complete = |lines| census(lines).is_complete(&roster);
+        let complete = |lines| census(lines).is_complete(&roster, |_| false);
         assert!(complete(&[
             (1, true, false),
             (2, true, false),
