@@ -358,7 +358,7 @@ async fn what_cannot_be_registered_is_refused_with_the_reason() {
             "multicast or broadcast",
         ),
         (
-            json!({ "id": "s2", "address": "169.254.169.254:80" }),
+            json!({ "id": "s2", "address": "[fe80::1]:80" }),
             400,
             "link-local",
         ),

@@ -156,7 +156,7 @@ async fn an_address_that_leads_nowhere_or_to_a_proxy_is_refused_and_nothing_is_s
         let _ = stream.read(&mut [0; 1024]).await;
     });
     for (address, expected) in [
-        ("169.254.169.254:80", "link-local"),
+        ("[fe80::1]:80", "link-local"),
         (proxy.as_str(), "is an agent's proxy"),
     ] {
         let refused = bench.register("s1", address).await.unwrap_err().to_string();
