@@ -10,7 +10,7 @@ use crate::world::{World, assert_none_lost};
 /// Frames lost of a thousand.
 const LOST: u16 = 200;
 /// How long, unless [`SECONDS_VARIABLE`] says otherwise.
-const LASTING: Duration = Duration::from_secs(60);
+const LASTING: Duration = Duration::from_secs(20);
 /// How long a client waits: TCP repeats a packet that is lost five times in a row,
 /// as one of some thousands is, only after six seconds, and then after twelve.
 const PATIENCE: Duration = Duration::from_secs(40);

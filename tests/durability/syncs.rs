@@ -27,9 +27,11 @@ async fn a_kill_at_any_sync_of_a_first_life_loses_nothing() {
     if !sync_faults() {
         return;
     }
+    // `scripts/soak faults` tries every sync.
+    let stride = std::env::var("SYNC_STRIDE").map_or(3, |text| text.parse().unwrap());
     let mut world = World::new("first-syncs", 1);
     let mut acknowledged = Vec::new();
-    for nth in OF_NEW.chain(OF_NEW_LATER) {
+    for nth in OF_NEW.step_by(stride).chain(OF_NEW_LATER) {
         let ledger = Ledger::default();
         world.erase(1);
         live_until_killed(&mut world, &kill_at(nth, None), Sizes::Mixed, &ledger).await;
