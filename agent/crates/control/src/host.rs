@@ -73,7 +73,12 @@ impl OpenFiles {
 
     /// A process asks for no more than this: it is what some programs have room for in
     /// tables of their own.
-    const RAISED_MAX: u64 = 1 << 20;
+    /// macOS refuses more than its `OPEN_MAX`.
+    const RAISED_MAX: u64 = if cfg!(target_os = "macos") {
+        10_240
+    } else {
+        1 << 20
+    };
 
     /// Raises the limit in force as far as the process may, so that thousands of watchers
     /// and clients find room without anybody's doing; the limit after it. Programs that
@@ -108,7 +113,12 @@ impl OpenFiles {
     /// The limits of this process, and how much of them it uses.
     pub fn of_this_process() -> Self {
         let limit = rustix::process::getrlimit(Resource::Nofile);
-        let open = fs::read_dir("/proc/self/fd").map(|entries| entries.count() as u64);
+        let open = fs::read_dir(if cfg!(target_os = "linux") {
+            "/proc/self/fd"
+        } else {
+            "/dev/fd"
+        })
+        .map(|entries| entries.count() as u64);
         Self {
             soft: limit.current,
             hard: limit.maximum,

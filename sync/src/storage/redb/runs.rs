@@ -22,14 +22,12 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, IoSlice};
 use std::ops::Bound;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
-use rustix::fs::OFlags;
 use rustix::io::pwritev;
 
 /// The smallest page of redb; larger ones are several of these. Disks take nothing smaller past
@@ -91,15 +89,30 @@ impl Runs {
         path: &Path,
         fills: Arc<AtomicBool>,
     ) -> Result<Self, DatabaseError> {
-        let flags = i32::try_from(OFlags::DIRECT.bits()).unwrap_or_default();
-        let direct = File::options().write(true).custom_flags(flags).open(path);
         Ok(Self {
-            // Some file systems have no such way.
-            direct: direct.ok(),
+            direct: open_direct(path),
             fills,
             ..Self::over(FileBackend::new(file)?)
         })
     }
+}
+
+/// Opens the file with `O_DIRECT`, which some file systems lack.
+#[cfg(target_os = "linux")]
+fn open_direct(path: &Path) -> Option<File> {
+    use std::os::unix::fs::OpenOptionsExt as _;
+
+    let flags = i32::try_from(rustix::fs::OFlags::DIRECT.bits()).ok()?;
+    File::options()
+        .write(true)
+        .custom_flags(flags)
+        .open(path)
+        .ok()
+}
+
+#[cfg(not(target_os = "linux"))]
+fn open_direct(_: &Path) -> Option<File> {
+    None
 }
 
 impl<F: StorageBackend> Runs<F> {

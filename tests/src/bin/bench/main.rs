@@ -27,6 +27,7 @@ mod instructions;
 mod lines;
 mod load;
 mod peers;
+#[cfg_attr(not(target_os = "linux"), path = "processors_shared.rs")]
 mod processors;
 mod proxy;
 mod replication;

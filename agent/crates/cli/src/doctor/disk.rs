@@ -1,12 +1,8 @@
 //! Checks the data disk's free space and durable write latency.
 
-use std::fs::OpenOptions;
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
-
-use rustix::fs::OFlags;
 
 use super::data_dir::existing;
 use super::report::Check;
@@ -55,14 +51,9 @@ fn judge_space(space: Result<DiskSpace, String>) -> Check {
     }
 }
 
-/// Writes and syncs a file that has no name (open(2), `O_TMPFILE`), so that nothing is left and nobody sees it.
+/// Writes and syncs a file that has no name, so that nothing is left and nobody sees it.
 fn measure(directory: &Path) -> io::Result<Vec<Duration>> {
-    let flags = i32::try_from(OFlags::TMPFILE.bits()).map_err(io::Error::other)?;
-    let mut file = OpenOptions::new()
-        .write(true)
-        .mode(0o600)
-        .custom_flags(flags)
-        .open(directory)?;
+    let mut file = tempfile::tempfile_in(directory)?;
     let block = [0x5a; WRITE_BYTES];
     let began = Instant::now();
     let mut took = Vec::with_capacity(WRITES);

@@ -8,7 +8,6 @@
 use std::fmt;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::linux::fs::MetadataExt as _;
 use std::path::Path;
 
 /// State of a TCP socket that listens, as the kernel numbers it.
@@ -50,13 +49,13 @@ impl Holder {
 
     /// Who holds a lock on the file at `path`, if that can be seen from here.
     pub(super) fn of_lock(path: &Path) -> Option<Self> {
-        let metadata = fs::metadata(path).ok()?;
-        let device = metadata.st_dev();
+        let metadata = rustix::fs::stat(path).ok()?;
+        let device = metadata.st_dev;
         let file = format!(
             "{:02x}:{:02x}:{}",
             rustix::fs::major(device),
             rustix::fs::minor(device),
-            metadata.st_ino()
+            metadata.st_ino
         );
         let locks = fs::read_to_string("/proc/locks").ok()?;
         lock_owner(&locks, &file).map(Self::of_process)
