@@ -28,6 +28,7 @@ use crate::preference::Preference;
 use crate::queue::Queue;
 use crate::roster::{Ejected, Roster};
 use crate::snapshot::EndpointSnapshot;
+use crate::split::Split;
 use crate::strategy::{Spread, Strategy};
 use crate::table::{Entry, Learned, Memory, Table};
 use crate::target::Target;
@@ -94,6 +95,11 @@ impl Balancer {
     /// Spreads attempts in another way from now on. What was learned about endpoints is kept.
     pub fn set_strategy(&self, strategy: Strategy) {
         self.with_roster(|roster| roster.set_strategy(strategy));
+    }
+
+    /// Divides requests between two groups, or with `None` stops doing so. Pinned writes are not affected.
+    pub fn set_split(&self, split: Option<Split>) {
+        self.with_roster(|roster| roster.set_split(split));
     }
 
     /// How attempts are spread now.

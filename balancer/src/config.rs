@@ -276,7 +276,7 @@ pub enum AccessLogFormat {
 }
 
 /// How long each phase of a request may take.
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
     /// From the first byte of a request head to its last. Default 10 s.
     pub client_head: Duration,

@@ -9,6 +9,7 @@
 //!   `table.rs` (the atomically swapped selection table), `strategy/` (selection algorithms),
 //!   `health.rs`, `outliers.rs` and `stall.rs` (passive ejection), `load.rs` (load and latency) and
 //!   `queue.rs` (requests waiting for capacity).
+//! - [`Split`] (`split.rs`): shares of the traffic for two groups of endpoints.
 //! - `retry/`: the retry policy: idempotency, attempt limits and a budget. Pure.
 //! - `routes.rs`: per-path rules. Pure.
 //! - [`WriteGate`] (`gate.rs`): pins writes to one endpoint and holds their responses until they
@@ -43,6 +44,7 @@ mod retry;
 mod roster;
 mod routes;
 mod snapshot;
+mod split;
 mod stall;
 mod strategy;
 mod table;
@@ -58,10 +60,11 @@ pub use error::{BindError, StartError};
 pub use gate::{GateFuture, WriteGate, WritePermit};
 pub use health::EjectionReason;
 pub use preference::{Preference, UnknownPreference};
-pub use proxy::{AffinityKeys, Drained, Proxy, RunningProxy};
+pub use proxy::{AffinityKeys, Drained, Proxy, Reconfigure, RunningProxy};
 pub use retry::BudgetConfig;
 pub use routes::{Access, HashKey, Repeat, RouteConfig, Routes, SpreadRule, UnknownHashKey};
 pub use snapshot::EndpointSnapshot;
+pub use split::Split;
 pub use strategy::{Spread, Strategy, UnknownStrategy};
 pub use target::{Connect, Connecting, HttpVersion, Stream, Target, Way};
 pub use tls::ServerTls;

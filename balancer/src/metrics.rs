@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use crate::health::EjectionReason;
-pub use crate::routes::RouteCounters;
+pub use crate::routes::{RouteCounters, RouteSlot};
 
 /// A number that only grows.
 #[derive(Debug, Default)]
@@ -353,7 +353,7 @@ pub struct ProxyMetrics {
     pub upstream_reuses: Counter,
     /// Responses that broke off because the endpoint's did.
     pub responses_cut: Counter,
-    /// What has become of the requests to paths with rules of their own, in the order of these.
+    /// The counters of the routes at startup, in their order. [`crate::Routes::counters`] has the current routes.
     pub routes: Vec<RouteCounters>,
     /// Lines of the access log that were lost, because the disk is too slow or fails.
     pub log_lines_lost: Counter,

@@ -147,9 +147,15 @@ impl Probe {
 
     /// Like [`Probe::spawn`], with options.
     pub fn spawn_with(config: ProbeConfig, options: ProbeOptions) -> ProbeHandle {
+        Self::following(watch::channel((config, options)).1)
+    }
+
+    /// Like [`Probe::spawn_with`], with settings that may change. A change keeps the verdict and starts a check.
+    pub fn following(settings: watch::Receiver<(ProbeConfig, ProbeOptions)>) -> ProbeHandle {
+        let config = settings.borrow().0.clone();
         let tally = Tally::new(config.healthy_threshold, config.unhealthy_threshold);
         let (publisher, health) = watch::channel(tally.health(SystemTime::now()));
-        let task = tokio::spawn(probe(config, options, tally, publisher));
+        let task = tokio::spawn(probe(settings, tally, publisher));
         ProbeHandle { health, task }
     }
 }
@@ -182,12 +188,13 @@ impl Drop for ProbeHandle {
 }
 
 async fn probe(
-    config: ProbeConfig,
-    options: ProbeOptions,
+    mut settings: watch::Receiver<(ProbeConfig, ProbeOptions)>,
     mut tally: Tally,
     publisher: watch::Sender<AppHealth>,
 ) {
     loop {
+        let (config, options) = settings.borrow_and_update().clone();
+        tally.set_thresholds(config.healthy_threshold, config.unhealthy_threshold);
         let began = Instant::now();
         let result = match timeout(config.timeout, check(&config, &options)).await {
             Ok(Ok(())) => Ok(began.elapsed()),
@@ -210,7 +217,10 @@ async fn probe(
             );
         }
         let pause = jittered(config.interval, rand::random());
-        sleep(pause.saturating_sub(began.elapsed())).await;
+        tokio::select! {
+            () = sleep(pause.saturating_sub(began.elapsed())) => {}
+            Ok(()) = settings.changed() => {}
+        }
     }
 }
 

@@ -15,6 +15,7 @@ use crate::endpoint::{Admission, Endpoint, EndpointId, Refusal};
 use crate::health::{Change, Ejection, EjectionReason, Health, after};
 use crate::outliers::{Record, Tally, Verdict};
 use crate::preference::Preference;
+use crate::split::Split;
 use crate::stall::Silence;
 use crate::strategy::Strategy;
 use crate::table::{Eligible, Entry, Learned, Review, Table, Tier};
@@ -32,6 +33,7 @@ const TRIAL_GRACE: Duration = Duration::from_secs(2);
 pub(crate) struct Roster {
     strategy: Strategy,
     prefer: Preference,
+    split: Option<Split>,
     members: Vec<Member>,
     /// When outliers are looked for next. Nobody looks while nothing fails.
     judgement: Option<Instant>,
@@ -75,6 +77,7 @@ impl Roster {
         Self {
             strategy,
             prefer,
+            split: None,
             members: Vec::new(),
             judgement: None,
             has_changed: false,
@@ -97,6 +100,11 @@ impl Roster {
     pub(crate) fn set_preference(&mut self, prefer: Preference) {
         self.prefer = prefer;
         self.has_changed = true;
+    }
+
+    pub(crate) fn set_split(&mut self, split: Option<Split>) {
+        self.has_changed |= self.split != split;
+        self.split = split;
     }
 
     /// Whether there was a change since this was asked last, so that a new table is needed.
@@ -211,7 +219,12 @@ impl Roster {
                 // Silence is an answer.
                 let ejected = self.eject(index, now, ejection.reason, config);
                 reviewed.ejected.extend(ejected);
-            } else if !endpoint.admission.accepts() {
+            } else if !endpoint.admission.accepts()
+                || self
+                    .split
+                    .as_ref()
+                    .is_some_and(|split| !split.has_share(&endpoint.id))
+            {
                 member.health.end_ejection();
                 member.tell_workers();
             } else if (is_fit || after(ejection.until, TRIAL_GRACE) <= now)
@@ -319,6 +332,7 @@ impl Roster {
             eligible.collect(),
             self.next_review(now, config),
         )
+        .with_split(self.split.as_ref())
     }
 
     /// How long the one that has served longest has done so at `now`, as far as slow start cares.

@@ -11,12 +11,12 @@
 use std::cmp::Reverse;
 use std::fmt;
 use std::str::FromStr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
 
-use crate::metrics::{Answers, Counter, Gauge};
+use crate::metrics::{Answers, Counter, Gauge, ProxyMetrics};
 use crate::strategy::{Spread, Strategy};
 
 /// A rule for the requests to a path and to all that is below it.
@@ -169,49 +169,110 @@ pub struct Routes(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// The longest path first.
-    configured: Vec<Route>,
-    /// What requests without a rule are hashed by, as it is configured.
-    hash: HashKey,
+    /// Locked to change the rules, never by a request.
+    inputs: Mutex<Inputs>,
     now: ArcSwap<Rules>,
+}
+
+/// What the rules are built from.
+#[derive(Debug, Default)]
+struct Inputs {
+    /// The longest path first.
+    configured: Vec<Arc<Route>>,
+    hash: HashKey,
+    decided: Vec<SpreadRule>,
+    decided_hash: Option<HashKey>,
+}
+
+impl Inputs {
+    fn rules(&self) -> Rules {
+        let hash = self.decided_hash.as_ref().unwrap_or(&self.hash);
+        Rules::new(&self.configured, hash.clone(), &self.decided)
+    }
 }
 
 /// A rule as it is configured.
 #[derive(Debug)]
 pub(crate) struct Route {
-    /// Where it stands among those that were given.
-    pub(crate) index: usize,
+    pub(crate) counters: RouteSlot,
     pub(crate) config: RouteConfig,
+}
+
+/// Where the counters of a route are.
+#[derive(Clone, Debug)]
+pub enum RouteSlot {
+    /// At this index of [`ProxyMetrics::routes`].
+    Initial(usize),
+    /// Here, for a route that was added after startup.
+    Added(Arc<RouteCounters>),
+}
+
+impl RouteSlot {
+    /// The counters, given the metrics of the route's proxy.
+    pub fn of<'a>(&'a self, metrics: &'a ProxyMetrics) -> &'a RouteCounters {
+        match self {
+            Self::Initial(index) => &metrics.routes[*index],
+            Self::Added(counters) => counters,
+        }
+    }
 }
 
 impl Routes {
     /// Rules as they are configured, and what requests without one are hashed by.
     pub fn new(hash: HashKey, routes: &[RouteConfig]) -> Self {
-        let routes = routes.iter().enumerate().map(|(index, config)| Route {
-            index,
-            config: config.clone(),
+        let new = Self::default();
+        new.replace(hash, routes, RouteSlot::Initial);
+        new
+    }
+
+    /// Replaces the configured rules. Overrides are kept, and so are the counters of paths that stay.
+    pub(crate) fn configure(&self, hash: HashKey, routes: &[RouteConfig]) {
+        self.replace(hash, routes, |index| {
+            RouteSlot::Added(Arc::new(RouteCounters::new(&routes[index])))
         });
-        let mut configured: Vec<_> = routes.collect();
-        configured.sort_by_key(|route| Reverse(route.config.path.len()));
-        let now = ArcSwap::from_pointee(Rules::new(&configured, hash.clone(), &[]));
-        Self(Arc::new(Shared {
-            configured,
-            hash,
-            now,
-        }))
+    }
+
+    fn replace(&self, hash: HashKey, routes: &[RouteConfig], slot: impl Fn(usize) -> RouteSlot) {
+        let mut inputs = self.inputs();
+        let routes = routes.iter().enumerate().map(|(index, config)| {
+            let known = inputs
+                .configured
+                .iter()
+                .find(|known| known.config.path == config.path);
+            Arc::new(Route {
+                counters: known.map_or_else(|| slot(index), |known| known.counters.clone()),
+                config: config.clone(),
+            })
+        });
+        inputs.configured = routes.collect();
+        inputs
+            .configured
+            .sort_by_key(|route| Reverse(route.config.path.len()));
+        inputs.hash = hash;
+        self.0.now.store(Arc::new(inputs.rules()));
     }
 
     /// Spreads requests by these rules from now on, and hashes those without one by `hash`. What they do not say,
     /// and all that was decided before, is as configured. Says whether that is a change.
     pub fn decide(&self, hash: Option<HashKey>, rules: &[SpreadRule]) -> bool {
-        let shared = &*self.0;
-        let hash = hash.unwrap_or_else(|| shared.hash.clone());
-        let next = Rules::new(&shared.configured, hash, rules);
+        let mut inputs = self.inputs();
+        inputs.decided_hash = hash;
+        inputs.decided = rules.to_vec();
+        let next = inputs.rules();
         let changes = !next.says_the_same_as(&self.now());
         if changes {
-            shared.now.store(Arc::new(next));
+            self.0.now.store(Arc::new(next));
         }
         changes
+    }
+
+    /// The counters of the routes that are configured now.
+    pub fn counters(&self) -> Vec<RouteSlot> {
+        self.inputs()
+            .configured
+            .iter()
+            .map(|route| route.counters.clone())
+            .collect()
     }
 
     /// What requests are hashed by now that have no other rule.
@@ -237,9 +298,8 @@ impl Routes {
         self.0.now.load()
     }
 
-    /// The configured rule at this place.
-    pub(crate) fn at(&self, place: Option<usize>) -> Option<&Route> {
-        self.0.configured.get(place?)
+    fn inputs(&self) -> MutexGuard<'_, Inputs> {
+        self.0.inputs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -258,13 +318,13 @@ pub(crate) struct Rule {
     said: SpreadRule,
     /// How endpoints are chosen; `None`: as for all other requests.
     pub(crate) spread: Option<Arc<Spread>>,
-    /// The place of the configured rule that holds for the same requests: that of this path, or of one above it.
-    pub(crate) route: Option<usize>,
+    /// The configured rule that holds for the same requests: that of this path, or of one above it.
+    pub(crate) route: Option<Arc<Route>>,
 }
 
 impl Rules {
     /// What is decided goes before what is configured for the same path.
-    fn new(configured: &[Route], hash: HashKey, decided: &[SpreadRule]) -> Self {
+    fn new(configured: &[Arc<Route>], hash: HashKey, decided: &[SpreadRule]) -> Self {
         let paths = configured.iter().map(|route| route.config.path.as_str());
         let paths = paths.chain(decided.iter().map(|rule| rule.path.as_str()));
         let mut paths: Vec<&str> = paths.collect();
@@ -272,8 +332,8 @@ impl Rules {
         paths.dedup();
         let rule = |path: &str| {
             let mut routes = configured.iter();
-            let route = routes.position(|route| leads_to(&route.config.path, path));
-            let own = route.map(|place| &configured[place].config);
+            let route = routes.find(|route| leads_to(&route.config.path, path));
+            let own = route.map(|route| &route.config);
             let own = own.filter(|own| own.path == path);
             let decided = decided.iter().find(|rule| rule.path == path);
             let strategy = decided.and_then(|rule| rule.strategy);
@@ -282,7 +342,7 @@ impl Rules {
             let hash = hash.or(own.and_then(|own| own.hash.as_ref()));
             Rule {
                 spread: strategy.map(Spread::new).map(Arc::new),
-                route,
+                route: route.cloned(),
                 said: SpreadRule {
                     path: path.to_owned(),
                     strategy,
@@ -351,8 +411,10 @@ mod tests {
         let found = |target| {
             let now = routes.now();
             let (rule, _) = now.find(target);
-            let route = routes.at(rule.and_then(|rule| rule.route));
-            route.map(|route| route.index)
+            match rule?.route.as_ref()?.counters {
+                RouteSlot::Initial(index) => Some(index),
+                RouteSlot::Added(_) => None,
+            }
         };
         let check = || {
             for (target, index) in [

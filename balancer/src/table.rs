@@ -13,6 +13,7 @@ use crate::config::Config;
 use crate::endpoint::{Endpoint, EndpointId};
 use crate::load::{Latency, is_overload};
 use crate::metrics::EndpointCounters;
+use crate::split::{self, Split};
 use crate::strategy::{Candidates, Due, GroupTurns, Strategy, seed};
 
 /// What was learned about an endpoint. Outlives the tables that it appears in.
@@ -104,6 +105,15 @@ pub(crate) struct Table {
     /// All, sorted by standing.
     eligible: Vec<Eligible>,
     review: Review,
+    groups: Option<Box<Groups>>,
+}
+
+/// A table for each group of a [`Split`]. That of a group without a share is empty.
+#[derive(Debug)]
+struct Groups {
+    from: Table,
+    to: Table,
+    percent: u8,
 }
 
 impl Table {
@@ -115,7 +125,55 @@ impl Table {
             rotation,
             eligible,
             review,
+            groups: None,
         }
+    }
+
+    /// Divides the requests as `split` says.
+    pub(crate) fn with_split(mut self, split: Option<&Split>) -> Self {
+        self.groups = split.map(|split| {
+            let [from, to] = [&split.from, &split.to].map(|group| {
+                let members = self.eligible.iter().filter(|one| {
+                    let id = &one.entry.endpoint.id;
+                    group.contains(id) && split.has_share(id)
+                });
+                Self::new(self.strategy, members.cloned().collect(), Review::Never)
+            });
+            Box::new(Groups {
+                from,
+                to,
+                percent: split.percent,
+            })
+        });
+        self
+    }
+
+    /// The group for this request; `None` if only endpoints without a share are of the best tier.
+    #[inline(never)]
+    fn group<'g>(
+        &self,
+        groups: &'g Groups,
+        strategy: Strategy,
+        ask: &Ask<'_>,
+    ) -> Option<&'g Table> {
+        let Groups { from, to, percent } = groups;
+        let best = |table: &Table| table.untried(ask.tried).next().map(|one| one.standing);
+        let key = ask
+            .key
+            .filter(|_| strategy == Strategy::IpHash)
+            .unwrap_or(ask.random);
+        let order = if split::is_within(*percent, key) {
+            [to, from]
+        } else {
+            [from, to]
+        };
+        let mut usable = order.into_iter().filter(|group| best(group) == best(self));
+        let sticky = ask.stay.and_then(|id| {
+            usable
+                .clone()
+                .find(|group| group.among_the_best(id).is_some())
+        });
+        sticky.or_else(|| usable.next())
     }
 
     /// Whether it is too old to be used at `now`.
@@ -139,6 +197,11 @@ impl Table {
             turns: ask.spread.map_or(&memory.turns, |own| &own.turns),
             clock: &memory.clock,
         };
+        if let Some(groups) = &self.groups
+            && let Some(group) = self.group(groups, by.strategy, ask)
+        {
+            return group.choose(memory, ask, config);
+        }
         let chosen = if ask.tried.is_empty() {
             let stay = ask.stay.and_then(|id| self.among_the_best(id));
             stay.or_else(|| self.rotation.choose(by, ask, config))

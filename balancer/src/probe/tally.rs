@@ -36,6 +36,11 @@ impl Tally {
         }
     }
 
+    pub(super) fn set_thresholds(&mut self, healthy: u32, unhealthy: u32) {
+        self.healthy_threshold = healthy.max(1);
+        self.unhealthy_threshold = unhealthy.max(1);
+    }
+
     /// Takes in the result of a check at `now`: its latency, or what was wrong. True if the
     /// verdict changed.
     pub(super) fn record(&mut self, now: SystemTime, result: Result<Duration, String>) -> bool {

@@ -130,7 +130,7 @@ impl Search<'_> {
             return Err(Failure::NoEndpoint);
         };
         let config = &worker.config;
-        if config.timeouts.queue.is_zero() || worker.metrics.waiting.value() >= config.queue_max {
+        if worker.timeouts().queue.is_zero() || worker.metrics.waiting.value() >= config.queue_max {
             // Writes that fill the queue must not shed reads for which other endpoints have capacity.
             let may_pass = worker.gate.is_some() && self.writer.is_none();
             let picked = may_pass.then(|| self.pick(now, self.options.stay.as_ref()));
@@ -144,7 +144,7 @@ impl Search<'_> {
             Needs::Some
         };
         let turn = queue.join(now, needs);
-        let limit = turn.patience(worker.config.timeouts.queue);
+        let limit = turn.patience(worker.timeouts().queue);
         let found = poll_fn(|cx| {
             if turn.poll_first(cx).is_ready() {
                 let at = Instant::now();
@@ -208,9 +208,9 @@ pub(super) async fn attempt_until_answered<A: Asker>(
     if worker.metrics.in_flight.value() > worker.config.in_flight_max {
         return Err(Failure::Overload);
     }
-    let limit = worker.guide.route(options);
+    let limit = options.route();
     let limit = limit.and_then(|route| route.config.response_head);
-    let limit = limit.unwrap_or(worker.config.timeouts.response_head);
+    let limit = limit.unwrap_or(worker.timeouts().response_head);
     let time_left = |now: Instant| {
         let limit = options.timeout?;
         Some(limit.saturating_sub(now.saturating_duration_since(begin)))
@@ -218,10 +218,7 @@ pub(super) async fn attempt_until_answered<A: Asker>(
     let mut attempts = Attempts::default();
     let mut via = Via::PooledOrNew;
     let mut tried = Vec::new();
-    let gate = worker
-        .gate
-        .as_deref()
-        .filter(|_| worker.guide.is_write(options));
+    let gate = worker.gate.as_deref().filter(|_| options.is_write());
     let write = gate.map(|gate| Box::new(Write::new(gate, timers)));
     let write = write.as_deref();
     let mut now = begin;
@@ -342,8 +339,8 @@ fn has_others(worker: &Worker, tried: &[EndpointId], picked: &Picked) -> bool {
 
 fn count_retry(worker: &Worker, options: &RequestOptions) {
     worker.metrics.retries.add_one();
-    if let Some(route) = worker.guide.route(options) {
-        worker.metrics.routes[route.index].retries.add_one();
+    if let Some(route) = options.route() {
+        route.counters.of(&worker.metrics).retries.add_one();
     }
 }
 

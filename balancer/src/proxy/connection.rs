@@ -169,7 +169,7 @@ async fn next_order(
     if look(worker, client, notes, buffer, order, &mut lookout)? {
         return Ok(());
     }
-    let limit = worker.config.timeouts.client_head;
+    let limit = worker.timeouts().client_head;
     let rest = async {
         loop {
             match poll_fn(|cx| buffer.poll_read(cx, stream)).await {
@@ -197,7 +197,7 @@ async fn await_bytes(
 ) -> Result<(), NoRequest> {
     loop {
         let limit = match worker.sweep.lifecycle() {
-            Lifecycle::Serving => worker.config.timeouts.client_idle,
+            Lifecycle::Serving => worker.timeouts().client_idle,
             // One that is on its way is still answered.
             Lifecycle::Draining => worker.config.drain_idle,
             Lifecycle::Stopped => return Err(NoRequest::Ended),
@@ -310,7 +310,7 @@ fn refuse(worker: &Worker, client: &Client, seen: &[u8], why: &NoRequest) -> Opt
         NoRequest::Refused(refusal) => refused(*refusal),
         NoRequest::Late => {
             worker.metrics.heads_timed_out.add_one();
-            Problem::head_timeout(worker.config.timeouts.client_head)
+            Problem::head_timeout(worker.timeouts().client_head)
         }
     };
     let asked = Asked {

@@ -30,7 +30,7 @@ use super::worker::Worker;
 use crate::balancer::{FailureKind, Picked};
 use crate::metrics::{Gauge, ProxyMetrics};
 use crate::retry::{self, Failed};
-use crate::routes::Route;
+use crate::routes::{Route, RouteSlot};
 
 /// What becomes of a client's connection.
 #[derive(Debug)]
@@ -60,7 +60,7 @@ pub(super) struct Exchange<'a, R, W> {
 impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
     /// Answers the request.
     pub(super) async fn run(&mut self) -> After {
-        let route = self.worker.guide.route(&self.terms.options);
+        let route = self.terms.options.route();
         let _in_flight = InFlight::new(&*self.worker.metrics, route);
         let account = Account::default();
         let began = self.worker.journal.as_ref().map(|_| Instant::now());
@@ -109,8 +109,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
 
     /// Waits for all of a body that is short enough to be sent again.
     async fn keep_body(&mut self) -> Result<(), Failure> {
-        let config = &self.worker.config;
-        let bytes_max = config.retry.body_bytes_max;
+        let bytes_max = self.worker.config.retry.body_bytes_max;
         if self.payload.is_longer_than(bytes_max) {
             return Ok(());
         }
@@ -118,7 +117,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         while !self.payload.is_whole() && !self.payload.is_longer_than(bytes_max) {
             upload::read_body(
                 self.timers,
-                &config.timeouts,
+                &self.worker.timeouts(),
                 &mut self.from_client,
                 self.payload,
                 self.buffer,
@@ -133,7 +132,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         if !std::mem::take(&mut self.payload.awaits_continue) {
             return Ok(());
         }
-        let limit = self.worker.config.timeouts.body_idle;
+        let limit = self.worker.timeouts().body_idle;
         let mut line: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
         let client = &mut self.to_client;
         transfer::write(self.timers, Lane::Response, limit, client, &mut line)
@@ -172,9 +171,8 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             Some(upstream) => (upstream, true),
             None => (self.connect(picked, time_left).await?, false),
         };
-        let timeouts = &worker.config.timeouts;
         if !request.body_kept {
-            upstream.be_patient(timeouts.body_idle);
+            upstream.be_patient(worker.timeouts().body_idle);
         }
         let progress = Progress::default();
         progress
@@ -206,6 +204,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             answer.relay(&mut from_endpoint, &mut self.to_client).await
         } else {
             let answered = pin!(answer.relay(&mut from_endpoint, &mut self.to_client));
+            let timeouts = &worker.timeouts();
             let upload = pin!(upload::upload(
                 self.timers,
                 timeouts,
@@ -224,7 +223,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
                 client_closes,
             }) => {
                 if endpoint_stays && progress.is_sent.get() {
-                    upstream.be_strict_again(timeouts);
+                    upstream.be_strict_again(&worker.timeouts());
                     let responded = progress.responded.get().unwrap_or(began);
                     worker.pool.give_back(
                         picked,
@@ -243,7 +242,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             }
             Ok(Relayed::Switched(first)) => {
                 self.payload.sent(self.buffer);
-                upstream.be_patient(timeouts.body_idle);
+                upstream.be_patient(worker.timeouts().body_idle);
                 let behind = std::mem::replace(self.buffer, worker.buffers.small());
                 let client = (&mut self.from_client, &mut self.to_client);
                 let after = tunnel(worker, self.timers, client, behind, upstream, first);
@@ -291,7 +290,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         time_left: Option<Duration>,
     ) -> Result<Upstream, AttemptError> {
         let worker = self.worker;
-        let timeouts = &worker.config.timeouts;
+        let timeouts = &worker.timeouts();
         let limit = time_left.map_or(timeouts.connect, |left| left.min(timeouts.connect));
         match Upstream::connect(picked.target(), limit, timeouts).await {
             Ok(upstream) => {
@@ -317,7 +316,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
     /// Sends what there is of the request: whether that is all of it. An endpoint that does not take
     /// it to the end may have answered already.
     async fn send(&self, upstream: &mut Upstream, reused: bool) -> Result<bool, AttemptError> {
-        let limit = self.worker.config.timeouts.response_head;
+        let limit = self.worker.timeouts().response_head;
         let ready = self.payload.ready(self.buffer);
         let mut rest = ready;
         let write = transfer::write(
@@ -367,7 +366,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         problem.write(&mut answer, &asked);
         account.status.set(problem.status());
         account.bytes.set(answer.len() as u64);
-        let limit = self.worker.config.timeouts.body_idle;
+        let limit = self.worker.timeouts().body_idle;
         let mut rest = &answer[..];
         let client = &mut self.to_client;
         match transfer::write(self.timers, Lane::Response, limit, client, &mut rest).await {
@@ -437,14 +436,13 @@ async fn alongside(
 /// A request in flight, until dropped.
 pub(super) struct InFlight<M: Deref<Target = ProxyMetrics>> {
     metrics: M,
-    /// The place of its rule among those that were given.
-    route: Option<usize>,
+    route: Option<RouteSlot>,
 }
 
 impl<M: Deref<Target = ProxyMetrics>> InFlight<M> {
     pub(super) fn new(metrics: M, route: Option<&Route>) -> Self {
         metrics.requests.add_one();
-        let route = route.map(|route| route.index);
+        let route = route.map(|route| route.counters.clone());
         let in_flight = Self { metrics, route };
         in_flight.gauges().for_each(Gauge::add_one);
         in_flight
@@ -452,7 +450,10 @@ impl<M: Deref<Target = ProxyMetrics>> InFlight<M> {
 
     fn gauges(&self) -> impl Iterator<Item = &Gauge> {
         let metrics: &ProxyMetrics = &self.metrics;
-        let of_route = self.route.map(|route| &metrics.routes[route].in_flight);
+        let of_route = self
+            .route
+            .as_ref()
+            .map(|route| &route.of(metrics).in_flight);
         iter::once(&metrics.in_flight).chain(of_route)
     }
 }

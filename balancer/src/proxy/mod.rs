@@ -52,6 +52,7 @@ use std::sync::{Arc, mpsc as blocking};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::runtime::{LocalOptions, LocalRuntime};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
@@ -62,7 +63,7 @@ use self::acceptor::Colleague;
 use self::access_log::AccessLog;
 use self::client_connections::ClientConnections;
 use crate::balancer::Balancer;
-use crate::config::ProxyConfig;
+use crate::config::{ProxyConfig, Timeouts};
 use crate::error::{BindError, StartError};
 use crate::gate::WriteGate;
 use crate::metrics::{ProxyMetrics, RouteCounters};
@@ -146,6 +147,7 @@ impl Proxy {
                 ..ProxyMetrics::default()
             }),
             lifecycle,
+            timeouts: Arc::new(ArcSwap::from_pointee(self.config.timeouts)),
             threads: Vec::new(),
             finished: Vec::new(),
         };
@@ -182,6 +184,7 @@ impl Proxy {
                 log: log.clone(),
                 gate: self.gate.clone(),
                 routes: routes.clone(),
+                timeouts: Arc::clone(&running.timeouts),
                 permits: Arc::clone(&permits),
                 client_connections: Arc::clone(&client_connections),
                 load: own.load,
@@ -203,9 +206,28 @@ pub struct RunningProxy {
     routes: Routes,
     metrics: Arc<ProxyMetrics>,
     lifecycle: watch::Sender<Lifecycle>,
+    timeouts: Arc<ArcSwap<Timeouts>>,
     threads: Vec<JoinHandle<()>>,
     /// How many requests each thread cut, sent when it ends.
     finished: Vec<oneshot::Receiver<usize>>,
+}
+
+/// Changes the settings of a running proxy, without closing connections.
+#[derive(Clone, Debug)]
+pub struct Reconfigure {
+    routes: Routes,
+    timeouts: Arc<ArcSwap<Timeouts>>,
+    lifecycle: watch::Sender<Lifecycle>,
+}
+
+impl Reconfigure {
+    /// Applies the routes, hash key and timeouts of `config`. A request in flight keeps its route.
+    pub fn apply(&self, config: &ProxyConfig) {
+        self.routes.configure(config.hash.clone(), &config.routes);
+        self.timeouts.store(Arc::new(config.timeouts));
+        // The workers already wait for this signal; a second one would be polled for every connection.
+        self.lifecycle.send_modify(|_| {});
+    }
 }
 
 /// How a shutdown went.
@@ -224,6 +246,15 @@ impl RunningProxy {
     /// Its rules for some paths.
     pub fn routes(&self) -> &Routes {
         &self.routes
+    }
+
+    /// A handle that changes its settings.
+    pub fn reconfigure(&self) -> Reconfigure {
+        Reconfigure {
+            routes: self.routes.clone(),
+            timeouts: Arc::clone(&self.timeouts),
+            lifecycle: self.lifecycle.clone(),
+        }
     }
 
     /// What it has counted.

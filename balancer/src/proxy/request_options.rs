@@ -16,8 +16,8 @@ use crate::strategy::{Spread, seed};
 /// What is to be respected when an endpoint is picked, and waited for.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RequestOptions {
-    /// The place of the configured rule that holds for the path.
-    pub(super) route: Option<usize>,
+    /// The configured rule that holds for the path.
+    pub(super) route: Option<Arc<Route>>,
     /// How the endpoint is chosen, if not as for all others.
     pub(super) spread: Option<Arc<Spread>>,
     /// The endpoint at which the client stays.
@@ -33,6 +33,16 @@ pub(super) struct RequestOptions {
 }
 
 impl RequestOptions {
+    pub(super) fn route(&self) -> Option<&Route> {
+        self.route.as_deref()
+    }
+
+    /// Whether the request may change the database.
+    pub(super) fn is_write(&self) -> bool {
+        let access = self.route().and_then(|route| route.config.access);
+        access.map_or(!self.is_safe, |access| access == Access::Write)
+    }
+
     /// How long the client still waits, where that is less than it has told: an endpoint is to be told this instead.
     pub(super) fn time_to_tell(&self, left: Option<Duration>) -> Option<Duration> {
         left.filter(|left| Some(*left) < self.timeout)
@@ -68,7 +78,7 @@ impl Guide {
         let stay = self.affinity.as_ref().filter(|_| fields.has(Field::Cookie));
         let stay = stay.and_then(|affinity| affinity.read(fields));
         RequestOptions {
-            route: rule.and_then(|rule| rule.route),
+            route: rule.and_then(|rule| rule.route.clone()),
             spread: rule.and_then(|rule| rule.spread.clone()),
             is_safe: matches!(request.method, "GET" | "HEAD" | "OPTIONS" | "TRACE"),
             is_stay_old: stay.as_ref().is_some_and(|stay| stay.is_old),
@@ -78,24 +88,13 @@ impl Guide {
         }
     }
 
-    /// The configured rule that holds for a request with these wishes.
-    pub(super) fn route(&self, options: &RequestOptions) -> Option<&Route> {
-        self.routes.at(options.route)
-    }
-
-    /// Whether the request may change the database.
-    pub(super) fn is_write(&self, options: &RequestOptions) -> bool {
-        let access = self.route(options).and_then(|route| route.config.access);
-        access.map_or(!options.is_safe, |access| access == Access::Write)
-    }
-
     /// Whether to carry a request out twice does what to carry it out once does.
     pub(super) fn is_idempotent(
         &self,
         request: &Request<'_, '_>,
         options: &RequestOptions,
     ) -> bool {
-        match self.route(options).map(|route| route.config.repeat) {
+        match options.route().map(|route| route.config.repeat) {
             Some(Repeat::Never) => false,
             Some(Repeat::Always) => true,
             Some(Repeat::Idempotent) | None => {

@@ -199,7 +199,7 @@ impl ResponseRelay<'_> {
         let left = left.map(|left| left.saturating_sub(since(self.began)));
         let limit = left.map_or(own, |left| left.min(own));
         let failed = |kind, error: String| Err(RelayError::Endpoint(kind, error));
-        let route = self.worker.guide.route(&self.terms.options);
+        let route = self.terms.options.route();
         let way_out = self.may_leave.then_some(WayOut {
             picked: self.picked,
             retry_stalled: route.is_some_and(|route| route.config.retry_stalled),
@@ -237,7 +237,7 @@ impl ResponseRelay<'_> {
 
     /// Writes to the client. That it has left is nobody's failure.
     async fn write(&self, client: &mut impl Recipient, mut bytes: &[u8]) -> Result<(), RelayError> {
-        let limit = self.worker.config.timeouts.body_idle;
+        let limit = self.worker.timeouts().body_idle;
         let all = bytes.len();
         let written = transfer::write(self.timers, Lane::Response, limit, client, &mut bytes).await;
         let sent = self.account.bytes.get() + (all - bytes.len()) as u64;
@@ -357,7 +357,7 @@ impl ResponseRelay<'_> {
         head: &mut Head,
         mut buffer: Buffer,
     ) -> Result<(), RelayError> {
-        let limit = self.worker.config.timeouts.body_idle;
+        let limit = self.worker.timeouts().body_idle;
         while !head.body.is_done() {
             buffer.consume(buffer.len());
             match self.hear(limit, endpoint, client, None, &mut buffer).await {

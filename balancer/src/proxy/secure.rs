@@ -36,7 +36,7 @@ pub(super) async fn serve(
     let Some(tls) = &worker.config.tls else {
         return nothing;
     };
-    let timeouts = &worker.config.timeouts;
+    let timeouts = &worker.timeouts();
     let shaking = TlsAcceptor::from(tls.current()).accept(stream);
     let stream = match tokio::time::timeout(timeouts.client_head, shaking).await {
         Ok(Ok(stream)) => stream,

@@ -55,7 +55,7 @@ pub(super) async fn tunnel(
         }
         polled
     });
-    let limit = worker.config.timeouts.tunnel_idle;
+    let limit = worker.timeouts().tunnel_idle;
     match timers.within(Lane::Response, limit, both).await {
         Ok(_) | Err(Interrupt::Overdue) => After::Close { lingers: false },
         Err(Interrupt::Lifecycle) => After::Cut,

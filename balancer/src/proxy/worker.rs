@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
+use arc_swap::ArcSwap;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::runtime::LocalRuntime;
@@ -35,7 +36,7 @@ use super::request_options::{Guide, RequestOptions};
 use super::timeouts::{LOOK, Sweep};
 use super::trace::Randoms;
 use crate::balancer::{Balancer, Outcome, Picked};
-use crate::config::ProxyConfig;
+use crate::config::{ProxyConfig, Timeouts};
 use crate::gate::WriteGate;
 use crate::http1::{HeadRefusal, Request};
 use crate::metrics::ProxyMetrics;
@@ -53,6 +54,8 @@ pub(super) struct Context {
     pub(super) lifecycle: watch::Receiver<Lifecycle>,
     pub(super) log: Option<AccessLog>,
     pub(super) routes: Routes,
+    /// Read again whenever `lifecycle` signals.
+    pub(super) timeouts: Arc<ArcSwap<Timeouts>>,
     pub(super) gate: Option<Arc<dyn WriteGate>>,
     /// One for each connection that may be open.
     pub(super) permits: Arc<Semaphore>,
@@ -80,6 +83,8 @@ pub(super) struct Worker {
     pub(super) hop: Hop,
     pub(super) guide: Guide,
     pub(super) gate: Option<Arc<dyn WriteGate>>,
+    /// A copy of the current timeouts, so that reading them needs no synchronization.
+    timeouts: Cell<Timeouts>,
     /// Ids need not be secret, only different.
     random: RefCell<SmallRng>,
 }
@@ -109,8 +114,14 @@ impl Worker {
                 context.routes.clone(),
             ),
             random: RefCell::new(SmallRng::from_rng(&mut rand::rng())),
+            timeouts: Cell::new(config.timeouts),
             config,
         }
+    }
+
+    /// The current timeouts; `config` has those from startup.
+    pub(super) fn timeouts(&self) -> Timeouts {
+        self.timeouts.get()
     }
 
     /// Takes a request off the front of `buffer`, and says whether it did: not if its head has not all come.
@@ -154,8 +165,8 @@ impl Worker {
         status: u16,
     ) {
         let waited = now.saturating_duration_since(began);
-        if let Some(route) = self.guide.route(options) {
-            self.metrics.routes[route.index].answers.add(status, waited);
+        if let Some(route) = options.route() {
+            route.counters.of(&self.metrics).answers.add(status, waited);
         }
         let outcome = Outcome::Answered { waited, status };
         self.balancer.record(now, picked, outcome);
@@ -164,8 +175,8 @@ impl Worker {
     /// A request with these wishes is answered by an error of ours.
     pub(super) fn count_failure(&self, failure: &Failure, options: &RequestOptions) {
         failure.count(&self.metrics);
-        if let Some(route) = self.guide.route(options) {
-            self.metrics.routes[route.index].failed.add_one();
+        if let Some(route) = options.route() {
+            route.counters.of(&self.metrics).failed.add_one();
         }
     }
 
@@ -227,6 +238,7 @@ pub(super) fn run(
             load,
             others,
             lifecycle,
+            timeouts,
             ..
         } = context;
         let acceptor = Acceptor::new(
@@ -239,7 +251,7 @@ pub(super) fn run(
         let acceptor = acceptor.inspect_err(|error| {
             tracing::error!(%error, "a proxy worker cannot accept connections");
         });
-        serve(worker, lifecycle, acceptor.ok(), inbox, &load).await
+        serve(worker, lifecycle, acceptor.ok(), inbox, &load, &timeouts).await
     })
 }
 
@@ -249,6 +261,7 @@ async fn serve(
     mut acceptor: Option<Acceptor>,
     mut inbox: mpsc::Receiver<HandedOver>,
     load: &Arc<AtomicUsize>,
+    timeouts: &ArcSwap<Timeouts>,
 ) -> usize {
     let tally = Rc::new(Tally::default());
     let mut look = tokio::time::interval(LOOK);
@@ -298,6 +311,7 @@ async fn serve(
                     let last = acceptor.close().into_iter();
                     last.for_each(&take);
                 }
+                worker.timeouts.set(**timeouts.load());
                 worker.sweep.enter(now);
             }
         }

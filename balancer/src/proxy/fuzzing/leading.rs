@@ -47,7 +47,7 @@ pub fn leading(input: &[u8]) {
     let guide = Guide::new(Some(affinity.clone()), routes);
 
     let options = guide.options(&request, hop.key(&client, &request.fields));
-    let rule = guide.route(&options).map(|route| RULES[route.index]);
+    let rule = options.route().map(|route| route.config.path.as_str());
     assert_eq!(rule, rule_for(request.target), "{}", request.target);
     if let Some(id) = &options.stay {
         let cookie = cookie(&affinity, id);

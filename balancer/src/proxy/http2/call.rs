@@ -95,7 +95,8 @@ impl Asker for &Call<'_> {
         let picked = attempt.picked;
         let worker = &self.record.session.worker;
         self.record.asked(picked);
-        let place = pin!(worker.links.place(picked, &worker.config.timeouts));
+        let timeouts = worker.timeouts();
+        let place = pin!(worker.links.place(picked, &timeouts));
         let left = attempt.time_left.unwrap_or(Duration::MAX);
         let place = self.timers.within(Lane::Request, left, place);
         let place = place.await.map_err(interrupted)?.map_err(|error| {

@@ -96,7 +96,7 @@ impl Links {
         if let Some(begun) = begun.and_then(|(_, begun)| begun.upgrade()) {
             return begun;
         }
-        let begun = open(target.clone(), picked.idle_count(), timeouts.clone())
+        let begun = open(target.clone(), picked.idle_count(), *timeouts)
             .boxed_local()
             .shared();
         opening.extend(begun.downgrade().map(|begun| (target.clone(), begun)));

@@ -139,7 +139,7 @@ enum Turn {
 
 /// How long nothing may move on a connection.
 fn limit(session: &Session, is_parting: bool) -> Duration {
-    let timeouts = &session.worker.config.timeouts;
+    let timeouts = &session.worker.timeouts();
     if session.is_busy() {
         // Each of its requests has timers of its own.
         timeouts.tunnel_idle

@@ -29,7 +29,7 @@ pub(super) struct Record {
 impl Record {
     pub(super) fn new(session: &Rc<Session>, notes: Notes, options: &RequestOptions) -> Self {
         let worker = &session.worker;
-        let route = worker.guide.route(options);
+        let route = options.route();
         Self {
             session: Rc::clone(session),
             notes,

@@ -115,12 +115,9 @@ pub struct Strategies {
     balancer: Balancer,
     routes: Routes,
     audit: AuditLog,
-    /// As this agent is configured.
-    strategy: Strategy,
-    prefer: Preference,
     /// One decision at a time, so that what the audit says was in force before is true, and nothing older is applied
-    /// after it.
-    deciding: Arc<Mutex<()>>,
+    /// after it. It holds the configured strategy and preference.
+    deciding: Arc<Mutex<(Strategy, Preference)>>,
 }
 
 impl TryFrom<StrategyText> for StrategyChoice {
@@ -160,13 +157,11 @@ impl Strategies {
     /// Of a running agent whose balancer and routes are as configured still.
     pub fn new(records: Records, balancer: Balancer, routes: Routes, audit: AuditLog) -> Self {
         Self {
-            strategy: balancer.strategy(),
-            prefer: balancer.preference(),
+            deciding: Arc::new(Mutex::new((balancer.strategy(), balancer.preference()))),
             records,
             balancer,
             routes,
             audit,
-            deciding: Arc::default(),
         }
     }
 
@@ -207,7 +202,7 @@ impl Strategies {
         actor: &Actor,
     ) -> Result<bool, StrategyError> {
         check(path, choice.as_ref())?;
-        let _deciding = self.deciding.lock().await;
+        let deciding = self.deciding.lock().await;
         let decided = self.decided()?;
         let before = decided.about(path);
         let is_so = match &choice {
@@ -232,7 +227,7 @@ impl Strategies {
         };
         let order = choice.map(|choice| StrategyOrder { choice, order });
         self.audit.write(change(path, order)?, &entry).await?;
-        self.apply()?;
+        self.apply(*deciding)?;
         Ok(true)
     }
 
@@ -240,26 +235,34 @@ impl Strategies {
     pub async fn keep_applying(self) {
         let mut changes = self.records.changes(System::Proxy);
         loop {
-            let deciding = self.deciding.lock().await;
-            if let Err(error) = self.apply() {
-                // What was in force stays so; the next change is tried again.
-                error!(%error, "cannot read the strategy override");
-            }
-            drop(deciding);
+            self.apply_or_log(*self.deciding.lock().await);
             changes.changed().await;
         }
     }
 
-    fn apply(&self) -> Result<(), RecordError> {
+    /// Sets what applies where operators have decided nothing.
+    pub async fn configure(&self, strategy: Strategy, prefer: Preference) {
+        let mut configured = self.deciding.lock().await;
+        *configured = (strategy, prefer);
+        self.apply_or_log(*configured);
+    }
+
+    fn apply_or_log(&self, configured: (Strategy, Preference)) {
+        if let Err(error) = self.apply(configured) {
+            // What was in force stays so; the next change is tried again.
+            error!(%error, "cannot read the strategy override");
+        }
+    }
+
+    fn apply(&self, (strategy, prefer): (Strategy, Preference)) -> Result<(), RecordError> {
         let Decided { all, paths } = self.decided()?;
         let all = all.map(|order| order.choice);
-        let strategy = all.as_ref().map_or(self.strategy, |all| all.strategy);
+        let strategy = all.as_ref().map_or(strategy, |all| all.strategy);
         if strategy != self.balancer.strategy() {
             info!(%strategy, "proxy strategy changed");
             self.balancer.set_strategy(strategy);
         }
-        let prefer = all.as_ref().and_then(|all| all.prefer);
-        let prefer = prefer.unwrap_or(self.prefer);
+        let prefer = all.as_ref().and_then(|all| all.prefer).unwrap_or(prefer);
         if prefer != self.balancer.preference() {
             info!(%prefer, "proxy preference changed");
             self.balancer.set_preference(prefer);

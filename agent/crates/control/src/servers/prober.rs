@@ -33,7 +33,7 @@ const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 const ATTENDANCE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How servers are asked.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pace {
     /// Time from one check to the next.
     pub interval: Duration,
