@@ -89,7 +89,7 @@ async fn sigterm_exits_zero_after_the_last_answer() {
     let status = node.agent.exit(LIMIT).await.unwrap();
     let output = node.agent.output();
     assert_eq!(status.code(), Some(0), "{status}: {output}");
-    assert!(output.contains("SIGHUP ignored"), "{output}");
+    assert!(output.contains("settings reloaded"), "{output}");
 }
 
 #[tokio::test]

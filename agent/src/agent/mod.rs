@@ -31,6 +31,7 @@ use crate::operations::{self, Removed};
 use crate::records::Records;
 use crate::tasks::Tasks;
 use crate::wiring::readiness;
+use crate::wiring::reload::Reloader;
 use open::Opened;
 use signals::Signals;
 
@@ -58,10 +59,11 @@ const API_TASK: &str = "API";
 /// [`RunError`]: it could not start, or a part of it failed.
 pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
     let mut signals = Signals::new().map_err(RunError::Signals)?;
+    let hangups = signals::hangups().map_err(RunError::Signals)?;
     let (stop, mut stopping) = watch::channel(false);
     let starting = async {
         let opened = Opened::open(&loaded.config, &secret).await?;
-        Agent::start(opened, loaded.config, stop).await
+        Agent::start(opened, loaded, stop).await
     };
     let mut agent = tokio::select! {
         started = starting => started?,
@@ -70,6 +72,10 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
             return Ok(());
         }
     };
+    agent.tasks.spawn(
+        "SIGHUP",
+        signals::reload_on(hangups, Arc::clone(&agent.reloader)),
+    );
 
     // Given up where it stands when the agent is told to stop.
     let mut removed = None;
@@ -119,6 +125,7 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
 /// Everything that runs.
 struct Agent {
     settings: watch::Sender<Arc<Config>>,
+    reloader: Arc<Reloader>,
     cluster: Cluster,
     replica: Handle,
     records: Records,

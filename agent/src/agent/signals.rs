@@ -1,16 +1,17 @@
 //! Unix signals.
 
 use std::io;
+use std::sync::Arc;
 
-use tokio::signal::unix::{SignalKind, signal};
-use tracing::warn;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// The signals that end the agent, and SIGHUP: many send it to a server for it to read its configuration again, and
-/// unheeded it would end the process where it stands.
+use crate::operations::Actor;
+use crate::wiring::reload::Reloader;
+
+/// The signals that end the agent.
 pub(super) struct Signals {
-    terminate: tokio::signal::unix::Signal,
-    interrupt: tokio::signal::unix::Signal,
-    hangup: tokio::signal::unix::Signal,
+    terminate: Signal,
+    interrupt: Signal,
 }
 
 impl Signals {
@@ -18,21 +19,27 @@ impl Signals {
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
-            hangup: signal(SignalKind::hangup())?,
         })
     }
 
     /// Waits for one that ends the agent.
     pub(super) async fn next(&mut self) -> &'static str {
-        loop {
-            tokio::select! {
-                _ = self.terminate.recv() => return "SIGTERM",
-                _ = self.interrupt.recv() => return "SIGINT",
-                _ = self.hangup.recv() => warn!(
-                    "SIGHUP ignored: restart the agent to apply a new configuration; certificates are \
-                     reloaded automatically"
-                ),
-            }
+        tokio::select! {
+            _ = self.terminate.recv() => "SIGTERM",
+            _ = self.interrupt.recv() => "SIGINT",
         }
+    }
+}
+
+/// Catches SIGHUP from now on. One that arrives during startup is kept for [`reload_on`].
+pub(super) fn hangups() -> io::Result<Signal> {
+    signal(SignalKind::hangup())
+}
+
+pub(super) async fn reload_on(mut hangups: Signal, reloader: Arc<Reloader>) {
+    let actor = Actor::new(Some("SIGHUP"), None, None).expect("the name is short");
+    while hangups.recv().await.is_some() {
+        // A failure is logged and becomes a finding.
+        let _ = Arc::clone(&reloader).reload(actor.clone()).await;
     }
 }

@@ -3,25 +3,27 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use basic_balancer::probe::{Probe, ProbeHandle};
+use basic_agent_rollout::splits::{self, Splits};
+use basic_balancer::probe::ProbeHandle;
 use basic_balancer::{Balancer, Proxy, Target};
 use basic_sql::Database;
 use tokio::sync::watch;
 use tracing::info;
 
 use crate::api::{self, Api};
-use crate::config::Config;
+use crate::config::{Config, Loaded};
 use crate::error::RunError;
 use crate::operations::{self, ConflictLatch, Operations, Strategies};
 use crate::peer_port::{Protocol, Routes};
-use crate::servers::{self, Registry};
+use crate::servers::Registry;
 use crate::sync_tasks::SyncTasks;
 use crate::tasks::Tasks;
 use crate::wiring::clock::ClockGuard;
 use crate::wiring::relay::Relay;
+use crate::wiring::reload::{self, Reloader};
 use crate::wiring::scrub::Scrub;
 use crate::wiring::targets::Targets;
-use crate::wiring::{database, health, readiness, routing, settings};
+use crate::wiring::{database, health, probes, readiness, routing};
 
 use super::core::Core;
 use super::open::Opened;
@@ -34,10 +36,12 @@ const INCOMING_APP_WAITING: usize = 256;
 impl Agent {
     pub(super) async fn start(
         opened: Opened,
-        config: Config,
+        loaded: Loaded,
         stop: watch::Sender<bool>,
     ) -> Result<Self, RunError> {
         let began = Instant::now();
+        let config = loaded.config.clone();
+        let (settings, current) = watch::channel(Arc::new(config.clone()));
         let mut tasks = Tasks::default();
         let (closing, closed) = watch::channel(false);
         let (draining, is_draining) = watch::channel(false);
@@ -99,17 +103,13 @@ impl Agent {
             })
             .unzip();
         let (registry, probe) = start_routing(
-            &config, &core, &proxy, &balancer, app, &database, &mut tasks,
+            &current, &core, &proxy, &balancer, app, &database, &mut tasks,
         );
         // Before there is anybody to send requests to, clients wait in the kernel's queue.
         readiness::discover(&config, core.advertised, &cluster, &replica).await;
         if let Some(replicating) = replicating {
             tasks.spawn("database", replicating);
         }
-        let proxy = database::gate(proxy, database.as_ref(), &config)
-            .await
-            .run()?;
-
         let operations = Operations::new(
             cluster.clone(),
             replica.clone(),
@@ -118,6 +118,19 @@ impl Agent {
             latch,
         );
         let audit = operations.audit().clone();
+        let splits = Splits::open(splits::Parts {
+            cluster: cluster.clone(),
+            registry: registry.clone(),
+            records: records.clone(),
+            balancer: balancer.clone(),
+            rpc: core.rpc.clone(),
+            audit: audit.clone(),
+            database: database.clone(),
+        });
+        let proxy = database::gate(proxy, database.as_ref(), &config)
+            .await
+            .run()?;
+
         let routes = proxy.routes().clone();
         let strategies = Strategies::new(records.clone(), balancer.clone(), routes, audit.clone());
         tasks.spawn("proxy strategy", strategies.clone().keep_applying());
@@ -127,13 +140,24 @@ impl Agent {
             SyncTasks::open(&config, cluster.clone(), replica.clone(), records.clone())?;
         tasks.spawn("sync tasks", carrying_out);
 
-        let (settings, current) = watch::channel(Arc::new(config.clone()));
+        let reloader = Reloader::new(
+            loaded,
+            reload::Parts {
+                settings: settings.clone(),
+                proxy: proxy.reconfigure(),
+                strategies: strategies.clone(),
+                cluster: cluster.clone(),
+                audit: audit.clone(),
+            },
+        );
         let context = Context {
             config: &config,
             core: &core,
             audit: &audit,
             database: database.as_ref(),
             settings: current,
+            reloader: &reloader,
+            splits: &splits,
             balancer: &balancer,
             proxy_metrics: proxy.metrics(),
             app_health: probe.watch(),
@@ -170,6 +194,7 @@ impl Agent {
         info!(node = %cluster.identity().id, cluster = %config.node.cluster, peer = %core.advertised, api = %api_address, proxy = %proxy.local_addr(), "started");
         Ok(Self {
             settings,
+            reloader,
             cluster,
             replica,
             records,
@@ -231,7 +256,7 @@ fn start_guards(
 
 /// Probes the apps and keeps the balancer's endpoints current.
 fn start_routing(
-    config: &Config,
+    settings: &watch::Receiver<Arc<Config>>,
     core: &Core,
     proxy: &Proxy,
     balancer: &Balancer,
@@ -249,7 +274,7 @@ fn start_routing(
     tasks.spawn("servers without an agent", following);
     tasks.spawn(
         "probes of servers without an agent",
-        servers::prober::run(registry.clone(), cluster.clone(), settings::pace(config)),
+        probes::servers(settings.clone(), registry.clone(), cluster.clone()),
     );
 
     tasks.spawn(
@@ -261,7 +286,7 @@ fn start_routing(
             replica.clone(),
             Targets::new(
                 app.clone(),
-                config.proxy.app_networks.clone(),
+                settings.borrow().proxy.app_networks.clone(),
                 core.connector.clone(),
                 tokio::runtime::Handle::current(),
             ),
@@ -273,7 +298,8 @@ fn start_routing(
         routing::feed_replication(cluster.clone(), replica.clone()),
     );
 
-    let probe = Probe::spawn_with(settings::probe(config, app), config.app.probe_options());
+    let (probe, following) = probes::app(settings.clone(), app);
+    tasks.spawn("probe settings", following);
     tasks.spawn(
         "write health",
         health::announce_writes(cluster.clone(), replica.clone()),

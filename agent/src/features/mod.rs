@@ -1,7 +1,11 @@
 //! Starts the features that build on the core, one module each, and collects what they add to the API.
 
+mod reload;
+mod splits;
+
 use std::sync::Arc;
 
+use basic_agent_rollout::splits::Splits;
 use basic_balancer::Balancer;
 use basic_balancer::metrics::ProxyMetrics;
 use basic_balancer::probe::AppHealth;
@@ -16,6 +20,7 @@ use crate::keys::Keys;
 use crate::operations::{AuditLog, Operations};
 use crate::servers::Registry;
 use crate::tasks::Tasks;
+use crate::wiring::reload::Reloader;
 
 /// The running parts that features use.
 pub(crate) struct Context<'a> {
@@ -23,6 +28,8 @@ pub(crate) struct Context<'a> {
     pub(crate) config: &'a Config,
     /// The current settings, which change on reload.
     pub(crate) settings: watch::Receiver<Arc<Config>>,
+    pub(crate) reloader: &'a Arc<Reloader>,
+    pub(crate) splits: &'a Arc<Splits>,
     pub(crate) core: &'a Core,
     pub(crate) audit: &'a AuditLog,
     pub(crate) database: Option<&'a Database>,
@@ -39,5 +46,7 @@ pub(crate) async fn start(context: &Context<'_>, tasks: &mut Tasks) -> Result<Fe
         database: context.database.cloned(),
         ..Features::default()
     };
+    reload::start(context, &mut features);
+    splits::start(context, tasks, &mut features);
     Ok(features)
 }

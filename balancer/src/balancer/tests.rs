@@ -3,6 +3,7 @@
 mod health;
 mod shares;
 mod simulation;
+mod splits;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

@@ -89,6 +89,10 @@ pub enum Code {
     RemovedStillRuns,
     /// A member is out of rotation by an operator's decision.
     OperatorDecision,
+    /// A migration was rolled back or is waiting, or a traffic split cannot be honoured.
+    Migration,
+    /// Changed settings are invalid or need a restart.
+    SettingsNotApplied,
     /// Not all members use the same key.
     KeysDiffer,
     /// What is known of members cannot be kept.

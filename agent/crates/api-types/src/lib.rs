@@ -3,7 +3,9 @@
 pub mod access;
 pub mod event_kind;
 pub mod finding;
+pub mod migration;
 pub mod problem;
+pub mod settings;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

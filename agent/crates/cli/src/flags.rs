@@ -77,3 +77,27 @@ impl ClientArgs {
         Ok(HttpUrl::of_listener(sources.api_listen()?))
     }
 }
+
+/// The flags of a command that makes one audited change.
+#[derive(Debug, Args)]
+pub(super) struct ChangeArgs {
+    #[command(flatten)]
+    pub(super) client: ClientArgs,
+    #[command(flatten)]
+    pub(super) format: FormatArgs,
+    /// The reason, for the audit log.
+    #[arg(long, value_name = "TEXT")]
+    why: Option<String>,
+    /// The operator's name, for the audit log [default: $USER or $LOGNAME]
+    #[arg(long, value_name = "NAME")]
+    by: Option<String>,
+}
+
+impl ChangeArgs {
+    /// A request body: the JSON object, with `by` and `why` added.
+    pub(super) fn body(&self, mut object: serde_json::Value) -> bytes::Bytes {
+        object["by"] = self.by.clone().or_else(crate::operate::user).into();
+        object["why"] = self.why.clone().into();
+        object.to_string().into()
+    }
+}

@@ -26,10 +26,12 @@ mod join;
 mod keys;
 mod leave;
 mod members;
+mod migrate;
 mod operate;
 mod output;
 mod proxy;
 mod register;
+mod reload;
 mod run;
 mod running;
 mod settings;
@@ -126,6 +128,11 @@ enum Command {
     Proxy(proxy::Proxy),
     /// Change the load-balancing strategy of all proxies at run time, or show it and who set it.
     Strategy(proxy::Strategy),
+    /// Move traffic between groups of servers, gradually or at once.
+    #[command(subcommand)]
+    Migrate(migrate::Migrate),
+    /// Apply the agent's changed configuration file without a restart, as SIGHUP does.
+    Reload(reload::Reload),
     /// Register a server that has no agent.
     Register(register::Register),
     /// Show the audit log of operator decisions.
@@ -215,6 +222,8 @@ impl Cli {
                 let client = Client::new(strategy.client.api(&environment)?);
                 block_on(strategy.execute(&client, output))
             }
+            Command::Migrate(migrate) => block_on(migrate.execute(&environment, output)),
+            Command::Reload(reload) => block_on(reload.execute(&environment, output)),
             Command::Register(register) => {
                 let client = Client::new(register.client.api(&environment)?);
                 block_on(register.execute(&client, output))

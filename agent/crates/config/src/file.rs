@@ -85,7 +85,7 @@ impl FileError {
 }
 
 /// Parses the bytes of a file into `layer`.
-fn parse(path: &Path, bytes: &[u8], layer: &mut Layer) {
+pub(super) fn parse(path: &Path, bytes: &[u8], layer: &mut Layer) {
     let places = Places::new(path, bytes);
     let text = match std::str::from_utf8(bytes) {
         Ok(text) => text,

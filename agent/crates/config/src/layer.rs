@@ -1,6 +1,7 @@
 //! The values and errors read from one configuration source.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use toml_edit::Item;
 
@@ -12,7 +13,7 @@ use super::suggestion::{self, Hint};
 use super::value::Raw;
 
 /// What one source says.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Layer {
     pub(super) assignments: Vec<Assignment>,
     /// Those to the keys of tables whose names the user chooses; each of these tables is here, with keys or without.
@@ -21,13 +22,29 @@ pub(super) struct Layer {
 }
 
 /// A value given to a key.
+#[derive(Clone)]
 pub(super) struct Assignment {
     pub(super) key: &'static dyn AnyKey,
     pub(super) raw: Raw,
     pub(super) origin: Origin,
 }
 
+impl fmt::Debug for Layer {
+    /// Shows no values, since some are passwords.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Layer").finish_non_exhaustive()
+    }
+}
+
 impl Layer {
+    /// Adds a source that overrides this one. Its named tables replace those of the same name whole.
+    pub(super) fn then(mut self, later: Layer) -> Self {
+        self.assignments.extend(later.assignments);
+        self.named.extend(later.named);
+        self.problems.extend(later.problems);
+        self
+    }
+
     /// Gives a value to the key of `table` called `name`, or notes that there is none.
     pub(super) fn assign(&mut self, table: &str, name: &str, raw: Raw, origin: Origin) {
         match schema::find(table, name) {

@@ -52,7 +52,12 @@ impl Config {
     /// # Errors
     /// Everything that is wrong with any of the sources.
     pub fn load(sources: &Sources) -> Result<Loaded, ConfigErrors> {
-        let mut reader = Reader::new(sources);
+        Self::resolve(sources, sources.read())
+    }
+
+    /// Checks what has been read from the sources.
+    pub(super) fn resolve(sources: &Sources, layer: Layer) -> Result<Loaded, ConfigErrors> {
+        let mut reader = Reader::new(layer.clone());
         let config = reader.config();
         let Reader {
             mut problems,
@@ -64,6 +69,8 @@ impl Config {
         let origins = Origins {
             keys: effective,
             named: effective_of_named,
+            sources: sources.clone(),
+            layer,
         };
         let peer_secret = PeerSecretSource::of(&sources.environment, &config);
         problems.extend(check::conflicts(
@@ -91,12 +98,21 @@ impl Sources {
     /// # Errors
     /// A file that cannot be read or is not TOML, and whatever is wrong with `[api] listen`.
     pub fn api_listen(&self) -> Result<SocketAddr, ConfigErrors> {
-        let mut reader = Reader::new(self);
+        let mut reader = Reader::new(self.read());
         let listen = reader.required(&schema::api::LISTEN);
         match ConfigErrors::of(reader.problems) {
             Some(errors) => Err(errors),
             None => Ok(listen),
         }
+    }
+
+    pub(super) fn read(&self) -> Layer {
+        let file = self
+            .file()
+            .map(|path| file::read(&path))
+            .unwrap_or_default();
+        file.then(self.environment.read())
+            .then(flag::read(&self.flags))
     }
 
     fn file(&self) -> Option<PathBuf> {
@@ -128,27 +144,13 @@ struct Reader {
 }
 
 impl Reader {
-    fn new(sources: &Sources) -> Self {
-        let file = sources
-            .file()
-            .map(|path| file::read(&path))
-            .unwrap_or_default();
-        let layers = [file, sources.environment.read(), flag::read(&sources.flags)];
-        let mut reader = Self::default();
-        for Layer {
-            assignments,
-            named,
-            problems,
-        } in layers
-        {
-            reader.assignments.extend(assignments);
-            for (table, assignments) in named {
-                let earlier = reader.named.entry(table).or_default();
-                earlier.extend(assignments);
-            }
-            reader.problems.extend(problems);
+    fn new(layer: Layer) -> Self {
+        Self {
+            assignments: layer.assignments,
+            named: layer.named,
+            problems: layer.problems,
+            ..Self::default()
         }
-        reader
     }
 
     fn config(&mut self) -> Config {

@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use toml_edit::Value;
 
 use super::family::{self, Named};
+use super::layer::Layer;
+use super::load::Sources;
 use super::schema::{AnyKey, KeyId};
 
 /// The source of a value.
@@ -58,6 +60,9 @@ pub struct Origins {
     pub(super) keys: Vec<Effective>,
     /// Those of each table whose name the user has chosen.
     pub(super) named: BTreeMap<Named, Vec<Effective>>,
+    /// The sources and what they contained, for a reload.
+    pub(super) sources: Sources,
+    pub(super) layer: Layer,
 }
 
 /// One key, the value in force, and where it came from.

@@ -96,6 +96,9 @@ pub enum Fault {
     /// A value that another value does not go with.
     #[error(transparent)]
     Conflict(#[from] Conflict),
+    /// A key in the cluster-wide settings that only a node may set.
+    #[error("cannot be set cluster-wide; set it in each node's own configuration")]
+    LocalOnly,
 }
 
 impl ConfigErrors {

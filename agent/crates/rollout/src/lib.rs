@@ -1,1 +1,3 @@
 //! Shared configuration and traffic splits.
+
+pub mod splits;

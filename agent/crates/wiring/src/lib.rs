@@ -12,6 +12,7 @@
 //! - [`health`]: what the probe of the app finds becomes metadata.
 //! - [`namesake`]: whether the id by which a node is to join is that of another that lives.
 //! - [`readiness`]: when a node that starts has caught up with the others.
+//! - [`reload`], [`probes`]: changed settings reach the running parts.
 //! - [`scrub`]: the data of all nodes is compared from time to time.
 //! - [`settings`]: the configuration, crate by crate.
 //!
@@ -25,8 +26,10 @@ pub mod error;
 pub mod health;
 pub mod namesake;
 pub mod peers;
+pub mod probes;
 pub mod readiness;
 pub mod relay;
+pub mod reload;
 mod resolving;
 pub mod routing;
 mod servers;

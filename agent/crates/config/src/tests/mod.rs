@@ -5,6 +5,7 @@ mod collections;
 mod database;
 mod loading;
 mod refusals;
+mod reload;
 mod routes;
 mod secrets;
 mod spellings;

@@ -1,0 +1,201 @@
+//! Which settings can change while the agent runs, and the settings that result from a reload.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use crate::layer::Layer;
+use crate::origin::Origin;
+use crate::{Config, ConfigErrors, Fault, Loaded, Origins, Problem, Sources, family, file};
+
+/// The shared file that holds the cluster-wide settings.
+pub const SHARED_SETTINGS: &str = "agent/settings.toml";
+
+/// How a key can be changed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    /// Only by a restart.
+    Startup,
+    /// By a reload of the node's own file.
+    Local,
+    /// Also cluster-wide. Never a key that names a file or a command, which would give API clients access to the host.
+    Shared,
+}
+
+fn scope(table: &str, key: &str) -> Scope {
+    match (table, key) {
+        ("routes", _)
+        | ("log", "level")
+        | ("proxy", "strategy" | "prefer" | "hash" | "shutdown_timeout" | "queue_timeout")
+        | ("proxy", "connect_timeout" | "response_timeout" | "body_timeout")
+        | ("app", "health" | "probe" | "probe_host" | "probe_headers" | "probe_statuses")
+        | ("app", "probe_interval" | "probe_timeout" | "probes_up" | "probes_down") => {
+            Scope::Shared
+        }
+        ("node", "labels") | ("app", "weight") => Scope::Local,
+        _ => Scope::Startup,
+    }
+}
+
+/// The settings of a running agent. A change returns a new value, so that an error leaves the old one in force.
+#[derive(Debug, Clone)]
+pub struct LiveConfig {
+    running: Loaded,
+    local: Layer,
+    shared: Layer,
+    restart_required: Vec<String>,
+}
+
+impl LiveConfig {
+    /// Begins with the settings at startup.
+    pub fn new(running: Loaded) -> Self {
+        Self {
+            local: running.origins.layer.clone(),
+            shared: Layer::default(),
+            restart_required: Vec::new(),
+            running,
+        }
+    }
+
+    /// The settings in force.
+    pub fn config(&self) -> &Config {
+        &self.running.config
+    }
+
+    /// Reads the node's own file again.
+    pub fn reread(&self) -> Result<Self, ConfigErrors> {
+        self.with(self.shared.clone(), self.running.origins.sources.read())
+    }
+
+    /// Replaces the cluster-wide settings. The node's file is not read, since someone may be editing it.
+    pub fn with_shared(&self, content: &[u8]) -> Result<Self, ConfigErrors> {
+        self.with(parse_shared(content), self.local.clone())
+    }
+
+    /// The keys whose values in force differ from those of `earlier`.
+    pub fn changed_since(&self, earlier: &Self) -> Vec<String> {
+        differences(&earlier.running.origins, &self.running.origins)
+    }
+
+    /// The keys whose new values take effect at the next start.
+    pub fn restart_required(&self) -> &[String] {
+        &self.restart_required
+    }
+
+    /// The cluster-wide keys and tables for which this node has its own.
+    pub fn overridden(&self) -> Vec<String> {
+        let keys = self.shared.assignments.iter().map(|shared| shared.key.id());
+        let keys = keys.filter(|id| {
+            self.local
+                .assignments
+                .iter()
+                .any(|local| local.key.id() == *id)
+        });
+        let tables = self
+            .shared
+            .named
+            .keys()
+            .filter(|table| self.local.named.contains_key(table));
+        keys.map(|id| id.to_string())
+            .chain(tables.map(header))
+            .collect()
+    }
+
+    fn with(&self, shared: Layer, local: Layer) -> Result<Self, ConfigErrors> {
+        let Origins { sources, layer, .. } = &self.running.origins;
+        let wanted = Config::resolve(sources, shared.clone().then(local.clone()))?.origins;
+        let fixed = only(layer, |scope| scope == Scope::Startup);
+        let reloaded = only(&wanted.layer, |scope| scope != Scope::Startup);
+        let running = Config::resolve(sources, fixed.then(reloaded))?;
+        Ok(Self {
+            restart_required: differences(&running.origins, &wanted),
+            running,
+            local,
+            shared,
+        })
+    }
+}
+
+/// Validates cluster-wide settings without regard to any node's own.
+pub fn check_shared(content: &[u8]) -> Result<(), ConfigErrors> {
+    Config::resolve(&Sources::default(), parse_shared(content)).map(drop)
+}
+
+/// Keys that only a node may set are reported and removed, so that validation never opens a file that they name.
+fn parse_shared(content: &[u8]) -> Layer {
+    let mut layer = Layer::default();
+    file::parse(Path::new(SHARED_SETTINGS), content, &mut layer);
+    let mut refuse = |origin, subject| {
+        layer.problems.push(Problem {
+            origin,
+            subject: Some(subject),
+            fault: Fault::LocalOnly,
+        })
+    };
+    for local in layer.assignments.extract_if(.., |given| {
+        scope(given.key.id().table, given.key.id().name) != Scope::Shared
+    }) {
+        refuse(local.origin, local.key.id().to_string());
+    }
+    layer.named.retain(|table, assignments| {
+        if scope(table.0, "") == Scope::Startup {
+            refuse(
+                Origin::WholeFile {
+                    path: SHARED_SETTINGS.into(),
+                },
+                header(table),
+            );
+            return false;
+        }
+        for local in assignments.extract_if(.., |given| {
+            scope(table.0, given.key.id().name) != Scope::Shared
+        }) {
+            refuse(
+                local.origin,
+                format!("{} {}", header(table), local.key.id().name),
+            );
+        }
+        true
+    });
+    layer
+}
+
+/// The part of a layer that has a wanted scope. A named table is reloaded whole or not at all.
+fn only(layer: &Layer, wanted: impl Fn(Scope) -> bool) -> Layer {
+    let mut layer = layer.clone();
+    layer
+        .assignments
+        .retain(|given| wanted(scope(given.key.id().table, given.key.id().name)));
+    layer
+        .named
+        .retain(|(family, _), _| wanted(scope(family, "")));
+    layer
+}
+
+/// The keys and named tables that were added, removed or changed.
+fn differences(before: &Origins, after: &Origins) -> Vec<String> {
+    let [before, after] = [before, after].map(|origins| {
+        let keys = origins
+            .keys
+            .iter()
+            .map(|one| (one.key.id().to_string(), one.unredacted.to_string()));
+        let tables = origins.named.iter().map(|(table, keys)| {
+            let lines = keys
+                .iter()
+                .map(|one| format!("{}={}\n", one.key.id().name, one.unredacted));
+            (header(table), lines.collect())
+        });
+        keys.chain(tables).collect::<BTreeMap<String, String>>()
+    });
+    let names: BTreeSet<_> = before.keys().chain(after.keys()).collect();
+    names
+        .into_iter()
+        .filter(|name| before.get(*name) != after.get(*name))
+        .cloned()
+        .collect()
+}
+
+fn header((family, name): &family::Named) -> String {
+    family::find(family)
+        .expect("a layer has only known families")
+        .header(name)
+}

@@ -1,0 +1,46 @@
+//! Health probes that follow the current settings.
+
+use std::sync::Arc;
+
+use basic_agent_config::Config;
+use basic_agent_control::servers::{Registry, prober};
+use basic_balancer::Target;
+use basic_balancer::probe::{Probe, ProbeHandle};
+use basic_membership::Cluster;
+use tokio::sync::watch;
+
+use crate::settings;
+
+/// Probes the local app. The future passes changed settings on.
+pub fn app(
+    mut config: watch::Receiver<Arc<Config>>,
+    app: Target,
+) -> (ProbeHandle, impl Future<Output = ()>) {
+    let of = move |config: &Config| {
+        (
+            settings::probe(config, app.clone()),
+            config.app.probe_options(),
+        )
+    };
+    let (sender, receiver) = watch::channel(of(&config.borrow_and_update()));
+    (Probe::following(receiver), async move {
+        while config.changed().await.is_ok() {
+            sender.send_replace(of(&config.borrow_and_update()));
+        }
+    })
+}
+
+/// Probes the servers without an agent. Their verdicts are records, which outlast a change of settings.
+pub async fn servers(
+    mut config: watch::Receiver<Arc<Config>>,
+    registry: Registry,
+    cluster: Cluster,
+) {
+    loop {
+        let pace = settings::pace(&config.borrow());
+        tokio::select! {
+            () = prober::run(registry.clone(), cluster.clone(), pace) => return,
+            Ok(_) = config.wait_for(|config| settings::pace(config) != pace) => {}
+        }
+    }
+}

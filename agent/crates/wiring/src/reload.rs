@@ -1,0 +1,225 @@
+//! Applies changed settings to a running agent. Everything that can fail comes first, so a change applies whole.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::settings::SettingsStatus;
+use basic_agent_config::{Config, ConfigErrors, LiveConfig, Loaded};
+use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_agent_control::operations::{Actor, AuditLog, Strategies};
+use basic_balancer::{AffinityKeys, Reconfigure};
+use basic_membership::{Cluster, MetadataError};
+use serde_json::json;
+use tokio::sync::{Mutex, watch};
+use tokio::task::{JoinError, spawn_blocking};
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use crate::settings;
+
+/// How long reading the file may take, for example on a network file system.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why the previous settings stay in force.
+#[derive(Debug, thiserror::Error)]
+pub enum ReloadError {
+    /// The new ones are invalid.
+    #[error(transparent)]
+    Invalid(#[from] ConfigErrors),
+    /// The file system does not respond.
+    #[error("the configuration could not be read within {READ_TIMEOUT:?}")]
+    Timeout,
+    /// The labels or the weight cannot be announced.
+    #[error(transparent)]
+    Metadata(#[from] MetadataError),
+    /// The agent is stopping.
+    #[error(transparent)]
+    Interrupted(#[from] JoinError),
+}
+
+/// The running parts that a reload changes.
+#[derive(Debug)]
+pub struct Parts {
+    /// For the features that follow the settings themselves.
+    pub settings: watch::Sender<Arc<Config>>,
+    /// For routes and timeouts.
+    pub proxy: Reconfigure,
+    /// For the strategy and the preference.
+    pub strategies: Strategies,
+    /// For the labels and the weight.
+    pub cluster: Cluster,
+    /// Records each reload of the local file that changes something.
+    pub audit: AuditLog,
+}
+
+/// Applies one change of settings at a time.
+#[derive(Debug)]
+pub struct Reloader {
+    parts: Parts,
+    live: Mutex<LiveConfig>,
+    history: watch::Sender<History>,
+}
+
+#[derive(Debug, Default)]
+struct History {
+    status: SettingsStatus,
+    /// The last error of each [`Source`], until that source is accepted.
+    errors: [Option<String>; 2],
+    applied: u64,
+    rejected: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Source {
+    Local,
+    Shared,
+}
+
+impl Reloader {
+    /// For an agent that was started with `loaded`.
+    pub fn new(loaded: Loaded, parts: Parts) -> Arc<Self> {
+        Arc::new(Self {
+            parts,
+            live: Mutex::new(LiveConfig::new(loaded)),
+            history: watch::Sender::default(),
+        })
+    }
+
+    /// The outcome of the last reloads.
+    pub fn status(&self) -> SettingsStatus {
+        self.history.borrow().status.clone()
+    }
+
+    /// Reads the node's own file again. It finishes even if the caller stops waiting.
+    pub async fn reload(self: Arc<Self>, actor: Actor) -> Result<SettingsStatus, ReloadError> {
+        tokio::spawn(async move {
+            let status = self.change(Source::Local, LiveConfig::reread).await?;
+            if !status.applied.is_empty()
+                && let Err(error) = self
+                    .parts
+                    .audit
+                    .note("reload", &actor, json!({"applied": status.applied}))
+                    .await
+            {
+                warn!(%error, "cannot record the reload in the audit log");
+            }
+            Ok(status)
+        })
+        .await?
+    }
+
+    /// Replaces the cluster-wide settings.
+    pub async fn set_shared(&self, content: Vec<u8>) -> Result<(), ReloadError> {
+        self.change(Source::Shared, move |live| live.with_shared(&content))
+            .await
+            .map(drop)
+    }
+
+    async fn change(
+        &self,
+        source: Source,
+        load: impl FnOnce(&LiveConfig) -> Result<LiveConfig, ConfigErrors> + Send + 'static,
+    ) -> Result<SettingsStatus, ReloadError> {
+        let mut live = self.live.lock().await;
+        let outcome = async {
+            let current = live.clone();
+            let loading = timeout(READ_TIMEOUT, spawn_blocking(move || load(&current)));
+            let next = loading.await.map_err(|_| ReloadError::Timeout)???;
+            self.apply(live.config(), next.config()).await?;
+            let applied = next.changed_since(&live);
+            *live = next;
+            Ok::<_, ReloadError>(applied)
+        }
+        .await;
+        self.history.send_modify(|history| {
+            match &outcome {
+                Ok(applied) => {
+                    info!(?source, ?applied, restart_required = ?live.restart_required(), "settings reloaded");
+                    history.applied += 1;
+                    history.status.applied.clone_from(applied);
+                    history.status.restart_required = live.restart_required().to_vec();
+                    history.status.overridden = live.overridden();
+                }
+                Err(error) => {
+                    warn!(?source, %error, "settings rejected; the previous ones stay in force");
+                    history.rejected += 1;
+                }
+            }
+            history.errors[source as usize] = outcome.as_ref().err().map(ToString::to_string);
+            history.status.error = history.errors.iter().flatten().next().cloned();
+        });
+        outcome.map(|_| self.status())
+    }
+
+    async fn apply(&self, before: &Config, config: &Config) -> Result<(), MetadataError> {
+        if before == config {
+            return Ok(());
+        }
+        let parts = &self.parts;
+        parts
+            .cluster
+            .set_metadata(|metadata| {
+                metadata.weight = config.app.weight.into();
+                metadata.labels.clone_from(&config.node.labels);
+            })
+            .await?;
+        let balancer = settings::balancer(config);
+        parts
+            .strategies
+            .configure(balancer.strategy, balancer.prefer)
+            .await;
+        // A running proxy keeps its affinity keys.
+        let unused = AffinityKeys::new(Vec::new());
+        parts
+            .proxy
+            .apply(&settings::proxy(config, parts.cluster.identity(), &unused));
+        parts.settings.send_replace(Arc::new(config.clone()));
+        Ok(())
+    }
+}
+
+impl Monitored for Reloader {
+    fn findings(&self) -> Vec<Finding> {
+        let status = self.status();
+        let node = &self.parts.cluster.identity().id;
+        let finding = if let Some(error) = status.error {
+            Finding::warning(
+                Code::SettingsNotApplied,
+                format!("{node} rejected new settings and keeps the previous ones"),
+            )
+            .cause("the new settings are invalid or unreadable")
+            .evidence(error)
+            .next("correct the file, then run `basic-agent reload` or publish it again")
+        } else if status.restart_required.is_empty() {
+            return Vec::new();
+        } else {
+            Finding::warning(
+                Code::SettingsNotApplied,
+                format!("{node} has changed settings that need a restart"),
+            )
+            .cause("these settings are read only at startup")
+            .evidence(status.restart_required.join(", "))
+            .next("restart the agent, or revert the change and run `basic-agent reload`")
+        };
+        vec![finding.about(node)]
+    }
+
+    fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
+        let history = self.history.borrow();
+        encoder.counters(
+            "settings_reloads",
+            "Reloads of the agent's settings",
+            [
+                ([("result", "applied")], history.applied),
+                ([("result", "rejected")], history.rejected),
+            ],
+        )?;
+        encoder.flag(
+            "settings_restart_required",
+            "Whether changed settings need a restart",
+            !history.status.restart_required.is_empty(),
+        )
+    }
+}
