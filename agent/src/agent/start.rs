@@ -150,9 +150,33 @@ impl Agent {
                 audit: audit.clone(),
             },
         );
+        let parts = api::Parts {
+            config: config.clone(),
+            cluster: cluster.clone(),
+            replica: replica.clone(),
+            balancer: balancer.clone(),
+            proxy: proxy.metrics().clone(),
+            proxy_address: proxy.local_addr(),
+            app_health: probe.watch(),
+            peer_port: core.peer_statistics.clone(),
+            events: events.clone(),
+            records: records.clone(),
+            operations: operations.clone(),
+            strategies,
+            clock,
+            scrub,
+            keys: keys.clone(),
+            registry: registry.clone(),
+            sync_tasks,
+            stop,
+            began,
+            transfers: api::transfers(),
+        };
+        let monitor = parts.monitor(database.clone());
         let context = Context {
             config: &config,
             core: &core,
+            monitor: &monitor,
             audit: &audit,
             database: database.as_ref(),
             settings: current,
@@ -166,29 +190,7 @@ impl Agent {
             registry: &registry,
         };
         let features = features::start(&context, &mut tasks).await?;
-        let parts = api::Parts {
-            config: config.clone(),
-            cluster: cluster.clone(),
-            replica: replica.clone(),
-            balancer,
-            proxy: proxy.metrics().clone(),
-            proxy_address: proxy.local_addr(),
-            app_health: probe.watch(),
-            peer_port: core.peer_statistics,
-            events: events.clone(),
-            records: records.clone(),
-            operations,
-            strategies,
-            clock,
-            scrub,
-            keys,
-            registry,
-            sync_tasks,
-            stop,
-            began,
-            transfers: api::transfers(),
-        };
-        let api_state = Api::with_features(parts, features);
+        let api_state = Api::with_features(parts, monitor, features);
         let requests_cut = Arc::clone(api_state.requests_cut());
         tasks.spawn(API_TASK, api::serve(api, api_state, closed));
         info!(node = %cluster.identity().id, cluster = %config.node.cluster, peer = %core.advertised, api = %api_address, proxy = %proxy.local_addr(), "started");

@@ -5,6 +5,7 @@ mod splits;
 
 use std::sync::Arc;
 
+use basic_agent_observe::monitor::Monitor;
 use basic_agent_rollout::splits::Splits;
 use basic_balancer::Balancer;
 use basic_balancer::metrics::ProxyMetrics;
@@ -31,6 +32,7 @@ pub(crate) struct Context<'a> {
     pub(crate) reloader: &'a Arc<Reloader>,
     pub(crate) splits: &'a Arc<Splits>,
     pub(crate) core: &'a Core,
+    pub(crate) monitor: &'a Monitor,
     pub(crate) audit: &'a AuditLog,
     pub(crate) database: Option<&'a Database>,
     pub(crate) balancer: &'a Balancer,

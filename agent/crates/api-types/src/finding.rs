@@ -13,7 +13,8 @@ use crate::rfc3339;
 pub enum Severity {
     /// It does not work.
     Error,
-    /// It works, and deserves a look.
+    /// It works, and deserves a look. Unknown severities read as this.
+    #[serde(other)]
     Warning,
 }
 
@@ -108,6 +109,7 @@ pub enum Code {
 
 /// One thing that needs attention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
 pub struct Finding {
     /// How urgent it is.
     pub severity: Severity,
@@ -127,6 +129,12 @@ pub struct Finding {
     pub evidence: String,
     /// What to do now.
     pub next: String,
+}
+
+impl Default for Finding {
+    fn default() -> Self {
+        Self::warning(Code::Unknown, "")
+    }
 }
 
 impl Finding {

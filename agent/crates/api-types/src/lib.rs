@@ -1,13 +1,35 @@
 //! Requests, responses and error codes of the HTTP API.
+//!
+//! A client may be older or newer than the agent, so responses ignore unknown fields and default missing ones.
+//! Requests reject unknown fields. Times are RFC 3339; fields that end in `_ms` are milliseconds.
+
+#![allow(
+    missing_docs,
+    reason = "fields are documented where the name does not say it all"
+)]
 
 pub mod access;
+pub mod audit;
+pub mod data;
+pub mod database;
 pub mod event_kind;
+pub mod events;
 pub mod finding;
+pub mod jobfirst;
+pub mod keys;
+pub mod members;
 pub mod migration;
 pub mod problem;
+pub mod proxy;
+pub mod quarantine;
+pub mod replication;
+pub mod restore;
 pub mod settings;
+pub mod status;
+pub mod tasks;
+pub mod verify;
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The prefix of the collections that hold the agents' own records.
 pub const RESERVED_PREFIX: &str = "agent.";
@@ -42,6 +64,21 @@ pub fn rfc3339(time: std::time::SystemTime) -> String {
 
 /// Milliseconds since 1970.
 pub fn millis(time: SystemTime) -> u64 {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    duration_ms(time.duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+/// Milliseconds since 1970 as RFC 3339 text.
+pub fn rfc3339_of_ms(ms: u64) -> String {
+    UNIX_EPOCH
+        .checked_add(Duration::from_millis(ms))
+        .map_or_else(String::new, rfc3339)
+}
+
+/// A duration in whole milliseconds.
+pub fn duration_ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn yes() -> bool {
+    true
 }

@@ -13,7 +13,7 @@ use crate::server::ClientAddress;
 /// The sender of a request that the server has already authorized.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
-    address: IpAddr,
+    pub(crate) address: IpAddr,
     tenant: Tenant,
 }
 
@@ -28,7 +28,12 @@ impl Caller {
     }
 
     /// The identity for the audit log.
-    pub(crate) fn actor(&self, by: Option<&str>, why: Option<&str>) -> Result<Actor, Problem> {
+    pub(crate) fn actor<T: AsRef<str>>(
+        &self,
+        by: Option<T>,
+        why: Option<T>,
+    ) -> Result<Actor, Problem> {
+        let (by, why) = (by.as_ref().map(T::as_ref), why.as_ref().map(T::as_ref));
         Actor::new(by, Some(self.address), why)
             .map_err(|error| Problem::bad_request(error.to_string()))
     }

@@ -3,6 +3,7 @@
 //! The reserved collections (`agent.…`) are readable, except for the encrypted secrets. Only commands write to
 //! them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
@@ -11,23 +12,26 @@ use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use basic_agent_api_types::data::{CollectionLine, Collections, DataItem, DataPage, Written};
+use basic_agent_control::records::{RESERVED_PREFIX, RecordError, System};
 use basic_sync::model::document::{Action, Revision};
 use basic_sync::model::{Collection, Frontier, InvalidName, Key, VALUE_BYTES_MAX};
 use basic_sync::net::{ReadError, WriteError};
 use basic_sync::protocol::{AckTarget, Condition, Operation, WriteReceipt, WriteRefused};
 use basic_sync::storage::state::Page;
+use serde::Deserialize;
 
-use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
 
-use super::Api;
 use super::conditions::Preconditions;
-pub(super) use super::extract::collect;
-use super::extract::{Named, Params};
-use super::history;
+use super::extract::{Named, Params, collect};
 use super::problem::Problem;
-use super::sessions::Session;
-use basic_agent_control::records::{RESERVED_PREFIX, RecordError, System};
+use super::sessions::{Session, SessionHeader};
+use super::state::Documents;
+use super::{Api, history};
 
 /// Documents on one page of a list unless asked otherwise, and at most.
 const PAGE_DEFAULT: usize = 100;
@@ -50,69 +54,68 @@ const ELSEWHERE: &str = "write on another node meanwhile; `basic-agent status` s
 const READ_AGAIN: &str =
     "read the document again before you repeat the write; `basic-agent status` shows what is wrong";
 
-/// `?acks=N|all|local&timeout=5s&ttl=30m` of a write.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct WriteQuery {
+struct WriteQuery {
+    /// Peers that must have the write on disk: a number, `all` or `local`.
     acks: Option<String>,
+    /// How long to wait, such as `5s`.
     timeout: Option<String>,
+    /// Time to live, such as `30m`.
     ttl: Option<String>,
 }
 
-/// `?version=&timeout=5s` of a read: which version, and how long it waits for what its session has seen.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct ReadQuery {
+struct ReadQuery {
+    /// An older version.
     version: Option<String>,
+    /// How long to wait, such as `5s`.
     timeout: Option<String>,
 }
 
-/// `?prefix=&after=&limit=&timeout=` of a list.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct ListQuery {
+struct ListQuery {
     #[serde(default)]
     prefix: String,
+    /// The `next` of the previous page.
     after: Option<String>,
+    #[param(value_type = Option<u32>, maximum = 1000)]
     limit: Option<String>,
+    /// How long to wait, such as `5s`.
     timeout: Option<String>,
 }
 
-#[derive(Serialize)]
-struct Written {
-    version: String,
-    acks: usize,
+/// Describes the conditional headers of a request for one document.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+#[expect(dead_code, reason = "only for the OpenAPI document")]
+struct Conditions {
+    /// `*` or quoted versions, of which the document must have one.
+    #[param(rename = "If-Match", nullable = false)]
+    if_match: Option<String>,
+    /// `*` or quoted versions, of which the document must have none.
+    #[param(rename = "If-None-Match", nullable = false)]
+    if_none_match: Option<String>,
 }
 
-#[derive(Serialize)]
-pub(super) struct Collections {
-    items: Vec<CollectionLine>,
+pub(super) fn routes() -> OpenApiRouter<Api> {
+    OpenApiRouter::new()
+        .routes(routes!(collections))
+        .routes(routes!(list))
+        .routes(routes!(get, put, patch, delete))
 }
 
-#[derive(Serialize)]
-struct CollectionLine {
-    name: String,
-    /// Whether there is one; else there were, and their deletion is remembered.
-    documents: bool,
-}
-
-#[derive(Serialize)]
-struct Listing {
-    items: Vec<Item>,
-    /// Give it as `after` for the next page.
-    next: Option<String>,
-}
-
-#[derive(Serialize)]
-struct Item {
-    key: String,
-    version: String,
-    value: Box<RawValue>,
-}
-
-/// `GET /v1/data/{collection}/{key}`.
-pub(super) async fn get(
-    State(api): State<Api>,
+/// Returns a document, with its version as the ETag.
+#[utoipa::path(get, path = "/v1/data/{collection}/{key}",
+    params(("collection" = String, Path, example = "users"), ("key" = String, Path, example = "u1"), ReadQuery,
+        Conditions, SessionHeader), responses((status = 200, body = Value), (status = 304)))]
+async fn get(
+    State(store): State<Arc<Documents>>,
     Named((collection, name)): Named<(String, String)>,
     Params(query): Params<ReadQuery>,
     headers: HeaderMap,
@@ -120,23 +123,22 @@ pub(super) async fn get(
     readable(&collection)?;
     let key = key(&collection, &name)?;
     let limit = wait_limit(query.timeout.as_deref())?;
-    let (mut session, _) = Session::enter(&api, &headers, limit).await?;
+    let (mut session, _) = Session::enter(&store, &headers, limit).await?;
     let answer = match &query.version {
-        Some(version) => history::one(&api, &key, version, session.seen()).await,
-        None => document(&api, &key, &headers, session.seen()),
+        Some(version) => history::one(&store, &key, version, session.seen()).await,
+        None => document(&store, &key, &headers, session.seen()),
     };
-    Ok(session.leave(&api, answer))
+    Ok(session.leave(&store, answer))
 }
 
 /// That there is none rests on writes too: on that which deleted it.
 fn document(
-    api: &Api,
+    store: &Documents,
     key: &Key,
     asked: &HeaderMap,
     seen: &mut Frontier,
 ) -> Result<Response, Problem> {
-    let entry = api.replica.entry_noting(key, seen);
-    let entry = entry.map_err(|error| Problem::internal(&error))?;
+    let entry = store.replica.entry_noting(key, seen)?;
     let found = entry.and_then(|entry| Some((entry.value?, entry.revision)));
     let (value, revision) = found.ok_or_else(|| not_found(key))?;
     if !Preconditions::of_read(asked)?.hold(Some(revision)) {
@@ -150,21 +152,29 @@ fn document(
     Ok((headers, value).into_response())
 }
 
-/// `PUT /v1/data/{collection}/{key}`.
-pub(super) async fn put(
-    State(api): State<Api>,
+/// Creates or replaces a document.
+#[utoipa::path(put, path = "/v1/data/{collection}/{key}",
+    params(("collection" = String, Path, example = "users"), ("key" = String, Path, example = "u1"), WriteQuery,
+        Conditions, SessionHeader), request_body = Value,
+    responses((status = 200, body = Written), (status = 202, body = Written, description = "Too few acks in time.")))]
+async fn put(
+    State(store): State<Arc<Documents>>,
     Named(name): Named<(String, String)>,
     Params(query): Params<WriteQuery>,
     request: Request,
 ) -> Result<Response, Problem> {
     let (Parts { headers, .. }, body) = request.into_parts();
-    write(&api, name, &query, &headers, Some(body), Action::Put).await
+    write(&store, name, &query, &headers, Some(body), Action::Put).await
 }
 
-/// `PATCH /v1/data/{collection}/{key}`: RFC 7396 merge patches; on counters and sets
-/// what to add and to remove.
-pub(super) async fn patch(
-    State(api): State<Api>,
+/// Applies a JSON Merge Patch (RFC 7396), or changes a counter or set.
+#[utoipa::path(patch, path = "/v1/data/{collection}/{key}",
+    params(("collection" = String, Path, example = "users"), ("key" = String, Path, example = "u1"), WriteQuery,
+        Conditions, SessionHeader),
+    request_body(content((Value = "application/merge-patch+json"), (Value = "application/json"))),
+    responses((status = 200, body = Written), (status = 202, body = Written, description = "Too few acks in time.")))]
+async fn patch(
+    State(store): State<Arc<Documents>>,
     Named(name): Named<(String, String)>,
     Params(query): Params<WriteQuery>,
     request: Request,
@@ -179,7 +189,7 @@ pub(super) async fn patch(
         );
         return Ok(([("accept-patch", MERGE_PATCH)], problem).into_response());
     }
-    write(&api, name, &query, &headers, Some(body), Action::Patch).await
+    write(&store, name, &query, &headers, Some(body), Action::Patch).await
 }
 
 /// Read as a merge patch, a JSON Patch (RFC 6902) would replace the document with its list of operations.
@@ -191,19 +201,24 @@ fn is_other_patch_format(headers: &HeaderMap) -> bool {
     })
 }
 
-/// `DELETE /v1/data/{collection}/{key}`.
-pub(super) async fn delete(
-    State(api): State<Api>,
+/// Deletes a document.
+#[utoipa::path(delete, path = "/v1/data/{collection}/{key}",
+    params(("collection" = String, Path, example = "users"), ("key" = String, Path, example = "u1"), WriteQuery,
+        Conditions, SessionHeader),
+    responses((status = 200, body = Written), (status = 202, body = Written, description = "Too few acks in time.")))]
+async fn delete(
+    State(store): State<Arc<Documents>>,
     Named(name): Named<(String, String)>,
     Params(query): Params<WriteQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    write(&api, name, &query, &headers, None, |_| Action::Delete).await
+    write(&store, name, &query, &headers, None, |_| Action::Delete).await
 }
 
-/// `GET /v1/data`: the collections but those of the agents themselves.
-pub(super) async fn collections(State(api): State<Api>) -> Result<Json<Collections>, Problem> {
-    let replica = api.replica.clone();
+/// Lists the collections.
+#[utoipa::path(get, path = "/v1/data", responses((status = 200, body = Collections)))]
+async fn collections(State(store): State<Arc<Documents>>) -> Result<Json<Collections>, Problem> {
+    let replica = store.replica.clone();
     let reading = tokio::task::spawn_blocking(move || {
         let names = replica.collections()?;
         let names = names
@@ -217,14 +232,16 @@ pub(super) async fn collections(State(api): State<Api>) -> Result<Json<Collectio
         };
         names.map(line).collect::<Result<_, ReadError>>()
     });
-    let items = reading.await.map_err(|error| Problem::internal(&error))?;
-    let items = items.map_err(|error| Problem::internal(&error))?;
+    let items = reading.await??;
     Ok(Json(Collections { items }))
 }
 
-/// `GET /v1/data/{collection}`.
-pub(super) async fn list(
-    State(api): State<Api>,
+/// Lists the documents of a collection.
+#[utoipa::path(get, path = "/v1/data/{collection}",
+    params(("collection" = String, Path, example = "users"), ListQuery, SessionHeader),
+    responses((status = 200, body = DataPage)))]
+async fn list(
+    State(store): State<Arc<Documents>>,
     Named(collection): Named<String>,
     Params(query): Params<ListQuery>,
     headers: HeaderMap,
@@ -232,17 +249,16 @@ pub(super) async fn list(
     readable(&collection)?;
     let collection = Collection::new(&collection).map_err(invalid_name)?;
     let limit = page_limit(query.limit.as_deref())?;
-    let patience = wait_limit(query.timeout.as_deref())?;
-    let (mut session, _) = Session::enter(&api, &headers, patience).await?;
-    let replica = api.replica.clone();
+    let timeout = wait_limit(query.timeout.as_deref())?;
+    let (mut session, _) = Session::enter(&store, &headers, timeout).await?;
+    let replica = store.replica.clone();
     let page = tokio::task::spawn_blocking(move || {
         let after = query.after.as_deref();
         replica.documents(&collection, &query.prefix, after, limit)
     });
-    let page = page.await.map_err(|error| Problem::internal(&error))?;
-    let page = page.map_err(|error| Problem::internal(&error))?;
+    let page = page.await??;
     session.seen().merge(&page.seen);
-    Ok(session.leave(&api, Ok(Json(Listing::of(page)).into_response())))
+    Ok(session.leave(&store, Ok(Json(listing(page)).into_response())))
 }
 
 /// `limit` of a query.
@@ -256,27 +272,6 @@ pub(super) fn page_limit(text: Option<&str>) -> Result<usize, Problem> {
         .ok_or_else(|| Problem::bad_request(format!("limit must be a number from 1 to {PAGE_MAX}")))
 }
 
-impl Listing {
-    fn of(page: Page) -> Self {
-        let Page {
-            documents, more, ..
-        } = page;
-        let next = documents
-            .last()
-            .filter(|_| more)
-            .map(|last| last.key.name().to_owned());
-        let items = documents.into_iter().filter_map(|change| {
-            Some(Item {
-                key: change.key.name().to_owned(),
-                version: change.entry.revision.to_string(),
-                value: raw(&change.entry.value?)?,
-            })
-        });
-        let items = items.collect();
-        Self { items, next }
-    }
-}
-
 /// A stored document as JSON text within JSON text.
 pub(super) fn raw(document: &[u8]) -> Option<Box<RawValue>> {
     // Checked to be JSON before it was stored.
@@ -284,7 +279,7 @@ pub(super) fn raw(document: &[u8]) -> Option<Box<RawValue>> {
 }
 
 async fn write(
-    api: &Api,
+    store: &Documents,
     (collection, name): (String, String),
     query: &WriteQuery,
     headers: &HeaderMap,
@@ -304,13 +299,12 @@ async fn write(
         Some(condition) => condition,
         // Evaluate them here, and let the store check that the document has not changed since.
         None => {
-            let (mut session, left) = Session::enter(api, headers, wait.limit).await?;
+            let (mut session, left) = Session::enter(store, headers, wait.limit).await?;
             wait.limit = left;
-            let entry = api.replica.entry_noting(&key, session.seen());
-            let entry = entry.map_err(|error| Problem::internal(&error))?;
+            let entry = store.replica.entry_noting(&key, session.seen())?;
             let current = entry.and_then(|entry| entry.value.and(Some(entry.revision)));
             if !preconditions.hold(current) {
-                return Ok(session.leave(api, Err(condition_failed(current))));
+                return Ok(session.leave(store, Err(condition_failed(current))));
             }
             current.map_or(Condition::Absent, Condition::Is)
         }
@@ -322,7 +316,7 @@ async fn write(
         ttl,
     };
     carry_out(
-        api,
+        store,
         headers,
         vec![operation],
         wait,
@@ -357,15 +351,15 @@ impl Wait {
 /// Writes, as a part of the session that the headers name: says the receipt in words of `written`, a refusal in those
 /// of `failed`.
 pub(super) async fn carry_out(
-    api: &Api,
+    store: &Documents,
     headers: &HeaderMap,
     operations: Vec<Operation>,
     wait: Wait,
     failed: impl FnOnce(WriteError) -> Problem,
     written: impl FnOnce(&WriteReceipt) -> Option<Response>,
 ) -> Result<Response, Problem> {
-    let (mut session, left) = Session::enter(api, headers, wait.limit).await?;
-    let answer = match api.replica.write(operations, wait.acks, left).await {
+    let (mut session, left) = Session::enter(store, headers, wait.limit).await?;
+    let answer = match store.replica.write(operations, wait.acks, left).await {
         Ok(receipt) => {
             for revision in &receipt.revisions {
                 session.told(revision);
@@ -391,7 +385,7 @@ pub(super) async fn carry_out(
             Err(failed(error))
         }
     };
-    Ok(session.leave(api, answer))
+    Ok(session.leave(store, answer))
 }
 
 /// Refuses what is kept from clients.
@@ -565,4 +559,23 @@ fn condition_failed(current: Option<Revision>) -> Problem {
 
 pub(super) fn etag(revision: &Revision) -> (HeaderName, String) {
     (header::ETAG, format!("\"{revision}\""))
+}
+
+fn listing(page: Page) -> DataPage {
+    let Page {
+        documents, more, ..
+    } = page;
+    let next = documents
+        .last()
+        .filter(|_| more)
+        .map(|last| last.key.name().to_owned());
+    let items = documents.into_iter().filter_map(|change| {
+        Some(DataItem {
+            key: change.key.name().to_owned(),
+            version: change.entry.revision.to_string(),
+            value: raw(&change.entry.value?)?,
+        })
+    });
+    let items = items.collect();
+    DataPage { items, next }
 }

@@ -3,83 +3,64 @@
 //! Rows hold password hashes, so everything but the status is for loopback clients only. Each change
 //! is written to the audit record before it starts, without row values.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Json;
 use axum::body::Body;
 use axum::extract::{FromRequestParts, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::routing::{get, post};
-use axum::{Json, Router};
+use basic_agent_api_types::database::{
+    Adopt, ApplySchema, ConflictResolution, ResolveConflict, SetWriter,
+};
+use basic_agent_api_types::{Attribution, BACKUP_TYPE};
+use basic_agent_control::operations::AuditLog;
+use basic_agent_observe::monitor::Monitor;
 use basic_sql::{
     Code, Conflict, Conflicts, Database, Outcome, Plan, Report, Resolution, Verification,
 };
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
 
-use super::extract::{Named, Params};
-use super::operations::{BODY_MAX, actor, decode, words_of};
-use super::problem::Problem;
-use super::server::ClientAddress;
-use super::{Api, backup, data};
+use super::caller::Caller;
+use super::extract::{JsonBody, Named, Params};
+use super::problem::{Problem, Reply};
+use super::{Api, backup};
 
 /// How long an upload may stand still.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
 
-type Reply<T> = Result<Json<T>, Problem>;
-
 /// A request by an administrator to an agent with a database.
 pub(super) struct Admin {
-    api: Api,
-    client: ClientAddress,
+    audit: AuditLog,
+    caller: Caller,
     pub(super) database: Database,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Writer {
-    node: String,
-}
-
-#[derive(Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 struct Page {
+    /// The `next` of the previous page.
     after: Option<String>,
 }
 
-#[derive(Deserialize)]
-#[serde(tag = "action", rename_all = "kebab-case", deny_unknown_fields)]
-enum Resolve {
-    Discard {},
-    Restore {
-        set: Option<BTreeMap<String, Option<String>>>,
-    },
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct SchemaApply {
-    from: String,
-}
-
-#[derive(Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 struct Repair {
     dry_run: Option<bool>,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Adopt {
-    #[serde(default)]
-    as_source: bool,
-}
-
-#[derive(Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 struct Restore {
     #[serde(default)]
@@ -88,99 +69,173 @@ struct Restore {
     why: Option<String>,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NoFields {}
-
-pub(super) fn routes() -> Router<Api> {
-    Router::new()
-        .route("/v1/database", get(status))
-        .route("/v1/database/plan", get(plan))
-        .route("/v1/database/writer", get(status).put(writer))
-        .route("/v1/database/conflicts", get(conflicts))
-        .route("/v1/database/conflicts/{id}", get(conflict).post(resolve))
-        .route("/v1/database/schema/diff", get(schema_diff))
-        .route("/v1/database/schema/apply", post(schema_apply))
-        .route("/v1/database/verify", post(verify))
-        .route("/v1/database/repair", post(repair))
-        .route("/v1/database/adopt", post(adopt))
-        .route("/v1/database/uninstall", post(uninstall))
-        .route("/v1/database/restore", post(restore))
+pub(super) fn routes() -> OpenApiRouter<Api> {
+    OpenApiRouter::new()
+        .routes(routes!(status))
+        .routes(routes!(plan))
+        .routes(routes!(writer, set_writer))
+        .routes(routes!(conflicts))
+        .routes(routes!(conflict, resolve))
+        .routes(routes!(schema_diff))
+        .routes(routes!(schema_apply))
+        .routes(routes!(verify))
+        .routes(routes!(repair))
+        .routes(routes!(adopt))
+        .routes(routes!(uninstall))
+        .routes(routes!(restore))
 }
 
-pub(super) fn report(api: &Api) -> Report {
-    api.database().map(Database::report).unwrap_or_default()
+/// Returns the status of every node's database.
+#[utoipa::path(get, path = "/v1/database", responses((status = 200, body = Object)))]
+async fn status(State(monitor): State<Monitor>) -> Json<Report> {
+    Json(monitor.database())
 }
 
-async fn status(State(api): State<Api>) -> Json<Report> {
-    Json(report(&api))
+/// Returns the status, which names the preferred writer.
+#[utoipa::path(get, path = "/v1/database/writer", responses((status = 200, body = Object)))]
+async fn writer(State(monitor): State<Monitor>) -> Json<Report> {
+    Json(monitor.database())
 }
 
+/// Returns the grants that the agent needs and the SQL that it installs.
+#[utoipa::path(get, path = "/v1/database/plan", responses((status = 200, body = Object)))]
 async fn plan(admin: Admin) -> Reply<Plan> {
     Ok(Json(admin.database.plan().await?))
 }
 
-async fn writer(admin: Admin, body: Body) -> Reply<Report> {
-    let Writer { node } = admin.audited("database-writer", body).await?;
-    admin.database.set_writer(&node).await?;
+/// Sets the preferred writer.
+#[utoipa::path(put, path = "/v1/database/writer", request_body = SetWriter,
+    responses((status = 200, body = Object)))]
+async fn set_writer(admin: Admin, JsonBody(request): JsonBody<SetWriter>) -> Reply<Report> {
+    admin
+        .record(
+            "database-writer",
+            request.by,
+            request.why,
+            json!({ "node": request.node }),
+        )
+        .await?;
+    admin.database.set_writer(&request.node).await?;
     Ok(Json(admin.database.report()))
 }
 
+/// Lists the withheld rows.
+#[utoipa::path(get, path = "/v1/database/conflicts", params(Page), responses((status = 200, body = Object)))]
 async fn conflicts(admin: Admin, Params(page): Params<Page>) -> Reply<Conflicts> {
-    Ok(Json(
-        admin
-            .database
-            .conflicts(page.after.unwrap_or_default())
-            .await?,
-    ))
+    let after = page.after.unwrap_or_default();
+    Ok(Json(admin.database.conflicts(after).await?))
 }
 
+/// Returns a withheld row.
+#[utoipa::path(get, path = "/v1/database/conflicts/{id}", params(("id" = String, Path)),
+    responses((status = 200, body = Object)))]
 async fn conflict(admin: Admin, Named(id): Named<String>) -> Reply<Conflict> {
     Ok(Json(admin.database.conflict(id).await?))
 }
 
-async fn resolve(admin: Admin, Named(id): Named<String>, body: Body) -> Reply<Outcome> {
-    let resolution = match admin.audited("database-resolve", body).await? {
-        Resolve::Discard {} => Resolution::Discard,
-        Resolve::Restore { set } => Resolution::Restore(set.unwrap_or_default()),
+/// Discards or restores a withheld row.
+#[utoipa::path(post, path = "/v1/database/conflicts/{id}", params(("id" = String, Path)),
+    request_body = ResolveConflict, responses((status = 200, body = Object)))]
+async fn resolve(
+    admin: Admin,
+    Named(id): Named<String>,
+    JsonBody(request): JsonBody<ResolveConflict>,
+) -> Reply<Outcome> {
+    let resolution = match (request.action, request.set) {
+        (ConflictResolution::Restore, set) => Resolution::Restore(set.unwrap_or_default()),
+        (ConflictResolution::Discard, None) => Resolution::Discard,
+        _ => return Err(Problem::bad_request("discard does not accept \"set\"")),
     };
+    admin
+        .record(
+            "database-resolve",
+            request.by,
+            request.why,
+            json!({ "action": request.action }),
+        )
+        .await?;
     Ok(Json(admin.database.resolve(id, resolution).await?))
 }
 
-async fn schema_diff(admin: Admin) -> Json<Verification> {
-    Json(admin.database.schema_diff().await)
+/// Compares the nodes' schemas.
+#[utoipa::path(get, path = "/v1/database/schema/diff", responses((status = 200, body = Object)))]
+async fn schema_diff(admin: Admin) -> Reply<Verification> {
+    Ok(Json(admin.database.schema_diff().await))
 }
 
-async fn schema_apply(admin: Admin, body: Body) -> Reply<Outcome> {
-    let SchemaApply { from } = admin.audited("database-schema-apply", body).await?;
-    Ok(Json(admin.database.schema_apply(&from).await?))
+/// Rebuilds the changed tables on all nodes but one.
+#[utoipa::path(post, path = "/v1/database/schema/apply", request_body = ApplySchema,
+    responses((status = 200, body = Object)))]
+async fn schema_apply(admin: Admin, JsonBody(request): JsonBody<ApplySchema>) -> Reply<Outcome> {
+    admin
+        .record(
+            "database-schema-apply",
+            request.by,
+            request.why,
+            json!({ "from": request.from }),
+        )
+        .await?;
+    Ok(Json(admin.database.schema_apply(&request.from).await?))
 }
 
-async fn verify(admin: Admin) -> Json<Verification> {
-    Json(admin.database.verify().await)
+/// Compares the rows of all nodes.
+#[utoipa::path(post, path = "/v1/database/verify", responses((status = 200, body = Object)))]
+async fn verify(admin: Admin) -> Reply<Verification> {
+    Ok(Json(admin.database.verify().await))
 }
 
-async fn repair(admin: Admin, Params(query): Params<Repair>, body: Body) -> Reply<Outcome> {
+/// Lists the tables that differ from the replicated state, or rebuilds them with `dry_run=false`.
+#[utoipa::path(post, path = "/v1/database/repair", params(Repair), request_body = Option<Attribution>,
+    responses((status = 200, body = Object)))]
+async fn repair(
+    admin: Admin,
+    Params(query): Params<Repair>,
+    JsonBody(request): JsonBody<Attribution>,
+) -> Reply<Outcome> {
     let apply = query.dry_run == Some(false);
     if apply {
-        let NoFields {} = admin.audited("database-repair", body).await?;
+        admin
+            .record("database-repair", request.by, request.why, json!({}))
+            .await?;
     }
     Ok(Json(admin.database.repair(apply).await?))
 }
 
-async fn adopt(admin: Admin, body: Body) -> Reply<Outcome> {
-    let Adopt { as_source } = admin.audited("database-adopt", body).await?;
-    Ok(Json(admin.database.adopt(as_source).await?))
+/// Resolves a database whose rows differ from the cluster's.
+#[utoipa::path(post, path = "/v1/database/adopt", request_body = Option<Adopt>,
+    responses((status = 200, body = Object)))]
+async fn adopt(admin: Admin, JsonBody(request): JsonBody<Adopt>) -> Reply<Outcome> {
+    admin
+        .record(
+            "database-adopt",
+            request.by,
+            request.why,
+            json!({ "as_source": request.as_source }),
+        )
+        .await?;
+    Ok(Json(admin.database.adopt(request.as_source).await?))
 }
 
-async fn uninstall(admin: Admin, body: Body) -> Reply<Outcome> {
-    let NoFields {} = admin.audited("database-uninstall", body).await?;
+/// Removes replication from this node's database.
+#[utoipa::path(post, path = "/v1/database/uninstall", request_body = Option<Attribution>,
+    responses((status = 200, body = Object)))]
+async fn uninstall(admin: Admin, JsonBody(request): JsonBody<Attribution>) -> Reply<Outcome> {
+    admin
+        .record("database-uninstall", request.by, request.why, json!({}))
+        .await?;
     Ok(Json(admin.database.uninstall().await?))
 }
 
-/// The body is the attachment of a backup. One that breaks off lacks its end marker and is refused.
-async fn restore(admin: Admin, Params(query): Params<Restore>, body: Body) -> Reply<Outcome> {
-    let _permit = backup::transfer(&admin.api.transfers)?;
+/// Rolls the rows back to the database attachment of a backup. A truncated one is rejected.
+#[utoipa::path(post, path = "/v1/database/restore", params(Restore),
+    request_body(content_type = BACKUP_TYPE, content = String), responses((status = 200, body = Object)))]
+async fn restore(
+    admin: Admin,
+    State(transfers): State<Arc<Semaphore>>,
+    Params(query): Params<Restore>,
+    body: Body,
+) -> Reply<Outcome> {
+    let _permit = backup::transfer(&transfers)?;
     admin
         .record(
             "database-restore",
@@ -200,8 +255,11 @@ async fn restore(admin: Admin, Params(query): Params<Restore>, body: Body) -> Re
     ))
 }
 
-impl Admin {
-    pub(super) fn new(api: &Api, client: ClientAddress) -> Result<Self, Problem> {
+impl FromRequestParts<Api> for Admin {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Problem> {
+        let caller = Caller::from_request_parts(parts, api).await?;
         let Some(database) = api.database().cloned() else {
             let problem = Problem::new(
                 StatusCode::CONFLICT,
@@ -211,37 +269,22 @@ impl Admin {
                 .with_code("not-configured")
                 .with_next("set [database] url and restart the agent"));
         };
-        if !client.0.ip().to_canonical().is_loopback() {
+        if !caller.address.is_loopback() {
             let problem = Problem::new(
                 StatusCode::FORBIDDEN,
                 "database rows and commands are for loopback clients only",
             );
-            return Err(problem
-                .with_code("forbidden")
-                .with_next("run the command on the agent's host, against 127.0.0.1"));
+            return Err(problem.with_next("run the command on the agent's host, against 127.0.0.1"));
         }
         Ok(Self {
-            api: api.clone(),
-            client,
+            audit: api.operations.audit().clone(),
+            caller,
             database,
         })
     }
+}
 
-    /// Decodes a request, which may also have `by` and `why`, and records it.
-    async fn audited<T: DeserializeOwned>(&self, action: &str, body: Body) -> Result<T, Problem> {
-        let bytes = data::collect(body, BODY_MAX).await?;
-        let mut fields: Map<_, _> = if bytes.is_empty() {
-            Map::new()
-        } else {
-            decode(&bytes)?
-        };
-        let [by, why] = ["by", "why"].map(|name| Some(fields.remove(name)?.as_str()?.to_owned()));
-        let request = decode(json!(fields).to_string().as_bytes())?;
-        fields.remove("set");
-        self.record(action, by, why, fields.into()).await?;
-        Ok(request)
-    }
-
+impl Admin {
     async fn record(
         &self,
         action: &str,
@@ -249,25 +292,8 @@ impl Admin {
         why: Option<String>,
         request: Value,
     ) -> Result<(), Problem> {
-        let actor = actor(&words_of(why, by), self.client)?;
-        self.api
-            .operations
-            .audit()
-            .note(action, &actor, request)
-            .await
-            .map_err(data::record_failed)
-    }
-}
-
-impl FromRequestParts<Api> for Admin {
-    type Rejection = Problem;
-
-    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Problem> {
-        let client = parts
-            .extensions
-            .get()
-            .ok_or_else(|| Problem::bad_request("the client is unknown"))?;
-        Self::new(api, *client)
+        let actor = self.caller.actor(by, why)?;
+        Ok(self.audit.note(action, &actor, request).await?)
     }
 }
 

@@ -12,18 +12,22 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
+use basic_agent_api_types::events::EventPage;
+use basic_agent_config as config;
+use basic_agent_observe::events::{EventId, Filter, Journal, Kind, ReadError, Record};
 use basic_membership::NodeId;
 use futures_util::{Stream, stream};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::timeout;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
 
 use super::Api;
 use super::extract::Params;
 use super::limits::{self, WatchPermit, WatchSlot};
 use super::problem::Problem;
-use basic_agent_config as config;
-use basic_agent_observe::events::{EventId, Filter, Journal, Kind, ReadError, Record};
 
 /// How often a stream without events says that it is alive, and how far it has come.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
@@ -33,10 +37,10 @@ const LIMIT_MAX: usize = 1_000;
 /// Events that a stream takes out of the journal at once.
 const STREAM_PAGE: usize = 100;
 
-/// `?from=&since=&node=&kind=&limit=&follow=`.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct EventsQuery {
+struct EventsQuery {
     /// A cursor, or `first` for all events that are still kept.
     from: Option<String>,
     /// A duration back from now, or a moment as RFC 3339.
@@ -44,29 +48,28 @@ pub(super) struct EventsQuery {
     node: Option<String>,
     /// Kinds, separated by commas.
     kind: Option<String>,
+    #[param(value_type = Option<u32>, maximum = 1000)]
     limit: Option<String>,
     #[serde(default)]
     follow: bool,
 }
 
-/// Answer without `follow`.
-#[derive(Serialize)]
-struct Page {
-    events: Vec<Arc<Record>>,
-    /// Everything that comes after these comes after this.
-    next: EventId,
+pub(super) fn routes() -> OpenApiRouter<Api> {
+    OpenApiRouter::new().routes(routes!(events))
 }
 
-/// Answers with a page of events, or follows them where the client takes a stream.
-pub(super) async fn events(
-    State(api): State<Api>,
+/// Returns a page of node events, or streams them with `follow=true`.
+#[utoipa::path(get, path = "/v1/events", params(EventsQuery),
+    responses((status = 200, content((EventPage = "application/json"), (String = "text/event-stream")))))]
+async fn events(
+    State(journal): State<Journal>,
     Params(query): Params<EventsQuery>,
     headers: HeaderMap,
     slot: WatchSlot,
 ) -> Result<Response, Problem> {
     let filter = filter(&query, SystemTime::now())?;
     let limit = limit(query.limit.as_deref())?;
-    let journal = api.events.journal();
+
     let follows = query.follow || takes_stream(&headers);
     let last_event = headers.get("last-event-id").and_then(|id| id.to_str().ok());
     let from = last_event
@@ -92,9 +95,14 @@ pub(super) async fn events(
     }
     let (events, next) = match from {
         None => journal.latest(&filter, limit).await.map_err(refusal)?,
-        Some(cursor) => page(journal, &filter, cursor, limit).await?,
+        Some(cursor) => page(&journal, &filter, cursor, limit).await?,
     };
-    Ok(Json(Page { events, next }).into_response())
+    let events: Result<_, _> = events.iter().map(serde_json::value::to_raw_value).collect();
+    let page = EventPage {
+        events: events.map_err(|error| Problem::internal(&error))?,
+        next: Some(next.0),
+    };
+    Ok(Json(page).into_response())
 }
 
 /// The first events after a cursor that pass the filter, and the last one that was looked at.

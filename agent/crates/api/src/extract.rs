@@ -1,30 +1,22 @@
 //! Extractors that report invalid input as a [`Problem`].
 
-use std::net::IpAddr;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use basic_agent_control::operations::Actor;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::problem::Problem;
-use super::server::ClientAddress;
 
 /// How long a body may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A JSON body of at most `MAX` bytes. An empty body reads as `{}`.
 pub(super) struct JsonBody<T, const MAX: usize = 16_384>(pub(super) T);
-
-/// The sender of a request.
-pub(super) struct Caller {
-    pub(super) address: IpAddr,
-}
 
 /// The parts of the path, decoded.
 pub(super) struct Named<T>(pub(super) T);
@@ -61,25 +53,6 @@ impl<S: Send + Sync, T: DeserializeOwned, const MAX: usize> FromRequest<S> for J
     async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
         let bytes = collect(request.into_body(), MAX).await?;
         decode(if bytes.is_empty() { b"{}" } else { &bytes }).map(Self)
-    }
-}
-
-impl<S: Send + Sync> FromRequestParts<S> for Caller {
-    type Rejection = Problem;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
-        let ClientAddress(client) = parts.extensions.get().expect("set for every request");
-        Ok(Self {
-            address: client.ip().to_canonical(),
-        })
-    }
-}
-
-impl Caller {
-    /// The actor for the audit log.
-    pub(super) fn actor(&self, by: Option<String>, why: Option<String>) -> Result<Actor, Problem> {
-        Actor::new(by.as_deref(), Some(self.address), why.as_deref())
-            .map_err(|error| Problem::bad_request(error.to_string()))
     }
 }
 

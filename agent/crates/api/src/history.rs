@@ -4,63 +4,53 @@
 //! A node retains the versions that it applied while `[collections.NAME] history` was enabled. Other nodes may hold
 //! different versions.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use basic_agent_api_types::data::{HistoryPage, HistoryVersion};
+use basic_agent_api_types::rfc3339_of_ms;
 use basic_sync::model::document::Revision;
 use basic_sync::model::{Frontier, Key};
 use basic_sync::storage::history::Kept;
 use basic_sync::storage::state::PAGE_BYTES;
-use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
 
 use super::Api;
 use super::data::{self, PAGE_MAX};
 use super::extract::{Named, Params};
-use super::members::rfc3339;
 use super::problem::Problem;
-use super::sessions::Session;
-use super::watch::Told;
+use super::sessions::{Session, SessionHeader};
+use super::state::Documents;
+use super::watch::Effect;
 
-/// `?limit=&before=&timeout=` of a history.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct HistoryQuery {
+struct HistoryQuery {
+    #[param(value_type = Option<u32>, maximum = 1000)]
     limit: Option<String>,
+    /// The `next` of the previous page.
     before: Option<String>,
+    /// How long to wait, such as `5s`.
     timeout: Option<String>,
 }
 
-#[derive(Serialize)]
-struct History {
-    /// How many older versions the collection asks for.
-    keeps: usize,
-    /// The newest first.
-    versions: Vec<Version>,
-    /// Give it as `before` for the next page.
-    next: Option<String>,
+pub(super) fn routes() -> OpenApiRouter<Api> {
+    OpenApiRouter::new().routes(routes!(list))
 }
 
-#[derive(Serialize)]
-struct Version {
-    version: String,
-    /// When it was written; of a document that expired, when it did.
-    time: String,
-    /// When another took its place on this node; absent for the present one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    superseded: Option<String>,
-    #[serde(flatten)]
-    told: Told,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<Box<RawValue>>,
-}
-
-/// `GET /v1/data/{collection}/{key}/history`.
-pub(super) async fn list(
-    State(api): State<Api>,
+/// Lists the versions of a document that this node retains.
+#[utoipa::path(get, path = "/v1/data/{collection}/{key}/history",
+    params(("collection" = String, Path, example = "users"), ("key" = String, Path, example = "u1"), HistoryQuery, SessionHeader),
+    responses((status = 200, body = HistoryPage)))]
+async fn list(
+    State(store): State<Arc<Documents>>,
     Named((collection, name)): Named<(String, String)>,
     Params(query): Params<HistoryQuery>,
     headers: HeaderMap,
@@ -72,20 +62,20 @@ pub(super) async fn list(
     let before = before.map_err(|_| {
         Problem::bad_request("before must be the number returned as `next` by the previous page")
     })?;
-    let patience = data::wait_limit(query.timeout.as_deref())?;
-    let (mut session, _) = Session::enter(&api, &headers, patience).await?;
-    let answer = page(&api, &key, before, limit, session.seen()).await;
-    Ok(session.leave(&api, answer))
+    let timeout = data::wait_limit(query.timeout.as_deref())?;
+    let (mut session, _) = Session::enter(&store, &headers, timeout).await?;
+    let answer = page(&store, &key, before, limit, session.seen()).await;
+    Ok(session.leave(&store, answer))
 }
 
 async fn page(
-    api: &Api,
+    store: &Documents,
     key: &Key,
     before: Option<u64>,
     limit: usize,
     seen: &mut Frontier,
 ) -> Result<Response, Problem> {
-    let mut left = versions(api, key, seen).await?.into_iter().peekable();
+    let mut left = versions(store, key, seen).await?.into_iter().peekable();
     while left
         .next_if(|kept| before.is_some_and(|before| kept.item.position >= before))
         .is_some()
@@ -97,10 +87,10 @@ async fn page(
         };
         bytes += kept.item.change.weight();
         last = kept.item.position;
-        shown.push(Version::of(&kept));
+        shown.push(describe(&kept));
     }
-    let history = History {
-        keeps: api.replica.keeps(key.collection()).versions,
+    let history = HistoryPage {
+        keeps: store.replica.keeps(key.collection()).versions,
         versions: shown,
         next: left.peek().map(|_| last.to_string()),
     };
@@ -109,7 +99,7 @@ async fn page(
 
 /// One version of a document, as it was.
 pub(super) async fn one(
-    api: &Api,
+    store: &Documents,
     key: &Key,
     version: &str,
     seen: &mut Frontier,
@@ -117,7 +107,7 @@ pub(super) async fn one(
     let wanted: Revision = version
         .parse()
         .map_err(|error| Problem::bad_request(format!("version: {error}")))?;
-    let versions = versions(api, key, seen).await?.into_iter();
+    let versions = versions(store, key, seen).await?.into_iter();
     let of_it: Vec<Kept> = versions.filter(|kept| kept.revision() == wanted).collect();
     let missing = |detail: String| Problem::new(StatusCode::NOT_FOUND, detail);
     if of_it.is_empty() {
@@ -135,32 +125,24 @@ pub(super) async fn one(
     Ok((headers, value).into_response())
 }
 
-async fn versions(api: &Api, key: &Key, seen: &mut Frontier) -> Result<Vec<Kept>, Problem> {
-    let present = api.replica.entry_noting(key, seen);
-    let present = present.map_err(|error| Problem::internal(&error))?;
+async fn versions(store: &Documents, key: &Key, seen: &mut Frontier) -> Result<Vec<Kept>, Problem> {
+    let present = store.replica.entry_noting(key, seen)?;
     present.ok_or_else(|| data::not_found(key))?;
-    let (replica, key) = (api.replica.clone(), key.clone());
+    let (replica, key) = (store.replica.clone(), key.clone());
     let read = tokio::task::spawn_blocking(move || replica.history(&key));
     let read = read.await.map_err(|error| Problem::internal(&error))?;
     read.map_err(|error| Problem::internal(&error))
 }
 
-impl Version {
-    fn of(kept: &Kept) -> Self {
-        let time = |ms| {
-            rfc3339(
-                UNIX_EPOCH
-                    .checked_add(Duration::from_millis(ms))
-                    .unwrap_or(SystemTime::UNIX_EPOCH),
-            )
-        };
-        let value = kept.item.change.entry.value.as_deref();
-        Self {
-            version: kept.revision().to_string(),
-            time: time(kept.since_ms),
-            superseded: kept.superseded_ms.map(time),
-            told: Told::of(&kept.item),
-            value: value.and_then(data::raw),
-        }
+fn describe(kept: &Kept) -> HistoryVersion {
+    let Effect { op, reason } = Effect::of(&kept.item);
+    let value = kept.item.change.entry.value.as_deref();
+    HistoryVersion {
+        version: kept.revision().to_string(),
+        time: rfc3339_of_ms(kept.since_ms),
+        superseded: kept.superseded_ms.map(rfc3339_of_ms),
+        op: op.into(),
+        reason: reason.map(Into::into),
+        value: value.and_then(data::raw),
     }
 }

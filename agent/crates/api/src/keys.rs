@@ -1,130 +1,100 @@
 //! Lists, rotates and retires cluster keys.
 
-use axum::body::Body;
+use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::{Extension, Json};
-use basic_membership::{KeyId, NodeId};
-use serde::Serialize;
-use serde_json::json;
+use basic_agent_api_types::keys::{
+    InstalledKey, KeyHolder, KeyRetirement, KeyRing, KeyRotation, RetiredKey,
+};
+use basic_agent_api_types::{Attribution, rfc3339_of_ms};
+use basic_agent_control::keys::{Keys, RetireError, RotateError, Way};
+use basic_membership::{Cluster, KeyId, NodeId};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
 
 use super::Api;
-use super::data;
-use super::extract::{Named, Params};
-use super::members::rfc3339;
-use super::operations::{DecisionQuery, actor, words};
+use super::caller::Caller;
+use super::extract::{JsonBody, Named, Params};
+use super::operations::DecisionQuery;
 use super::problem::Problem;
-use super::server::ClientAddress;
-use basic_agent_control::keys::rotation::MemberKeys;
-use basic_agent_control::keys::{RetireError, RotateError, Way};
 
-/// What `GET /v1/keys` answers.
-#[derive(Serialize)]
-struct View {
-    #[serde(rename = "self")]
-    own_id: String,
-    /// The key that this node seals with and shows.
-    in_use: KeyId,
-    /// The key that all come to use; another one than `in_use` while a rotation is not complete here.
-    newest: KeyId,
-    keys: Vec<KeyView>,
-    retired: Vec<RetiredView>,
-    members: Vec<MemberView>,
+pub(super) fn routes() -> OpenApiRouter<Api> {
+    OpenApiRouter::new()
+        .routes(routes!(list))
+        .routes(routes!(rotate))
+        .routes(routes!(retire))
 }
 
-#[derive(Serialize)]
-struct KeyView {
-    id: KeyId,
-    /// When it was made; none for the one that the cluster began with.
-    created: Option<String>,
-    in_use: bool,
-}
-
-#[derive(Serialize)]
-struct RetiredView {
-    id: KeyId,
-    at: String,
-}
-
-#[derive(Serialize)]
-struct MemberView {
-    id: String,
-    state: &'static str,
-    /// Whether a rotation waits for it.
-    live: bool,
-    in_use: Option<KeyId>,
-    installed: Vec<KeyId>,
-}
-
-impl From<MemberKeys> for MemberView {
-    fn from(member: MemberKeys) -> Self {
-        Self {
-            id: member.id.to_string(),
-            state: member.state.as_str(),
-            live: member.live,
-            in_use: member.keys.first().copied(),
-            installed: member.keys,
-        }
-    }
-}
-
-/// `GET /v1/keys`; ids only, never a secret.
-pub(super) async fn list(State(api): State<Api>) -> Response {
-    let ring = api.keys.ring();
+/// Lists the key ids and the members that have them.
+#[utoipa::path(get, path = "/v1/keys", responses((status = 200, body = KeyRing)))]
+async fn list(State(keys): State<Keys>, State(cluster): State<Cluster>) -> Json<KeyRing> {
+    let ring = keys.ring();
     let in_use = ring.in_use().id;
-    let keys = ring.installed().map(|key| KeyView {
-        id: key.id,
-        created: (key.created_ms > 0).then(|| moment(key.created_ms)),
+    let installed = ring.installed().map(|key| InstalledKey {
+        id: key.id.to_string(),
+        created: (key.created_ms > 0).then(|| rfc3339_of_ms(key.created_ms)),
         in_use: key.id == in_use,
     });
-    let retired = ring.retired().iter().map(|(id, at_ms)| RetiredView {
-        id: *id,
-        at: moment(*at_ms),
+    let retired = ring.retired().iter().map(|(id, at_ms)| RetiredKey {
+        id: id.to_string(),
+        at: rfc3339_of_ms(*at_ms),
     });
-    Json(View {
-        own_id: api.cluster.identity().id.to_string(),
-        in_use,
-        newest: ring.newest().id,
-        keys: keys.collect(),
+    let members = keys.members().into_iter().map(|member| KeyHolder {
+        id: member.id.to_string(),
+        state: member.state.as_str().into(),
+        live: member.live,
+        in_use: member.keys.first().map(KeyId::to_string),
+        installed: member.keys.iter().map(KeyId::to_string).collect(),
+    });
+    Json(KeyRing {
+        own_id: cluster.identity().id.to_string(),
+        in_use: in_use.to_string(),
+        newest: ring.newest().id.to_string(),
+        keys: installed.collect(),
         retired: retired.collect(),
-        members: api
-            .keys
-            .members()
-            .into_iter()
-            .map(MemberView::from)
-            .collect(),
+        members: members.collect(),
     })
-    .into_response()
 }
 
-/// `POST /v1/keys/rotate`: answers as soon as the new key is recorded here.
-pub(super) async fn rotate(
-    State(api): State<Api>,
-    Extension(client): Extension<ClientAddress>,
-    body: Body,
+/// Starts a rotation to a new key.
+#[utoipa::path(post, path = "/v1/keys/rotate", request_body = Option<Attribution>,
+    responses((status = 202, body = KeyRotation)))]
+async fn rotate(
+    State(keys): State<Keys>,
+    caller: Caller,
+    JsonBody(Attribution { by, why }): JsonBody<Attribution>,
 ) -> Result<Response, Problem> {
-    let actor = actor(&words(body).await?, client)?;
-    let rotation = api.keys.rotate(&actor).await.map_err(not_rotated)?;
-    let body = json!({ "id": rotation.id, "previous": rotation.previous });
+    let actor = caller.actor(by, why)?;
+    let rotation = keys.rotate(&actor).await.map_err(not_rotated)?;
+    let body = KeyRotation {
+        id: rotation.id.to_string(),
+        previous: rotation.previous.to_string(),
+    };
     Ok((StatusCode::ACCEPTED, Json(body)).into_response())
 }
 
-/// `POST /v1/keys/{id}/retire`.
-pub(super) async fn retire(
-    State(api): State<Api>,
+/// Stops accepting a key on all nodes.
+#[utoipa::path(post, path = "/v1/keys/{id}/retire", params(("id" = String, Path), DecisionQuery),
+    request_body = Option<Attribution>, responses((status = 200, body = KeyRetirement)))]
+async fn retire(
+    State(keys): State<Keys>,
     Named(id): Named<String>,
     Params(query): Params<DecisionQuery>,
-    Extension(client): Extension<ClientAddress>,
-    body: Body,
+    caller: Caller,
+    JsonBody(Attribution { by, why }): JsonBody<Attribution>,
 ) -> Result<Response, Problem> {
     let id: KeyId = id
         .parse()
         .map_err(|error: basic_membership::KeyIdError| Problem::bad_request(error.to_string()))?;
-    let actor = actor(&words(body).await?, client)?;
-    let retired = api.keys.retire(id, query.force, &actor).await;
+    let actor = caller.actor(by, why)?;
+    let retired = keys.retire(id, query.force, &actor).await;
     retired.map_err(not_retired)?;
-    Ok(Json(json!({ "id": id, "retired": true })).into_response())
+    Ok(Json(KeyRetirement {
+        id: id.to_string(),
+        retired: true,
+    })
+    .into_response())
 }
 
 fn not_rotated(error: RotateError) -> Problem {
@@ -135,7 +105,7 @@ fn not_rotated(error: RotateError) -> Problem {
         RotateError::Full { .. } => {
             "`basic-agent keys list`, then `basic-agent keys retire ID`".to_owned()
         }
-        RotateError::Record(error) => return data::record_failed(error),
+        RotateError::Record(error) => return error.into(),
         RotateError::Secret(_) | RotateError::Random(_) => return Problem::internal(&error),
     };
     Problem::conflict("rotation-blocked", error.to_string()).with_next(next)
@@ -156,7 +126,7 @@ fn not_retired(error: RetireError) -> Problem {
         RetireError::Away { .. } => Problem::conflict("members-away", detail).with_next(
             "start them so that they install the newer key, or retire it with --force and run `basic-agent join` on them with a new token",
         ),
-        RetireError::Record(error) => data::record_failed(error),
+        RetireError::Record(error) => error.into(),
     }
 }
 
@@ -172,12 +142,6 @@ fn next_step(members: &[NodeId], way: Way) -> String {
             "this node got the key from its configuration or a token, so it is not sent to {names} automatically: run `basic-agent token` here, then `basic-agent join` with that token on {names}"
         ),
     }
-}
-
-fn moment(ms: u64) -> String {
-    let since = std::time::Duration::from_millis(ms);
-    let time = std::time::UNIX_EPOCH.checked_add(since);
-    time.map_or_else(String::new, rfc3339)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The HTTP API: all routes in one place, one file for each subject.
+//! The HTTP API: one file of routes for each subject.
 //!
 //! A handler takes what it needs out of the request, makes one call, and maps the
 //! result. Every error is a `problem::Problem` (RFC 9457) with a `detail` that a
@@ -15,29 +15,24 @@ mod database;
 mod events;
 mod exported;
 mod extract;
-mod findings;
 mod guard;
 mod history;
-mod jobfirst;
 mod keys;
 mod limits;
 mod members;
-mod metrics;
 pub mod migration;
 mod openapi;
 mod operations;
 mod problem;
 mod proxy;
-mod reachable;
 mod server;
 mod servers;
 mod sessions;
 pub mod settings;
+mod state;
 mod status;
-mod sync;
 mod sync_tasks;
 mod verify;
-mod vitals;
 mod watch;
 mod write_timeout;
 
@@ -47,7 +42,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use axum::Router;
-use axum::routing::{get, post, put};
+use basic_agent_observe::monitor::Monitor;
 use basic_balancer::Balancer;
 use basic_balancer::metrics::ProxyMetrics;
 use basic_balancer::probe::AppHealth;
@@ -126,7 +121,8 @@ pub struct Api(Arc<Shared>);
 struct Shared {
     parts: Parts,
     watches: limits::Watches,
-    requests_cut: Arc<AtomicBool>,
+    monitor: Monitor,
+    documents: Arc<state::Documents>,
     features: Features,
 }
 
@@ -150,23 +146,30 @@ impl std::fmt::Debug for Features {
 impl Api {
     /// Around the parts of a running agent.
     pub fn new(parts: Parts) -> Self {
-        Self::with_features(parts, Features::default())
+        let monitor = parts.monitor(None);
+        Self::with_features(parts, monitor, Features::default())
     }
 
     /// The same, with features.
-    pub fn with_features(parts: Parts, features: Features) -> Self {
-        let watches = limits::Watches::new(parts.config.api.watches_max.into());
+    pub fn with_features(parts: Parts, monitor: Monitor, features: Features) -> Self {
+        monitor.include(&features.monitored);
+        let documents = Arc::new(state::Documents {
+            replica: parts.replica.clone(),
+            cluster: parts.config.node.cluster.to_string(),
+        });
+        let watches = limits::Watches::new(monitor.sources().watch_permits.clone());
         Self(Arc::new(Shared {
             parts,
             watches,
-            requests_cut: Arc::default(),
+            monitor,
+            documents,
             features,
         }))
     }
 
     /// Set when the shutdown timeout has cut off requests.
     pub fn requests_cut(&self) -> &Arc<AtomicBool> {
-        &self.0.requests_cut
+        &self.0.monitor.sources().requests_cut
     }
 
     fn database(&self) -> Option<&Database> {
@@ -195,63 +198,26 @@ pub async fn serve(listener: TcpListener, api: Api, closed: tokio::sync::watch::
 
 fn routes(api: Api) -> Router {
     let features = api.0.features.routes.clone();
-    let core = Router::new()
-        .route("/healthz", get(status::alive))
-        .route("/readyz", get(status::ready))
-        .route("/metrics", get(metrics::metrics))
-        .route("/v1/status", get(status::status))
-        .route("/v1/members", get(members::list).post(servers::register))
-        .route(
-            "/v1/members/{id}",
-            get(members::one).delete(operations::remove),
-        )
-        .route("/v1/members/{id}/{action}", post(operations::decide))
-        .route("/v1/members/{id}/weight", put(operations::weight))
-        .route("/v1/proxy", get(proxy::proxy))
-        .route("/v1/proxy/strategy", put(proxy::strategy))
-        .route("/v1/keys", get(keys::list))
-        .route("/v1/keys/rotate", post(keys::rotate))
-        .route("/v1/keys/{id}/retire", post(keys::retire))
-        .route("/v1/audit", get(operations::audit))
-        .route("/api/v1/cluster/status", get(jobfirst::status))
-        .route("/api/v1/cluster/nodes", get(jobfirst::list))
-        .route("/v1/data:batch", post(batch::write))
-        .route("/v1/data", get(data::collections))
-        .route("/v1/data/{collection}", get(data::list))
-        .route(
-            "/v1/data/{collection}/{key}",
-            get(data::get)
-                .put(data::put)
-                .patch(data::patch)
-                .delete(data::delete),
-        )
-        .route("/v1/data/{collection}/{key}/history", get(history::list))
-        .route("/v1/events", get(events::events))
-        .route("/v1/watch", get(watch::watch))
-        .route("/v1/backup", get(backup::backup))
-        .route("/v1/restore", post(backup::restore))
-        .route("/v1/restore/as-new", post(backup::told))
-        .route("/v1/sync/peers", get(sync::peers))
-        .route("/v1/sync/stats", get(sync::stats))
-        .route(
-            "/v1/sync/exported",
-            get(exported::list).post(exported::decide),
-        )
-        .route(
-            "/v1/sync/tasks",
-            get(sync_tasks::list).post(sync_tasks::submit),
-        )
-        .route("/v1/sync/tasks/{id}", get(sync_tasks::get))
-        .route(
-            "/v1/sync/verify",
-            get(verify::progress).post(verify::verify),
-        )
-        .route("/v1/sync/repair", post(verify::repair))
+    let core = status::routes()
+        .merge(members::routes())
+        .merge(servers::routes())
+        .merge(operations::routes())
+        .merge(proxy::routes())
+        .merge(keys::routes())
+        .merge(data::routes())
+        .merge(batch::routes())
+        .merge(history::routes())
+        .merge(watch::routes())
+        .merge(events::routes())
+        .merge(backup::routes())
+        .merge(exported::routes())
+        .merge(sync_tasks::routes())
+        .merge(verify::routes())
         .merge(database::routes())
         .with_state(api);
     let all = features
         .into_iter()
-        .fold(core.into(), utoipa_axum::router::OpenApiRouter::merge);
+        .fold(core, utoipa_axum::router::OpenApiRouter::merge);
     openapi::documented(all)
         .fallback(problem::no_such_path)
         .method_not_allowed_fallback(problem::no_such_method)

@@ -57,14 +57,9 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    pub(super) fn new(max: usize) -> Self {
-        let permits = Arc::new(Semaphore::new(max));
+    pub(super) fn new(permits: Arc<Semaphore>) -> Self {
+        let max = permits.available_permits();
         Self { permits, max }
-    }
-
-    /// How many there are now.
-    pub(super) fn count(&self) -> usize {
-        self.max - self.permits.available_permits()
     }
 }
 
@@ -126,7 +121,7 @@ mod tests {
     #[tokio::test]
     async fn a_watch_gives_its_place_back_and_takes_one_of_its_own() {
         let permits = Connections::new();
-        let watches = Watches::new(1);
+        let watches = Watches::new(Arc::new(Semaphore::new(1)));
         let permit = permits.next().await;
         assert_eq!(permits.0.available_permits(), REQUESTS_MAX - 1);
         let slot = |permit: &ConnectionPermit| WatchSlot {
@@ -135,13 +130,13 @@ mod tests {
         };
         let watching = slot(&permit).acquire().unwrap();
         assert_eq!(permits.0.available_permits(), REQUESTS_MAX);
-        assert_eq!(watches.count(), 1);
+        assert_eq!(watches.permits.available_permits(), 0);
         // Who is refused stays what it was.
         let other = permits.next().await;
         assert!(slot(&other).acquire().is_err());
         assert_eq!(permits.0.available_permits(), REQUESTS_MAX - 1);
         drop(watching);
-        assert_eq!(watches.count(), 0);
+        assert_eq!(watches.permits.available_permits(), 1);
         slot(&other).acquire().unwrap();
     }
 }

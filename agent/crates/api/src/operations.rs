@@ -1,72 +1,62 @@
 //! Operator decisions about nodes, and the audit log.
 
-use std::net::IpAddr;
-
-pub(super) use super::extract::decode;
-use axum::body::Body;
+use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::{Extension, Json};
-use serde::Deserialize;
-use serde_json::{Value, json};
-
-use super::Api;
-use super::data;
-use super::extract::{Named, Params};
-use super::problem::Problem;
-use super::server::ClientAddress;
+use basic_agent_api_types::audit::AuditPage;
+use basic_agent_api_types::members::{Decided, Leaving, SetWeight};
+use basic_agent_api_types::{Attribution, duration_ms};
 use basic_agent_control::operations::decision::WEIGHT_MAX;
-use basic_agent_control::operations::{
-    Action, Actor, ActorError, AuditEntry, OperationError, Outcome,
-};
+use basic_agent_control::operations::{Action, Actor, AuditLog, OperationError, Operations};
+use basic_membership::Cluster;
+use serde::Deserialize;
+use serde_json::Value;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
 
-/// Largest body of a decision, in bytes.
-pub(super) const BODY_MAX: usize = 16 * 1024;
-/// Audit entries in one answer unless asked otherwise, and at most.
-const AUDIT_DEFAULT: usize = 100;
-const AUDIT_MAX: usize = 1000;
+use super::caller::Caller;
+use super::extract::{JsonBody, Named, Params};
+use super::problem::{Problem, Reply};
+use super::state::Shutdown;
+use super::{Api, data};
 
-/// `{"why","by"}`, both optional, of a decision; an empty body is none of both.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(super) struct Words {
-    why: Option<String>,
-    by: Option<String>,
-}
-
-/// `{"weight","why","by"}` of a weight.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct WeightOrder {
-    weight: Value,
-    why: Option<String>,
-    by: Option<String>,
-}
-
-/// `?force=true` of a decision.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct DecisionQuery {
     #[serde(default)]
     pub(super) force: bool,
 }
 
-/// `?limit=&node=` of the audit record.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct AuditQuery {
-    limit: Option<usize>,
+struct AuditQuery {
+    #[param(value_type = Option<u32>, maximum = 1000)]
+    limit: Option<String>,
     node: Option<String>,
 }
 
-/// `POST /v1/members/{id}/drain`, `undrain`, `fail` and `revive`.
-pub(super) async fn decide(
-    State(api): State<Api>,
+pub(super) fn routes() -> OpenApiRouter<Api> {
+    OpenApiRouter::new()
+        .routes(routes!(decide))
+        .routes(routes!(weight))
+        .routes(routes!(remove))
+        .routes(routes!(audit))
+}
+
+/// Drains, undrains, fails or revives a member.
+#[utoipa::path(post, path = "/v1/members/{id}/{action}",
+    params(("id" = String, Path), ("action" = String, Path, pattern = "^(drain|undrain|fail|revive)$"), DecisionQuery),
+    request_body = Option<Attribution>, responses((status = 200, body = Decided)))]
+async fn decide(
+    State(operations): State<Operations>,
     Named((id, action)): Named<(String, String)>,
     Params(query): Params<DecisionQuery>,
-    Extension(client): Extension<ClientAddress>,
-    body: Body,
+    caller: Caller,
+    JsonBody(Attribution { by, why }): JsonBody<Attribution>,
 ) -> Result<Response, Problem> {
     let action = match action.as_str() {
         "drain" => Action::Drain,
@@ -79,92 +69,87 @@ pub(super) async fn decide(
             return Err(Problem::new(StatusCode::NOT_FOUND, detail));
         }
     };
-    let words = words(body).await?;
-    let actor = actor(&words, client)?;
-    carry_out(&api, &id, action, &actor, query.force).await
+    let actor = caller.actor(by, why)?;
+    carry_out(&operations, &id, action, &actor, query.force).await
 }
 
-/// `PUT /v1/members/{id}/weight`.
-pub(super) async fn weight(
-    State(api): State<Api>,
+/// Sets a member's weight.
+#[utoipa::path(put, path = "/v1/members/{id}/weight", params(("id" = String, Path), DecisionQuery),
+    request_body = SetWeight, responses((status = 200, body = Decided)))]
+async fn weight(
+    State(operations): State<Operations>,
     Named(id): Named<String>,
     Params(query): Params<DecisionQuery>,
-    Extension(client): Extension<ClientAddress>,
-    body: Body,
+    caller: Caller,
+    JsonBody(request): JsonBody<SetWeight>,
 ) -> Result<Response, Problem> {
-    let order: WeightOrder = decode(&data::collect(body, BODY_MAX).await?)?;
-    let weight = match &order.weight {
+    let weight = match &request.weight {
         Value::Null => None,
         number => Some(share(number)?),
     };
-    let words = words_of(order.why, order.by);
-    let actor = actor(&words, client)?;
-    carry_out(&api, &id, Action::Weight(weight), &actor, query.force).await
+    let actor = caller.actor(request.by, request.why)?;
+    carry_out(
+        &operations,
+        &id,
+        Action::Weight(weight),
+        &actor,
+        query.force,
+    )
+    .await
 }
 
-/// `DELETE /v1/members/{id}`: for the agent's own node, it drains, tells the others and stops; any other is removed.
-pub(super) async fn remove(
-    State(api): State<Api>,
+/// Removes a member. Given its own id, the agent leaves the cluster and stops.
+#[utoipa::path(delete, path = "/v1/members/{id}", params(("id" = String, Path), DecisionQuery),
+    request_body = Option<Attribution>, responses((status = 200, body = Decided), (status = 202, body = Leaving)))]
+async fn remove(
+    State(cluster): State<Cluster>,
+    State(shutdown): State<Shutdown>,
+    State(operations): State<Operations>,
     Named(id): Named<String>,
     Params(query): Params<DecisionQuery>,
-    Extension(client): Extension<ClientAddress>,
-    body: Body,
+    caller: Caller,
+    JsonBody(Attribution { by, why }): JsonBody<Attribution>,
 ) -> Result<Response, Problem> {
-    let words = words(body).await?;
-    let actor = actor(&words, client)?;
-    if id == api.cluster.identity().id.as_str() {
-        api.operations.record_leave(&actor).await;
-        api.stop.send_replace(true);
-        let limit = super::vitals::millis(api.config.shutdown_timeout());
-        let body = json!({ "id": id, "state": "leaving", "shutdown_timeout_ms": limit });
+    let actor = caller.actor(by, why)?;
+    if id == cluster.identity().id.as_str() {
+        operations.record_leave(&actor).await;
+        shutdown.stop.send_replace(true);
+        let body = Leaving {
+            id,
+            state: "leaving".into(),
+            shutdown_timeout_ms: duration_ms(shutdown.timeout),
+        };
         return Ok((StatusCode::ACCEPTED, Json(body)).into_response());
     }
-    carry_out(&api, &id, Action::Remove, &actor, query.force).await
+    carry_out(&operations, &id, Action::Remove, &actor, query.force).await
 }
 
-/// `GET /v1/audit`: the newest decisions first.
-pub(super) async fn audit(
-    State(api): State<Api>,
-    Params(query): Params<AuditQuery>,
-) -> Result<Response, Problem> {
-    let limit = query.limit.unwrap_or(AUDIT_DEFAULT);
-    if !(1..=AUDIT_MAX).contains(&limit) {
-        return Err(Problem::bad_request(format!(
-            "limit must be a number from 1 to {AUDIT_MAX}"
-        )));
-    }
-    let log = api.operations.audit().clone();
-    let reading = tokio::task::spawn_blocking(move || log.newest(query.node.as_deref(), limit));
-    let read = reading.await.map_err(|error| Problem::internal(&error))?;
-    let items: Vec<AuditEntry> = read.map_err(data::record_failed)?;
-    Ok(Json(json!({ "items": items })).into_response())
+/// Returns the audit log.
+#[utoipa::path(get, path = "/v1/audit", params(AuditQuery), responses((status = 200, body = AuditPage)))]
+async fn audit(State(log): State<AuditLog>, Params(query): Params<AuditQuery>) -> Reply<AuditPage> {
+    let limit = data::page_limit(query.limit.as_deref())?;
+    let read = move || log.newest(query.node.as_deref(), limit);
+    let items = tokio::task::spawn_blocking(read).await??;
+    Ok(Json(AuditPage { items }))
 }
 
 async fn carry_out(
-    api: &Api,
+    operations: &Operations,
     id: &str,
     action: Action,
     actor: &Actor,
     force: bool,
 ) -> Result<Response, Problem> {
-    let decided = api.operations.decide(id, action, actor, force).await;
-    let Outcome {
-        id,
-        changed,
-        ended_conflict,
-        state,
-        decision,
-    } = decided.map_err(problem)?;
-    let mut body = json!({
-        "id": id,
-        "action": action.as_str(),
-        "result": if changed { "done" } else { "unchanged" },
-        "state": state,
-        "decision": decision,
-    });
-    if ended_conflict {
-        body["ended_conflict"] = json!(true);
-    }
+    let decided = operations.decide(id, action, actor, force).await;
+    let outcome = decided.map_err(problem)?;
+    let body = Decided {
+        id: outcome.id.to_string(),
+        action: action.as_str().into(),
+        result: if outcome.changed { "done" } else { "unchanged" }.into(),
+        state: outcome.state.map(|state| state.as_str().into()),
+        decision: outcome.decision,
+        ended_conflict: outcome.ended_conflict,
+    };
     Ok(Json(body).into_response())
 }
 
@@ -189,32 +174,8 @@ fn problem(error: OperationError) -> Problem {
                 conflict.rival
             )),
         OperationError::Actor(_) => Problem::bad_request(detail),
-        OperationError::Record(error) => data::record_failed(error),
+        OperationError::Record(error) => error.into(),
     }
-}
-
-/// Those of a body that says more than them.
-pub(super) fn words_of(why: Option<String>, by: Option<String>) -> Words {
-    Words { why, by }
-}
-
-/// Reads them.
-pub(super) async fn words(body: Body) -> Result<Words, Problem> {
-    let bytes = data::collect(body, BODY_MAX).await?;
-    if bytes.is_empty() {
-        return Ok(Words::default());
-    }
-    decode(&bytes)
-}
-
-/// Who asks, and why, for the record.
-pub(super) fn actor(
-    words: &Words,
-    ClientAddress(address): ClientAddress,
-) -> Result<Actor, Problem> {
-    let from: IpAddr = address.ip().to_canonical();
-    let actor = Actor::new(words.by.as_deref(), Some(from), words.why.as_deref());
-    actor.map_err(|error: ActorError| Problem::bad_request(error.to_string()))
 }
 
 fn share(number: &Value) -> Result<u32, Problem> {

@@ -8,20 +8,30 @@ use std::time::{Duration, Instant};
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use basic_agent_control::sessions::{self, TokenError};
 use basic_sync::model::document::Revision;
 use basic_sync::model::{Dot, Frontier};
 use basic_sync::net::{Handle, Lacking, WaitError};
 use basic_sync::protocol::Status;
 
-use super::Api;
 use super::problem::Problem;
-use basic_agent_control::sessions::{self, TokenError};
+use super::state::Documents;
 
 const HEADER: &str = "basic-session";
 /// What begins a session.
 const NEW: &str = "new";
 /// Origins that a refusal names.
 const NAMED_MAX: usize = 3;
+
+/// Describes the header.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Header)]
+#[expect(dead_code, reason = "only for the OpenAPI document")]
+pub(super) struct SessionHeader {
+    /// `new`, or the token from the last response, to read your own writes on any node.
+    #[param(rename = "Basic-Session", example = "new", nullable = false)]
+    session: Option<String>,
+}
 
 /// The session of one request.
 #[derive(Debug)]
@@ -36,18 +46,18 @@ impl Session {
     /// The session that a request is part of, once this node has all that it rests on. Returns what is left of `limit`
     /// too.
     pub(super) async fn enter(
-        api: &Api,
+        store: &Documents,
         headers: &HeaderMap,
         limit: Duration,
     ) -> Result<(Self, Duration), Problem> {
-        let session = Self::read(headers, api.config.node.cluster.as_str())?;
+        let session = Self::read(headers, &store.cluster)?;
         if session.rests_on.is_empty() {
             return Ok((session, limit));
         }
         let began = Instant::now();
         // In a box, so that requests without a session need no room for it.
-        let waited = Box::pin(api.replica.wait_for(&session.rests_on, limit)).await;
-        waited.map_err(|error| not_here(&error, limit, &api.replica.status().borrow()))?;
+        let waited = Box::pin(store.replica.wait_for(&session.rests_on, limit)).await;
+        waited.map_err(|error| not_here(&error, limit, &store.replica.status().borrow()))?;
         Ok((session, limit.saturating_sub(began.elapsed())))
     }
 
@@ -87,11 +97,15 @@ impl Session {
     }
 
     /// The answer, be it a refusal, with the token for the next request.
-    pub(super) fn leave(mut self, api: &Api, answer: Result<Response, Problem>) -> Response {
+    pub(super) fn leave(
+        mut self,
+        store: &Documents,
+        answer: Result<Response, Problem>,
+    ) -> Response {
         let mut response = answer.into_response();
         if self.wanted {
-            sessions::trim(&mut self.rests_on, everywhere(&api.replica));
-            let token = sessions::encode(&self.rests_on, api.config.node.cluster.as_str());
+            sessions::trim(&mut self.rests_on, everywhere(&store.replica));
+            let token = sessions::encode(&self.rests_on, &store.cluster);
             // base64url is fit for a header.
             if let Ok(token) = HeaderValue::try_from(token) {
                 response.headers_mut().insert(HEADER, token);

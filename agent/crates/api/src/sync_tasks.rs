@@ -5,66 +5,68 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use basic_sync::model::VALUE_BYTES_MAX;
-use serde::{Deserialize, Serialize};
-
-use super::Api;
-use super::data;
-use super::extract::{Named, Params};
-use super::problem::Problem;
+use basic_agent_api_types::tasks::{ClusterSyncTask, TaskAccepted, TaskList};
 use basic_agent_delivery::sync_tasks::task::collection_of;
-use basic_agent_delivery::sync_tasks::{Status, SubmitError, Submitted, Task, TaskError, TaskView};
+use basic_agent_delivery::sync_tasks::{
+    Status, SubmitError, Submitted, SyncTasks, Task, TaskError, TaskView,
+};
+use basic_sync::model::VALUE_BYTES_MAX;
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::extract::{Named, Params, collect};
+use super::problem::Problem;
+use super::{Api, data};
 
 /// Largest body: the largest document, and what stands around it.
 const BODY_MAX: usize = VALUE_BYTES_MAX + 64 * 1024;
-/// Tasks in one answer unless asked otherwise, and at most.
-const LIST_DEFAULT: usize = 100;
-const LIST_MAX: usize = 1000;
 
-/// `?status=&limit=` of a list.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct ListQuery {
+struct ListQuery {
     status: Option<String>,
-    limit: Option<usize>,
+    #[param(value_type = Option<u32>, maximum = 1000)]
+    limit: Option<String>,
 }
 
-#[derive(Serialize)]
-struct Accepted<'a> {
-    task_id: &'a str,
-    status: Status,
+pub(super) fn routes() -> OpenApiRouter<Api> {
+    OpenApiRouter::new()
+        .routes(routes!(list, submit))
+        .routes(routes!(get))
 }
 
-#[derive(Serialize)]
-struct Listing {
-    items: Vec<TaskView>,
-}
-
-/// `POST /v1/sync/tasks`.
-pub(super) async fn submit(State(api): State<Api>, body: Body) -> Result<Response, Problem> {
-    let body = data::collect(body, BODY_MAX).await?;
+/// Submits a task. Repeating one returns its status with 200.
+#[utoipa::path(post, path = "/v1/sync/tasks", request_body = ClusterSyncTask,
+    responses((status = 200, body = TaskView), (status = 202, body = TaskAccepted)))]
+async fn submit(State(tasks): State<SyncTasks>, body: Body) -> Result<Response, Problem> {
+    let body = collect(body, BODY_MAX).await?;
     let task = Task::from_json(&body).map_err(|error| malformed(&error))?;
     data::writable(collection_of(&task.data_type))?;
-    match api.sync_tasks.submit(task).await.map_err(refused)? {
+    match tasks.submit(task).await.map_err(refused)? {
         Submitted::Known(view) => Ok(Json(view).into_response()),
         Submitted::New(view) => {
             let location = format!("/v1/sync/tasks/{}", basic_agent_http::escape(&view.task_id));
-            let body = Json(Accepted {
-                task_id: &view.task_id,
-                status: view.told.status,
+            let body = Json(TaskAccepted {
+                task_id: view.task_id.clone(),
+                status: view.told.status.as_str().into(),
             });
             Ok((StatusCode::ACCEPTED, [(header::LOCATION, location)], body).into_response())
         }
     }
 }
 
-/// `GET /v1/sync/tasks/{id}`.
-pub(super) async fn get(
-    State(api): State<Api>,
+/// Returns one task.
+#[utoipa::path(get, path = "/v1/sync/tasks/{id}", params(("id" = String, Path)),
+    responses((status = 200, body = TaskView)))]
+async fn get(
+    State(tasks): State<SyncTasks>,
     Named(id): Named<String>,
 ) -> Result<Response, Problem> {
     let found = match basic_agent_delivery::sync_tasks::task::is_id(&id) {
-        true => api.sync_tasks.get(&id).map_err(data::record_failed)?,
+        true => tasks.get(&id)?,
         false => None,
     };
     match found {
@@ -76,20 +78,16 @@ pub(super) async fn get(
     }
 }
 
-/// `GET /v1/sync/tasks`: those that this node has accepted.
-pub(super) async fn list(
-    State(api): State<Api>,
+/// Lists the tasks that this node has accepted.
+#[utoipa::path(get, path = "/v1/sync/tasks", params(ListQuery), responses((status = 200, body = TaskList)))]
+async fn list(
+    State(tasks): State<SyncTasks>,
     Params(query): Params<ListQuery>,
 ) -> Result<Response, Problem> {
-    let limit = query.limit.unwrap_or(LIST_DEFAULT);
-    if !(1..=LIST_MAX).contains(&limit) {
-        return Err(Problem::bad_request(format!(
-            "limit must be a number from 1 to {LIST_MAX}"
-        )));
-    }
+    let limit = data::page_limit(query.limit.as_deref())?;
     let status = query.status.as_deref().map(status).transpose()?;
-    let items = api.sync_tasks.list(status, limit);
-    Ok(Json(Listing { items }).into_response())
+    let items = tasks.list(status, limit);
+    Ok(Json(TaskList { items }).into_response())
 }
 
 fn status(name: &str) -> Result<Status, Problem> {
@@ -126,7 +124,7 @@ fn refused(error: SubmitError) -> Problem {
         SubmitError::Merge { .. } | SubmitError::Task(_) => Problem::bad_request(detail),
         SubmitError::TooLarge { .. } => Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail),
         SubmitError::Random => Problem::internal(&error),
-        SubmitError::Record(error) => data::record_failed(error),
+        SubmitError::Record(error) => error.into(),
     }
 }
 #[cfg(test)]

@@ -4,7 +4,6 @@
 //! during the snapshot starts over. A [`SNAPSHOT_END`] event then gives the id to resume from, and changes follow.
 
 use std::convert::Infallible;
-use std::fmt::Display;
 use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,20 +12,23 @@ use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use basic_sync::model::document::Revision;
+use basic_agent_api_types::data::Change;
 use basic_sync::model::{self, Collection};
 use basic_sync::net::{Cursor, Seen, Snapshot, Watch, WatchError};
 use basic_sync::storage::state::FeedItem;
 use futures_util::{Stream, StreamExt, stream};
-use serde::{Deserialize, Serialize, Serializer};
+use serde::Deserialize;
 use serde_json::json;
 use tokio::time::timeout;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
 
-use super::Api;
-use super::data;
 use super::extract::Params;
 use super::limits::{self, WatchPermit, WatchSlot};
 use super::problem::Problem;
+use super::state::Documents;
+use super::{Api, data};
 
 /// About how many bytes an event takes besides its key and its document.
 const HEAD_BYTES: usize = 224;
@@ -37,10 +39,10 @@ const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// What the event between the documents and the changes is named.
 const SNAPSHOT_END: &str = "snapshot-end";
 
-/// `?collection=&prefix=&from=` of a watch.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub(super) struct WatchQuery {
+struct WatchQuery {
     collection: Option<String>,
     #[serde(default)]
     prefix: String,
@@ -48,30 +50,14 @@ pub(super) struct WatchQuery {
     from: Option<String>,
 }
 
-#[derive(Serialize)]
-struct Change<'a> {
-    collection: &'a str,
-    key: &'a str,
-    #[serde(serialize_with = "shown")]
-    version: Revision,
-    #[serde(flatten)]
-    told: Told,
-}
-
-fn shown<S: Serializer>(text: &impl Display, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_str(text)
-}
-
 /// What became of a document.
-#[derive(Serialize)]
-pub(super) struct Told {
-    op: &'static str,
+pub(super) struct Effect {
+    pub(super) op: &'static str,
     /// `expired`: it has ended by itself.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    reason: Option<&'static str>,
+    pub(super) reason: Option<&'static str>,
 }
 
-impl Told {
+impl Effect {
     /// It is there.
     const PUT: Self = Self {
         op: "put",
@@ -87,9 +73,15 @@ impl Told {
     }
 }
 
-/// Answers with the changes after `from` (or `Last-Event-ID`), or from now on.
-pub(super) async fn watch(
-    State(api): State<Api>,
+pub(super) fn routes() -> OpenApiRouter<Api> {
+    OpenApiRouter::new().routes(routes!(watch))
+}
+
+/// Streams the changes after `from` or `Last-Event-ID`, or from now on.
+#[utoipa::path(get, path = "/v1/watch", params(WatchQuery),
+    responses((status = 200, content_type = "text/event-stream", body = String)))]
+async fn watch(
+    State(store): State<Arc<Documents>>,
     Params(query): Params<WatchQuery>,
     headers: HeaderMap,
     slot: WatchSlot,
@@ -104,13 +96,13 @@ pub(super) async fn watch(
         .filter(|from| !from.is_empty());
     let begun = match from {
         Some("snapshot") => {
-            let begun = api.replica.snapshot(collection, &query.prefix);
+            let begun = store.replica.snapshot(collection, &query.prefix);
             begun.map(|(snapshot, watch)| (Some(snapshot), watch))
         }
         from => {
-            let watch = api
+            let watch = store
                 .replica
-                .watch(collection, &query.prefix, place(&api, from)?);
+                .watch(collection, &query.prefix, place(&store, from)?);
             watch.map(|watch| (None, watch))
         }
     };
@@ -125,11 +117,11 @@ pub(super) async fn watch(
 }
 
 /// Where a watch of changes begins; `None` is now.
-fn place(api: &Api, from: Option<&str>) -> Result<Option<Cursor>, Problem> {
+fn place(store: &Documents, from: Option<&str>) -> Result<Option<Cursor>, Problem> {
     let cursor = match from {
         None => return Ok(None),
         Some("first") => {
-            let first = api.replica.first_cursor();
+            let first = store.replica.first_cursor();
             first.map_err(|error| Problem::internal(&error))?
         }
         Some(text) => {
@@ -195,7 +187,7 @@ impl Sending {
             let mut text = Vec::new();
             for document in found.iter().filter(|found| is_shown(found)) {
                 *count += 1;
-                push_event(&mut text, None, document, Told::PUT);
+                push_event(&mut text, None, document, Effect::PUT);
             }
             if !text.is_empty() {
                 return Some(text.into());
@@ -238,26 +230,28 @@ fn event(item: &FeedItem, cursor: Cursor) -> Bytes {
         ..cursor
     };
     let mut text = Vec::with_capacity(HEAD_BYTES + item.change.weight());
-    push_event(&mut text, Some(&id), &item.change, Told::of(item));
+    push_event(&mut text, Some(&id), &item.change, Effect::of(item));
     text.into()
 }
 
 /// An event as the HTML standard draws it (9.2.6).
-fn push_event(text: &mut Vec<u8>, id: Option<&Cursor>, change: &model::Change, told: Told) {
+fn push_event(text: &mut Vec<u8>, id: Option<&Cursor>, change: &model::Change, effect: Effect) {
     if let Some(id) = id {
         // Writing to memory cannot fail.
         let _ = writeln!(text, "id: {id}");
     }
     let model::Change { key, entry } = change;
-    let told = Change {
-        collection: key.collection().as_str(),
-        key: key.name(),
-        version: entry.revision,
-        told,
+    let head = Change {
+        collection: key.collection().as_str().into(),
+        key: key.name().into(),
+        version: entry.revision.to_string(),
+        op: effect.op.into(),
+        reason: effect.reason.map(Into::into),
+        value: None,
     };
     text.extend_from_slice(b"data: ");
     // Text only, and to memory: it can always be written.
-    let _ = serde_json::to_writer(&mut *text, &told);
+    let _ = serde_json::to_writer(&mut *text, &head);
     if let Some(document) = &entry.value {
         // It was checked to be JSON before it was stored, and becomes the last member as it is.
         text.pop();

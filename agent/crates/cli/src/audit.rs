@@ -1,10 +1,11 @@
 //! `audit`: who decided what, when, from where and why.
 
+use basic_agent_api_types::audit::{AuditEntry, AuditPage};
 use clap::Args;
 use serde_json::Value;
 
 use super::CliError;
-use super::client::{AuditRecord, AuditRecords, Client, Target};
+use super::client::{Client, Target};
 use super::flags::{ClientArgs, FormatArgs};
 use super::output::Output;
 use super::table::{Cell, Table};
@@ -19,7 +20,7 @@ pub(super) struct Audit {
     /// Only decisions about this node.
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
-    /// Maximum number of tasks, newest first.
+    /// Maximum number of records, newest first.
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1000))]
     limit: u16,
 }
@@ -37,7 +38,7 @@ impl Audit {
         if self.format.json {
             return output.document(&answer.body);
         }
-        let records: AuditRecords = answer.json()?;
+        let records: AuditPage = answer.json()?;
         if records.items.is_empty() {
             return output.text("no decision is recorded\n");
         }
@@ -46,18 +47,18 @@ impl Audit {
     }
 }
 
-fn table(records: &[AuditRecord]) -> Table {
+fn table(records: &[AuditEntry]) -> Table {
     let mut table = Table::new(&["AT", "NODE", "ACTION", "CHANGED", "BY", "FROM", "ON", "WHY"]);
     for record in records {
         table.row(vec![
-            Cell::optional(record.at.as_ref()),
-            Cell::optional(record.node.as_ref()),
-            Cell::optional(record.action.as_ref()),
+            Cell::new(&record.order.at),
+            Cell::new(&record.node),
+            Cell::new(&record.action),
             Cell::optional(changed(&record.before, &record.after)),
-            Cell::optional(record.by.as_ref()),
-            Cell::optional(record.from.as_ref()),
-            Cell::optional(record.on.as_ref()),
-            Cell::optional(record.why.as_ref()),
+            Cell::new(&record.order.by),
+            Cell::new(&record.order.from),
+            Cell::new(&record.order.on),
+            Cell::optional(record.order.why.as_ref()),
         ]);
     }
     table

@@ -2,11 +2,12 @@
 
 use std::io::{self, Read};
 
+use basic_agent_api_types::data::BatchReceipt;
 use bytes::Bytes;
 use clap::Args;
 
 use super::CliError;
-use super::client::{BatchReceipt, Client, Response, Target};
+use super::client::{Client, Response, Target};
 use super::data::{DocumentError, WriteArgs, all_acks, print_acks, read_document};
 use super::flags::{ClientArgs, FormatArgs};
 use super::output::Output;
@@ -52,7 +53,7 @@ fn print(answer: &Response, json: bool, output: &mut Output) -> Result<(), CliEr
         return all_acks(answer.is_partial, receipt.acks);
     }
     let versions = receipt.results.iter();
-    let versions = versions.map(|one| one.version.as_deref().unwrap_or("-"));
+    let versions = versions.map(|one| one.version.as_str());
     let lines: String = versions.map(|version| format!("{version}\n")).collect();
     output.text(&lines)?;
     all_acks(answer.is_partial, receipt.acks)?;

@@ -5,14 +5,17 @@ use std::io::{self, Read};
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
+use basic_agent_api_types::data::{Collections, DataPage, Written};
+use basic_sync::model::document::compact_json;
 use bytes::Bytes;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
 
 use super::CliError;
 use super::batch::Batch;
-use super::client::{Client, Collections, DataPage, Response, Target, WriteReceipt};
+use super::client::{Client, Response, Target};
 use super::flags::{ClientArgs, FormatArgs};
 use super::history::History;
 use super::output::Output;
@@ -278,8 +281,8 @@ impl List {
                 for item in &page.items {
                     table.row(vec![
                         Cell::new(&item.key),
-                        Cell::optional(item.version.as_ref()),
-                        Cell::new(excerpt(&item.value.to_string())),
+                        Cell::new(&item.version),
+                        Cell::new(excerpt(&one_line(&item.value))),
                     ]);
                 }
             }
@@ -321,13 +324,13 @@ impl List {
 /// The version alone on standard output, for scripts; how many peers have it on standard error.
 fn print_written(answer: Response, json: bool, output: &mut Output) -> Result<(), CliError> {
     let is_partial = answer.is_partial;
-    let receipt: WriteReceipt = answer.json()?;
+    let receipt: Written = answer.json()?;
     if json {
         output.document(&answer.body)?;
         return all_acks(is_partial, receipt.acks);
     }
-    let version = receipt
-        .version
+    let version = Some(receipt.version)
+        .filter(|version| !version.is_empty())
         .or(answer.version)
         .unwrap_or_else(|| "-".to_owned());
     output.text(&format!("{version}\n"))?;
@@ -337,15 +340,15 @@ fn print_written(answer: Response, json: bool, output: &mut Output) -> Result<()
 }
 
 /// How many peers have a write, where any do.
-pub(super) fn print_acks(acks: Option<u64>, output: &mut Output) {
-    if let Some(acks) = acks.filter(|acks| *acks > 0) {
+pub(super) fn print_acks(acks: usize, output: &mut Output) {
+    if acks > 0 {
         output.remark(format_args!("also on disk on {acks} peers"));
     }
 }
 
 /// An error where fewer peers have a write than were asked for.
-pub(super) fn all_acks(is_partial: bool, acks: Option<u64>) -> Result<(), CliError> {
-    let acks = acks.unwrap_or_default();
+pub(super) fn all_acks(is_partial: bool, acks: usize) -> Result<(), CliError> {
+    let acks = acks as u64;
     (!is_partial)
         .then_some(())
         .ok_or(CliError::FewerAcks { acks })
@@ -394,6 +397,12 @@ fn read_capped(source: impl Read, place: String) -> Result<Vec<u8>, DocumentErro
         Ok(_) if bytes.len() as u64 > DOCUMENT_MAX => Err(DocumentError::TooLarge { place }),
         Ok(_) => Ok(bytes),
     }
+}
+
+/// A document on one line, with its numbers as they were written.
+pub(super) fn one_line(document: &RawValue) -> String {
+    let text = document.get();
+    compact_json(text).as_deref().unwrap_or(text).to_owned()
 }
 
 pub(super) fn excerpt(text: &str) -> String {

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
+use basic_agent_api_types::events::{EventPage, NodeEvent};
 use clap::Args;
 use serde_json::Value;
 
 use basic_agent_config::Printable;
 
 use super::CliError;
-use super::client::{Client, ClientError, Event, EventPage, NodeEvent, Target};
+use super::client::{Client, ClientError, Event, Target};
 use super::flags::{ClientArgs, FormatArgs};
 use super::follow::follow;
 use super::output::{Colour, Output};

@@ -5,11 +5,14 @@
 
 use std::time::Duration;
 
+use basic_agent_api_types::quarantine::{
+    ExportedAction, ExportedDecision, ExportedList, ExportedWrite, ResolveExported,
+};
 use clap::{ArgGroup, Args};
 use serde_json::json;
 
 use super::CliError;
-use super::client::{Client, ExportedDecision, ExportedList, ExportedWrite, Target};
+use super::client::{Client, Target};
 use super::flags::{ClientArgs, FormatArgs};
 use super::operate::user;
 use super::output::Output;
@@ -17,7 +20,7 @@ use super::table::{Cell, Table};
 use basic_agent_config::Printable;
 
 /// How long the agent may take for a decision about all of them.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 /// Longest value that the table shows, in characters; `--json` has all of it.
 const VALUE_MAX: usize = 60;
 
@@ -97,14 +100,18 @@ impl Exported {
     }
 
     async fn decide(self, client: &Client, output: &mut Output) -> Result<(), CliError> {
-        let order = json!({
-            "action": if self.write { "write" } else { "drop" },
-            "documents": self.documents,
-            "all": self.all,
-            "by": self.by.or_else(user),
-            "why": self.why,
+        let order = json!(ResolveExported {
+            action: if self.write {
+                ExportedAction::Write
+            } else {
+                ExportedAction::Drop
+            },
+            documents: self.documents.into_iter().collect(),
+            all: self.all,
+            by: self.by.or_else(user),
+            why: self.why
         });
-        let patient = client.with_timeout(PATIENCE);
+        let patient = client.with_timeout(TIMEOUT);
         let target = Target::new("/v1/sync/exported");
         let answer = patient.post(target, order.to_string().into()).await?;
         let decided: ExportedDecision = answer.json()?;

@@ -2,11 +2,12 @@
 
 use std::num::NonZeroUsize;
 
+use basic_agent_api_types::data::{HistoryPage, HistoryVersion};
 use clap::Args;
 
 use super::CliError;
-use super::client::{Client, HistoryPage, HistoryVersion};
-use super::data::{Place, excerpt};
+use super::client::Client;
+use super::data::{Place, excerpt, one_line};
 use super::flags::{ClientArgs, FormatArgs};
 use super::output::Output;
 use super::table::{Cell, Table};
@@ -80,7 +81,7 @@ fn row(version: &HistoryVersion) -> Vec<Cell> {
         None => version.op.clone(),
     };
     let document = version.value.as_ref();
-    let document = document.map(|value| excerpt(&value.to_string()));
+    let document = document.map(|value| excerpt(&one_line(value)));
     vec![
         Cell::new(&version.time),
         Cell::new(&version.version),

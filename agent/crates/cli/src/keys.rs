@@ -7,8 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use basic_agent_api_types::Attribution;
+use basic_agent_api_types::keys::{KeyHolder, KeyRing, KeyRotation};
 use clap::{Args, Subcommand};
-use serde::Deserialize;
+
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -79,49 +81,6 @@ struct Order {
     format: FormatArgs,
 }
 
-/// Answer of `GET /v1/keys`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct View {
-    in_use: Option<String>,
-    newest: Option<String>,
-    keys: Vec<Key>,
-    retired: Vec<Retired>,
-    members: Vec<Member>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Key {
-    id: String,
-    created: Option<String>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Retired {
-    id: String,
-    at: Option<String>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Member {
-    id: String,
-    state: Option<String>,
-    live: bool,
-    in_use: Option<String>,
-    installed: Vec<String>,
-}
-
-/// Answer of `POST /v1/keys/rotate`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Rotation {
-    id: Option<String>,
-    previous: Option<String>,
-}
-
 /// How far a rotation is, by the live members.
 #[derive(Debug, PartialEq, Eq)]
 enum Progress {
@@ -168,7 +127,12 @@ impl Keys {
 impl Order {
     fn document(&self) -> bytes::Bytes {
         let by = self.by.clone().or_else(user);
-        json!({ "why": self.why, "by": by }).to_string().into()
+        json!(Attribution {
+            by,
+            why: self.why.clone()
+        })
+        .to_string()
+        .into()
     }
 }
 
@@ -177,10 +141,10 @@ async fn list(client: &Client, format: FormatArgs, output: &mut Output) -> Resul
     if format.json {
         return output.document(&answer.body);
     }
-    let view: View = answer.json()?;
+    let view: KeyRing = answer.json()?;
     let mut keys = Table::new(&["KEY", "STATE", "SINCE"]);
     for key in &view.keys {
-        let (state, colour) = if Some(&key.id) == view.in_use.as_ref() {
+        let (state, colour) = if key.id == view.in_use {
             ("in use", Some(Colour::Good))
         } else {
             ("installed", None)
@@ -195,17 +159,13 @@ async fn list(client: &Client, format: FormatArgs, output: &mut Output) -> Resul
     }
     for key in &view.retired {
         let state = Cell::new("retired").painted(Some(Colour::Faint));
-        keys.row(vec![
-            Cell::new(&key.id),
-            state,
-            Cell::optional(key.at.as_ref()),
-        ]);
+        keys.row(vec![Cell::new(&key.id), state, Cell::new(&key.at)]);
     }
     let mut members = Table::new(&["MEMBER", "STATE", "USES", "HAS"]);
     for member in &view.members {
         members.row(vec![
             Cell::new(&member.id),
-            Cell::optional(member.state.as_ref()),
+            Cell::new(&member.state),
             Cell::optional(member.in_use.as_ref()),
             Cell::new(member.installed.join(",")),
         ]);
@@ -223,21 +183,21 @@ async fn rotate(
     let answer = client
         .post(Target::new("/v1/keys/rotate"), order.document())
         .await?;
-    let rotation: Rotation = answer.json()?;
-    let id = rotation.id.clone();
+    let rotation: KeyRotation = answer.json()?;
+    let id = Some(rotation.id.clone()).filter(|id| !id.is_empty());
     let id = id.ok_or(ClientError::Incomplete { field: "id" })?;
     output.remark(format_args!("key {} created", Printable::plain(&id)));
     let began = Instant::now();
     let mut shown = BTreeMap::new();
     loop {
-        let view: View = client.get(Target::new("/v1/keys")).await?.json()?;
-        for member in view.live() {
-            let state = member.progress(&id);
+        let view: KeyRing = client.get(Target::new("/v1/keys")).await?.json()?;
+        for member in live(&view) {
+            let state = stage(member, &id);
             if shown.insert(member.id.clone(), state) != Some(state) && state != LACKING {
                 output.remark(format_args!("{}: {state}", Printable::plain(&member.id)));
             }
         }
-        match view.progress(&id) {
+        match progress(&view, &id) {
             Progress::Done(used) => return report(&order, &rotation, &id, &used, &view, output),
             Progress::Missing(missing) if began.elapsed() >= limit => {
                 return Err(CliError::RotationUnderWay {
@@ -255,13 +215,13 @@ async fn rotate(
 /// Says which key all use at the end of a rotation to `id`.
 fn report(
     order: &Order,
-    rotation: &Rotation,
+    rotation: &KeyRotation,
     id: &str,
     used: &str,
-    view: &View,
+    view: &KeyRing,
     output: &mut Output,
 ) -> Result<(), CliError> {
-    let users: Vec<&str> = view.live().map(|member| member.id.as_str()).collect();
+    let users: Vec<&str> = live(view).map(|member| member.id.as_str()).collect();
     let superseded_by = (used != id).then_some(used);
     if order.format.json {
         let mut done = json!({ "id": id, "previous": rotation.previous, "in_use_on": users });
@@ -270,7 +230,7 @@ fn report(
         }
         return output.document(done.to_string().as_bytes());
     }
-    let previous = rotation.previous.as_deref().unwrap_or_default();
+    let previous = rotation.previous.as_str();
     let installed = view.keys.iter().map(|key| key.id.as_str());
     let older: Vec<&str> = installed
         .filter(|key| ![used, previous].contains(key))
@@ -296,66 +256,64 @@ fn report(
     Ok(())
 }
 
-impl View {
-    fn live(&self) -> impl Iterator<Item = &Member> {
-        self.members.iter().filter(|member| member.live)
-    }
-
-    /// How far the rotation to this key is.
-    fn progress(&self, id: &str) -> Progress {
-        let users_of = |key: &str| self.live().all(|member| member.progress(key) == IN_USE);
-        let is_known = self.keys.iter().any(|key| key.id == id);
-        // Another key is later only if the node that is asked has both and says so.
-        let later = self.newest.as_deref().filter(|_| is_known);
-        let candidates = [Some(id), later].into_iter().flatten();
-        let used = candidates
-            .filter(|_| self.live().next().is_some())
-            .find(|key| users_of(key));
-        if let Some(used) = used {
-            return Progress::Done(used.to_owned());
-        }
-        let missing = self.live().filter(|member| member.progress(id) != IN_USE);
-        Progress::Missing(missing.map(|member| member.id.clone()).collect())
-    }
-}
-
 const LACKING: &str = "does not have it yet";
 const INSTALLED: &str = "has installed it";
 const IN_USE: &str = "uses it";
 
-impl Member {
-    fn progress(&self, key: &str) -> &'static str {
-        if self.in_use.as_deref() == Some(key) {
-            IN_USE
-        } else if self.installed.iter().any(|installed| installed == key) {
-            INSTALLED
-        } else {
-            LACKING
-        }
+fn live(view: &KeyRing) -> impl Iterator<Item = &KeyHolder> {
+    view.members.iter().filter(|member| member.live)
+}
+
+/// How far the rotation to this key is.
+fn progress(view: &KeyRing, id: &str) -> Progress {
+    let users_of = |key: &str| live(view).all(|member| stage(member, key) == IN_USE);
+    let is_known = view.keys.iter().any(|key| key.id == id);
+    // Another key is later only if the node that is asked has both and says so.
+    let later = Some(view.newest.as_str()).filter(|_| is_known);
+    let candidates = [Some(id), later].into_iter().flatten();
+    let used = candidates
+        .filter(|_| live(view).next().is_some())
+        .find(|key| users_of(key));
+    if let Some(used) = used {
+        return Progress::Done(used.to_owned());
+    }
+    let missing = live(view).filter(|member| stage(member, id) != IN_USE);
+    Progress::Missing(missing.map(|member| member.id.clone()).collect())
+}
+
+fn stage(member: &KeyHolder, key: &str) -> &'static str {
+    if member.in_use.as_deref() == Some(key) {
+        IN_USE
+    } else if member.installed.iter().any(|installed| installed == key) {
+        INSTALLED
+    } else {
+        LACKING
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use basic_agent_api_types::keys::InstalledKey;
+
     use super::*;
 
     /// What a node answers that has these keys, the last of which is the newest, and sees these members.
-    fn view(keys: &[&str], in_use: &[&str]) -> View {
-        let keys_of = |id: &&str| Key {
+    fn view(keys: &[&str], in_use: &[&str]) -> KeyRing {
+        let keys_of = |id: &&str| InstalledKey {
             id: (*id).to_owned(),
-            created: None,
+            ..InstalledKey::default()
         };
-        let member = |(n, key): (usize, &&str)| Member {
+        let member = |(n, key): (usize, &&str)| KeyHolder {
             id: format!("n{n}"),
             live: true,
             in_use: Some((*key).to_owned()),
-            ..Member::default()
+            ..KeyHolder::default()
         };
-        View {
-            newest: keys.last().map(|id| (*id).to_owned()),
+        KeyRing {
+            newest: keys[keys.len() - 1].to_owned(),
             keys: keys.iter().map(keys_of).collect(),
             members: in_use.iter().enumerate().map(member).collect(),
-            ..View::default()
+            ..KeyRing::default()
         }
     }
 
@@ -367,25 +325,25 @@ mod tests {
     fn a_rotation_is_done_when_all_use_its_key_or_a_later_one() {
         let both = ["old", "ours", "later"];
         assert_eq!(
-            view(&both, &["ours", "ours"]).progress("ours"),
+            progress(&view(&both, &["ours", "ours"]), "ours"),
             done("ours")
         );
         assert_eq!(
-            view(&both, &["later", "later"]).progress("ours"),
+            progress(&view(&both, &["later", "later"]), "ours"),
             done("later")
         );
         let missing = Progress::Missing(vec!["n0".to_owned()]);
-        assert_eq!(view(&both, &["later", "ours"]).progress("ours"), missing);
+        assert_eq!(progress(&view(&both, &["later", "ours"]), "ours"), missing);
     }
 
     #[test]
     fn a_key_that_all_use_before_ours_is_known_or_that_ours_follows_does_not_end_it() {
         let missing = Progress::Missing(vec!["n0".to_owned()]);
-        assert_eq!(view(&["old"], &["old"]).progress("ours"), missing);
+        assert_eq!(progress(&view(&["old"], &["old"]), "ours"), missing);
         let other_first = view(&["old", "other", "ours"], &["other"]);
-        assert_eq!(other_first.progress("ours"), missing);
+        assert_eq!(progress(&other_first, "ours"), missing);
         assert_eq!(
-            view(&["old", "ours"], &[]).progress("ours"),
+            progress(&view(&["old", "ours"], &[]), "ours"),
             Progress::Missing(Vec::new())
         );
     }

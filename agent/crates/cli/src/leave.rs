@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
+use basic_agent_api_types::Attribution;
+use basic_agent_api_types::members::{Leaving, Members};
+use basic_agent_api_types::status::Status;
 use clap::Args;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::CliError;
-use super::client::{Client, ClientError, Members, Status, Target};
+use super::client::{Client, ClientError, Target};
 use super::flags::ClientArgs;
 use super::operate::user;
 use super::output::Output;
@@ -44,19 +47,19 @@ impl Leave {
         output: &mut Output,
     ) -> Result<(), CliError> {
         let members: Members = client.get(Target::new("/v1/members")).await?.json()?;
-        let node = members
-            .own_id
+        let node = Some(members.own_id)
+            .filter(|id| !id.is_empty())
             .ok_or(ClientError::Incomplete { field: "self" })?;
         let target = Target::new("/v1/members").segment(&node);
         let by = self.by.clone().or_else(user);
-        let words = json!({ "why": self.why, "by": by }).to_string();
-        let answer: Value = match client.delete_with(target, words.into()).await {
+        let words = json!(Attribution { by, why: self.why }).to_string();
+        let answer: Leaving = match client.delete_with(target, words.into()).await {
             Ok(answer) => answer.json().unwrap_or_default(),
             // An agent may be gone before its answer is complete; whether it is, shows next.
-            Err(ClientError::Broken { .. }) => Value::Null,
+            Err(ClientError::Broken { .. }) => Leaving::default(),
             Err(error) => return Err(error.into()),
         };
-        let shutdown = Duration::from_millis(answer["shutdown_timeout_ms"].as_u64().unwrap_or(0));
+        let shutdown = Duration::from_millis(answer.shutdown_timeout_ms);
         let limit = self.timeout.unwrap_or(shutdown + STOP_MAX);
         output.remark(format_args!("{node} was asked to leave"));
         let cut = Self::wait_until_gone(client, &node, limit, output).await?;
@@ -86,7 +89,7 @@ impl Leave {
         output: &mut Output,
     ) -> Result<bool, CliError> {
         let started = Instant::now();
-        let mut last_state = None;
+        let mut last_state = String::new();
         let mut cut = false;
         while started.elapsed() < limit {
             match client.get(Target::new("/v1/status")).await {
@@ -96,12 +99,10 @@ impl Leave {
                     cut |= status.requests_cut;
                     let state = status.state;
                     // Its last state is what the result says.
-                    let is_news = state != last_state && state.as_deref() != Some("left");
-                    if state.is_some() && is_news {
-                        let shown = state.as_deref().unwrap_or_default();
+                    if !["", "left", &last_state].contains(&state.as_str()) {
                         output.remark(format_args!(
                             "{node} is {}",
-                            basic_agent_config::Printable::plain(shown)
+                            basic_agent_config::Printable::plain(&state)
                         ));
                         last_state = state;
                     }

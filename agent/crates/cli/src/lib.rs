@@ -40,6 +40,7 @@ mod status;
 mod sync;
 mod sync_task;
 mod table;
+mod time;
 mod token;
 mod verify;
 mod watch;

@@ -2,13 +2,15 @@
 
 use std::time::SystemTime;
 
+use basic_agent_api_types::members::{Member, Members as List};
 use clap::Args;
 
 use super::CliError;
-use super::client::{self, Client, Target};
+use super::client::{Client, Target};
 use super::flags::{ClientArgs, FormatArgs};
 use super::output::{Colour, Output};
 use super::table::{Cell, Table};
+use super::time::age_of;
 
 /// Flags of `members`.
 #[derive(Debug, Args)]
@@ -43,8 +45,8 @@ impl Members {
             return output.document(&answer.body);
         }
         let members = match self.node {
-            Some(_) => client::Members {
-                own_id: None,
+            Some(_) => List {
+                own_id: String::new(),
                 members: vec![answer.json()?],
             },
             None => answer.json()?,
@@ -65,7 +67,7 @@ pub(super) fn state_colour(state: &str) -> Option<Colour> {
     }
 }
 
-fn table(members: &client::Members, now: SystemTime) -> Table {
+fn table(members: &List, now: SystemTime) -> Table {
     let mut table = Table::new(&[
         "ID",
         "KIND",
@@ -79,12 +81,12 @@ fn table(members: &client::Members, now: SystemTime) -> Table {
         "LABELS",
     ]);
     for member in &members.members {
-        let is_own = member.id.is_some() && member.id == members.own_id;
-        let id = member.id.as_deref().unwrap_or("-");
-        let state = member.state.as_deref().unwrap_or("-");
+        let is_own = member.id == members.own_id;
+        let id = &member.id;
+        let state = &member.state;
         // Of an agent that is gone it is known only what it said last of its app.
-        let is_gone = member.live == Some(false) && member.agent != Some(false);
-        let app_said = member.app.as_ref().filter(|_| !is_gone);
+        let is_gone = member.live == Some(false) && member.agent;
+        let app_said = Some(&member.app).filter(|_| !is_gone);
         let (app, app_colour) = match app_said.and_then(|app| app.healthy) {
             Some(true) => ("healthy", Some(Colour::Good)),
             Some(false) => ("unhealthy", Some(Colour::Bad)),
@@ -103,21 +105,21 @@ fn table(members: &client::Members, now: SystemTime) -> Table {
             Some(phi) if state == "suspect" => format!("{state}, phi {phi:.1}"),
             _ => state.to_owned(),
         };
-        let addresses = member.addresses.as_ref();
+
         table.row(vec![
             Cell::new(if is_own {
                 format!("{id} *")
             } else {
                 id.to_owned()
             }),
-            Cell::optional(member.agent.map(kind)),
+            Cell::new(kind(member.agent)),
             Cell::new(doubt).painted(state_colour(state)),
-            Cell::optional(member.since.as_ref().map(|since| since.age(now))),
+            Cell::optional(age_of(&member.since, now)),
             Cell::new(app).painted(app_colour),
-            Cell::optional(member.weight.map(|weight| weight.to_string())),
-            Cell::optional(addresses.and_then(|a| a.peer.as_ref())),
-            Cell::optional(addresses.and_then(|a| a.api.as_ref())),
-            Cell::optional(addresses.and_then(|a| a.app.as_ref())),
+            Cell::new(member.weight.to_string()),
+            Cell::optional(member.addresses.peer.as_ref()),
+            Cell::optional(member.addresses.api.as_ref()),
+            Cell::optional(member.addresses.app.as_ref()),
             Cell::optional(labels(member)),
         ]);
     }
@@ -129,11 +131,8 @@ fn kind(agent: bool) -> &'static str {
     if agent { "node" } else { "server" }
 }
 
-fn labels(member: &client::Member) -> Option<String> {
-    let labels = member.labels.as_ref().filter(|labels| !labels.is_empty())?;
-    let texts = labels.iter().map(|(name, value)| match value.as_str() {
-        Some(text) => format!("{name}={text}"),
-        None => format!("{name}={value}"),
-    });
+fn labels(member: &Member) -> Option<String> {
+    let labels = Some(&member.labels).filter(|labels| !labels.is_empty())?;
+    let texts = labels.iter().map(|(name, value)| format!("{name}={value}"));
     Some(texts.collect::<Vec<_>>().join(","))
 }

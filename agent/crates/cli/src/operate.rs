@@ -9,12 +9,15 @@ use std::fmt::Write as _;
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 use std::time::Duration;
 
+use basic_agent_api_types::Attribution;
+use basic_agent_api_types::members::{Decided, DecisionView, Member, Members, SetWeight};
+use basic_agent_api_types::status::Status;
 use clap::Args;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::CliError;
-use super::client::{Client, ClientError, Decided, Member, Members, Status, Target};
+use super::client::{Client, ClientError, Target};
 use super::flags::ClientArgs;
 use super::output::Output;
 use basic_agent_config::Printable;
@@ -107,7 +110,7 @@ impl Verb {
     }
 
     /// What is true of a node about which this was decided.
-    fn effect(self, decision: &Value) -> String {
+    fn effect(self, decision: &DecisionView) -> String {
         let effect = match self {
             Self::Drain => "gets no new requests",
             Self::Undrain => "accepts requests",
@@ -115,7 +118,7 @@ impl Verb {
             Self::Revive => "is not marked as failed by an operator",
             Self::Remove => "is removed; it can only rejoin with `basic-agent join TOKEN`",
             Self::Unregister => "is removed; `basic-agent register` brings it back",
-            Self::Weight => match decision["weight"].as_u64() {
+            Self::Weight => match decision.weight {
                 Some(weight) => return format!("has the weight {weight}"),
                 None => "has the weight that it announces",
             },
@@ -148,14 +151,11 @@ impl Remove {
     ) -> Result<(), CliError> {
         let node = &self.decide.node;
         let members: Members = client.get(Target::new("/v1/members")).await?.json()?;
-        if members.own_id.as_ref() == Some(node) {
+        if members.own_id == *node {
             return Err(CliError::RemovesItself { node: node.clone() });
         }
-        let known = members
-            .members
-            .iter()
-            .find(|member| member.id.as_ref() == Some(node));
-        let verb = match known.and_then(|member| member.agent) {
+        let known = members.members.iter().find(|member| member.id == *node);
+        let verb = match known.map(|member| member.agent) {
             Some(false) => Verb::Unregister,
             _ => Verb::Remove,
         };
@@ -171,7 +171,7 @@ impl Remove {
 
 /// The state of a member that runs, as far as the agent knows.
 fn running_state(member: &Member) -> Option<&str> {
-    let state = member.state.as_deref()?;
+    let state = member.state.as_str();
     (!matches!(state, "left" | "failed" | "removed" | "maintenance")).then_some(state)
 }
 
@@ -227,11 +227,12 @@ impl Decide {
         client: &Client,
         output: &mut Output,
     ) -> Result<(), CliError> {
-        let mut order = json!({ "why": self.why, "by": self.by.clone().or_else(user) });
-        if let Some(weight) = weight {
-            order["weight"] = weight;
-        }
-        let body = order.to_string().into();
+        let (by, why) = (self.by.clone().or_else(user), self.why.clone());
+        let request = match weight {
+            Some(weight) => json!(SetWeight { weight, by, why }),
+            None => json!(Attribution { by, why }),
+        };
+        let body = request.to_string().into();
         let node = Target::new("/v1/members").segment(&self.node);
         let target = match verb {
             Verb::Remove | Verb::Unregister => node,
@@ -251,7 +252,7 @@ impl Decide {
         if self.json {
             return output.document(&answer.body);
         }
-        let unchanged = decided.result.as_deref() == Some("unchanged");
+        let unchanged = decided.result == "unchanged";
         let effect = match decided.ended_conflict {
             true => "keeps its id and accepts writes again".to_owned(),
             false => verb.effect(&decided.decision),
@@ -281,7 +282,7 @@ impl Decide {
             Verb::Revive if unchanged => Some(format!(
                 "if two nodes have the id {node}, point --api at the one that should keep it"
             )),
-            Verb::Undrain if decided.decision["failed"] == true => Some(format!(
+            Verb::Undrain if decided.decision.failed => Some(format!(
                 "an operator also marked {node} as failed; `basic-agent revive {node}` undoes that"
             )),
             _ => None,
@@ -301,10 +302,7 @@ impl Decide {
         let mut said = String::new();
         loop {
             let members: Members = client.get(Target::new("/v1/members")).await?.json()?;
-            let member = members
-                .members
-                .into_iter()
-                .find(|one| one.id.as_ref() == Some(&self.node));
+            let member = members.members.into_iter().find(|one| one.id == self.node);
             let awaited = match &member {
                 Some(member) if member.decision != decided.decision => {
                     Some("the decision to appear in this agent's member list".to_owned())
@@ -314,7 +312,7 @@ impl Decide {
             };
             let Some(awaited) = awaited else {
                 return Ok(member
-                    .and_then(|member| member.state)
+                    .map(|member| member.state)
                     .or_else(|| decided.state.clone()));
             };
             if started.elapsed() >= self.timeout {
@@ -336,14 +334,9 @@ impl Decide {
 /// What is to be waited for if the agent's own proxy still has requests at this node.
 async fn in_flight(client: &Client, node: &str) -> Result<Option<String>, ClientError> {
     let status: Status = client.get(Target::new("/v1/status")).await?.json()?;
-    let endpoints = status
-        .proxy
-        .map(|proxy| proxy.endpoints)
-        .unwrap_or_default();
-    let endpoint = endpoints
-        .iter()
-        .find(|endpoint| endpoint.id.as_deref() == Some(node));
-    Ok(match endpoint.and_then(|endpoint| endpoint.in_flight) {
+    let mut endpoints = status.proxy.endpoints.iter();
+    let endpoint = endpoints.find(|endpoint| endpoint.id == node);
+    Ok(match endpoint.map(|endpoint| endpoint.in_flight) {
         None | Some(0) => None,
         Some(1) => Some("the last request to it through this agent's proxy to end".to_owned()),
         Some(count) => Some(format!(

@@ -1,12 +1,15 @@
 //! `proxy` and `strategy`: load balancing and server status.
 
+use basic_agent_api_types::proxy::{
+    Endpoint, Proxy as Response, Route, SetStrategy, StrategyOverride, StrategySet,
+};
 use basic_balancer::{HashKey, Preference};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use serde_json::json;
 
 use super::CliError;
-use super::client::{Client, Endpoint, Order, Proxy as Response, Route, Target};
+use super::client::{Client, Target};
 use super::flags::{ClientArgs, FormatArgs};
 use super::operate::user;
 use super::output::{Colour, Output};
@@ -76,16 +79,20 @@ impl Proxy {
             return output.document(&answer.body);
         }
         let proxy: Response = answer.json()?;
-        let plain = |text: Option<&str>| Printable::plain(text.unwrap_or("-")).to_string();
-        let decided = proxy.decision.as_ref().map(|order| {
-            let why = order.why.as_ref();
-            let why = why.map_or_else(String::new, |why| format!(": {}", Printable::plain(why)));
-            format!(", set by {}{why}", plain(order.by.as_deref()))
-        });
+
+        let decided = proxy
+            .decision
+            .as_ref()
+            .map(|StrategyOverride { order, .. }| {
+                let why = order.why.as_ref();
+                let why =
+                    why.map_or_else(String::new, |why| format!(": {}", Printable::plain(why)));
+                format!(", set by {}{why}", Printable::plain(&order.by))
+            });
         let head = format!(
             "{}, {}{}\n",
-            plain(proxy.listen.as_deref()),
-            plain(proxy.strategy.as_deref()),
+            Printable::plain(&proxy.listen),
+            Printable::plain(&proxy.strategy),
             decided.unwrap_or_default()
         );
         let mut text = head + &table(&proxy.endpoints).render(output);
@@ -103,7 +110,7 @@ fn routes(routes: &[Route]) -> Table {
     for route in routes {
         let strategy = route.strategy.as_deref().unwrap_or("inherited");
         table.row(vec![
-            Cell::optional(route.path.as_ref()),
+            Cell::new(&route.path),
             Cell::new(strategy),
             number(route.answers),
             number(route.errors),
@@ -115,9 +122,9 @@ fn routes(routes: &[Route]) -> Table {
 /// How requests are spread, and who decided it.
 fn rules(proxy: &Response) -> Table {
     let mut table = Table::new(&["REQUESTS", "STRATEGY", "HASH", "PREFER", "BY", "WHY"]);
-    let mut row = |words: [Option<&str>; 4], order: Option<&Order>| {
-        let by = order.and_then(|order| order.by.as_deref());
-        let why = order.and_then(|order| order.why.as_deref());
+    let mut row = |words: [Option<&str>; 4], order: Option<&StrategyOverride>| {
+        let by = order.map(|set| set.order.by.as_str());
+        let why = order.and_then(|set| set.order.why.as_deref());
         let words = words.into_iter().chain([by, why]);
         table.row(words.map(Cell::optional).collect());
     };
@@ -125,7 +132,7 @@ fn rules(proxy: &Response) -> Table {
     for route in &proxy.routes {
         let strategy = route.strategy.as_deref().or(others);
         let hash = route.hash.as_deref().or(others);
-        let words = [route.path.as_deref(), strategy, hash, others];
+        let words = [Some(route.path.as_str()), strategy, hash, others];
         row(words, route.decision.as_ref());
     }
     let name = match proxy.routes.is_empty() {
@@ -134,9 +141,9 @@ fn rules(proxy: &Response) -> Table {
     };
     let words = [
         Some(name),
-        proxy.strategy.as_deref(),
-        proxy.hash.as_deref(),
-        proxy.prefer.as_deref(),
+        Some(proxy.strategy.as_str()),
+        Some(proxy.hash.as_str()),
+        Some(proxy.prefer.as_str()),
     ];
     row(words, proxy.decision.as_ref());
     table
@@ -155,20 +162,20 @@ fn table(endpoints: &[Endpoint]) -> Table {
         "FAILURES",
         "LAST FAILURE",
     ]);
-    let number = |number: Option<u64>| Cell::optional(number.map(|number| number.to_string()));
+    let number = |number: u64| Cell::new(number.to_string());
     for endpoint in endpoints {
         let (state, colour) = state(endpoint);
-        let share = endpoint.share_percent.filter(|share| *share < 100);
+        let share = Some(endpoint.share_percent).filter(|share| *share < 100);
         let share = share.map_or_else(String::new, |share| format!(", slow start at {share} %"));
-        let weight = endpoint.weight.map(|weight| format!("{weight}{share}"));
+
         let latency = endpoint
             .latency_ms
             .map(|latency| format!("{latency:.1} ms"));
         table.row(vec![
-            Cell::optional(endpoint.id.as_ref()),
-            Cell::optional(endpoint.target.as_ref()),
+            Cell::new(&endpoint.id),
+            Cell::new(&endpoint.target),
             Cell::new(state).painted(Some(colour)),
-            Cell::optional(weight),
+            Cell::new(format!("{}{share}", endpoint.weight)),
             Cell::optional(latency),
             number(endpoint.in_flight),
             number(endpoint.requests),
@@ -182,8 +189,8 @@ fn table(endpoints: &[Endpoint]) -> Table {
 
 /// Whether it gets requests, and if not, why.
 fn state(endpoint: &Endpoint) -> (String, Colour) {
-    let admission = endpoint.admission.as_deref().unwrap_or("unknown");
-    if endpoint.ejected == Some(true) {
+    let admission = endpoint.admission.as_str();
+    if endpoint.ejected {
         let because = endpoint.ejected_because.as_deref();
         let because = because.map_or_else(String::new, |because| format!(", {because}"));
         let wait = endpoint.ejected_for_ms.map(|ms| ms.div_ceil(1000));
@@ -214,32 +221,34 @@ impl Strategy {
             return output.text(&text);
         };
         let strategy = (strategy != DEFAULT).then_some(strategy);
-        let by = self.by.or_else(user);
-        let mut order = json!({ "strategy": strategy, "why": self.why, "by": by });
-        let mut details = String::new();
-        let hash = self.hash.map(|hash| hash.to_string());
-        for (name, value) in [("hash", hash), ("prefer", self.prefer)] {
-            if let Some(value) = value {
-                details.push_str(&format!(", {name} {value}"));
-                order[name] = value.into();
-            }
-        }
-        let path = self.path.map_or_else(String::new, |path| {
-            let requests = format!(" for requests to {}", Printable::plain(&path));
-            order["path"] = path.into();
-            requests
+        let request = SetStrategy {
+            strategy: strategy.clone(),
+            hash: self.hash.map(|hash| hash.to_string()),
+            prefer: self.prefer,
+            path: self.path,
+            by: self.by.or_else(user),
+            why: self.why,
+        };
+        let details: String = [("hash", &request.hash), ("prefer", &request.prefer)]
+            .iter()
+            .filter_map(|(name, value)| Some(format!(", {name} {}", value.as_ref()?)))
+            .collect();
+        let path = request.path.as_ref().map_or_else(String::new, |path| {
+            format!(" for requests to {}", Printable::plain(path))
         });
         let target = Target::new("/v1/proxy/strategy");
-        let answer = client.put(target, order.to_string().into()).await?;
+        let answer = client
+            .put(target, json!(request).to_string().into())
+            .await?;
         if self.format.json {
             return output.document(&answer.body);
         }
-        let said: serde_json::Value = answer.json()?;
-        let already = match said["result"].as_str() {
-            Some("unchanged") => "nothing was changed: ",
+        let said: StrategySet = answer.json()?;
+        let already = match said.result.as_str() {
+            "unchanged" => "nothing was changed: ",
             _ => "",
         };
-        let here = Printable::plain(said["strategy"].as_str().unwrap_or("-"));
+        let here = Printable::plain(&said.strategy);
         output.text(&match strategy {
             Some(strategy) => {
                 format!("{already}all proxies choose servers{path} by {strategy}{details}\n")

@@ -4,11 +4,12 @@
 //! once it is healthy. The command does not wait; `members` shows the probe result, and `remove` unregisters the
 //! server.
 
+use basic_agent_api_types::members::Member;
 use clap::Args;
 use serde_json::json;
 
 use super::CliError;
-use super::client::{Client, Member, Target};
+use super::client::{Client, Target};
 use super::flags::{ClientArgs, FormatArgs};
 use super::operate::user;
 use super::output::Output;
@@ -87,7 +88,7 @@ impl Register {
             return output.document(&answer.body);
         }
         let server: Member = answer.json()?;
-        let state = server.state.as_deref().unwrap_or("unknown");
+        let state = server.state.as_str();
         let next = match state {
             "joining" => "; an agent is probing it, and it gets requests once it is healthy",
             _ => "",

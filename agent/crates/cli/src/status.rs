@@ -6,16 +6,20 @@
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
+use basic_agent_api_types::finding::Finding;
+use basic_agent_api_types::proxy::Endpoint;
+use basic_agent_api_types::status::Status as Report;
 use clap::Args;
 
 use basic_agent_config::Printable;
 use basic_agent_control::host::bytes;
 
 use super::CliError;
-use super::client::{self, Client, Endpoint, Finding, Target};
+use super::client::{Client, Target};
 use super::flags::{ClientArgs, FormatArgs};
 use super::output::{Colour, Output};
 use super::sync::{SILENT_MS, span};
+use super::time::{age, age_of};
 
 /// Flags of `status`.
 #[derive(Debug, Args)]
@@ -36,12 +40,12 @@ impl Status {
         if self.format.json {
             output.document(&answer.body)?;
         }
-        let status: client::Status = answer.json()?;
+        let status: Report = answer.json()?;
         if !self.format.json {
             output.text(&describe(&status, SystemTime::now(), output))?;
         }
-        let is_error = |finding: &Finding| finding.severity.as_deref() == Some("error");
-        if status.findings.iter().any(is_error) {
+
+        if status.findings.iter().any(Finding::is_error) {
             return Err(CliError::Attention);
         }
         Ok(())
@@ -49,7 +53,7 @@ impl Status {
 }
 
 /// The whole text. What comes from the agent is made fit for a terminal; writing to a string cannot fail.
-fn describe(status: &client::Status, now: SystemTime, output: &Output) -> String {
+fn describe(status: &Report, now: SystemTime, output: &Output) -> String {
     let mut text = verdict(status, output);
     for finding in &status.findings {
         let _ = write!(text, "\n{}", describe_finding(finding, now, output));
@@ -79,12 +83,12 @@ fn describe(status: &client::Status, now: SystemTime, output: &Output) -> String
     text
 }
 
-fn verdict(status: &client::Status, output: &Output) -> String {
-    let node = shown(status.own_id.as_deref().unwrap_or("this node"));
-    let cluster = shown(status.cluster.as_deref().unwrap_or("unknown"));
+fn verdict(status: &Report, output: &Output) -> String {
+    let node = shown(&status.own_id);
+    let cluster = shown(&status.cluster);
     let (colour, verdict) = match (status.findings.len(), status.ready) {
-        (0, Some(false)) => {
-            let state = shown(status.state.as_deref().unwrap_or("unknown"));
+        (0, false) => {
+            let state = shown(&status.state);
             (
                 Colour::Doubtful,
                 format!("nothing is wrong, but it is not ready yet (state {state})."),
@@ -101,41 +105,34 @@ fn verdict(status: &client::Status, output: &Output) -> String {
 }
 
 fn describe_finding(finding: &Finding, now: SystemTime, output: &Output) -> String {
-    let severity = finding.severity.as_deref().unwrap_or("warning");
-    let colour = if severity == "error" {
-        Colour::Bad
-    } else {
-        Colour::Doubtful
+    let (severity, colour) = match finding.is_error() {
+        true => ("error", Colour::Bad),
+        false => ("warning", Colour::Doubtful),
     };
-    let fact = shown(finding.fact.as_deref().unwrap_or("something is wrong"));
-    let since = finding
-        .since
-        .as_ref()
-        .map(|since| format!(" (for {})", shown(&since.age(now))));
-    let severity = output.paint(Some(colour), &shown(severity));
+    let fact = shown(&finding.fact);
+    let since = finding.since.as_ref().and_then(|since| age_of(since, now));
+    let since = since.map(|age| format!(" (for {age})"));
+    let severity = output.paint(Some(colour), severity);
     let mut text = format!("{severity}: {fact}{}\n", since.unwrap_or_default());
-    if let Some(cause) = &finding.cause {
-        let _ = writeln!(text, "  cause     {}", shown(cause));
-    }
-    for line in finding.evidence.iter().flat_map(|lines| lines.iter()) {
-        let _ = writeln!(text, "  evidence  {}", shown(line));
-    }
-    for line in finding.next.iter().flat_map(|lines| lines.iter()) {
-        let _ = writeln!(text, "  next      {}", shown(line));
+    for (name, line) in [
+        ("cause", &finding.cause),
+        ("evidence", &finding.evidence),
+        ("next", &finding.next),
+    ] {
+        if !line.is_empty() {
+            let _ = writeln!(text, "  {name:<10}{}", shown(line));
+        }
     }
     text
 }
 
-fn members(status: &client::Status) -> String {
-    let count = |value: &serde_json::Value| value.as_u64().filter(|count| *count > 0);
+fn members(status: &Report) -> String {
     let states = status.members.iter().filter(|(state, _)| *state != "total");
     let states: Vec<_> = states
-        .filter_map(|(state, value)| Some(format!("{} {}", count(value)?, shown(state))))
+        .filter(|(_, count)| **count > 0)
+        .map(|(state, count)| format!("{count} {}", shown(state)))
         .collect();
-    let total = status
-        .members
-        .get("total")
-        .and_then(serde_json::Value::as_u64);
+    let total = status.members.get("total");
     match (total, states.is_empty()) {
         (Some(total), false) => format!("{total}: {}", states.join(", ")),
         (Some(total), true) => total.to_string(),
@@ -144,18 +141,15 @@ fn members(status: &client::Status) -> String {
     }
 }
 
-fn app(status: &client::Status, now: SystemTime) -> Option<String> {
-    let app = status.app.as_ref()?;
-    let url = shown(app.url.as_deref().unwrap_or("the server"));
+fn app(status: &Report, now: SystemTime) -> Option<String> {
+    let app = reported(&status.app)?;
+    let url = shown(&app.url);
     let health = match app.healthy {
         Some(true) => "is healthy",
         Some(false) => "is not healthy",
         None => "has not been probed yet",
     };
-    let since = app
-        .since
-        .as_ref()
-        .map(|since| format!(", for {}", shown(&since.age(now))));
+    let since = age_of(&app.since, now).map(|age| format!(", for {age}"));
     let reason = app.reason.as_ref().filter(|reason| !reason.is_empty());
     let reason = reason.map(|reason| format!(": {}", shown(reason)));
     Some(format!(
@@ -165,15 +159,15 @@ fn app(status: &client::Status, now: SystemTime) -> Option<String> {
     ))
 }
 
-fn proxy(status: &client::Status) -> Option<String> {
-    let proxy = status.proxy.as_ref()?;
-    let number = |number: Option<u64>| number.map_or("?".to_owned(), |number| number.to_string());
+fn proxy(status: &Report) -> Option<String> {
+    let proxy = reported(&status.proxy)?;
+
     let mut text = format!(
         "{}, {} requests, {} failed, {} retried",
-        shown(proxy.listen.as_deref().unwrap_or("-")),
-        number(proxy.requests),
-        number(proxy.failed),
-        number(proxy.retried),
+        shown(&proxy.listen),
+        proxy.requests,
+        proxy.failed,
+        proxy.retried,
     );
     for endpoint in &proxy.endpoints {
         let _ = write!(text, "\n{}", describe_endpoint(endpoint));
@@ -182,41 +176,35 @@ fn proxy(status: &client::Status) -> Option<String> {
 }
 
 fn describe_endpoint(endpoint: &Endpoint) -> String {
-    let number = |number: Option<u64>| number.map_or("?".to_owned(), |number| number.to_string());
-    let ejected = if endpoint.ejected == Some(true) {
-        ", ejected"
-    } else {
-        ""
-    };
-    let errors = endpoint
-        .errors
+    let ejected = if endpoint.ejected { ", ejected" } else { "" };
+    let errors = Some(endpoint.errors)
         .filter(|count| *count > 0)
         .map_or_else(String::new, |count| format!(" ({count} answered 5xx)"));
     format!(
         "{} at {}: {}{ejected}, {} requests{errors}, {} failures, {} in flight",
-        shown(endpoint.id.as_deref().unwrap_or("-")),
-        shown(endpoint.target.as_deref().unwrap_or("-")),
-        shown(endpoint.admission.as_deref().unwrap_or("unknown")),
-        number(endpoint.requests),
-        number(endpoint.failures),
-        number(endpoint.in_flight),
+        shown(&endpoint.id),
+        shown(&endpoint.target),
+        shown(&endpoint.admission),
+        endpoint.requests,
+        endpoint.failures,
+        endpoint.in_flight,
     )
 }
 
-fn replication(status: &client::Status) -> Option<String> {
-    let sync = status.sync.as_ref()?;
-    let mut text = match sync.caught_up {
-        Some(true) => "caught up".to_owned(),
-        Some(false) => "catching up".to_owned(),
-        None => "unknown".to_owned(),
-    };
-    let count = |count: Option<u64>| count.filter(|count| *count > 0);
+fn replication(status: &Report) -> Option<String> {
+    let sync = reported(&status.sync)?;
+    let mut text = String::from(if sync.caught_up {
+        "caught up"
+    } else {
+        "catching up"
+    });
+    let count = |count: u64| (count > 0).then_some(count);
     for peer in &sync.peers {
         // A connection to a peer that is cut off, or whose process is stopped, may stay up for minutes.
         let silent = peer.silent_ms.filter(|ms| *ms >= SILENT_MS);
         let link = match (peer.connected, silent) {
-            (Some(true), Some(ms)) => format!("no contact for {}", span(ms)),
-            (Some(true), None) => "connected".to_owned(),
+            (true, Some(ms)) => format!("no contact for {}", span(ms)),
+            (true, None) => "connected".to_owned(),
             _ => "not connected".to_owned(),
         };
         let behind = count(peer.behind).map(|n| {
@@ -237,7 +225,7 @@ fn replication(status: &client::Status) -> Option<String> {
         let _ = write!(
             text,
             "\n{}: {link}{}{}{}",
-            shown(peer.id.as_deref().unwrap_or("-")),
+            shown(&peer.id),
             behind.unwrap_or_default(),
             ahead.unwrap_or_default(),
             error.unwrap_or_default()
@@ -247,46 +235,48 @@ fn replication(status: &client::Status) -> Option<String> {
 }
 
 /// The numbers that show how well the others are heard, and this node by them.
-fn gossip(status: &client::Status) -> Option<String> {
-    let gossip = status.gossip.as_ref()?;
+fn gossip(status: &Report) -> Option<String> {
+    let gossip = reported(&status.gossip)?;
     let mut facts = Vec::new();
     if let Some(age) = gossip.heartbeat_age_max_ms {
-        let phi = gossip.phi_max.zip(gossip.phi_limit);
-        let phi = phi.map(|(phi, limit)| format!(" (phi at most {phi:.1}, limit {limit})"));
+        let limit = gossip.phi_limit;
+        let phi = gossip
+            .phi_max
+            .map(|phi| format!(" (phi at most {phi:.1}, limit {limit})"));
         let phi = phi.unwrap_or_default();
         facts.push(format!(
             "every live member sent a heartbeat within {age} ms{phi}"
         ));
     }
     if let Some(age) = gossip.last_inbound_ms {
-        let at = gossip.advertised.as_ref();
-        let at = at.map(|at| format!(" at {}", shown(at)));
-        let at = at.unwrap_or_default();
-        facts.push(format!("others reached this node{at} {age} ms ago"));
+        let at = shown(&gossip.advertised);
+        facts.push(format!("others reached this node at {at} {age} ms ago"));
     }
     if let Some(offset) = gossip.clock_offset_max_ms {
         let offset = offset.unsigned_abs();
         facts.push(format!("clocks are within {offset} ms"));
     }
-    if let Some(delay) = gossip.tick_delay_max_ms {
-        facts.push(format!("local ticks ran at most {delay} ms late"));
-    }
-    (!facts.is_empty()).then(|| facts.join("\n"))
+    let delay = gossip.tick_delay_max_ms;
+    facts.push(format!("local ticks ran at most {delay} ms late"));
+    Some(facts.join("\n"))
 }
 
-fn disk(status: &client::Status) -> Option<String> {
+fn disk(status: &Report) -> Option<String> {
     let disk = status.disk.as_ref()?;
-    let (free, total) = disk.free_bytes.zip(disk.total_bytes)?;
+    let (free, total) = (disk.free_bytes, disk.total_bytes);
     Some(format!("{} of {} are free", bytes(free), bytes(total)))
 }
 
-fn agent(status: &client::Status) -> Option<String> {
-    let version = shown(status.version.as_deref()?);
-    let uptime = status
-        .uptime_seconds
-        .and_then(|s| Duration::try_from_secs_f64(s).ok());
-    let uptime = uptime.map(|uptime| format!(", up for {}", client::age(uptime)));
+fn agent(status: &Report) -> Option<String> {
+    let version = shown(reported(&status.version)?);
+    let uptime = Duration::try_from_secs_f64(status.uptime_seconds).ok();
+    let uptime = uptime.map(|uptime| format!(", up for {}", age(uptime)));
     Some(format!("version {version}{}", uptime.unwrap_or_default()))
+}
+
+/// `None` for a section that the agent did not send.
+fn reported<T: Default + PartialEq>(section: &T) -> Option<&T> {
+    (*section != T::default()).then_some(section)
 }
 
 fn shown(text: &str) -> String {

@@ -7,18 +7,20 @@
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
+use basic_agent_api_types::replication::{OriginProgress, PeerProgress, ReplicaLine, SyncPeers};
 use clap::{Args, Subcommand};
 
 use basic_agent_config::Printable;
 use basic_agent_control::host::bytes;
 
 use super::CliError;
-use super::client::{Client, OriginProgress, PeerProgress, ReplicaLine, SyncPeers, Target, age};
+use super::client::{Client, Target};
 use super::exported::Exported;
 use super::flags::{ClientArgs, FormatArgs};
 use super::output::{Colour, Output};
 use super::sync_task::TaskAction;
 use super::table::{Cell, Table};
+use super::time::{age, age_of};
 use super::verify::{Mending, Verify};
 
 /// A write that has been on its way for so long is late: it is pushed at once, and what was lost on the way is asked for
@@ -143,9 +145,9 @@ fn table(sync: &SyncPeers, now: SystemTime) -> Table {
         };
         let ago = peer.silent_ms.map(|ms| format!("{} ago", span(ms)));
         table.row(vec![
-            Cell::optional(peer.id.as_ref()),
+            Cell::new(&peer.id),
             Cell::new(link).painted(colour),
-            Cell::optional(peer.since.as_ref().map(|since| since.age(now))),
+            Cell::optional(peer.since.as_ref().and_then(|since| age_of(since, now))),
             Cell::optional(ago),
             Cell::new(peer.unacknowledged.to_string()).painted(late(peer.unacknowledged_ms)),
             Cell::optional(peer.unacknowledged_ms.map(span)),
@@ -193,8 +195,8 @@ fn replicas(lines: &[ReplicaLine]) -> Table {
 
 /// Why nothing is taken from a peer, and what to do; nothing where all is well.
 fn trust(peer: &PeerProgress) -> Option<String> {
-    let id = shown(peer.id.as_deref().unwrap_or("-"));
-    let words = match peer.trust.as_deref()? {
+    let id = shown(&peer.id);
+    let words = match peer.trust.as_str() {
         "fenced" => {
             "its replica is incomplete because it was offline for too long or is installing a snapshot; it recovers automatically"
         }
@@ -246,15 +248,18 @@ fn queued(peer: &PeerProgress) -> String {
 }
 
 fn totals(sync: &SyncPeers) -> String {
-    let node = shown(sync.own_id.as_deref().unwrap_or("this node"));
+    let node = shown(&sync.own_id);
     let peers = &sync.peers;
     let linked = peers.iter().filter(|peer| peer.linked).count();
     // Several peers may lack, or have, the same write.
     let most = |of: fn(&PeerProgress) -> u64| peers.iter().map(of).max().unwrap_or(0);
     let there = most(|peer| peer.unacknowledged);
     let here = most(|peer| peer.behind);
+    let unknown = peers.iter().filter(|peer| is_lag_unknown(peer)).count();
     let distance = match (there, here) {
         _ if peers.is_empty() => "there are no peers to replicate with".to_owned(),
+        (0, 0) if unknown > 0 => format!("{unknown} not replicating, so the lag is unknown"),
+        (0, 0) if sync.filling.is_some() => "this node is not up to date".to_owned(),
         (0, 0) => "all replicas are up to date".to_owned(),
         (there, here) => format!(
             "{there} of its writes are not on every peer yet, {here} of theirs not here yet"
@@ -273,12 +278,12 @@ fn totals(sync: &SyncPeers) -> String {
 
 /// What is wrong with a peer, in sentences; nothing where all is well or on its way.
 fn words(peer: &PeerProgress, now: SystemTime) -> String {
-    let id = shown(peer.id.as_deref().unwrap_or("-"));
+    let id = shown(&peer.id);
     let mut text = String::new();
     if is_far(peer) {
         // Nobody links to it from here, and that is as it should be.
     } else if !peer.linked {
-        let since = peer.since.as_ref().map(|since| since.age(now));
+        let since = peer.since.as_ref().and_then(|since| age_of(since, now));
         let since = since.map(|age| format!(" for {}", shown(&age)));
         let error = peer.last_error.as_ref();
         let error = error.map(|error| format!(" ({})", shown(error)));
@@ -316,8 +321,14 @@ fn words(peer: &PeerProgress, now: SystemTime) -> String {
     text
 }
 
+/// A lag of zero means nothing for a peer that does not report, or whose writes are not accepted.
+fn is_lag_unknown(peer: &PeerProgress) -> bool {
+    let silent = peer.silent_ms.is_none_or(|ms| ms >= SILENT_MS);
+    !is_far(peer) && (!peer.linked || silent || trust(peer).is_some())
+}
+
 fn is_far(peer: &PeerProgress) -> bool {
-    !peer.linked && peer.near == Some(false)
+    !peer.linked && !peer.near
 }
 
 fn is_late(ms: u64) -> bool {

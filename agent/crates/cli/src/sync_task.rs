@@ -4,16 +4,16 @@
 
 use std::io;
 
+use basic_agent_api_types::tasks::{Status, TaskAccepted, TaskList, TaskView};
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser};
 use clap::{Args, Subcommand};
 
 use super::CliError;
-use super::client::{Client, SyncTask, SyncTaskList, Target};
+use super::client::{Client, Target};
 use super::data::read_document;
 use super::flags::{ClientArgs, FormatArgs};
 use super::output::{Colour, Output};
 use super::table::{Cell, Table};
-use basic_agent_delivery::sync_tasks::Status;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum TaskAction {
@@ -95,10 +95,10 @@ impl Put {
         if self.format.json {
             return output.document(&answer.body);
         }
-        let task: SyncTask = answer.json()?;
-        let id = task.task_id.as_deref().unwrap_or("-");
+        let task: TaskAccepted = answer.json()?;
+        let id = &task.task_id;
         output.text(&format!("{id}\n"))?;
-        output.remark(task.status.as_deref().unwrap_or("-"));
+        output.remark(&task.status);
         Ok(())
     }
 }
@@ -110,12 +110,12 @@ impl Get {
         if self.format.json {
             return output.document(&answer.body);
         }
-        let task: SyncTask = answer.json()?;
+        let task: TaskView = answer.json()?;
         let mut targets = Table::new(&["TARGET", "STATUS", "AT", "REASON"]);
-        for (name, target) in &task.targets {
+        for (name, target) in &task.told.targets {
             targets.row(vec![
                 Cell::new(name),
-                status(target.status.as_deref()),
+                status(serde_json::json!(target.status).as_str()),
                 Cell::optional(target.at.as_ref()),
                 Cell::optional(target.reason.as_ref()),
             ]);
@@ -134,7 +134,7 @@ impl List {
         if self.format.json {
             return output.document(&answer.body);
         }
-        let tasks: SyncTaskList = answer.json()?;
+        let tasks: TaskList = answer.json()?;
         let text = match tasks.items.is_empty() {
             true => "there are no such tasks on this node\n".to_owned(),
             false => table(&tasks.items.iter().collect::<Vec<_>>()).render(output),
@@ -143,24 +143,23 @@ impl List {
     }
 }
 
-fn table(tasks: &[&SyncTask]) -> Table {
+fn table(tasks: &[&TaskView]) -> Table {
     let columns = [
         "TASK", "STATUS", "DOCUMENT", "PRIORITY", "ATTEMPTS", "ACCEPTED", "FINISHED", "NEXT",
         "ERROR",
     ];
     let mut table = Table::new(&columns);
-    for task in tasks {
-        let document = task.collection.as_ref().zip(task.key.as_ref());
-        let document = document.map(|(collection, key)| format!("{collection}/{key}"));
+    for view in tasks {
+        let task = &view.told;
         table.row(vec![
-            Cell::optional(task.task_id.as_ref()),
-            status(task.status.as_deref()),
-            Cell::optional(document),
-            Cell::optional(task.priority.map(|priority| priority.to_string())),
-            Cell::optional(task.attempts.map(|attempts| attempts.to_string())),
-            Cell::optional(task.accepted_at.as_ref()),
+            Cell::new(&view.task_id),
+            status(Some(task.status.as_str())),
+            Cell::new(format!("{}/{}", task.collection, task.key)),
+            Cell::new(task.priority.to_string()),
+            Cell::new(task.attempts.to_string()),
+            Cell::new(&task.accepted_at),
             Cell::optional(task.finished_at.as_ref()),
-            Cell::optional(task.next_attempt_at.as_ref()),
+            Cell::optional(view.next_attempt_at.as_ref()),
             Cell::optional(task.error.as_ref()),
         ]);
     }

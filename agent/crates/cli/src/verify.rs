@@ -7,15 +7,16 @@ use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
+use basic_agent_api_types::Attribution;
+use basic_agent_api_types::verify::{
+    DifferingKey, Hold, KeyName, Verification, VerificationProgress,
+};
 use clap::Args;
 use serde_json::json;
 use tokio::time::sleep;
 
 use super::CliError;
-use super::client::{
-    Client, ClientError, DifferingKey, Hold, KeyName, Response, Target, Verification,
-    VerificationProgress,
-};
+use super::client::{Client, ClientError, Response, Target};
 use super::flags::{ClientArgs, FormatArgs};
 use super::operate::user;
 use super::output::{Colour, Output};
@@ -96,7 +97,10 @@ impl Mending {
             .parameter("timeout", &limit(self.timeout))
             .optional("dry_run", self.apply.then_some("false"))
             .optional("partial", self.partial.then_some("true"));
-        let words = json!({ "by": self.by.or_else(user), "why": self.why });
+        let words = json!(Attribution {
+            by: self.by.or_else(user),
+            why: self.why
+        });
         let answer = ask(client, target, words.to_string(), self.timeout, output).await?;
         show(&answer, self.format, true, output)
     }
@@ -122,7 +126,7 @@ async fn ask(
         tokio::select! {
             answer = &mut answer => return Ok(answer?),
             () = sleep(PROGRESS_INTERVAL), if watched => {
-                if let Ok(VerificationProgress { documents: Some(documents), differing }) = progress(client).await {
+                if let Ok(VerificationProgress { documents: Some(documents), differing, .. }) = progress(client).await {
                     let differing = differing.unwrap_or(0);
                     output.remark(format!("{documents} documents compared, {differing} differ"));
                 }
@@ -268,7 +272,9 @@ fn words(report: &Verification, repair: bool) -> String {
     }
     for node in report.nodes.iter().filter(|node| node.faulty > 0) {
         let faults = node.faults.iter().take(3).map(|fault| {
-            let key = (!fault.key.key.is_empty()).then(|| format!(" {}", full_name(&fault.key)));
+            let name = fault.collection.clone().zip(fault.key.clone());
+            let key = name
+                .map(|(collection, key)| format!(" {}", full_name(&KeyName { collection, key })));
             let write = fault.write.as_ref().map(|write| format!(" write {write}"));
             let position = fault
                 .position

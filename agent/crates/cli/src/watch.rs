@@ -2,12 +2,14 @@
 
 use std::num::NonZeroU64;
 
+use basic_agent_api_types::data::Change;
 use clap::Args;
 
 use basic_agent_config::Printable;
 
 use super::CliError;
-use super::client::{Change, Client, ClientError, Event, Target};
+use super::client::{Client, ClientError, Event, Target};
+use super::data::one_line;
 use super::flags::{ClientArgs, FormatArgs};
 use super::follow::follow;
 use super::output::{Colour, Output};
@@ -62,7 +64,7 @@ impl Watch {
     }
 }
 
-fn describe(change: &Change, output: &Output) -> String {
+fn describe(change: &Change<'_>, output: &Output) -> String {
     let colour = if change.op == "delete" {
         Colour::Doubtful
     } else {
@@ -70,11 +72,11 @@ fn describe(change: &Change, output: &Output) -> String {
     };
     let op = output.paint(Some(colour), &Printable::plain(&change.op).to_string());
     let place = format!("{}/{}", change.collection, change.key);
-    let version = change.version.as_deref().unwrap_or("-");
+    let version = &change.version;
     let value = change
         .value
         .as_ref()
-        .map(|value| format!(" {value}"))
+        .map(|value| format!(" {}", one_line(value)))
         .unwrap_or_default();
     let reason = change.reason.as_ref();
     let reason = reason.map(|reason| format!(" ({reason})"));

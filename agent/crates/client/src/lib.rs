@@ -7,17 +7,9 @@
 
 mod error;
 mod events;
-#[allow(missing_docs)]
-mod replication;
-#[allow(missing_docs)]
-mod responses;
 mod sse;
-#[allow(missing_docs)]
-mod sync_tasks;
 mod target;
 mod transfer;
-#[allow(missing_docs)]
-mod verification;
 
 use std::future::Future;
 use std::io;
@@ -36,21 +28,10 @@ use basic_agent_config::HttpUrl;
 
 pub use error::{ClientError, Refusal};
 pub use events::EventStream;
-pub use replication::{
-    ExportedDecision, ExportedList, ExportedWrite, OriginProgress, PeerProgress, ReplicaLine,
-    SyncPeers,
-};
-pub use responses::{
-    AuditRecord, AuditRecords, BatchReceipt, Change, Collections, DataPage, Decided, Endpoint,
-    EventPage, Finding, HistoryPage, HistoryVersion, Member, Members, NodeEvent, Order, Proxy,
-    Route, Status, WriteReceipt, age,
-};
 pub use sse::Event;
 pub use sse::EventError;
-pub use sync_tasks::{SyncTask, SyncTaskList};
 pub use target::Target;
 pub use transfer::Download;
-pub use verification::{DifferingKey, Hold, KeyName, Verification, VerificationProgress};
 
 /// Time to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

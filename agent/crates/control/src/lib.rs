@@ -3,6 +3,7 @@
 pub mod clock;
 pub mod host;
 pub mod keys;
+pub mod maintenance;
 pub mod monitor;
 pub mod names;
 pub mod operations;

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// Targets that are counted by name; further ones are counted together as [`OTHERS`].
 const TARGETS_MAX: usize = 256;
@@ -10,7 +11,8 @@ const TARGETS_MAX: usize = 256;
 const OTHERS: &str = "(others)";
 
 /// Counts since the start of the agent.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = TaskStatistics)]
 pub struct Statistics {
     /// Tasks accepted, found at the start, or taken over.
     pub total_sync_tasks: u64,
@@ -25,7 +27,8 @@ pub struct Statistics {
 }
 
 /// Counts of one target.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = TaskTargetCounts)]
 pub struct TargetCounts {
     /// Tasks that it has confirmed.
     pub success: u64,
@@ -35,7 +38,7 @@ pub struct TargetCounts {
 
 impl Statistics {
     /// The counts of a target.
-    pub(super) fn target(&mut self, name: &str) -> &mut TargetCounts {
+    pub fn target(&mut self, name: &str) -> &mut TargetCounts {
         let targets = &mut self.sync_targets;
         let known = targets.contains_key(name) || targets.len() < TARGETS_MAX;
         let name = if known { name } else { OTHERS };

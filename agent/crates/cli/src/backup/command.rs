@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
+use basic_agent_api_types::data::Collections;
 use basic_sync::backup::{BackupKey, Reader, Sealer};
 use clap::{Args, Subcommand};
 
-use super::super::client::{Client, Collections, Download, Target};
+use super::super::client::{Client, Download, Target};
 use super::super::flags::{ClientArgs, FormatArgs};
 use super::super::output::Output;
 use super::super::{CliError, block_on};

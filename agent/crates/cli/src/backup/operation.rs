@@ -2,30 +2,23 @@
 
 use std::collections::BTreeMap;
 
+use basic_agent_api_types::data::{BatchOperation as Operation, Op};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
 /// Elements that a set takes at once.
 const ELEMENTS_MAX: usize = 4096;
 
-/// An operation of a batch. Documents go through as text, digit by digit.
-#[derive(Debug, Clone, Serialize)]
-pub(super) struct Operation {
-    pub(super) op: &'static str,
-    pub(super) collection: String,
-    pub(super) key: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) value: Option<Box<RawValue>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) ttl: Option<String>,
-}
-
 /// Ways to do an operation that was refused, each as batches one after the other: alone; over nothing, since what is
 /// there may be of another kind (a counter where there was a list); and a set, which takes so many elements at once, in
 /// parts.
 pub(super) fn attempts(operation: &Operation) -> Vec<Vec<Vec<Operation>>> {
     let mut ways = vec![vec![vec![operation.clone()]]];
-    let Some(value) = operation.value.as_deref().filter(|_| operation.op == "put") else {
+    let Some(value) = operation
+        .value
+        .as_deref()
+        .filter(|_| operation.op == Op::Put)
+    else {
         return ways;
     };
     let change = |op, value| Operation {
@@ -34,7 +27,7 @@ pub(super) fn attempts(operation: &Operation) -> Vec<Vec<Vec<Operation>>> {
         ttl: None,
         ..operation.clone()
     };
-    ways.push(vec![vec![change("delete", None), operation.clone()]]);
+    ways.push(vec![vec![change(Op::Delete, None), operation.clone()]]);
     let elements: Vec<&RawValue> = serde_json::from_str(value.get()).unwrap_or_default();
     if elements.len() > ELEMENTS_MAX {
         let (first, rest) = elements.split_at(ELEMENTS_MAX);
@@ -43,7 +36,7 @@ pub(super) fn attempts(operation: &Operation) -> Vec<Vec<Vec<Operation>>> {
             ..operation.clone()
         };
         let rest = rest.chunks(ELEMENTS_MAX);
-        let added = rest.map(|part| change("patch", raw(&BTreeMap::from([("add", part)]))));
+        let added = rest.map(|part| change(Op::Patch, raw(&BTreeMap::from([("add", part)]))));
         let parts = std::iter::once(first).chain(added);
         ways.push(parts.map(|part| vec![part]).collect());
     }
@@ -60,10 +53,12 @@ mod tests {
 
     fn put(value: &str) -> Operation {
         Operation {
-            op: "put",
+            op: Op::Put,
             collection: "sets".to_owned(),
             key: "s".to_owned(),
             value: RawValue::from_string(value.to_owned()).ok(),
+            if_match: None,
+            if_absent: false,
             ttl: Some("5000ms".to_owned()),
         }
     }
@@ -83,8 +78,8 @@ mod tests {
 
         let elements: Vec<u128> = (10_u128.pow(20)..).take(ELEMENTS_MAX * 2 + 1).collect();
         let ways = attempts(&put(&serde_json::to_string(&elements).unwrap()));
-        let parts: Vec<&str> = ways[2].iter().map(|batch| batch[0].op).collect();
-        assert_eq!(parts, ["put", "patch", "patch"]);
+        let parts: Vec<Op> = ways[2].iter().map(|batch| batch[0].op).collect();
+        assert_eq!(parts, [Op::Put, Op::Patch, Op::Patch]);
         let last = r#"[{"op":"patch","collection":"sets","key":"s","value":{"add":[100000000000000008192]}}]"#;
         assert_eq!(serde_json::to_string(&ways[2][2]).unwrap(), last);
     }
@@ -92,7 +87,7 @@ mod tests {
     #[test]
     fn a_delete_is_tried_as_it_is() {
         let delete = Operation {
-            op: "delete",
+            op: Op::Delete,
             value: None,
             ..put("1")
         };

@@ -8,10 +8,11 @@ use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
 
+use basic_agent_api_types::Attribution;
+use basic_agent_api_types::restore::Restored;
 use basic_sync::backup::{BackupKey, Sealer};
 use bytes::Bytes;
 use clap::Args;
-use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -61,19 +62,6 @@ pub(crate) struct Restore {
     format: FormatArgs,
 }
 
-/// Response of `POST /v1/restore`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Restored {
-    writes: u64,
-    taken_in: u64,
-    superseded: u64,
-    known: u64,
-    deleted: u64,
-    exported: u64,
-    left_out: u64,
-}
-
 impl Restore {
     pub(crate) async fn execute(
         self,
@@ -84,7 +72,7 @@ impl Restore {
         let source = Source::open(&self.file, key.as_ref())?;
         if self.as_new {
             let (json, delete_newer) = (self.format.json, self.delete_newer);
-            let words = rollback::Words {
+            let words = Attribution {
                 by: self.by.or_else(user),
                 why: self.why,
             };
@@ -165,6 +153,7 @@ impl Restore {
             deleted,
             exported,
             left_out,
+            ..
         } = answer.json()?;
         output.text(&format!(
             "{}: {writes} writes: {taken_in} restored, {known} already applied, {superseded} superseded by newer writes\n",

@@ -13,16 +13,19 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use basic_agent_api_types::Attribution;
+use basic_agent_api_types::data::{Batch, BatchOperation as Operation, Op};
+use basic_agent_api_types::restore::{RollbackNote, RollbackStage};
 use basic_sync::backup::{Item, Manifest, Scratch, ScratchError};
 use basic_sync::model::{Change, Collection};
+use serde_json::json;
 use serde_json::value::RawValue;
-use serde_json::{Value, json};
 
 use super::super::CliError;
 use super::super::client::{Client, ClientError, Target};
 use super::super::output::Output;
 use super::ArchiveError;
-use super::operation::{Operation, attempts};
+use super::operation::attempts;
 use super::sides::{Now, Then, now_ms};
 use super::source::Source;
 use super::survey::moment;
@@ -33,12 +36,6 @@ const OPERATIONS_MAX: usize = 256;
 const BATCH_BYTES: usize = 512 * 1024;
 /// A document that lives no longer than this need not come back.
 const TTL_MIN_MS: u64 = 1_000;
-
-/// Who goes back, and why, for the record.
-pub(super) struct Words {
-    pub(super) by: Option<String>,
-    pub(super) why: Option<String>,
-}
 
 /// What was done.
 #[derive(Debug, Default)]
@@ -65,7 +62,7 @@ struct Rollback<'c> {
 pub(super) async fn execute(
     [source, again]: [Source; 2],
     delete_newer: bool,
-    words: &Words,
+    words: &Attribution,
     client: &Client,
     json: bool,
     output: &mut Output,
@@ -100,14 +97,13 @@ pub(super) async fn execute(
                 .len(),
         );
     }
-    let begun = json!({
-        "restore": "begun",
-        "cluster": cluster,
-        "node": node,
-        "taken": moment(began_ms),
-        "delete_newer": delete_newer,
-    });
-    words.record(begun, client).await?;
+    let begun = RollbackStage::Begun {
+        cluster,
+        node,
+        taken: moment(began_ms),
+        delete_newer,
+    };
+    record(words, begun, client).await?;
     let mut rollback = Rollback {
         client,
         delete_newer,
@@ -116,13 +112,21 @@ pub(super) async fn execute(
         done,
     };
     let outcome = rollback.collections(&scratch, &at, output).await;
-    let ended = json!({
-        "restore": if outcome.is_ok() { "ended" } else { "broken off" },
-        "written": rollback.done.written,
-        "deleted": rollback.done.deleted,
-        "refused": rollback.done.refused.len(),
-    });
-    if let Err(error) = words.record(ended, client).await {
+    let (written, deleted) = (rollback.done.written, rollback.done.deleted);
+    let refused = rollback.done.refused.len() as u64;
+    let ended = match outcome {
+        Ok(()) => RollbackStage::Ended {
+            written,
+            deleted,
+            refused,
+        },
+        Err(_) => RollbackStage::Aborted {
+            written,
+            deleted,
+            refused,
+        },
+    };
+    if let Err(error) = record(words, ended, client).await {
         // That it was begun is recorded, and what it did is done.
         output.remark(format_args!(
             "cannot write the result of the restore to the audit log: {error}"
@@ -130,15 +134,6 @@ pub(super) async fn execute(
     }
     outcome?;
     rollback.done.print(json, output)
-}
-
-impl Words {
-    /// Has the agent put on record how far it is.
-    async fn record(&self, stage: Value, client: &Client) -> Result<(), ClientError> {
-        let body = json!({ "stage": stage, "by": self.by, "why": self.why }).to_string();
-        let answer = client.post(Target::new("/v1/restore/as-new"), body.into());
-        answer.await.map(drop)
-    }
 }
 
 impl Rollback<'_> {
@@ -219,10 +214,12 @@ impl Rollback<'_> {
         }
         let (key, bytes) = (&change.key, text.len());
         let put = Operation {
-            op: "put",
+            op: Op::Put,
             collection: key.collection().to_string(),
             key: key.name().to_owned(),
             value: RawValue::from_string(text).ok(),
+            if_match: None,
+            if_absent: false,
             ttl: left.map(|left| format!("{left}ms")),
         };
         self.add(put, bytes).await
@@ -234,10 +231,12 @@ impl Rollback<'_> {
             return Ok(());
         }
         let delete = Operation {
-            op: "delete",
+            op: Op::Delete,
             collection: collection.to_string(),
             key,
             value: None,
+            if_match: None,
+            if_absent: false,
             ttl: None,
         };
         self.add(delete, 0).await
@@ -287,7 +286,7 @@ impl Rollback<'_> {
                     return Ok(());
                 }
                 // Deleted by somebody else meanwhile.
-                Err(_) if operation.op == "delete" && is_gone(&written) => return Ok(()),
+                Err(_) if operation.op == Op::Delete && is_gone(&written) => return Ok(()),
                 Err(error) if is_about_documents(&error) => {
                     refusal.get_or_insert(error);
                 }
@@ -303,8 +302,10 @@ impl Rollback<'_> {
 
 async fn write(client: &Client, operations: &[Operation]) -> Result<(), ClientError> {
     // `json!` would round the numbers of the documents.
-    let operations = serde_json::to_string(operations).map_err(ClientError::Unintelligible)?;
-    let body = format!(r#"{{"operations":{operations}}}"#);
+    let batch = Batch {
+        operations: operations.to_vec(),
+    };
+    let body = serde_json::to_string(&batch).map_err(ClientError::Unintelligible)?;
     let answer = client.post(Target::new("/v1/data:batch"), body.into());
     answer.await.map(drop)
 }
@@ -327,7 +328,7 @@ impl Done {
     }
 
     fn note(&mut self, operation: &Operation) {
-        match operation.op == "delete" {
+        match operation.op == Op::Delete {
             true => self.deleted += 1,
             false => self.written += 1,
         }
@@ -394,4 +395,20 @@ impl Drop for Directory {
 fn remove(path: &Path) {
     // What cannot be removed is where nobody else can read it.
     let _ = fs::remove_dir_all(path);
+}
+
+/// Has the agent put on record how far it is.
+async fn record(
+    words: &Attribution,
+    stage: RollbackStage,
+    client: &Client,
+) -> Result<(), ClientError> {
+    let body = json!(RollbackNote {
+        stage,
+        by: words.by.clone(),
+        why: words.why.clone()
+    })
+    .to_string();
+    let answer = client.post(Target::new("/v1/restore/as-new"), body.into());
+    answer.await.map(drop)
 }

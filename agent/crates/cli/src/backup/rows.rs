@@ -1,11 +1,12 @@
 //! Sends the database rows of a backup to the agent, for `restore --as-new`.
 
+use basic_agent_api_types::Attribution;
 use basic_sql::Outcome;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::ArchiveError;
-use super::rollback::Words;
+
 use super::source::Source;
 use crate::CliError;
 use crate::client::{Client, Target};
@@ -15,7 +16,7 @@ use basic_agent_api_types::BACKUP_TYPE;
 pub(super) async fn restore(
     mut source: Source,
     delete_newer: bool,
-    words: &Words,
+    words: &Attribution,
     client: &Client,
 ) -> Result<Outcome, CliError> {
     let target = Target::new("/v1/database/restore")

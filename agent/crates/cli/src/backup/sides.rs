@@ -2,29 +2,14 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use basic_agent_api_types::data::{DataItem, DataPage};
 use basic_sync::backup::{Scratch, ScratchError};
 use basic_sync::model::{Change, Collection};
-use serde::Deserialize;
-use serde_json::value::RawValue;
 
 use super::super::client::{Client, ClientError, Target};
 
 /// Documents read at once.
 const PAGE: usize = 200;
-
-/// A page of what the agent has.
-#[derive(Debug, Deserialize)]
-struct DocumentPage {
-    items: Vec<Document>,
-    next: Option<String>,
-}
-
-/// A document that the agent has.
-#[derive(Debug, Deserialize)]
-pub(super) struct Document {
-    pub(super) key: String,
-    pub(super) value: Box<RawValue>,
-}
 
 /// The documents of the backup, one by one.
 pub(super) struct Then<'s> {
@@ -69,7 +54,7 @@ impl<'s> Then<'s> {
 pub(super) struct Now<'c> {
     client: &'c Client,
     collection: &'c Collection,
-    ready: std::vec::IntoIter<Document>,
+    ready: std::vec::IntoIter<DataItem>,
     after: Option<String>,
     more: bool,
 }
@@ -85,7 +70,7 @@ impl<'c> Now<'c> {
         }
     }
 
-    pub(super) async fn next(&mut self) -> Result<Option<Document>, ClientError> {
+    pub(super) async fn next(&mut self) -> Result<Option<DataItem>, ClientError> {
         if let Some(document) = self.ready.next() {
             return Ok(Some(document));
         }
@@ -96,7 +81,7 @@ impl<'c> Now<'c> {
             .segment(self.collection.as_str())
             .optional("after", self.after.as_deref())
             .parameter("limit", &PAGE.to_string());
-        let page: DocumentPage = self.client.get(target).await?.json()?;
+        let page: DataPage = self.client.get(target).await?.json()?;
         self.more = page.next.is_some() && page.next != self.after && !page.items.is_empty();
         self.after = page.next;
         self.ready = page.items.into_iter();

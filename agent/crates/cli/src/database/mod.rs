@@ -2,12 +2,15 @@
 
 mod render;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use basic_agent_api_types::Attribution;
+use basic_agent_api_types::database::{
+    Adopt, ApplySchema, ConflictResolution, ResolveConflict, SetWriter,
+};
 use basic_sql::{Conflict, Conflicts, Outcome, Plan, Report, Verification};
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use self::render::{Render, RepairPlan, Writer};
 use super::client::{Client, ClientError, Target};
@@ -168,10 +171,7 @@ impl Database {
                     target.segment(segment)
                 })
         };
-        let body = |mut fields: Value| {
-            (fields["by"], fields["why"]) = (json!(self.by.clone().or_else(user)), json!(self.why));
-            fields.to_string().into()
-        };
+        let (by, why) = (self.by.clone().or_else(user), self.why.clone());
         let (target, fields) = match &self.action {
             Action::Plan => {
                 return self.print::<Plan>(client.get(at(&["plan"])).await?.json()?, output);
@@ -182,16 +182,11 @@ impl Database {
             Action::Writer { node: None } => {
                 return self.print(Writer(client.get(at(&["writer"])).await?.json()?), output);
             }
-            Action::Writer { node } => {
-                return self.print(
-                    Writer(
-                        client
-                            .put(at(&["writer"]), body(json!({ "node": node })))
-                            .await?
-                            .json()?,
-                    ),
-                    output,
-                );
+            Action::Writer { node: Some(node) } => {
+                let node = node.clone();
+                let body = json!(SetWriter { node, by, why }).to_string();
+                let response = client.put(at(&["writer"]), body.into()).await?;
+                return self.print(Writer(response.json()?), output);
             }
             Action::Conflicts {
                 action: None | Some(ConflictAction::List),
@@ -241,34 +236,59 @@ impl Database {
                         ..
                     }),
             } => {
-                let values = set.iter().map(|(column, value)| (column, Some(value)));
-                let set: BTreeMap<_, _> = values
-                    .chain(null.iter().map(|column| (column, None)))
-                    .collect();
+                let values = set
+                    .iter()
+                    .cloned()
+                    .map(|(column, value)| (column, Some(value)));
+                let values = values.chain(null.iter().map(|column| (column.clone(), None)));
+                let (action, set) = match discard {
+                    true => (ConflictResolution::Discard, None),
+                    false => (ConflictResolution::Restore, Some(values.collect())),
+                };
                 (
                     at(&["conflicts", id]),
-                    if *discard {
-                        json!({ "action": "discard" })
-                    } else {
-                        json!({ "action": "restore", "set": set })
-                    },
+                    json!(ResolveConflict {
+                        action,
+                        set,
+                        by,
+                        why
+                    }),
                 )
             }
-            Action::Schema(SchemaAction::Apply { from }) => {
-                (at(&["schema", "apply"]), json!({ "from": from }))
-            }
-            Action::Repair { apply: true } => {
-                (at(&["repair"]).parameter("dry_run", "false"), json!({}))
-            }
-            Action::Adopt { as_source } => (at(&["adopt"]), json!({ "as_source": as_source })),
-            Action::Uninstall => (at(&["uninstall"]), json!({})),
+            Action::Schema(SchemaAction::Apply { from }) => (
+                at(&["schema", "apply"]),
+                json!(ApplySchema {
+                    from: from.clone(),
+                    by,
+                    why
+                }),
+            ),
+            Action::Repair { apply: true } => (
+                at(&["repair"]).parameter("dry_run", "false"),
+                json!(Attribution { by, why }),
+            ),
+            Action::Adopt { as_source } => (
+                at(&["adopt"]),
+                json!(Adopt {
+                    as_source: *as_source,
+                    by,
+                    why
+                }),
+            ),
+            Action::Uninstall => (at(&["uninstall"]), json!(Attribution { by, why })),
         };
-        self.print::<Outcome>(client.post(target, body(fields)).await?.json()?, output)
+        self.print::<Outcome>(
+            client
+                .post(target, fields.to_string().into())
+                .await?
+                .json()?,
+            output,
+        )
     }
 
     fn print<T: Render>(&self, result: T, output: &mut Output) -> Result<(), CliError> {
         let text = if self.format.json {
-            json!(result).to_string()
+            serde_json::to_string(&result).map_err(ClientError::Unintelligible)?
         } else {
             result.render(output)
         };

@@ -118,10 +118,14 @@ fn judge_stopped(address: SocketAddr, local: bool, arrival: Arrival) -> Check {
 }
 
 fn judge_running(address: SocketAddr, local: bool, answer: &Answer, running: &Running) -> Check {
-    let inbound = running.gossip.last_inbound_ms.map(Duration::from_millis);
+    let inbound = running
+        .status
+        .gossip
+        .last_inbound_ms
+        .map(Duration::from_millis);
     let reached = inbound.is_some_and(|age| age < INBOUND_MAX);
     match answer {
-        Answer::Agent(name) if *name == running.id => {
+        Answer::Agent(name) if *name == running.status.own_id => {
             let fact = format!("{address} leads to this agent");
             match inbound {
                 Some(age) if reached => {
@@ -141,7 +145,7 @@ fn judge_running(address: SocketAddr, local: bool, answer: &Answer, running: &Ru
             NAME,
             format!(
                 "{address} is the address of agent {name}, not of this one, {}",
-                running.id
+                running.status.own_id
             ),
             NEXT,
         ),
@@ -176,8 +180,9 @@ fn judge_running(address: SocketAddr, local: bool, answer: &Answer, running: &Ru
 #[cfg(test)]
 mod tests {
     use super::super::report::Verdict;
-    use super::super::running::{Gossip, Member};
     use super::*;
+    use basic_agent_api_types::members::Member;
+    use basic_agent_api_types::status::Status;
 
     fn address() -> SocketAddr {
         "10.0.0.1:9400".parse().unwrap()
@@ -187,15 +192,16 @@ mod tests {
         let member = Member {
             id: "n2".to_owned(),
             live: Some(true),
-            clock_offset_ms: None,
+            ..Member::default()
         };
+        let mut status = Status {
+            own_id: "n1".to_owned(),
+            ..Status::default()
+        };
+        status.gossip.last_inbound_ms = inbound_ms;
         Running {
-            id: "n1".to_owned(),
-            gossip: Gossip {
-                last_inbound_ms: inbound_ms,
-            },
+            status,
             members: others.then_some(member).into_iter().collect(),
-            ..Running::default()
         }
     }
 

@@ -34,8 +34,8 @@ pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
     };
     let told = subject
         .own_agent()
-        .filter(|running| running.app.healthy == Some(false))
-        .and_then(|running| running.app.reason.clone());
+        .filter(|running| running.status.app.healthy == Some(false))
+        .and_then(|running| running.status.app.reason.clone());
     let mut checks =
         vec![own.seen_if(told.map(|reason| format!("the running agent reports: {reason}")))];
     if let Some(advertised) = app.advertise.as_ref()
@@ -84,7 +84,7 @@ async fn examine_at(name: &str, target: Target, url: &AppUrl, app: &AppConfig) -
             name,
             format!(
                 "{url} is the API of agent {} of cluster {}, not an app",
-                agent.id, agent.cluster
+                agent.own_id, agent.cluster
             ),
             "set [app] url to this node's app",
         ),

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use super::Subject;
 use super::report::Check;
-use super::running::Member;
+use basic_agent_api_types::members::Member;
 
 const NAME: &str = "clocks";
 /// Beyond this a node's writes can be ordered wrongly against others'.
@@ -15,7 +15,7 @@ const OFFSET_ERROR_MS: u64 = 60_000;
 /// Judges the largest offset.
 pub(super) fn examine(subject: &Subject) -> Check {
     match subject.own_agent() {
-        Some(running) => judge(&running.members, &running.id),
+        Some(running) => judge(&running.members, &running.status.own_id),
         None => Check::unknown(NAME, "unknown: only a running agent measures clock offsets"),
     }
 }
@@ -68,6 +68,7 @@ mod tests {
             id: id.to_owned(),
             live: Some(live),
             clock_offset_ms,
+            ..Member::default()
         };
         let judge = |offset| {
             let members = [

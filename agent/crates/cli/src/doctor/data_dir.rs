@@ -210,7 +210,7 @@ fn judge_store(subject: &Subject) -> Option<Check> {
             STORE,
             format!(
                 "agent {} runs on this agent's API address, with a data directory other than [node] data_dir",
-                running.id
+                running.status.own_id
             ),
             "use the configuration that the running agent was started with",
         ),

@@ -9,19 +9,15 @@ use basic_agent_wiring::database::settings;
 const NAME: &str = "database";
 
 pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
-    if let Some(agent) = subject
-        .own_agent()
-        .filter(|agent| agent.database.mode != Topology::NotConfigured)
+    if let Some(agent) = subject.own_agent()
+        && let Some(report) = &agent.status.database
+        && report.mode != Topology::NotConfigured
     {
-        let own = agent
-            .database
+        let own = report
             .nodes
             .iter()
-            .filter(|node| node.node == agent.id);
-        return checks(
-            agent.database.to_string(),
-            own.flat_map(|node| &node.problems),
-        );
+            .filter(|node| node.node == agent.status.own_id);
+        return checks(report.to_string(), own.flat_map(|node| &node.problems));
     }
     let Some(settings) = settings(&subject.config, subject.id.as_deref().unwrap_or_default())
     else {

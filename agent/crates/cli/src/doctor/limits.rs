@@ -9,7 +9,7 @@ const NAME: &str = "file limit";
 /// How many files and connections the agent may have open: by its own word if it runs, else as it would inherit it.
 pub(super) fn examine(subject: &Subject) -> Check {
     let here = OpenFiles::of_this_process();
-    match subject.own_agent().map(|running| &running.process) {
+    match subject.own_agent().map(|running| &running.status.process) {
         Some(process) if process.open_files_soft.is_some() => {
             let told = OpenFiles {
                 soft: process.open_files_soft,

@@ -75,7 +75,9 @@ impl Subject {
 
     /// Its process, by its own word or because it has the store open.
     fn own_pid(&self) -> Option<u32> {
-        let told = self.own_agent().and_then(|running| running.process.pid);
+        let told = self
+            .own_agent()
+            .and_then(|running| running.status.process.pid);
         told.or_else(|| self.store.holder().map(|holder| holder.pid))
     }
 }

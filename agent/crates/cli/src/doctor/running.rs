@@ -3,8 +3,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use basic_agent_api_types::finding::Finding;
+use basic_agent_api_types::members::{Member, Members};
+use basic_agent_api_types::status::Status;
 use basic_balancer::Target;
-use serde::Deserialize;
 
 use super::fetch::{self, Answer, GetError};
 use super::report::Check;
@@ -33,78 +35,26 @@ pub(super) enum AtApi {
     },
 }
 
-/// An agent's own words, as far as they are needed. Fields may be missing: it may be of another version.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+/// What a running agent reports.
+#[derive(Clone, Debug)]
 pub(super) struct Running {
-    pub(super) cluster: String,
-    #[serde(rename = "self")]
-    pub(super) id: String,
-    pub(super) state: Option<String>,
-    pub(super) uptime_seconds: f64,
-    pub(super) process: Process,
-    pub(super) app: App,
-    pub(super) database: basic_sql::Report,
-    pub(super) gossip: Gossip,
-    pub(super) findings: Vec<Finding>,
-    /// From another answer than the rest.
-    #[serde(skip)]
+    pub(super) status: Status,
     pub(super) members: Vec<Member>,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Process {
-    pub(super) pid: Option<u32>,
-    pub(super) open_files: Option<u64>,
-    pub(super) open_files_soft: Option<u64>,
-    pub(super) open_files_hard: Option<u64>,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct App {
-    pub(super) healthy: Option<bool>,
-    pub(super) reason: Option<String>,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Gossip {
-    /// How long ago another node last began an exchange with this one.
-    pub(super) last_inbound_ms: Option<u64>,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Finding {
-    pub(super) severity: String,
-    pub(super) fact: String,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Member {
-    pub(super) id: String,
-    pub(super) live: Option<bool>,
-    pub(super) clock_offset_ms: Option<i64>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Members {
-    members: Vec<Member>,
 }
 
 impl Running {
     /// Whether it is the agent that this configuration describes; `id` is its name, if it has one yet.
     pub(super) fn is_of(&self, config: &Config, id: Option<&str>) -> bool {
-        self.cluster == config.node.cluster.as_str() && id.is_none_or(|id| id == self.id)
+        self.status.cluster == config.node.cluster.as_str()
+            && id.is_none_or(|id| id == self.status.own_id)
     }
 
     /// How many members there are besides itself that live, as far as it says.
     pub(super) fn others_live(&self) -> usize {
-        let others = self.members.iter().filter(|member| member.id != self.id);
+        let others = self
+            .members
+            .iter()
+            .filter(|member| member.id != self.status.own_id);
         others.filter(|member| member.live != Some(false)).count()
     }
 }
@@ -119,7 +69,10 @@ pub(super) async fn ask(listen: SocketAddr) -> AtApi {
     let status = fetch::get(&address, &host, "/v1/status", ANSWER_MAX).await;
     let mut running = match status {
         Ok(answer) => match understood(&answer) {
-            Some(running) => running,
+            Some(status) => Running {
+                status,
+                members: Vec::new(),
+            },
             None => {
                 let answer = format!("it returned {} for GET /v1/status", answer.status);
                 return AtApi::Stranger { answer };
@@ -136,7 +89,7 @@ pub(super) async fn ask(listen: SocketAddr) -> AtApi {
         }
     };
     if let Ok(answer) = fetch::get(&address, &host, "/v1/members", ANSWER_MAX).await
-        && let Ok(Members { members }) = serde_json::from_slice(&answer.body)
+        && let Ok(Members { members, .. }) = serde_json::from_slice(&answer.body)
     {
         running.members = members;
     }
@@ -144,10 +97,10 @@ pub(super) async fn ask(listen: SocketAddr) -> AtApi {
 }
 
 /// The answer as an agent's status, if it is one.
-pub(super) fn understood(answer: &Answer) -> Option<Running> {
-    let running: Running = serde_json::from_slice(&answer.body).ok()?;
-    let is_agent = answer.status.is_success() && !running.id.is_empty();
-    (is_agent && !running.cluster.is_empty()).then_some(running)
+pub(super) fn understood(answer: &Answer) -> Option<Status> {
+    let status: Status = serde_json::from_slice(&answer.body).ok()?;
+    let is_agent = answer.status.is_success() && !status.own_id.is_empty();
+    (is_agent && !status.cluster.is_empty()).then_some(status)
 }
 
 /// Whether the agent of this configuration runs, and how it judges itself.
@@ -175,7 +128,7 @@ pub(super) fn examine(at_api: &AtApi, config: &Config, id: Option<&str>) -> Chec
             NAME,
             format!(
                 "another agent is running on {listen} ([api] listen): node {} of cluster {}",
-                running.id, running.cluster
+                running.status.own_id, running.status.cluster
             ),
             "give this agent ports of its own ([peer], [api] and [proxy] listen), or stop the other one",
         ),
@@ -183,18 +136,23 @@ pub(super) fn examine(at_api: &AtApi, config: &Config, id: Option<&str>) -> Chec
 }
 
 fn own(running: &Running, listen: SocketAddr) -> Check {
-    let up = Duration::try_from_secs_f64(running.uptime_seconds).unwrap_or_default();
+    let up = Duration::try_from_secs_f64(running.status.uptime_seconds).unwrap_or_default();
     let up = humantime::format_duration(Duration::from_secs(up.as_secs()));
-    let state = running.state.as_deref().unwrap_or("of unknown state");
+    let state = &running.status.state;
     let pid = running
+        .status
         .process
         .pid
         .map_or_else(String::new, |pid| format!("process {pid}, "));
-    let fact = format!("running: {}, {state}, {pid}up for {up}", running.id);
+    let fact = format!(
+        "running: {}, {state}, {pid}up for {up}",
+        running.status.own_id
+    );
     let errors: Vec<&Finding> = running
+        .status
         .findings
         .iter()
-        .filter(|finding| finding.severity == "error")
+        .filter(|finding| finding.is_error())
         .collect();
     let check = match errors.as_slice() {
         [] => Check::ok(NAME, fact),
@@ -229,7 +187,10 @@ mod tests {
     #[test]
     fn an_agent_is_known_by_its_words_and_nothing_else() {
         let body = r#"{"cluster":"c1","self":"n1","new":[1]}"#;
-        assert_eq!(understood(&answer(StatusCode::OK, body)).unwrap().id, "n1");
+        assert_eq!(
+            understood(&answer(StatusCode::OK, body)).unwrap().own_id,
+            "n1"
+        );
         assert!(understood(&answer(StatusCode::NOT_FOUND, body)).is_none());
         for body in ["", "{}", "<html>", r#"{"self":"n1"}"#, "[]"] {
             assert!(
@@ -244,17 +205,19 @@ mod tests {
         let member = |id: &str, live| Member {
             id: id.to_owned(),
             live,
-            clock_offset_ms: None,
+            ..Member::default()
         };
         let running = Running {
-            id: "n1".to_owned(),
+            status: Status {
+                own_id: "n1".to_owned(),
+                ..Status::default()
+            },
             members: vec![
                 member("n1", Some(true)),
                 member("n2", Some(true)),
                 member("n3", Some(false)),
                 member("n4", None),
             ],
-            ..Running::default()
         };
         assert_eq!(running.others_live(), 2);
     }

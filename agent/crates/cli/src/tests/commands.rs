@@ -18,7 +18,7 @@ fn members_are_listed_with_this_node_marked_and_gaps_where_nothing_is_known() {
         listed.stdout,
         "ID    KIND    STATE   FOR  APP               WEIGHT  PEER            API             APP ADDRESS     LABELS\n\
          n1 *  node    active  -    healthy           100     127.0.0.1:9410  127.0.0.1:9411  127.0.0.1:9413  zone=a\n\
-         n2    -       failed  -    -                 -       -               -               -               -\n\
+         n2    node    failed  -    -                 0       -               -               -               -\n\
          s1    server  active  -    healthy, says n1  7       -               -               10.0.0.9:80     -\n"
     );
     assert_eq!(listed.code, 0);
@@ -29,7 +29,7 @@ fn members_are_listed_with_this_node_marked_and_gaps_where_nothing_is_known() {
 fn members_can_be_asked_for_by_their_state_or_one_alone() {
     let server = Server::answering(json("200 OK", r#"{"id":"n 2","state":"failed"}"#));
     let listed = run(&["members", "n 2", "--api", &server.url()]).stdout;
-    assert!(listed.contains("\nn 2  -     failed"), "{listed}");
+    assert!(listed.contains("\nn 2  node  failed"), "{listed}");
     let states = ["members", "--state", "suspect,failed", "--state", "left"];
     run(&[&states[..], &["--api", &server.url()]].concat());
     assert_eq!(
@@ -195,8 +195,8 @@ fn status_tells_each_finding_with_cause_evidence_and_next_command() {
     let server = Server::answering(json(
         "200 OK",
         r#"{"cluster":"c1","self":"n1","ready":true,"members":{"total":2},"findings":[
-            {"severity":"error","fact":"node n2 does not answer","cause":"its agent stopped","evidence":["no heartbeat","connection refused"],"next":"scripts/cluster restart 2"},
-            {"severity":"warning","fact":"the app is slow\u001b[2J"}]}"#,
+            {"severity":"error","fact":"node n2 does not answer","cause":"its agent stopped","evidence":"no heartbeat","next":"scripts/cluster restart 2"},
+            {"severity":"newer","code":"newer","newer":1,"fact":"the app is slow\u001b[2J"}]}"#,
     ));
     assert_eq!(
         run(&["status", "--api", &server.url()]).stdout,
@@ -205,7 +205,6 @@ fn status_tells_each_finding_with_cause_evidence_and_next_command() {
          error: node n2 does not answer\n\
          \x20 cause     its agent stopped\n\
          \x20 evidence  no heartbeat\n\
-         \x20 evidence  connection refused\n\
          \x20 next      scripts/cluster restart 2\n\
          \n\
          warning: the app is slow\\u{1b}[2J\n\
@@ -312,4 +311,21 @@ fn leave_of_an_agent_that_does_not_say_who_it_is_asks_for_nothing() {
         left.stderr
     );
     assert_eq!(server.lines(), ["GET /v1/members"]);
+}
+
+#[test]
+fn database_rows_keep_their_digits() {
+    for number in [
+        "18446744073709551615",
+        "-9007199254740993",
+        "0.30000000000000004",
+        r#""12345678901234567890.1234567890""#,
+    ] {
+        let row = format!(r#"{{"n":{number}}}"#);
+        let body = format!(r#"{{"id":"c","table":"t","key":{row},"reason":"unique","row":{row}}}"#);
+        let server = Server::answering(json("200 OK", &body));
+        let show = ["database", "conflicts", "show", "c", "--api", &server.url()];
+        assert_eq!(run(&show).stdout.matches(number).count(), 2);
+        assert_eq!(run(&[&show[..], &["--json"]].concat()).stdout, body + "\n");
+    }
 }

@@ -93,7 +93,7 @@ fn who_is_reached_through_others_only_is_not_taken_for_down() {
     assert_eq!(
         lines[5..],
         [
-            "n1: 3 peers, 1 linked, 1 reached through others; all replicas are up to date",
+            "n1: 3 peers, 1 linked, 1 reached through others; 1 not replicating, so the lag is unknown",
             "n4 cannot be reached; it will catch up once it is reachable"
         ],
         "{shown}"
@@ -135,4 +135,17 @@ fn replicas_trust_snapshots_and_what_was_kept_aside_are_told() {
         "{shown}"
     );
     assert!(!shown.contains("not replicating from n2"), "{shown}");
+}
+
+#[test]
+fn a_peer_that_does_not_replicate_is_not_up_to_date() {
+    for peer in [
+        r#"{"linked":false,"last_error":"incompatible"}"#,
+        r#"{"linked":true}"#,
+        r#"{"linked":true,"silent_ms":9000}"#,
+        r#"{"linked":true,"silent_ms":10,"trust":"foreign"}"#,
+    ] {
+        let shown = status(&format!(r#"{{"self":"n1","peers":[{peer}]}}"#));
+        assert!(shown.contains("the lag is unknown"), "{shown}");
+    }
 }

@@ -5,6 +5,7 @@ use super::server::{Server, json};
 
 const TASK: &str = r#"{"target_nodes":["n2"],"data_type":"user","data":{"id":1}}"#;
 const SHOWN: &str = r#"{"task_id":"a/b","status":"retrying","collection":"users","key":"1","priority":5,"attempts":2,
+    "node":"n1","target_nodes":["n2","n3"],"data_type":"user",
     "accepted_at":"2026-01-01T00:00:00.000Z","next_attempt_at":"2026-01-01T00:00:09.000Z","error":"n3: it has left",
     "targets":{"n2":{"status":"confirmed","at":"2026-01-01T00:00:01.000Z"},"n3":{"status":"waiting","reason":"it has left"}}}"#;
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+pub use basic_agent_api_types::audit::AuditEntry;
 use basic_membership::NodeId;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tracing::{info, warn};
 
@@ -44,22 +44,6 @@ pub struct ActorError {
     pub count: usize,
     /// How many are allowed.
     pub most: usize,
-}
-
-/// One decision.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct AuditEntry {
-    /// What was done, such as `drain`.
-    pub action: String,
-    /// To which node.
-    pub node: String,
-    /// By whom, when, from where, why.
-    #[serde(flatten)]
-    pub order: Order,
-    /// What was in force before, ...
-    pub before: Value,
-    /// ... and after.
-    pub after: Value,
 }
 
 /// The record of decisions. Clones share it.

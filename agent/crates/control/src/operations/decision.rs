@@ -8,38 +8,11 @@ use basic_membership::{Directive, Directives, JoinMark, NodeId};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub use basic_agent_api_types::audit::Order;
+pub use basic_agent_api_types::members::DecisionView;
+
 /// The heaviest share of the load; as for `[app] weight`.
 pub const WEIGHT_MAX: u32 = u16::MAX as u32;
-
-/// Who gave an order, when, by which agent, and why. What a document leaves out is unknown.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Order {
-    /// When, as RFC 3339 text, by the clock of the agent that was asked.
-    pub at: String,
-    /// By whom, in their own words.
-    pub by: String,
-    /// From which address.
-    pub from: String,
-    /// On which node's agent.
-    pub on: String,
-    /// Why, if they said so.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub why: Option<String>,
-}
-
-impl Default for Order {
-    fn default() -> Self {
-        let unknown = || "unknown".to_owned();
-        Self {
-            at: unknown(),
-            by: unknown(),
-            from: unknown(),
-            on: unknown(),
-            why: None,
-        }
-    }
-}
 
 /// Another share of the load than the node announces.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,19 +47,6 @@ pub enum Kind {
     Removed,
 }
 
-/// A decision as the API and the audit record show it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub struct DecisionView {
-    /// No new requests.
-    pub drain: bool,
-    /// Counts as failed.
-    pub failed: bool,
-    /// Its share of the load, where it is not the one that it announces.
-    pub weight: Option<u32>,
-    /// It is removed.
-    pub removed: bool,
-}
-
 /// A document that has no effect, because it is not understood.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Misread {
@@ -111,18 +71,6 @@ impl Kind {
     /// The key of this decision about a node.
     pub fn key(self, id: &NodeId) -> String {
         format!("{id}/{}", self.suffix())
-    }
-}
-
-impl DecisionView {
-    /// Of a directive about a node that joined at `joined`.
-    pub fn of(directive: &Directive, joined: JoinMark) -> Self {
-        Self {
-            drain: directive.drain,
-            failed: directive.failed,
-            weight: directive.weight,
-            removed: directive.removes(joined),
-        }
     }
 }
 

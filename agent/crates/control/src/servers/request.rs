@@ -15,8 +15,9 @@ use super::registration::{HEALTH_DEFAULT, Registration, WEIGHT_DEFAULT};
 use basic_agent_config::{HostPort, HttpUrl, Printable, UrlFault, ValueError, labels};
 
 /// The body of a request.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schema(as = RegisterServer)]
 pub struct Request {
     /// The id of the server, unique among all members.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -33,7 +33,7 @@ pub mod record;
 mod refusal;
 mod runner;
 pub mod standing;
-mod statistics;
+use basic_agent_api_types::tasks::statistics;
 mod takeover;
 mod targets;
 pub mod task;

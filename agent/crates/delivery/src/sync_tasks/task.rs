@@ -10,12 +10,11 @@
 //! generated key. (Per-node auto-increment ids collide; such data should use its `uuid` as `id`.) If that key is a
 //! Go zero value, a `uuid` or else a `TYPE_id` that is set takes its place.
 
+use basic_agent_api_types::tasks::ClusterSyncTask;
 use basic_sync::model::document::canonical_json;
 use basic_sync::model::{Collection, InvalidName, Key};
 use bytes::Bytes;
-use serde::Deserialize;
 use serde_json::Value;
-use serde_json::value::RawValue;
 
 use super::timestamp;
 
@@ -25,19 +24,6 @@ const ID_BYTES_MAX: usize = 256;
 const SOURCE_BYTES_MAX: usize = 256;
 /// Targets of one task at most.
 const TARGETS_MAX: usize = 256;
-
-/// `ClusterSyncTask` as it is sent.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields, expecting = "a ClusterSyncTask, a JSON object")]
-struct Sent {
-    task_id: Option<String>,
-    source_node: Option<String>,
-    target_nodes: Option<Vec<String>>,
-    data_type: Option<String>,
-    data: Option<Box<RawValue>>,
-    priority: Option<i64>,
-    timestamp: Option<String>,
-}
 
 /// A task that makes sense.
 #[derive(Debug, Clone, PartialEq)]
@@ -108,7 +94,7 @@ impl Task {
     /// # Errors
     /// [`TaskError`].
     pub fn from_json(body: &[u8]) -> Result<Self, TaskError> {
-        let sent: Sent = serde_json::from_slice(body).map_err(TaskError::Malformed)?;
+        let sent: ClusterSyncTask = serde_json::from_slice(body).map_err(TaskError::Malformed)?;
         let text = |text: Option<String>| text.filter(|text| !text.is_empty());
         let id = text(sent.task_id);
         if id.as_deref().is_some_and(|id| !is_id(id)) {

@@ -33,7 +33,8 @@ use basic_sync::net::{DiskStatus, LinkStatus};
 use basic_sync::protocol::PeerStatus;
 use basic_sync::storage::{DatedAhead, RosterLine};
 
-use super::members::rfc3339;
+use crate::events::{HookStatus, JournalStatus};
+use basic_agent_api_types::rfc3339;
 use basic_agent_config::Config;
 use basic_agent_control::clock::OwnClockAhead;
 use basic_agent_control::host::{DiskSpace, OpenFiles};
@@ -41,7 +42,6 @@ use basic_agent_control::operations::TwoNodes;
 use basic_agent_control::operations::decision::Order;
 use basic_agent_control::scrub::Scrubbed;
 use basic_agent_control::servers::Server;
-use basic_agent_observe::events::{HookStatus, JournalStatus};
 use basic_agent_peer::StatisticsSnapshot;
 
 /// How long a node may take to start, and to find the others, before it is worth a word.

@@ -6,8 +6,8 @@ use basic_membership::AnnouncedState;
 use basic_sync::net::LinkStatus;
 
 use super::{Code, Facts, Finding, START_MAX};
+use crate::events::HookStatus;
 use basic_agent_control::host::OpenFiles;
-use basic_agent_observe::events::HookStatus;
 
 /// A tick of gossip that was so late tells of an overloaded or stopped machine.
 const TICK_DELAY_MAX: Duration = Duration::from_millis(500);

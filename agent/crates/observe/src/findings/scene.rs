@@ -16,6 +16,7 @@ use basic_sync::protocol::PeerStatus;
 use basic_sync::storage::{DatedAhead, RosterLine};
 
 use super::{Code, Facts, Finding};
+use crate::events::{EventId, HookStatus, JournalStatus};
 use basic_agent_config::{Config, Sources};
 use basic_agent_control::clock::OwnClockAhead;
 use basic_agent_control::host::{DiskSpace, OpenFiles};
@@ -23,7 +24,6 @@ use basic_agent_control::operations::TwoNodes;
 use basic_agent_control::operations::decision::Order;
 use basic_agent_control::scrub::Scrubbed;
 use basic_agent_control::servers::Server;
-use basic_agent_observe::events::{EventId, HookStatus, JournalStatus};
 use basic_agent_peer::StatisticsSnapshot;
 
 /// What n1 sees.

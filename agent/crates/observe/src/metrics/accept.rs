@@ -3,12 +3,12 @@
 //! Prometheus prefers OpenMetrics and also accepts the older format. The older one is the default because all other
 //! tools understand it, including `promtool check metrics`.
 
-use axum::http::{HeaderMap, header};
+use http::{HeaderMap, header};
 use prometheus_client::encoding::prometheus_text;
 
 /// A text format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Format {
+pub enum Format {
     /// OpenMetrics 1.0.0.
     OpenMetrics,
     /// The text format of Prometheus, 0.0.4.
@@ -17,7 +17,7 @@ pub(super) enum Format {
 
 impl Format {
     /// By the `Accept` headers of a request: OpenMetrics where it is named, and liked no less than plain text.
-    pub(super) fn wanted(headers: &HeaderMap) -> Self {
+    pub fn wanted(headers: &HeaderMap) -> Self {
         let accepted = headers.get_all(header::ACCEPT).iter();
         let accepted = accepted.filter_map(|value| value.to_str().ok());
         let ranges: Vec<Range<'_>> = accepted
@@ -36,7 +36,7 @@ impl Format {
     }
 
     /// What the answer says that it is.
-    pub(super) fn content_type(self) -> &'static str {
+    pub fn content_type(self) -> &'static str {
         match self {
             Format::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
             Format::Prometheus => prometheus_text::CONTENT_TYPE,

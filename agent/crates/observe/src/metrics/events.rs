@@ -5,9 +5,9 @@ use std::fmt;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
-use crate::Api;
+use crate::events::{HookStatus, JournalStatus};
+use crate::monitor::Sources;
 use basic_agent_control::monitor::Encoder;
-use basic_agent_observe::events::{HookStatus, JournalStatus};
 
 #[derive(Debug)]
 pub(super) struct Events {
@@ -17,10 +17,10 @@ pub(super) struct Events {
 }
 
 impl Events {
-    pub(super) fn of(api: &Api) -> Self {
+    pub(super) fn of(sources: &Sources) -> Self {
         Self {
-            journal: api.events.journal().status(),
-            hooks: api.events.hooks().status(),
+            journal: sources.events.journal().status(),
+            hooks: sources.events.hooks().status(),
         }
     }
 

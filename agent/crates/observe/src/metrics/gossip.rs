@@ -7,7 +7,7 @@ use basic_membership::diagnostics::Counters;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
-use crate::Api;
+use crate::monitor::Sources;
 use basic_agent_control::monitor::Encoder;
 use basic_agent_peer::StatisticsSnapshot;
 
@@ -18,10 +18,10 @@ pub(super) struct Gossip {
 }
 
 impl Gossip {
-    pub(super) fn of(api: &Api) -> Self {
+    pub(super) fn of(sources: &Sources) -> Self {
         Self {
-            gossip: api.cluster.diagnostics(),
-            peer_port: api.peer_port.snapshot(),
+            gossip: sources.cluster.diagnostics(),
+            peer_port: sources.peer_port.snapshot(),
         }
     }
 }

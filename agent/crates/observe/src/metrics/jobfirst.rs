@@ -13,8 +13,8 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
 use super::proxy::ENDPOINTS_MAX;
-use crate::Api;
-use crate::jobfirst::{NodeCounts, node_counts};
+use crate::monitor::Sources;
+use crate::status::jobfirst::{NodeCounts, node_counts};
 use basic_agent_control::monitor::Encoder;
 
 #[derive(Debug)]
@@ -28,12 +28,12 @@ pub(super) struct JobFirst {
 }
 
 impl JobFirst {
-    pub(super) fn of(api: &Api) -> Self {
-        let statistics = api.sync_tasks.statistics();
-        let endpoints = api.balancer.snapshot(Instant::now());
+    pub(super) fn of(sources: &Sources) -> Self {
+        let statistics = sources.sync_tasks.statistics();
+        let endpoints = sources.balancer.snapshot(Instant::now());
         Self {
-            nodes: node_counts(api, &endpoints),
-            requests: api.proxy.requests.value(),
+            nodes: node_counts(sources, &endpoints),
+            requests: sources.proxy.requests.value(),
             endpoints,
             tasks: statistics.total_sync_tasks,
             tasks_failed: statistics.failed_sync_tasks,

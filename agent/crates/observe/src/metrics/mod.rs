@@ -1,9 +1,9 @@
-//! `GET /metrics`: this agent's Prometheus metrics.
+//! This agent's Prometheus metrics.
 //!
 //! Values are read from existing state at scrape time; nothing is counted specially, and nothing runs between
 //! scrapes. Each file covers one subject, with a struct of values and a collector that writes them to a metrics
-//! encoder. Names start with `basic_agent_`, except for the standard [`process`] metrics and the
-//! JobFirst-compatible ones ([`jobfirst`]).
+//! encoder. Names start with `basic_agent_`, except for the standard `process` metrics and the
+//! JobFirst-compatible ones (`jobfirst`).
 //!
 //! Unknown values are omitted rather than reported as zero. Labels contain node names, origins and fixed words,
 //! never error text. High-cardinality families are capped, and a separate family reports the uncapped count.
@@ -28,52 +28,42 @@ mod tests;
 use std::fmt;
 use std::sync::Arc;
 
-use axum::extract::State;
-use axum::http::{HeaderMap, header};
-use axum::response::{IntoResponse, Response};
 use basic_agent_control::monitor::{Encoder, Monitored};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, prometheus_text, text};
 use prometheus_client::registry::Registry;
 
-use super::Api;
-use super::problem::Problem;
-use accept::Format;
+use crate::monitor::Monitor;
+pub use accept::Format;
 
 /// Begins the names of all families that are ours.
 const PREFIX: &str = "basic_agent";
 
-/// `GET /metrics`.
-pub(super) async fn metrics(State(api): State<Api>, headers: HeaderMap) -> Response {
-    let format = Format::wanted(&headers);
-    match format.write(&gathered(&api)) {
-        Ok(text) => ([(header::CONTENT_TYPE, format.content_type())], text).into_response(),
-        Err(error) => Problem::internal(&error).into_response(),
+impl Monitor {
+    /// A snapshot of all metrics.
+    pub fn metrics(&self) -> Registry {
+        let sources = self.sources();
+        let mut all = Registry::default();
+        all.register_collector(Box::new(process::Process::now()));
+        all.register_collector(Box::new(jobfirst::JobFirst::of(sources)));
+        let own = all.sub_registry_with_prefix(PREFIX);
+        own.register_collector(Box::new(node::Node::of(sources)));
+        own.register_collector(Box::new(gossip::Gossip::of(sources)));
+        own.register_collector(Box::new(peers::Peers::of(sources)));
+        own.register_collector(Box::new(origins::Origins::of(sources)));
+        own.register_collector(Box::new(replica::Replica::of(sources)));
+        own.register_collector(Box::new(store::Store::of(sources)));
+        own.register_collector(Box::new(tasks::Tasks::of(sources)));
+        own.register_collector(Box::new(proxy::Proxy::of(sources)));
+        own.register_collector(Box::new(events::Events::of(sources)));
+        if let Some(configured) = &sources.database {
+            own.register_collector(Box::new(database::Database(configured.report())));
+        }
+        for feature in self.features() {
+            own.register_collector(Box::new(Feature(feature)));
+        }
+        all
     }
-}
-
-/// What there is to tell now.
-fn gathered(api: &Api) -> Registry {
-    let mut all = Registry::default();
-    all.register_collector(Box::new(process::Process::now()));
-    all.register_collector(Box::new(jobfirst::JobFirst::of(api)));
-    let own = all.sub_registry_with_prefix(PREFIX);
-    own.register_collector(Box::new(node::Node::of(api)));
-    own.register_collector(Box::new(gossip::Gossip::of(api)));
-    own.register_collector(Box::new(peers::Peers::of(api)));
-    own.register_collector(Box::new(origins::Origins::of(api)));
-    own.register_collector(Box::new(replica::Replica::of(api)));
-    own.register_collector(Box::new(store::Store::of(api)));
-    own.register_collector(Box::new(tasks::Tasks::of(api)));
-    own.register_collector(Box::new(proxy::Proxy::of(api)));
-    own.register_collector(Box::new(events::Events::of(api)));
-    if let Some(configured) = api.database() {
-        own.register_collector(Box::new(database::Database(configured.report())));
-    }
-    for feature in &api.0.features.monitored {
-        own.register_collector(Box::new(Feature(feature.clone())));
-    }
-    all
 }
 
 #[derive(Debug)]
@@ -86,7 +76,8 @@ impl Collector for Feature {
 }
 
 impl Format {
-    fn write(self, all: &Registry) -> Result<String, fmt::Error> {
+    /// Encodes a snapshot.
+    pub fn write(self, all: &Registry) -> Result<String, fmt::Error> {
         let mut written = String::new();
         match self {
             Format::OpenMetrics => text::encode(&mut written, all)?,

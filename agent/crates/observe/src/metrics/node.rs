@@ -8,7 +8,7 @@ use basic_membership::{AnnouncedState, Member, MemberState, Members};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue};
 
-use crate::Api;
+use crate::monitor::Sources;
 use basic_agent_control::monitor::Encoder;
 
 /// Members with series of their own.
@@ -28,17 +28,17 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn of(api: &Api) -> Self {
-        let servers = api.registry.servers();
+    pub(super) fn of(sources: &Sources) -> Self {
+        let servers = sources.registry.servers();
         Self {
-            id: api.cluster.identity().id.to_string(),
-            cluster: api.config.node.cluster.to_string(),
-            announced: api.cluster.metadata().announced,
-            members: api.cluster.members(),
+            id: sources.cluster.identity().id.to_string(),
+            cluster: sources.config.node.cluster.to_string(),
+            announced: sources.cluster.metadata().announced,
+            members: sources.cluster.members(),
             servers: servers.iter().map(|server| server.state()).collect(),
-            app: api.app_health.borrow().clone(),
-            writes_refused: api.replica.writes_refused().is_some(),
-            identity_conflict: api.operations.latch().closed().is_some(),
+            app: sources.app_health.borrow().clone(),
+            writes_refused: sources.replica.writes_refused().is_some(),
+            identity_conflict: sources.latch.closed().is_some(),
         }
     }
 

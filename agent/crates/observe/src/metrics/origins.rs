@@ -10,8 +10,8 @@ use basic_sync::protocol::Status;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
-use crate::Api;
-use crate::sync::names;
+use crate::monitor::Sources;
+use crate::status::replication::names;
 use basic_agent_control::monitor::Encoder;
 
 /// Origins with series of their own.
@@ -36,10 +36,10 @@ struct Lack {
 }
 
 impl Origins {
-    pub(super) fn of(api: &Api) -> Self {
-        let status = api.replica.status().borrow().clone();
-        let own_id = api.cluster.identity().id.as_str();
-        Self::new(&status, api.replica.origin_lags(), own_id)
+    pub(super) fn of(sources: &Sources) -> Self {
+        let status = sources.replica.status().borrow().clone();
+        let own_id = sources.cluster.identity().id.as_str();
+        Self::new(&status, sources.replica.origin_lags(), own_id)
     }
 
     pub(super) fn new(status: &Status, lags: BTreeMap<Origin, OriginLag>, own_id: &str) -> Self {

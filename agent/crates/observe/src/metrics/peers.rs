@@ -7,8 +7,8 @@ use basic_sync::protocol::{PeerStatus, Trust};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
-use crate::Api;
-use crate::sync::trust_name;
+use crate::monitor::Sources;
+use crate::status::replication::trust_name;
 use basic_agent_control::monitor::Encoder;
 
 /// Peers with series of their own.
@@ -32,8 +32,8 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    pub(super) fn of(api: &Api) -> Self {
-        Self::new(api.replica.lags())
+    pub(super) fn of(sources: &Sources) -> Self {
+        Self::new(sources.replica.lags())
     }
 
     pub(super) fn new(lags: Vec<PeerLag>) -> Self {

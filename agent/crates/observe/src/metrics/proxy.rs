@@ -9,7 +9,7 @@ use basic_balancer::{EjectionReason, EndpointSnapshot};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
-use crate::Api;
+use crate::monitor::Sources;
 use basic_agent_control::monitor::Encoder;
 
 /// Endpoints with series of their own.
@@ -25,10 +25,10 @@ pub(super) struct Proxy {
 }
 
 impl Proxy {
-    pub(super) fn of(api: &Api) -> Self {
+    pub(super) fn of(sources: &Sources) -> Self {
         Self {
-            counted: api.proxy.clone(),
-            endpoints: api.balancer.snapshot(Instant::now()),
+            counted: sources.proxy.clone(),
+            endpoints: sources.balancer.snapshot(Instant::now()),
         }
     }
 

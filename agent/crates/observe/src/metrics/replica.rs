@@ -8,7 +8,7 @@ use basic_sync::protocol::Status;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
-use crate::Api;
+use crate::monitor::Sources;
 use basic_agent_control::monitor::Encoder;
 use basic_agent_control::scrub::Scrubbed;
 
@@ -22,9 +22,9 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    pub(super) fn of(api: &Api) -> Self {
-        let status = api.replica.status().borrow().clone();
-        Self::new(status, api.watches().count(), api.scrub.last())
+    pub(super) fn of(sources: &Sources) -> Self {
+        let status = sources.replica.status().borrow().clone();
+        Self::new(status, sources.watches(), sources.scrub.last())
     }
 
     pub(super) fn new(status: Arc<Status>, watches: usize, scrubbed: Option<Scrubbed>) -> Self {

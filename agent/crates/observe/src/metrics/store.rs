@@ -6,7 +6,7 @@ use basic_sync::net::DiskStatus;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
-use crate::Api;
+use crate::monitor::Sources;
 use basic_agent_control::host::DiskSpace;
 use basic_agent_control::monitor::Encoder;
 
@@ -20,15 +20,17 @@ pub(super) struct Store {
 }
 
 impl Store {
-    pub(super) fn of(api: &Api) -> Self {
-        let disk = api.replica.disk();
+    pub(super) fn of(sources: &Sources) -> Self {
+        let disk = sources.replica.disk();
         // A disk that does not answer writes may not answer questions, and a scrape must not wait for it.
         let answers = disk.stuck.is_none();
         Self {
             space: answers
-                .then(|| DiskSpace::at(&api.config.node.data_dir).ok())
+                .then(|| DiskSpace::at(&sources.config.node.data_dir).ok())
                 .flatten(),
-            exported: answers.then(|| api.replica.exported_count().ok()).flatten(),
+            exported: answers
+                .then(|| sources.replica.exported_count().ok())
+                .flatten(),
             disk,
         }
     }

@@ -5,7 +5,7 @@ use std::fmt;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
-use crate::Api;
+use crate::monitor::Sources;
 use basic_agent_control::monitor::Encoder;
 use basic_agent_delivery::sync_tasks::Statistics;
 use basic_agent_delivery::sync_tasks::board::Counts;
@@ -17,10 +17,10 @@ pub(super) struct Tasks {
 }
 
 impl Tasks {
-    pub(super) fn of(api: &Api) -> Self {
+    pub(super) fn of(sources: &Sources) -> Self {
         Self {
-            counts: api.sync_tasks.counts(),
-            statistics: api.sync_tasks.statistics(),
+            counts: sources.sync_tasks.counts(),
+            statistics: sources.sync_tasks.statistics(),
         }
     }
 }

@@ -10,8 +10,8 @@ use prometheus_client::collector::Collector;
 use serde_json::json;
 
 use super::*;
-use crate::jobfirst::NodeCounts;
-use crate::sync::CountersView;
+use crate::status::jobfirst::NodeCounts;
+
 use basic_agent_control::host::DiskSpace;
 use basic_agent_delivery::sync_tasks::Statistics;
 use basic_agent_delivery::sync_tasks::board::Counts;
@@ -279,7 +279,10 @@ fn every_counter_of_the_replica_is_told_under_its_name_in_the_api() {
             Some((name.to_owned(), value.parse().ok()?))
         })
         .collect();
-    assert_eq!(json!(told), json!(CountersView(counters)));
+    assert_eq!(
+        json!(told),
+        json!(crate::status::replication::counters(counters))
+    );
     // Nothing is let go of yet.
     assert_eq!(
         series(&lines, "deletions_settled_timestamp_seconds"),

@@ -2,227 +2,109 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::time::{Duration, UNIX_EPOCH};
 
-use axum::Json;
-use axum::extract::State;
-use axum::response::{IntoResponse, Response};
+use basic_agent_api_types::replication::{
+    Extent, Feed, OriginProgress, PeerProgress, ReplicaLine, SendQueue, SnapshotProgress,
+    SyncPeers, SyncStats,
+};
+use basic_agent_api_types::{duration_ms, rfc3339, rfc3339_of_ms};
 use basic_sync::model::{Epoch, Origin, ReplicaId, SeqSet};
-use basic_sync::net::{OriginLag, PeerLag};
+use basic_sync::net::{OriginLag, PeerLag, ReadError};
 use basic_sync::protocol::{Counters, PeerStatus, Status, Trust};
 use basic_sync::storage::RosterLine;
-use serde::{Serialize, Serializer};
 
-use super::Api;
-use super::members::rfc3339;
-use super::problem::Problem;
-use super::vitals::millis;
-use basic_agent_delivery::sync_tasks::Statistics;
-use basic_agent_delivery::sync_tasks::board::Counts;
+use crate::monitor::{Monitor, Sources};
 
 /// Origins in one answer at most. Each life of each node's store is one, so there may be many in time; those of which
 /// somebody lacks something come first, then the newest.
 const ORIGINS_MAX: usize = 256;
 
-#[derive(Serialize)]
-struct Peers {
-    #[serde(rename = "self")]
-    own_id: String,
-    /// Under which this node writes now.
-    origin: String,
-    /// How many writes it has made under it.
-    written: u64,
-    peers: Vec<Peer>,
-    origins: Vec<OriginView>,
-    /// How many there are, listed or not.
-    origins_total: usize,
-    /// Deletions dated up to here are let go of, as RFC 3339 text; none before the first.
-    deletions_settled_to: Option<String>,
-    /// The snapshot that is being taken over, if one is.
-    filling: Option<Filling>,
-    /// Writes that were kept aside, and wait for a decision.
-    exported: u64,
-    replicas: Vec<Replica>,
-}
+impl Monitor {
+    /// Replication progress, by peer and by origin.
+    pub fn sync_peers(&self) -> Result<SyncPeers, ReadError> {
+        let sources = self.sources();
+        let status = sources.replica.status().borrow().clone();
+        let own_id = sources.cluster.identity().id.to_string();
+        let (origins, origins_total) = origins(&status, &sources.replica.origin_lags(), &own_id);
+        let peers = sources.replica.lags().into_iter().map(progress);
+        let exported = sources.replica.exported_count()?;
+        Ok(SyncPeers {
+            own_id,
+            origin: status.origin.to_string(),
+            written: status.written,
+            peers: peers.collect(),
+            origins,
+            origins_total,
+            deletions_settled_to: settled_to(&status),
+            filling: filling(sources, &status)?,
+            exported,
+            replicas: replicas(&status),
+        })
+    }
 
-/// A snapshot that is being taken over.
-#[derive(Serialize)]
-struct Filling {
-    /// Up to which key it is done; none before the first part has come.
-    collection: Option<String>,
-    key: Option<String>,
-}
-
-/// A replica of the roster: a node's store, by the identity that it has, or had.
-#[derive(Serialize)]
-struct Replica {
-    replica: String,
-    node: String,
-    /// It is this node's present one.
-    own: bool,
-    /// It was given up.
-    fenced: bool,
-    /// For how long it has not been heard of while most others were.
-    absent_ms: u64,
-}
-
-#[derive(Serialize)]
-struct Peer {
-    id: String,
-    /// Beyond a full mesh, this node links to few of its peers, and those are near.
-    near: bool,
-    linked: bool,
-    /// It is not pushed to, but told what there is: it gets it sooner another way.
-    lazy: bool,
-    /// Since when it is linked, or is not.
-    since: Option<String>,
-    /// It has told what it has.
-    heard: bool,
-    /// How long ago; a peer that is well does so every second.
-    silent_ms: Option<u64>,
-    /// Since it was linked this node once had all that it had.
-    caught_up: bool,
-    /// Writes that it has and this node lacks.
-    behind: u64,
-    /// For how long this node has known of the oldest of them.
-    behind_ms: Option<u64>,
-    /// Writes of this node that it has not acknowledged.
-    unacknowledged: u64,
-    /// Age of the oldest of them.
-    unacknowledged_ms: Option<u64>,
-    queue: Queue,
-    /// Frames that it was too slow for; it pulled their contents.
-    frames_lost: u64,
-    last_error: Option<String>,
-    /// Under which it writes.
-    origin: Option<String>,
-    /// Whether anything is taken from it: `full`, `unknown` before it has said how it stands, `fenced`, `stale` or
-    /// `foreign`.
-    trust: &'static str,
-}
-
-/// What waits in this agent to be sent.
-#[derive(Default, Serialize)]
-struct Queue {
-    messages: usize,
-    ring_bytes: u64,
-}
-
-/// The writes of one origin: who has which.
-#[derive(Debug, PartialEq, Serialize)]
-struct OriginView {
-    origin: String,
-    /// Whose it is, where that is known.
-    node: Option<String>,
-    here: Extent,
-    /// How many of them a peer has and this node lacks.
-    lacking: u64,
-    /// For how long this node has known of the oldest of those.
-    lacking_ms: Option<u64>,
-    peers: BTreeMap<String, Extent>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-struct Extent {
-    /// All up to this one.
-    contiguous: u64,
-    highest: u64,
-}
-
-#[derive(Serialize)]
-struct Stats {
-    #[serde(rename = "self")]
-    own_id: String,
-    origin: String,
-    written: u64,
-    feed: Feed,
-    counters: CountersView,
-    /// Of all peers that there are.
-    frames_lost: u64,
-    queue: Queue,
-    peers: usize,
-    peers_linked: usize,
-    /// Those that this node pushes to; it tells the other linked ones what there is.
-    peers_eager: usize,
-    /// Those that have not acknowledged all writes of this node.
-    peers_behind: usize,
-    /// Those that have writes that this node lacks.
-    peers_ahead: usize,
-    /// What has become of tasks, under the author's names.
-    #[serde(flatten)]
-    statistics: Statistics,
-    /// How many tasks there are now.
-    tasks: Counts,
-    /// Watches that are open, of documents and of events.
-    watches: usize,
-}
-
-/// A watch can resume after any change from the floor to the head.
-#[derive(Serialize)]
-struct Feed {
-    floor: u64,
-    head: u64,
-    /// Bytes that it keeps of documents which were superseded since.
-    past_bytes: u64,
-}
-
-/// [`Counters`], by their names.
-pub(super) struct CountersView(pub(super) Counters);
-
-impl Serialize for CountersView {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.0.list().map(|(name, _, count)| (name, count)))
+    /// Replication and task counters.
+    pub fn sync_stats(&self) -> SyncStats {
+        let sources = self.sources();
+        let status = sources.replica.status().borrow().clone();
+        let peers: Vec<PeerProgress> = sources.replica.lags().into_iter().map(progress).collect();
+        let count = |is: fn(&PeerProgress) -> bool| peers.iter().filter(|peer| is(peer)).count();
+        SyncStats {
+            own_id: sources.cluster.identity().id.to_string(),
+            origin: status.origin.to_string(),
+            written: status.written,
+            feed: Feed {
+                floor: status.feed.floor,
+                past_bytes: status.feed.past_bytes,
+                head: status.feed.head,
+            },
+            counters: counters(status.counters),
+            frames_lost: peers.iter().map(|peer| peer.frames_lost).sum(),
+            queue: SendQueue {
+                messages: peers.iter().map(|peer| peer.queue.messages).sum(),
+                ring_bytes: peers.iter().map(|peer| peer.queue.ring_bytes).sum(),
+            },
+            peers: peers.len(),
+            peers_linked: count(|peer| peer.linked),
+            peers_eager: count(|peer| peer.linked && !peer.lazy),
+            peers_behind: count(|peer| peer.unacknowledged > 0),
+            peers_ahead: count(|peer| peer.behind > 0),
+            statistics: sources.sync_tasks.statistics(),
+            tasks: sources.sync_tasks.counts(),
+            watches: sources.watches(),
+        }
     }
 }
 
-/// `GET /v1/sync/peers`.
-pub(super) async fn peers(State(api): State<Api>) -> Result<Response, Problem> {
-    let status = api.replica.status().borrow().clone();
-    let own_id = api.cluster.identity().id.to_string();
-    let (origins, origins_total) = origins(&status, &api.replica.origin_lags(), &own_id);
-    let peers = api.replica.lags().into_iter().map(Peer::from);
-    let exported = api.replica.exported_count();
-    let exported = exported.map_err(|error| Problem::internal(&error))?;
-    Ok(Json(Peers {
-        own_id,
-        origin: status.origin.to_string(),
-        written: status.written,
-        peers: peers.collect(),
-        origins,
-        origins_total,
-        deletions_settled_to: settled_to(&status),
-        filling: filling(&api, &status)?,
-        exported,
-        replicas: replicas(&status),
-    })
-    .into_response())
+pub(crate) fn counters(counters: Counters) -> BTreeMap<String, u64> {
+    counters
+        .list()
+        .into_iter()
+        .map(|(name, _, count)| (name.to_owned(), count))
+        .collect()
 }
 
 fn settled_to(status: &Status) -> Option<String> {
-    let millis = Some(status.floor.millis()).filter(|millis| *millis > 0)?;
-    UNIX_EPOCH
-        .checked_add(Duration::from_millis(millis))
-        .map(rfc3339)
+    let ms = status.floor.millis();
+    (ms > 0).then(|| rfc3339_of_ms(ms))
 }
 
-fn filling(api: &Api, status: &Status) -> Result<Option<Filling>, Problem> {
+fn filling(sources: &Sources, status: &Status) -> Result<Option<SnapshotProgress>, ReadError> {
     if !status.filling {
         return Ok(None);
     }
-    let done = api.replica.filled_to();
-    let done = done.map_err(|error| Problem::internal(&error))?;
-    Ok(Some(Filling {
+    let done = sources.replica.filled_to()?;
+    Ok(Some(SnapshotProgress {
         collection: done.as_ref().map(|key| key.collection().to_string()),
         key: done.map(|key| key.name().to_owned()),
     }))
 }
 
 /// Those that count first, each by the name of its node.
-fn replicas(status: &Status) -> Vec<Replica> {
+fn replicas(status: &Status) -> Vec<ReplicaLine> {
     let lines = status.roster.iter();
     let mut lines: Vec<&RosterLine> = lines.collect();
     lines.sort_by_key(|line| (line.fenced, line.name.clone(), Reverse(line.born)));
-    let view = |line: &RosterLine| Replica {
+    let view = |line: &RosterLine| ReplicaLine {
         replica: line.replica.to_string(),
         node: line.name.to_string(),
         own: line.replica == status.origin.replica,
@@ -232,7 +114,7 @@ fn replicas(status: &Status) -> Vec<Replica> {
     lines.into_iter().map(view).collect()
 }
 
-pub(super) fn trust_name(trust: Trust) -> &'static str {
+pub(crate) fn trust_name(trust: Trust) -> &'static str {
     match trust {
         Trust::Unknown => "unknown",
         Trust::Full => "full",
@@ -242,85 +124,12 @@ pub(super) fn trust_name(trust: Trust) -> &'static str {
     }
 }
 
-/// `GET /v1/sync/stats`.
-pub(super) async fn stats(State(api): State<Api>) -> Response {
-    let status = api.replica.status().borrow().clone();
-    let peers: Vec<Peer> = api.replica.lags().into_iter().map(Peer::from).collect();
-    let count = |is: fn(&Peer) -> bool| peers.iter().filter(|peer| is(peer)).count();
-    Json(Stats {
-        own_id: api.cluster.identity().id.to_string(),
-        origin: status.origin.to_string(),
-        written: status.written,
-        feed: Feed {
-            floor: status.feed.floor,
-            past_bytes: status.feed.past_bytes,
-            head: status.feed.head,
-        },
-        counters: CountersView(status.counters),
-        frames_lost: peers.iter().map(|peer| peer.frames_lost).sum(),
-        queue: Queue {
-            messages: peers.iter().map(|peer| peer.queue.messages).sum(),
-            ring_bytes: peers.iter().map(|peer| peer.queue.ring_bytes).sum(),
-        },
-        peers: peers.len(),
-        peers_linked: count(|peer| peer.linked),
-        peers_eager: count(|peer| peer.linked && !peer.lazy),
-        peers_behind: count(|peer| peer.unacknowledged > 0),
-        peers_ahead: count(|peer| peer.behind > 0),
-        statistics: api.sync_tasks.statistics(),
-        tasks: api.sync_tasks.counts(),
-        watches: api.watches().count(),
-    })
-    .into_response()
-}
-
-impl From<PeerLag> for Peer {
-    fn from(lag: PeerLag) -> Self {
-        let PeerLag {
-            peer,
-            status,
-            link,
-            silent_for,
-            unacknowledged_for,
-            behind_for,
-        } = lag;
-        let known = status.as_ref();
-        let linked = match &link {
-            Some(link) => link.up,
-            None => known.is_some_and(|known| known.linked),
-        };
-        let origin = known.and_then(|known| known.progress.origin);
-        Self {
-            id: peer.to_string(),
-            near: known.is_none_or(|known| known.near),
-            linked,
-            lazy: known.is_some_and(|known| known.lazy),
-            since: link.as_ref().map(|link| rfc3339(link.since)),
-            heard: known.is_some_and(|known| known.heard),
-            silent_ms: silent_for.map(millis),
-            caught_up: known.is_some_and(|known| known.caught_up),
-            behind: known.map_or(0, |known| known.behind),
-            behind_ms: behind_for.map(millis),
-            unacknowledged: known.map_or(0, |known| known.unacknowledged),
-            unacknowledged_ms: unacknowledged_for.map(millis),
-            queue: link.as_ref().map_or_else(Queue::default, |link| Queue {
-                messages: link.queued.messages,
-                ring_bytes: link.queued.ring_bytes,
-            }),
-            frames_lost: link.as_ref().map_or(0, |link| link.frames_lost),
-            last_error: link.and_then(|link| link.last_error),
-            origin: origin.map(|origin| origin.to_string()),
-            trust: trust_name(known.map_or(Trust::Unknown, |known| known.trust)),
-        }
-    }
-}
-
 /// Who has what of each origin, and how many origins there are.
 fn origins(
     status: &Status,
     lags: &BTreeMap<Origin, OriginLag>,
     own_id: &str,
-) -> (Vec<OriginView>, usize) {
+) -> (Vec<OriginProgress>, usize) {
     let names = names(status, own_id);
     let vectors = status.peers.iter();
     let vectors = vectors.filter_map(|peer| peer.progress.vector.as_deref());
@@ -334,7 +143,7 @@ fn origins(
     let mut all: Vec<(bool, Reverse<Epoch>, Origin)> = highest
         .iter()
         .map(|(origin, highest)| {
-            let here = Extent::of(status.vector.of(*origin));
+            let here = extent_of(status.vector.of(*origin));
             let there = status.peers.iter();
             let mut there = there.filter_map(|peer| extent(peer, status, *origin));
             let all = |extent: Extent| extent.contiguous == *highest;
@@ -347,12 +156,12 @@ fn origins(
         let there =
             there.filter_map(|peer| Some((peer.peer.to_string(), extent(peer, status, *origin)?)));
         let lag = lags.get(origin);
-        OriginView {
+        OriginProgress {
             origin: origin.to_string(),
             node: names.get(&origin.replica).map(|name| (*name).to_owned()),
-            here: Extent::of(status.vector.of(*origin)),
+            here: extent_of(status.vector.of(*origin)),
             lacking: lag.map_or(0, |lag| lag.lacking),
-            lacking_ms: lag.map(|lag| millis(lag.lacking_for)),
+            lacking_ms: lag.map(|lag| duration_ms(lag.lacking_for)),
             peers: there.collect(),
         }
     });
@@ -360,7 +169,7 @@ fn origins(
 }
 
 /// Whose a replica is, as far as the peers have told.
-pub(super) fn names<'a>(status: &'a Status, own_id: &'a str) -> BTreeMap<ReplicaId, &'a str> {
+pub(crate) fn names<'a>(status: &'a Status, own_id: &'a str) -> BTreeMap<ReplicaId, &'a str> {
     let peers = status.peers.iter();
     let mut names: BTreeMap<ReplicaId, &str> = peers
         .filter_map(|peer| Some((peer.progress.origin?.replica, peer.peer.as_str())))
@@ -371,7 +180,7 @@ pub(super) fn names<'a>(status: &'a Status, own_id: &'a str) -> BTreeMap<Replica
 
 /// What a peer has of an origin. Of this node's own writes it says so at once, of all others every second.
 fn extent(peer: &PeerStatus, status: &Status, origin: Origin) -> Option<Extent> {
-    let mut extent = Extent::of(peer.progress.vector.as_deref()?.of(origin));
+    let mut extent = extent_of(peer.progress.vector.as_deref()?.of(origin));
     if origin == status.origin {
         extent.contiguous = extent.contiguous.max(peer.progress.acked);
         extent.highest = extent.highest.max(peer.progress.acked);
@@ -379,18 +188,58 @@ fn extent(peer: &PeerStatus, status: &Status, origin: Origin) -> Option<Extent> 
     Some(extent)
 }
 
-impl Extent {
-    fn of(set: Option<&SeqSet>) -> Self {
-        Self {
-            contiguous: set.map_or(0, SeqSet::contiguous),
-            highest: set.map_or(0, SeqSet::highest),
-        }
+fn progress(lag: PeerLag) -> PeerProgress {
+    let PeerLag {
+        peer,
+        status,
+        link,
+        silent_for,
+        unacknowledged_for,
+        behind_for,
+    } = lag;
+    let known = status.as_ref();
+    let linked = match &link {
+        Some(link) => link.up,
+        None => known.is_some_and(|known| known.linked),
+    };
+    let origin = known.and_then(|known| known.progress.origin);
+    PeerProgress {
+        id: peer.to_string(),
+        near: known.is_none_or(|known| known.near),
+        linked,
+        lazy: known.is_some_and(|known| known.lazy),
+        since: link.as_ref().map(|link| rfc3339(link.since)),
+        heard: known.is_some_and(|known| known.heard),
+        silent_ms: silent_for.map(duration_ms),
+        caught_up: known.is_some_and(|known| known.caught_up),
+        behind: known.map_or(0, |known| known.behind),
+        behind_ms: behind_for.map(duration_ms),
+        unacknowledged: known.map_or(0, |known| known.unacknowledged),
+        unacknowledged_ms: unacknowledged_for.map(duration_ms),
+        queue: link
+            .as_ref()
+            .map_or_else(SendQueue::default, |link| SendQueue {
+                messages: link.queued.messages,
+                ring_bytes: link.queued.ring_bytes,
+            }),
+        frames_lost: link.as_ref().map_or(0, |link| link.frames_lost),
+        last_error: link.and_then(|link| link.last_error),
+        origin: origin.map(|origin| origin.to_string()),
+        trust: trust_name(known.map_or(Trust::Unknown, |known| known.trust)).into(),
+    }
+}
+
+fn extent_of(set: Option<&SeqSet>) -> Extent {
+    Extent {
+        contiguous: set.map_or(0, SeqSet::contiguous),
+        highest: set.map_or(0, SeqSet::highest),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+    use std::time::Duration;
 
     use basic_sync::model::{PeerId, SeqRange, Timestamp, VersionVector};
     use basic_sync::protocol::Progress;

@@ -6,6 +6,7 @@ use basic_sync::model::{Dot, Key};
 
 use super::super::queue::Queue;
 use super::super::record::{Record, Status, TaskView};
+pub use basic_agent_api_types::tasks::Counts;
 
 /// A task.
 #[derive(Debug, Clone)]
@@ -28,19 +29,6 @@ pub struct Job {
     pub document: Key,
     /// The write that it became.
     pub write: Option<Dot>,
-}
-
-/// How many there are.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
-pub struct Counts {
-    /// Tasks that wait for their turn.
-    pub queued: usize,
-    /// Tasks that are being carried out.
-    pub running: usize,
-    /// Tasks that wait for a retry.
-    pub retrying: usize,
-    /// Requests that were answered with 429 since the start.
-    pub refused: u64,
 }
 
 impl Entry {

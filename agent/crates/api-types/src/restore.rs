@@ -1,0 +1,58 @@
+//! `/v1/restore`.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The source of a merged backup, and what became of its writes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct Restored {
+    pub cluster: String,
+    pub node: String,
+    pub taken: String,
+    pub writes: u64,
+    /// Applied.
+    pub taken_in: u64,
+    /// New to this node, but older than its data.
+    pub superseded: u64,
+    /// Already applied.
+    pub known: u64,
+    /// Already applied, to documents that were deleted since and stay deleted.
+    pub deleted: u64,
+    /// Quarantined; see `/v1/sync/exported`.
+    pub exported: u64,
+    /// Node and key records, which are never restored.
+    pub left_out: u64,
+}
+
+/// An audit record of a rollback that the client performs with ordinary writes.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RollbackNote {
+    pub stage: RollbackStage,
+    pub by: Option<String>,
+    pub why: Option<String>,
+}
+
+/// The progress of a rollback.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "restore", rename_all = "lowercase", deny_unknown_fields)]
+pub enum RollbackStage {
+    Begun {
+        cluster: String,
+        node: String,
+        taken: String,
+        delete_newer: bool,
+    },
+    Ended {
+        written: u64,
+        deleted: u64,
+        refused: u64,
+    },
+    #[serde(rename = "broken off")]
+    Aborted {
+        written: u64,
+        deleted: u64,
+        refused: u64,
+    },
+}

@@ -1,0 +1,203 @@
+//! Backup and restore. A backup is streamed with backpressure, and holds nothing open while it waits.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use axum::Json;
+use axum::body::{Body, Bytes};
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use basic_agent_api_types::restore::{Restored, RollbackNote, RollbackStage};
+use basic_agent_api_types::{Attribution, BACKUP_TYPE, millis};
+use basic_agent_control::maintenance::{BadUpload, Maintenance, RestoreError};
+use basic_agent_control::operations::AuditLog;
+use basic_membership::Cluster;
+use basic_sync::backup::{About, Backup, BackupFailed};
+use basic_sync::model::Collection;
+use futures_util::{Stream, stream};
+use serde::Deserialize;
+use serde_json::json;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tracing::{error, info};
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::caller::Caller;
+use super::database::Admin;
+use super::extract::{JsonBody, Params};
+use super::problem::{Problem, Reply};
+use super::state::Documents;
+use super::{Api, data};
+
+/// Backups and restores under way at once, each with some megabytes of memory.
+pub(super) const TRANSFERS_MAX: usize = 2;
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+struct BackupQuery {
+    /// Only these collections, separated by commas.
+    collections: Option<String>,
+}
+
+pub(super) fn routes() -> OpenApiRouter<Api> {
+    OpenApiRouter::new()
+        .routes(routes!(backup))
+        .routes(routes!(restore))
+        .routes(routes!(note_rollback))
+}
+
+/// Streams a consistent backup.
+#[utoipa::path(get, path = "/v1/backup", params(BackupQuery),
+    responses((status = 200, content_type = BACKUP_TYPE, body = String)))]
+async fn backup(
+    State(store): State<Arc<Documents>>,
+    State(cluster): State<Cluster>,
+    State(database): State<Option<basic_sql::Database>>,
+    State(transfers): State<Arc<Semaphore>>,
+    Params(query): Params<BackupQuery>,
+    admin: Result<Admin, Problem>,
+) -> Result<Response, Problem> {
+    let permit = transfer(&transfers)?;
+    let mut rows = None;
+    if database.is_some() && query.collections.is_none() {
+        rows = Some(admin?.database.backup().await?);
+    }
+    let about = About {
+        cluster: store.cluster.clone(),
+        node: cluster.identity().id.to_string(),
+        agent: env!("CARGO_PKG_VERSION").to_owned(),
+        collections: query.collections.as_deref().map(collections).transpose()?,
+    };
+    let begun = store.replica.backup(about);
+    let backup = begun.map_err(|failed| match failed {
+        BackupFailed::Filling => Problem::new(StatusCode::SERVICE_UNAVAILABLE, failed.to_string()),
+        other => Problem::internal(&other),
+    })?;
+    info!("backup started");
+    let headers = [
+        (header::CONTENT_TYPE, BACKUP_TYPE),
+        (header::CACHE_CONTROL, "no-store"),
+        (
+            header::CONTENT_DISPOSITION,
+            "attachment; filename=\"basic-agent.backup\"",
+        ),
+    ];
+    Ok((headers, Body::from_stream(pieces(backup, rows, permit))).into_response())
+}
+
+fn collections(text: &str) -> Result<BTreeSet<Collection>, Problem> {
+    let names = text.split(',').map(|name| {
+        data::readable(name)?;
+        Collection::new(name).map_err(|error| Problem::bad_request(error.to_string()))
+    });
+    names.collect()
+}
+
+/// One of the places there are.
+pub(super) fn transfer(transfers: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, Problem> {
+    transfers.clone().try_acquire_owned().map_err(|_| {
+        let detail =
+            format!("{TRANSFERS_MAX} backups or restores are already running on this node");
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)
+            .with_code("too-many-transfers")
+            .with_next("wait for one to finish, or use another node")
+    })
+}
+
+/// The backup as it is asked for. One that fails is cut off, which its reader cannot take for its end.
+fn pieces(
+    backup: Backup,
+    rows: Option<impl io::Read + Send + 'static>,
+    permit: OwnedSemaphorePermit,
+) -> impl Stream<Item = Result<Bytes, io::Error>> {
+    stream::unfold(Some((backup, rows, permit)), |state| async {
+        let (mut backup, mut rows, permit) = state?;
+        let read = tokio::task::spawn_blocking(move || {
+            let bytes = match rows.as_mut().map(|rows| backup.attach(rows)) {
+                None | Some(Ok(None)) => backup
+                    .next_bytes(millis(SystemTime::now()))
+                    .map_err(broken_off),
+                Some(attached) => attached,
+            };
+            (bytes, backup, rows)
+        });
+        let (bytes, backup, rows) = match read.await {
+            Ok(read) => read,
+            Err(panicked) => return Some((Err(io::Error::other(panicked)), None)),
+        };
+        match bytes {
+            Ok(Some(bytes)) => Some((Ok(bytes), Some((backup, rows, permit)))),
+            Ok(None) => {
+                info!(writes = backup.totals().writes, "backup completed");
+                None
+            }
+            Err(failed) => Some((Err(failed), None)),
+        }
+    })
+}
+
+fn broken_off(failed: BackupFailed) -> io::Error {
+    error!(reason = %failed, source = ?std::error::Error::source(&failed), "backup aborted");
+    io::Error::other(failed)
+}
+
+/// Merges a backup without overwriting newer data.
+#[utoipa::path(post, path = "/v1/restore", params(Attribution),
+    request_body(content_type = BACKUP_TYPE, content = String), responses((status = 200, body = Restored)))]
+async fn restore(
+    State(maintenance): State<Maintenance>,
+    State(transfers): State<Arc<Semaphore>>,
+    Params(query): Params<Attribution>,
+    caller: Caller,
+    headers: HeaderMap,
+    body: Body,
+) -> Reply<Restored> {
+    let kind = headers.get(header::CONTENT_TYPE);
+    if kind.is_none_or(|kind| kind != BACKUP_TYPE) {
+        let detail = format!("send the backup with `content-type: {BACKUP_TYPE}`");
+        return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
+    }
+    let actor = caller.actor(query.by, query.why)?;
+    let permit = transfer(&transfers)?;
+    // It comes to its end, and is recorded, also when the client is gone.
+    let restoring = tokio::spawn(async move {
+        let _permit = permit;
+        maintenance.restore(actor, body.into_data_stream()).await
+    });
+    Ok(Json(restoring.await??))
+}
+
+/// Records the progress of a rollback in the audit log.
+#[utoipa::path(post, path = "/v1/restore/as-new", request_body = RollbackNote,
+    responses((status = 200, body = RollbackStage)))]
+async fn note_rollback(
+    State(audit): State<AuditLog>,
+    caller: Caller,
+    JsonBody(note): JsonBody<RollbackNote>,
+) -> Reply<RollbackStage> {
+    let actor = caller.actor(note.by, note.why)?;
+    audit
+        .note("restore-as-new", &actor, json!(note.stage))
+        .await?;
+    Ok(Json(note.stage))
+}
+
+impl From<RestoreError> for Problem {
+    fn from(error: RestoreError) -> Self {
+        let next = "retry the restore when this node accepts writes again; data already restored is skipped";
+        match error {
+            RestoreError::Upload(kind, detail) => match kind {
+                BadUpload::TimedOut => Self::new(StatusCode::REQUEST_TIMEOUT, detail),
+                BadUpload::Corrupt => Self::bad_request(detail).with_code("corrupt-backup"),
+                BadUpload::TooLarge => Self::new(StatusCode::PAYLOAD_TOO_LARGE, detail),
+            },
+            RestoreError::Record(error) => error.into(),
+            RestoreError::Write(error) => Self::from(error).with_next(next),
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Probes, status documents and metrics.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use basic_agent_api_types::jobfirst::{NodesResponse, StatusResponse};
+use basic_agent_api_types::replication::{SyncPeers, SyncStats};
+use basic_agent_api_types::status::{Probe, Status};
+use basic_agent_observe::metrics::Format;
+use basic_agent_observe::monitor::Monitor;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::Api;
+use super::problem::{Problem, Reply};
+
+pub(super) fn routes() -> OpenApiRouter<Api> {
+    OpenApiRouter::new()
+        .routes(routes!(alive))
+        .routes(routes!(ready))
+        .routes(routes!(status))
+        .routes(routes!(metrics))
+        .routes(routes!(peers))
+        .routes(routes!(stats))
+        .routes(routes!(jobfirst_status))
+        .routes(routes!(jobfirst_nodes))
+}
+
+/// Succeeds while the agent runs.
+#[utoipa::path(get, path = "/healthz", responses((status = 200, body = Probe)))]
+async fn alive() -> Json<Probe> {
+    Json(Probe {
+        status: "ok".into(),
+    })
+}
+
+/// Succeeds once the node has caught up and accepts traffic.
+#[utoipa::path(get, path = "/readyz", responses((status = 200, body = Probe)))]
+async fn ready(State(monitor): State<Monitor>) -> Reply<Probe> {
+    monitor.readiness().map_err(|reason| {
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, reason).with_code("not-ready")
+    })?;
+    Ok(Json(Probe {
+        status: "ready".into(),
+    }))
+}
+
+/// Returns this node's health and findings.
+#[utoipa::path(get, path = "/v1/status", responses((status = 200, body = Status)))]
+async fn status(State(monitor): State<Monitor>) -> Json<Status> {
+    Json(monitor.status())
+}
+
+/// Returns the metrics as Prometheus or OpenMetrics text.
+#[utoipa::path(get, path = "/metrics",
+    responses((status = 200, content((String = "text/plain"), (String = "application/openmetrics-text")))))]
+async fn metrics(State(monitor): State<Monitor>, headers: HeaderMap) -> Result<Response, Problem> {
+    let format = Format::wanted(&headers);
+    let text = format
+        .write(&monitor.metrics())
+        .map_err(|error| Problem::internal(&error))?;
+    Ok(([(header::CONTENT_TYPE, format.content_type())], text).into_response())
+}
+
+/// Returns the replication lag to and from each peer.
+#[utoipa::path(get, path = "/v1/sync/peers", responses((status = 200, body = SyncPeers)))]
+async fn peers(State(monitor): State<Monitor>) -> Reply<SyncPeers> {
+    Ok(Json(monitor.sync_peers()?))
+}
+
+/// Returns replication and task counters.
+#[utoipa::path(get, path = "/v1/sync/stats", responses((status = 200, body = SyncStats)))]
+async fn stats(State(monitor): State<Monitor>) -> Json<SyncStats> {
+    Json(monitor.sync_stats())
+}
+
+/// Returns the cluster in JobFirst's format.
+#[utoipa::path(get, path = "/api/v1/cluster/status", responses((status = 200, body = StatusResponse)))]
+async fn jobfirst_status(State(monitor): State<Monitor>) -> Json<StatusResponse> {
+    Json(StatusResponse {
+        enabled: true,
+        status: monitor.jobfirst(),
+    })
+}
+
+/// Returns the nodes in JobFirst's format.
+#[utoipa::path(get, path = "/api/v1/cluster/nodes", responses((status = 200, body = NodesResponse)))]
+async fn jobfirst_nodes(State(monitor): State<Monitor>) -> Json<NodesResponse> {
+    Json(NodesResponse {
+        enabled: true,
+        nodes: monitor.jobfirst().nodes,
+    })
+}
