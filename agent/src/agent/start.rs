@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use basic_agent_observe::series::Series;
 use basic_agent_rollout::splits::{self, Splits};
 use basic_balancer::probe::ProbeHandle;
 use basic_balancer::{Balancer, Proxy, Target};
@@ -177,6 +178,7 @@ impl Agent {
             config: &config,
             core: &core,
             monitor: &monitor,
+            series: Series::new(cluster.clone(), core.rpc.clone()),
             audit: &audit,
             database: database.as_ref(),
             settings: current,

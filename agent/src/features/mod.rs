@@ -1,11 +1,13 @@
 //! Starts the features that build on the core, one module each, and collects what they add to the API.
 
+mod observe;
 mod reload;
 mod splits;
 
 use std::sync::Arc;
 
 use basic_agent_observe::monitor::Monitor;
+use basic_agent_observe::series::Series;
 use basic_agent_rollout::splits::Splits;
 use basic_balancer::Balancer;
 use basic_balancer::metrics::ProxyMetrics;
@@ -33,6 +35,7 @@ pub(crate) struct Context<'a> {
     pub(crate) splits: &'a Arc<Splits>,
     pub(crate) core: &'a Core,
     pub(crate) monitor: &'a Monitor,
+    pub(crate) series: Series,
     pub(crate) audit: &'a AuditLog,
     pub(crate) database: Option<&'a Database>,
     pub(crate) balancer: &'a Balancer,
@@ -50,5 +53,6 @@ pub(crate) async fn start(context: &Context<'_>, tasks: &mut Tasks) -> Result<Fe
     };
     reload::start(context, &mut features);
     splits::start(context, tasks, &mut features);
+    observe::start(context, tasks, &mut features)?;
     Ok(features)
 }

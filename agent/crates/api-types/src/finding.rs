@@ -100,6 +100,12 @@ pub enum Code {
     RosterLost,
     /// Events are not kept on disk.
     JournalLost,
+    /// Log lines cannot be read or stored.
+    LogsLost,
+    /// Spans do not reach the collector.
+    TracesLost,
+    /// A receiver does not accept alert notifications.
+    AlertReceiverFails,
     /// A hook is not told of events.
     HookFails,
     /// A code that only a newer agent knows.
@@ -118,6 +124,9 @@ pub struct Finding {
     /// The member that it is about, if it is about one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
+    /// What else it is about, such as a sink. Findings with different subjects are separate alerts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
     /// What is wrong.
     pub fact: String,
     /// Since when.
@@ -161,6 +170,14 @@ impl Finding {
         }
     }
 
+    /// Sets the subject. Without a node, the finding then concerns the whole cluster.
+    pub fn subject(self, subject: impl ToString) -> Self {
+        Self {
+            subject: Some(subject.to_string()),
+            ..self
+        }
+    }
+
     /// Sets when it began.
     pub fn since(self, since: SystemTime) -> Self {
         Self {
@@ -199,6 +216,7 @@ impl Finding {
             severity,
             code,
             node: None,
+            subject: None,
             fact: fact.into(),
             since: None,
             cause: String::new(),

@@ -164,7 +164,7 @@ fn no_such_kind(name: &str) -> Problem {
     Problem::bad_request(format!("unknown event kind \"{name}\"; {hint}"))
 }
 
-fn moment(text: &str, now: SystemTime) -> Result<SystemTime, Problem> {
+pub(super) fn moment(text: &str, now: SystemTime) -> Result<SystemTime, Problem> {
     if let Ok(back) = basic_agent_config::durations::parse_duration(text) {
         return Ok(now.checked_sub(back).unwrap_or(SystemTime::UNIX_EPOCH));
     }

@@ -25,6 +25,7 @@ mod init;
 mod join;
 mod keys;
 mod leave;
+mod logs;
 mod members;
 mod migrate;
 mod operate;
@@ -111,6 +112,8 @@ enum Command {
     Restore(backup::Restore),
     /// List node events with their cause and evidence, or stream them with --follow.
     Events(events::Events),
+    /// Search or follow the agents' and the apps' logs.
+    Logs(logs::Logs),
     /// Leave the cluster gracefully and stop the agent.
     Leave(leave::Leave),
     /// Stop sending new requests to a node; requests in flight finish.
@@ -236,6 +239,10 @@ impl Cli {
             Command::Events(events) => {
                 let client = Client::new(events.client.api(&environment)?);
                 block_on(events.execute(&client, output))
+            }
+            Command::Logs(logs) => {
+                let client = Client::new(logs.client.api(&environment)?);
+                block_on(logs.execute(&client, output))
             }
             Command::Leave(leave) => {
                 let client = Client::new(leave.client.api(&environment)?);

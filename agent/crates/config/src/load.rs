@@ -261,6 +261,11 @@ impl Reader {
                 level: self.required(&schema::log::LEVEL),
                 format: self.required(&schema::log::FORMAT),
             },
+            log_store: crate::LogStoreConfig {
+                files: self.required(&schema::log::FILES).0,
+                store_max: self.required(&schema::log::STORE_MAX),
+                redact: self.optional(&schema::log::REDACT).map(|pattern| pattern.0),
+            },
             collections: self.tables(&schema::COLLECTIONS, Self::collection_settings),
             routes: self.tables(&schema::ROUTES, Self::route_settings),
         }

@@ -45,6 +45,8 @@ pub struct Config {
     pub events: EventsConfig,
     /// What it says, and how.
     pub log: LogConfig,
+    /// Which log lines it stores.
+    pub log_store: crate::LogStoreConfig,
     /// The collections of documents with a policy of their own, by name. For all others [`CollectionSettings::default`]
     /// holds.
     pub collections: BTreeMap<String, CollectionSettings>,

@@ -13,5 +13,6 @@ pub mod rpc;
 pub mod scrub;
 pub mod servers;
 pub mod sessions;
+pub mod spans;
 #[doc(hidden)]
 pub mod testing;

@@ -10,12 +10,20 @@
 
 use std::env;
 use std::io::{self, IsTerminal as _};
+use std::sync::OnceLock;
 
 use tracing::Subscriber;
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
 
-use basic_agent_config::{LogConfig, LogFormat};
+use basic_agent_config::{LogConfig, LogFilter, LogFormat};
+
+use crate::logs::OwnLines;
+
+type Level = reload::Handle<EnvFilter, Registry>;
+
+static LEVEL: OnceLock<Level> = OnceLock::new();
 
 /// Why log lines cannot be written as configured.
 #[derive(Debug, thiserror::Error)]
@@ -31,26 +39,46 @@ pub enum TelemetryError {
 /// If the process has a subscriber already; that one stays.
 pub fn init(config: &LogConfig) -> Result<(), TelemetryError> {
     let colour = io::stderr().is_terminal() && env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
-    tracing::subscriber::set_global_default(subscriber(config, colour, io::stderr))
-        .map_err(TelemetryError::AlreadySetUp)
+    let (subscriber, level) = subscriber(config, colour, io::stderr);
+    tracing::subscriber::set_global_default(subscriber).map_err(TelemetryError::AlreadySetUp)?;
+    LEVEL.get_or_init(|| level);
+    Ok(())
 }
 
-/// A subscriber that writes lines to `writer` as configured.
-fn subscriber<W>(config: &LogConfig, colour: bool, writer: W) -> Box<dyn Subscriber + Send + Sync>
+/// Changes the log level of the running process. Does nothing before [`init`].
+pub fn set_level(level: &LogFilter) {
+    if let Some(handle) = LEVEL.get() {
+        // It fails only once the subscriber is gone, and the global one never is.
+        let _ = handle.reload(filter(level));
+    }
+}
+
+/// A subscriber that writes lines to `writer` as configured, and to the log store.
+fn subscriber<W>(
+    config: &LogConfig,
+    colour: bool,
+    writer: W,
+) -> (Box<dyn Subscriber + Send + Sync>, Level)
 where
     W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
 {
-    // The directives were parsed when the configuration was read, so none is lost here.
-    let filter = EnvFilter::builder().parse_lossy(directives(config.level.as_str()));
-    let lines = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        // A failed write would be reported with `eprintln!`, which panics when standard error is what failed.
-        .log_internal_errors(false)
-        .with_writer(writer);
+    let (filter, level) = reload::Layer::new(filter(&config.level));
+    let stored = fmt::layer()
+        .without_time()
+        .with_ansi(false)
+        .with_writer(|| OwnLines);
+    let base = Registry::default().with(filter).with(stored);
+    // A failed write would be reported with `eprintln!`, which panics when standard error is what failed.
+    let lines = fmt::layer().log_internal_errors(false).with_writer(writer);
     match config.format {
-        LogFormat::Text => Box::new(lines.with_ansi(colour).finish()),
-        LogFormat::Json => Box::new(lines.json().flatten_event(true).finish()),
+        LogFormat::Text => (Box::new(base.with(lines.with_ansi(colour))), level),
+        LogFormat::Json => (Box::new(base.with(lines.json().flatten_event(true))), level),
     }
+}
+
+fn filter(level: &LogFilter) -> EnvFilter {
+    // The directives were parsed when the configuration was read, so none is lost here.
+    EnvFilter::builder().parse_lossy(directives(level.as_str()))
 }
 
 /// Translates public paths such as `basic_agent::api` to the crates in which their events originate.
@@ -105,7 +133,7 @@ mod tests {
         let config = Config::load(&sources).unwrap().config.log;
         let written = Arc::new(Mutex::new(Vec::new()));
         let writer = Arc::clone(&written);
-        let subscriber = subscriber(&config, false, move || Shared(Arc::clone(&writer)));
+        let (subscriber, _) = subscriber(&config, false, move || Shared(Arc::clone(&writer)));
         tracing::subscriber::with_default(subscriber, log);
         let bytes = written.lock().unwrap().clone();
         String::from_utf8(bytes).unwrap()

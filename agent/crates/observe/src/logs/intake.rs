@@ -1,0 +1,137 @@
+//! The bounded queue of lines that await storage, and the splitting of a byte stream into lines.
+//!
+//! The queue is process-wide, like the `tracing` subscriber, so it also holds the lines logged before the store opens.
+
+use std::sync::{Condvar, Mutex, PoisonError};
+use std::time::Duration;
+use std::{io, mem};
+
+use crate::lock;
+
+/// The longest line that is stored whole. One more byte is kept until then, as the sign of truncation.
+pub(super) const LINE_BYTES_MAX: usize = 16 << 10;
+const QUEUE_BYTES_MAX: usize = 4 << 20;
+/// The memory that a queued line takes besides its text.
+const LINE_OVERHEAD: usize = 64;
+
+static QUEUE: Mutex<Queue> = Mutex::new(Queue {
+    lines: Vec::new(),
+    bytes: 0,
+    dropped: 0,
+});
+static NOT_EMPTY: Condvar = Condvar::new();
+
+/// Queues a line for the store. It never waits: if the queue is full, the line is dropped and counted.
+pub fn append(source: &str, line: &[u8]) {
+    if lock(&QUEUE).push(source, line) {
+        NOT_EMPTY.notify_one();
+    }
+}
+
+/// Splits chunks into lines in bounded memory, skipping the end of an overlong line.
+#[derive(Debug, Default)]
+pub struct Lines {
+    partial: Vec<u8>,
+}
+
+impl Lines {
+    /// Passes each line that `chunk` completes to `emit`.
+    pub fn push(&mut self, chunk: &[u8], mut emit: impl FnMut(&[u8])) {
+        for (index, part) in chunk.split(|byte| *byte == b'\n').enumerate() {
+            if index > 0 {
+                self.finish(&mut emit);
+            }
+            let free = LINE_BYTES_MAX + 1 - self.partial.len();
+            self.partial
+                .extend_from_slice(&part[..part.len().min(free)]);
+        }
+    }
+
+    /// Passes the last line to `emit` if it has no line break.
+    pub fn finish(&mut self, emit: impl FnOnce(&[u8])) {
+        if !self.partial.is_empty() {
+            emit(&self.partial);
+            self.partial.clear();
+        }
+    }
+}
+
+/// Receives the agent's own events, one per write.
+pub(crate) struct OwnLines;
+
+impl io::Write for OwnLines {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        append(super::AGENT, event.trim_ascii());
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Queue {
+    /// Source and text.
+    pub(super) lines: Vec<(String, Vec<u8>)>,
+    pub(super) dropped: u64,
+    bytes: usize,
+}
+
+impl Queue {
+    /// Empties the queue, after waiting up to `limit` for a line.
+    pub(super) fn take(limit: Duration) -> Self {
+        let waited =
+            NOT_EMPTY.wait_timeout_while(lock(&QUEUE), limit, |queue| queue.lines.is_empty());
+        mem::take(&mut waited.unwrap_or_else(PoisonError::into_inner).0)
+    }
+
+    /// Returns whether this is the first line.
+    fn push(&mut self, source: &str, line: &[u8]) -> bool {
+        let line = &line[..line.len().min(LINE_BYTES_MAX + 1)];
+        let reserved = if source == super::AGENT {
+            0
+        } else {
+            QUEUE_BYTES_MAX / 8
+        };
+        if self.bytes + reserved >= QUEUE_BYTES_MAX {
+            self.dropped += 1;
+        } else {
+            self.bytes += line.len() + LINE_OVERHEAD;
+            self.lines.push((source.to_owned(), line.to_vec()));
+        }
+        self.lines.len() == 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn a_flood_is_counted_and_leaves_space_for_the_agent() {
+        let mut queue = Queue::default();
+        for _ in 0..10_000 {
+            queue.push("stdout", &[b'x'; 1000]);
+        }
+        assert!(queue.bytes <= QUEUE_BYTES_MAX);
+        assert_eq!(queue.dropped + queue.lines.len() as u64, 10_000);
+        queue.push("agent", b"kept");
+        assert_eq!(queue.lines.last().unwrap().1, b"kept");
+    }
+
+    proptest! {
+        #![proptest_config(crate::seeded())]
+        #[test]
+        fn lines_do_not_depend_on_chunk_boundaries(text in "[a行\n]{0,40}", size in 1..9_usize) {
+            let (mut lines, mut seen) = (Lines::default(), Vec::new());
+            for chunk in text.as_bytes().chunks(size) {
+                lines.push(chunk, |line| seen.push(line.to_vec()));
+            }
+            lines.finish(|line| seen.push(line.to_vec()));
+            prop_assert_eq!(seen, text.split_whitespace().map(str::as_bytes).collect::<Vec<_>>());
+        }
+    }
+}
