@@ -173,7 +173,7 @@ impl Agent {
             began,
             transfers: api::transfers(),
         };
-        let monitor = parts.monitor(database.clone());
+        let monitor = parts.monitor(database.clone(), current.clone());
         let context = Context {
             config: &config,
             core: &core,

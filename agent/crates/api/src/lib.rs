@@ -148,7 +148,8 @@ impl std::fmt::Debug for Features {
 impl Api {
     /// Around the parts of a running agent.
     pub fn new(parts: Parts) -> Self {
-        let monitor = parts.monitor(None);
+        let (_, settings) = tokio::sync::watch::channel(Arc::new(parts.config.clone()));
+        let monitor = parts.monitor(None, settings);
         Self::with_features(parts, monitor, Features::default())
     }
 

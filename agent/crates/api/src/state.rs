@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::FromRef;
+use basic_agent_config::Config;
 use basic_agent_control::keys::Keys;
 use basic_agent_control::maintenance::Maintenance;
 use basic_agent_control::operations::{AuditLog, Operations, Strategies};
@@ -56,16 +57,21 @@ substates! { api:
     Operations = api.operations.clone();
     Option<Database> = api.database().cloned();
     Registry = api.registry.clone();
-    Shutdown = Self { stop: api.stop.clone(), timeout: api.config.shutdown_timeout() };
+    Shutdown = Self { stop: api.stop.clone(), timeout: api.0.monitor.sources().settings.borrow().shutdown_timeout() };
     Strategies = api.strategies.clone();
     SyncTasks = api.sync_tasks.clone();
 }
 
 impl Parts {
     /// A monitor of these parts, for features and [`Api::with_features`].
-    pub fn monitor(&self, database: Option<Database>) -> Monitor {
+    pub fn monitor(
+        &self,
+        database: Option<Database>,
+        settings: tokio::sync::watch::Receiver<Arc<Config>>,
+    ) -> Monitor {
         Monitor::new(Sources {
             config: self.config.clone(),
+            settings,
             cluster: self.cluster.clone(),
             replica: self.replica.clone(),
             balancer: self.balancer.clone(),

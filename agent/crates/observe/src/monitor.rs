@@ -29,7 +29,10 @@ use crate::events::Events;
 #[derive(Debug)]
 #[allow(missing_docs, reason = "the types document the fields")]
 pub struct Sources {
+    /// The settings at startup.
     pub config: Config,
+    /// The current settings.
+    pub settings: watch::Receiver<Arc<Config>>,
     pub cluster: Cluster,
     pub replica: Handle,
     pub database: Option<Database>,

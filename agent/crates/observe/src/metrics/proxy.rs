@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Instant;
 
-use basic_balancer::metrics::ProxyMetrics;
+use basic_balancer::metrics::{ProxyMetrics, RouteSlot};
 use basic_balancer::{EjectionReason, EndpointSnapshot};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
@@ -21,6 +21,7 @@ const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 #[derive(Debug)]
 pub(super) struct Proxy {
     counted: Arc<ProxyMetrics>,
+    routes: Vec<RouteSlot>,
     endpoints: Vec<EndpointSnapshot>,
 }
 
@@ -28,6 +29,7 @@ impl Proxy {
     pub(super) fn of(sources: &Sources) -> Self {
         Self {
             counted: sources.proxy.clone(),
+            routes: sources.strategies.routes().counters(),
             endpoints: sources.balancer.snapshot(Instant::now()),
         }
     }
@@ -124,12 +126,12 @@ impl Proxy {
 impl Collector for Proxy {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut encoder = Encoder::new(encoder);
-        counted(&mut encoder, &self.counted)?;
+        counted(&mut encoder, &self.counted, &self.routes)?;
         self.endpoints(&mut encoder)
     }
 }
 
-fn counted(encoder: &mut Encoder<'_>, counted: &ProxyMetrics) -> fmt::Result {
+fn counted(encoder: &mut Encoder<'_>, counted: &ProxyMetrics, routes: &[RouteSlot]) -> fmt::Result {
     let ProxyMetrics {
         connections,
         accepted,
@@ -153,8 +155,9 @@ fn counted(encoder: &mut Encoder<'_>, counted: &ProxyMetrics) -> fmt::Result {
         upstream_reuses,
         responses_cut,
         log_lines_lost,
-        routes,
+        routes: _,
     } = counted;
+    let routes: Vec<_> = routes.iter().map(|route| route.of(counted)).collect();
     let classes = routes.iter().flat_map(|route| {
         let classes = CLASSES.into_iter().zip(route.answers.by_class());
         let seen = classes.filter(|(_, durations)| durations.count() > 0);

@@ -74,6 +74,7 @@ impl Monitor {
         let own = members.iter().find(|member| member.is_self);
         let own_address = own.map_or(sources.config.peer.listen, |own| own.peer);
         let conflict = sources.latch.closed();
+        let config = sources.settings.borrow().clone();
         let disk = DiskSpace::at(&sources.config.node.data_dir).ok();
         let store = sources.replica.disk();
         let files = OpenFiles::of_this_process();
@@ -81,7 +82,7 @@ impl Monitor {
         let hooks = sources.events.hooks().status();
         let database = self.database();
         let mut findings = findings::all(&findings::Facts {
-            config: &sources.config,
+            config: &config,
             own_id: &sources.cluster.identity().id,
             own_address,
             announced,

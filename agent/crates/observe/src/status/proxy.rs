@@ -19,9 +19,11 @@ impl Monitor {
         let mut decided = sources.strategies.decided().unwrap_or_default();
         let mut rules = sources.strategies.routes().rules();
         rules.sort_by(|a, b| a.path.cmp(&b.path));
+        let slots = sources.strategies.routes().counters();
+        let counted: Vec<_> = slots.iter().map(|slot| slot.of(&sources.proxy)).collect();
         let routes = rules.into_iter().map(|rule| {
             let decision = decided.paths.remove(&rule.path);
-            route(rule, decision, &sources.proxy.routes)
+            route(rule, decision, &counted)
         });
         Proxy {
             listen: sources.proxy_address.to_string(),
@@ -38,7 +40,7 @@ impl Monitor {
     }
 }
 
-fn route(rule: SpreadRule, decision: Option<StrategyOrder>, counted: &[RouteCounters]) -> Route {
+fn route(rule: SpreadRule, decision: Option<StrategyOrder>, counted: &[&RouteCounters]) -> Route {
     let mut counted = counted.iter();
     let counted = counted.find(|counted| counted.rule.path == rule.path);
     Route {
