@@ -10,6 +10,7 @@ mod backup;
 mod batch;
 mod caller;
 mod conditions;
+mod dashboard;
 mod data;
 mod database;
 mod events;
@@ -222,6 +223,7 @@ fn routes(api: Api) -> Router {
         .into_iter()
         .fold(core, utoipa_axum::router::OpenApiRouter::merge);
     openapi::documented(all)
+        .merge(dashboard::routes())
         .fallback(problem::no_such_path)
         .method_not_allowed_fallback(problem::no_such_method)
 }

@@ -1,0 +1,105 @@
+// Small presentational components.
+import { Copy, type IconNode } from "lucide";
+import { h, type ComponentChildren } from "preact";
+import { localTime, NONE, relativeTime, visible } from "../format";
+import { t, term, type Message } from "../i18n";
+import { linkHere } from "../router";
+import { toast } from "./toast";
+
+export interface Parent {
+  children?: ComponentChildren;
+}
+
+const TONES = {
+  good: "active ready applied released completed joined returned app-healthy",
+  warn: "warning warn suspect suspected draining maintenance leaving ejected pending paused waiting retrying conflict",
+  bad: "error failed unhealthy app-unhealthy firing blocked unreachable unavailable aborted circuit-open",
+  info: "joining catching-up starting copying gray running operator writer current",
+};
+
+/** The colour class of a state from the API. */
+export const tone = (state: string) =>
+  Object.entries(TONES).find(([, states]) => states.split(" ").includes(state))?.[0] ?? "neutral";
+
+export const Icon = ({ of }: { of: IconNode }) => (
+  <svg class="icon" viewBox="0 0 24 24" aria-hidden="true">
+    {of.map(([tag, attributes]) => h(tag, attributes))}
+  </svg>
+);
+
+export const Badge = ({ state }: { state: string }) => <span class={`badge ${tone(state)}`}>{term(state)}</span>;
+
+export const Tags = ({ items }: { items: string[] }) => (
+  <span class="tags">{items.length ? items.map((item) => <code key={item}>{visible(item)}</code>) : NONE}</span>
+);
+
+export const Time = ({ at }: { at?: string | null }) =>
+  at ? (
+    <time dateTime={at} title={localTime(at)}>
+      {relativeTime(at)}
+    </time>
+  ) : (
+    <>{NONE}</>
+  );
+
+export const Card = ({ title, actions, children }: Parent & { title?: string; actions?: ComponentChildren }) => (
+  <section class="card">
+    {title && (
+      <header>
+        <h2>{visible(title)}</h2>
+        <div class="row">{actions}</div>
+      </header>
+    )}
+    {children}
+  </section>
+);
+
+export const Stat = ({ label, children }: Parent & { label: Message }) => (
+  <dl class="card stat">
+    <dt>{t(label)}</dt>
+    <dd>{children}</dd>
+  </dl>
+);
+
+/** Names and values. Empty values are left out. */
+export const Facts = ({ items }: { items: [Message, ComponentChildren][] }) => (
+  <dl class="facts">
+    {items.map(
+      ([name, value]) =>
+        !!value && (
+          <div key={name}>
+            <dt>{t(name)}</dt>
+            <dd>{value}</dd>
+          </div>
+        ),
+    )}
+  </dl>
+);
+
+/** Links that set one parameter of the current view. */
+export const Tabs = ({ param, current, tabs }: { param: string; current: string; tabs: Record<string, Message> }) => (
+  <div class="tabs">
+    {Object.entries(tabs).map(([value, label]) => (
+      <a key={value} href={linkHere({ [param]: value })} aria-current={value === current}>
+        {t(label)}
+      </a>
+    ))}
+  </div>
+);
+
+/** A command or snippet. Browsers allow copying only on HTTPS and localhost. */
+export const Snippet = ({ text }: { text: string }) => (
+  <div class="snippet">
+    <code>{visible(text)}</code>
+    {isSecureContext && (
+      <button
+        type="button"
+        class="quiet"
+        aria-label={t("Copy")}
+        onClick={() => void navigator.clipboard.writeText(visible(text)).then(() => toast(t("Copied")))}
+      >
+        <Icon of={Copy} />
+      </button>
+    )}
+  </div>
+);

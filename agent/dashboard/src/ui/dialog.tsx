@@ -1,0 +1,100 @@
+// Every change goes through a modal form that explains it, and that stays open if the agent refuses.
+import { createContext } from "preact";
+import { useContext, useId, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { ApiError } from "../api";
+import { useRole, type Role } from "../cluster";
+import { visible } from "../format";
+import { t, type Message } from "../i18n";
+import { refresh } from "../resource";
+import type { Parent } from "./basics";
+import { Failure } from "./states";
+import { toast } from "./toast";
+
+/** A form's non-empty values, by name. */
+export type Values = Partial<Record<string, string>>;
+
+interface OpenerProps extends Parent {
+  label: Message;
+  /** The button is hidden from lesser roles. */
+  needs?: Role;
+  look?: "primary" | "danger";
+  disabled?: boolean;
+}
+
+interface DialogProps extends Omit<OpenerProps, "needs"> {
+  /** What the change applies to. */
+  subject?: string;
+  /** Without it, the dialog only shows its content. */
+  run?: (values: Values) => Promise<unknown>;
+}
+
+const Closed = createContext<(() => void) | undefined>(undefined);
+
+/** A button that mounts its child, which renders a `Dialog`. */
+export function Opener({ label, needs = "admin", look, disabled, children }: OpenerProps) {
+  const [open, setOpen] = useState(false);
+  if (!useRole(needs)) return null;
+  return (
+    <>
+      <button type="button" class={look} disabled={disabled} onClick={() => setOpen(true)}>
+        {t(label)}
+      </button>
+      {open && <Closed.Provider value={() => setOpen(false)}>{children}</Closed.Provider>}
+    </>
+  );
+}
+
+export function Dialog({ label, subject, look = "primary", disabled, run, children }: DialogProps) {
+  const dialog = useRef<HTMLDialogElement>(null);
+  const heading = useId();
+  const [busy, setBusy] = useState(false);
+  const [error, setError] = useState<ApiError>();
+  useLayoutEffect(() => dialog.current?.showModal(), []);
+  const title = subject ? `${t(label)} · ${visible(subject)}` : t(label);
+
+  async function submit(form: HTMLFormElement) {
+    if (busy || !run) return;
+    setBusy(true);
+    try {
+      await run(Object.fromEntries([...new FormData(form)].filter(([, value]) => value)) as Values);
+      dialog.current?.close();
+      toast(t("Done: {0}", title));
+      refresh();
+    } catch (error) {
+      setError(ApiError.from(error));
+    }
+    setBusy(false);
+  }
+
+  return (
+    <dialog ref={dialog} aria-labelledby={heading} onClose={useContext(Closed)}>
+      <form
+        onSubmit={(event) => {
+          event.preventDefault();
+          void submit(event.currentTarget);
+        }}
+      >
+        <h2 id={heading}>{title}</h2>
+        {children}
+        {error && <Failure error={error} />}
+        <div class="row">
+          <button type="button" onClick={() => dialog.current?.close()}>
+            {t(run ? "Cancel" : "Close")}
+          </button>
+          {run && (
+            <button class={look} disabled={disabled} aria-busy={busy}>
+              {t(label)}
+            </button>
+          )}
+        </div>
+      </form>
+    </dialog>
+  );
+}
+
+/** A button and its dialog. The key closes the dialog if a poll replaces this action with another. */
+export const Action = (props: OpenerProps & DialogProps) => (
+  <Opener key={props.label} {...props}>
+    <Dialog {...props} />
+  </Opener>
+);
