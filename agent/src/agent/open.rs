@@ -9,6 +9,7 @@ use basic_membership::Identity;
 use basic_sync::storage::JournaledStorage;
 use tokio::net::TcpListener;
 
+use crate::api::Listeners;
 use crate::config::{Config, PeerSecret};
 use crate::error::RunError;
 use crate::keys::OpenedKeys;
@@ -22,6 +23,7 @@ const STORE_CACHE_BYTES: usize = 32 * 1024 * 1024;
 pub(super) struct Opened {
     pub(super) node: Node,
     pub(super) api: TcpListener,
+    pub(super) api_listeners: Listeners,
     pub(super) balancer: Balancer,
     pub(super) proxy: Proxy,
     /// What clients see that speak TLS.
@@ -64,6 +66,9 @@ impl Opened {
         let address = config.api.listen;
         let api = TcpListener::bind(address).await;
         let api = api.map_err(|source| RunError::BindApi { address, source })?;
+        let api_listeners = Listeners::open(&config.access)
+            .await
+            .map_err(RunError::feature("the API"))?;
         let balancer = Balancer::new(settings::balancer(config));
         let keys = OpenedKeys::open(config, identity.id.as_str(), secret)?;
         let certificate = config.proxy.certificate();
@@ -83,6 +88,7 @@ impl Opened {
                 api_address: api.local_addr().unwrap_or(address),
             },
             api,
+            api_listeners,
             balancer,
             proxy,
             client_tls,

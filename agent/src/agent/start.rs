@@ -49,6 +49,7 @@ impl Agent {
         let Opened {
             node,
             api,
+            api_listeners,
             balancer,
             proxy,
             client_tls,
@@ -194,7 +195,10 @@ impl Agent {
         let features = features::start(&context, &mut tasks).await?;
         let api_state = Api::with_features(parts, monitor, features);
         let requests_cut = Arc::clone(api_state.requests_cut());
-        tasks.spawn(API_TASK, api::serve(api, api_state, closed));
+        tasks.spawn(
+            API_TASK,
+            api::serve_with(api, api_listeners, api_state, closed),
+        );
         info!(node = %cluster.identity().id, cluster = %config.node.cluster, peer = %core.advertised, api = %api_address, proxy = %proxy.local_addr(), "started");
         Ok(Self {
             settings,

@@ -96,6 +96,10 @@ pub enum Code {
     SettingsNotApplied,
     /// Not all members use the same key.
     KeysDiffer,
+    /// An access token expires within three days.
+    TokenExpiring,
+    /// A tenant's write exceeded its quota.
+    TenantQuota,
     /// What is known of members cannot be kept.
     RosterLost,
     /// Events are not kept on disk.

@@ -14,6 +14,7 @@ use basic_agent_api_types::restore::{Restored, RollbackNote, RollbackStage};
 use basic_agent_api_types::{Attribution, BACKUP_TYPE, millis};
 use basic_agent_control::maintenance::{BadUpload, Maintenance, RestoreError};
 use basic_agent_control::operations::AuditLog;
+use basic_agent_control::records::System;
 use basic_membership::Cluster;
 use basic_sync::backup::{About, Backup, BackupFailed};
 use basic_sync::model::Collection;
@@ -26,12 +27,12 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use super::Api;
 use super::caller::Caller;
 use super::database::Admin;
 use super::extract::{JsonBody, Params};
 use super::problem::{Problem, Reply};
 use super::state::Documents;
-use super::{Api, data};
 
 /// Backups and restores under way at once, each with some megabytes of memory.
 pub(super) const TRANSFERS_MAX: usize = 2;
@@ -60,6 +61,7 @@ async fn backup(
     State(database): State<Option<basic_sql::Database>>,
     State(transfers): State<Arc<Semaphore>>,
     Params(query): Params<BackupQuery>,
+    caller: Caller,
     admin: Result<Admin, Problem>,
 ) -> Result<Response, Problem> {
     let permit = transfer(&transfers)?;
@@ -71,7 +73,11 @@ async fn backup(
         cluster: store.cluster.clone(),
         node: cluster.identity().id.to_string(),
         agent: env!("CARGO_PKG_VERSION").to_owned(),
-        collections: query.collections.as_deref().map(collections).transpose()?,
+        collections: query
+            .collections
+            .as_deref()
+            .map(|names| collections(&caller, names))
+            .transpose()?,
     };
     let begun = store.replica.backup(about);
     let backup = begun.map_err(|failed| match failed {
@@ -90,9 +96,12 @@ async fn backup(
     Ok((headers, Body::from_stream(pieces(backup, rows, permit))).into_response())
 }
 
-fn collections(text: &str) -> Result<BTreeSet<Collection>, Problem> {
+fn collections(caller: &Caller, text: &str) -> Result<BTreeSet<Collection>, Problem> {
     let names = text.split(',').map(|name| {
-        data::readable(name)?;
+        // An admin may back up tenants' and features' collections by their stored names, but not the keys.
+        if name == System::Keys.name() {
+            caller.collection(name)?;
+        }
         Collection::new(name).map_err(|error| Problem::bad_request(error.to_string()))
     });
     names.collect()

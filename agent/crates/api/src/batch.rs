@@ -7,6 +7,7 @@ use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
+use basic_agent_api_types::access::public_name;
 use basic_agent_api_types::data::{Batch, BatchOperation, BatchReceipt, BatchResult, Op};
 use basic_sync::model::VALUE_BYTES_MAX;
 use basic_sync::model::document::Action;
@@ -18,6 +19,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::Api;
+use super::caller::Caller;
 use super::data::{self, Wait};
 use super::extract::{Params, collect};
 use super::problem::Problem;
@@ -46,21 +48,28 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
     responses((status = 200, body = BatchReceipt), (status = 202, body = BatchReceipt, description = "Too few acks in time.")))]
 async fn write(
     State(store): State<Arc<Documents>>,
+    caller: Caller,
     Params(query): Params<BatchQuery>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
     let wait = Wait::of(query.acks.as_deref(), query.timeout.as_deref())?;
-    let operations = operations(&collect(body, BODY_MAX).await?)?;
+    let operations = operations(&caller, &collect(body, BODY_MAX).await?)?;
     let names: Vec<String> = operations.iter().map(name).collect();
     let failed = |error| failed(error, &names);
-    data::carry_out(&store, &headers, operations, wait, failed, |receipt| {
-        Some(Json(written(receipt)).into_response())
-    })
+    data::carry_out(
+        &store,
+        &caller,
+        &headers,
+        operations,
+        wait,
+        failed,
+        |receipt| Some(Json(written(receipt)).into_response()),
+    )
     .await
 }
 
-fn operations(body: &Bytes) -> Result<Vec<Operation>, Problem> {
+fn operations(caller: &Caller, body: &Bytes) -> Result<Vec<Operation>, Problem> {
     let batch: Batch = serde_json::from_slice(body).map_err(|error| {
         Problem::bad_request(format!("the body is not a batch: {error}")).with_next(
             "send \
@@ -71,7 +80,7 @@ fn operations(body: &Bytes) -> Result<Vec<Operation>, Problem> {
     let orders = batch.operations.into_iter().enumerate();
     let operations = orders.map(|(index, order)| {
         let name = format!("{}/{}", order.collection, order.key);
-        operation(order).map_err(|problem| problem.of_operation(index, &name))
+        operation(caller, order).map_err(|problem| problem.of_operation(index, &name))
     });
     operations.collect()
 }
@@ -103,16 +112,16 @@ fn failed(error: WriteError, names: &[String]) -> Problem {
 
 fn name(operation: &Operation) -> String {
     let key = &operation.key;
-    format!("{}/{}", key.collection(), key.name())
+    format!("{}/{}", public_name(key.collection().as_str()), key.name())
 }
 
 #[cfg(test)]
 mod tests;
 
-fn operation(request: BatchOperation) -> Result<Operation, Problem> {
+fn operation(caller: &Caller, request: BatchOperation) -> Result<Operation, Problem> {
     data::writable(&request.collection)?;
     Ok(Operation {
-        key: data::key(&request.collection, &request.key)?,
+        key: caller.key(&request.collection, &request.key)?,
         condition: condition(&request)?,
         ttl: match (request.op, request.ttl.as_deref()) {
             (Op::Delete, Some(_)) => {

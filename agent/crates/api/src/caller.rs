@@ -1,20 +1,31 @@
-//! The extractor for who sent a request, and for which tenant.
+//! The extractor for who sent a request, and the collections that they can see.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
+use axum::http::StatusCode;
 use axum::http::request::Parts;
-use basic_agent_api_types::access::{Role, Tenant};
+use basic_agent_api_types::RESERVED_PREFIX;
+use basic_agent_api_types::access::{Role, TENANT_PREFIX, Tenant};
+use basic_agent_control::access::{Account, Reservation, Token};
 use basic_agent_control::operations::Actor;
+use basic_agent_control::records::{System, is_private};
+use basic_sync::model::{Collection, Key};
+use basic_sync::protocol::Operation;
 
 use crate::problem::Problem;
-use crate::server::ClientAddress;
 
-/// The sender of a request that the server has already authorized.
+/// The sender of a request that `access` has already authorized.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
     pub(crate) address: IpAddr,
-    tenant: Tenant,
+    pub(crate) token: Option<Arc<Token>>,
+    /// `None` if the caller needs a token and sent none.
+    pub(crate) role: Option<Role>,
+    pub(crate) tenant: Tenant,
+    /// The tenant's account, on routes that belong to a tenant.
+    pub(crate) account: Option<Arc<Account>>,
 }
 
 impl Caller {
@@ -23,19 +34,95 @@ impl Caller {
         &self.tenant
     }
 
+    /// The role. `Admin` always means cluster-wide: a tenant's admin token counts as `Write`.
     pub(crate) fn role(&self) -> Role {
-        Role::Admin
+        let highest = if self.is_cluster_wide() {
+            Role::Admin
+        } else {
+            Role::Write
+        };
+        self.role.unwrap_or(Role::Read).min(highest)
     }
 
-    /// The identity for the audit log.
+    /// The identity for the audit log. A token's name overrides `by`.
     pub(crate) fn actor<T: AsRef<str>>(
         &self,
         by: Option<T>,
         why: Option<T>,
     ) -> Result<Actor, Problem> {
+        let name = self.token.as_ref().map(|token| token.name.as_str());
         let (by, why) = (by.as_ref().map(T::as_ref), why.as_ref().map(T::as_ref));
-        Actor::new(by, Some(self.address), why)
+        Actor::new(name.or(by), Some(self.address), why)
             .map_err(|error| Problem::bad_request(error.to_string()))
+    }
+
+    /// Protects what `--insecure` does not open to other hosts.
+    pub(crate) fn require_verified_admin(&self, action: &str) -> Result<(), Problem> {
+        match self.token {
+            Some(_) if self.role() == Role::Admin => Ok(()),
+            None if self.address.is_loopback() => Ok(()),
+            _ => Err(Problem::new(
+                StatusCode::FORBIDDEN,
+                format!("{action} needs an admin token or a loopback client"),
+            )
+            .with_next("pass a token, or run the command on the agent's host, against 127.0.0.1")),
+        }
+    }
+
+    /// The stored collection that the caller means by `name`.
+    pub(crate) fn collection(&self, name: &str) -> Result<Collection, Problem> {
+        let plain =
+            Collection::new(name).map_err(|error| Problem::bad_request(error.to_string()))?;
+        if name.starts_with(RESERVED_PREFIX) && !self.sees_system(name) {
+            let detail =
+                format!("the collection {name} is reserved for the agents and cannot be read");
+            let problem =
+                Problem::new(StatusCode::FORBIDDEN, detail).with_code("reserved-collection");
+            return Err(match System::named(name) {
+                Some(System::Keys) => problem.with_next("`basic-agent keys list` lists the keys"),
+                _ => problem,
+            });
+        }
+        if self.tenant.is_default() {
+            return Ok(plain);
+        }
+        Collection::new(&format!("{TENANT_PREFIX}{}.{name}", self.tenant)).map_err(|_| {
+            Problem::bad_request(
+                "the names of a tenant and its collection may have 55 characters together",
+            )
+        })
+    }
+
+    /// The stored key of one of the caller's documents.
+    pub(crate) fn key(&self, collection: &str, name: &str) -> Result<Key, Problem> {
+        Key::new(self.collection(collection)?, name)
+            .map_err(|error| Problem::bad_request(error.to_string()))
+    }
+
+    /// Checks a write against the tenant's quota. Hold the result until the write is done.
+    pub(crate) async fn reserve(
+        &self,
+        operations: &[Operation],
+    ) -> Result<Option<Reservation>, Problem> {
+        match &self.account {
+            Some(account) => Ok(account.admit_write(operations).await?),
+            None => Ok(None),
+        }
+    }
+
+    /// Whether the caller may read a stored collection.
+    pub(crate) fn sees(&self, stored: &Collection) -> bool {
+        self.tenant.owns(stored.as_str()) || self.sees_system(stored.as_str())
+    }
+
+    fn sees_system(&self, name: &str) -> bool {
+        self.tenant.is_default() && self.is_cluster_wide() && !is_private(name)
+    }
+
+    fn is_cluster_wide(&self) -> bool {
+        self.token
+            .as_ref()
+            .is_none_or(|token| token.tenant.is_none())
     }
 }
 
@@ -43,13 +130,10 @@ impl<S: Sync> FromRequestParts<S> for Caller {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
-        let ClientAddress(address) = parts
+        Ok(parts
             .extensions
             .get()
-            .ok_or_else(|| Problem::bad_request("the client is unknown"))?;
-        Ok(Self {
-            address: address.ip().to_canonical(),
-            tenant: Tenant::default(),
-        })
+            .cloned()
+            .expect("set for every request"))
     }
 }

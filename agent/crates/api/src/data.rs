@@ -1,7 +1,6 @@
 //! Documents: get, put, patch, delete, list.
 //!
-//! The reserved collections (`agent.…`) are readable, except for the encrypted secrets. Only commands write to
-//! them.
+//! `Caller` maps names to the tenant's collections. Only commands write to the reserved collections (`agent.…`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +11,11 @@ use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use basic_agent_api_types::access::public_name;
 use basic_agent_api_types::data::{CollectionLine, Collections, DataItem, DataPage, Written};
 use basic_agent_control::records::{RESERVED_PREFIX, RecordError, System};
 use basic_sync::model::document::{Action, Revision};
-use basic_sync::model::{Collection, Frontier, InvalidName, Key, VALUE_BYTES_MAX};
+use basic_sync::model::{Collection, Frontier, Key, VALUE_BYTES_MAX};
 use basic_sync::net::{ReadError, WriteError};
 use basic_sync::protocol::{AckTarget, Condition, Operation, WriteReceipt, WriteRefused};
 use basic_sync::storage::state::Page;
@@ -26,6 +26,7 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use super::caller::Caller;
 use super::conditions::Preconditions;
 use super::extract::{Named, Params, collect};
 use super::problem::Problem;
@@ -116,12 +117,12 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
         Conditions, SessionHeader), responses((status = 200, body = Value), (status = 304)))]
 async fn get(
     State(store): State<Arc<Documents>>,
+    caller: Caller,
     Named((collection, name)): Named<(String, String)>,
     Params(query): Params<ReadQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    readable(&collection)?;
-    let key = key(&collection, &name)?;
+    let key = caller.key(&collection, &name)?;
     let limit = wait_limit(query.timeout.as_deref())?;
     let (mut session, _) = Session::enter(&store, &headers, limit).await?;
     let answer = match &query.version {
@@ -159,12 +160,22 @@ fn document(
     responses((status = 200, body = Written), (status = 202, body = Written, description = "Too few acks in time.")))]
 async fn put(
     State(store): State<Arc<Documents>>,
+    caller: Caller,
     Named(name): Named<(String, String)>,
     Params(query): Params<WriteQuery>,
     request: Request,
 ) -> Result<Response, Problem> {
     let (Parts { headers, .. }, body) = request.into_parts();
-    write(&store, name, &query, &headers, Some(body), Action::Put).await
+    write(
+        &store,
+        &caller,
+        name,
+        &query,
+        &headers,
+        Some(body),
+        Action::Put,
+    )
+    .await
 }
 
 /// Applies a JSON Merge Patch (RFC 7396), or changes a counter or set.
@@ -175,6 +186,7 @@ async fn put(
     responses((status = 200, body = Written), (status = 202, body = Written, description = "Too few acks in time.")))]
 async fn patch(
     State(store): State<Arc<Documents>>,
+    caller: Caller,
     Named(name): Named<(String, String)>,
     Params(query): Params<WriteQuery>,
     request: Request,
@@ -189,7 +201,16 @@ async fn patch(
         );
         return Ok(([("accept-patch", MERGE_PATCH)], problem).into_response());
     }
-    write(&store, name, &query, &headers, Some(body), Action::Patch).await
+    write(
+        &store,
+        &caller,
+        name,
+        &query,
+        &headers,
+        Some(body),
+        Action::Patch,
+    )
+    .await
 }
 
 /// Read as a merge patch, a JSON Patch (RFC 6902) would replace the document with its list of operations.
@@ -208,26 +229,33 @@ fn is_other_patch_format(headers: &HeaderMap) -> bool {
     responses((status = 200, body = Written), (status = 202, body = Written, description = "Too few acks in time.")))]
 async fn delete(
     State(store): State<Arc<Documents>>,
+    caller: Caller,
     Named(name): Named<(String, String)>,
     Params(query): Params<WriteQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    write(&store, name, &query, &headers, None, |_| Action::Delete).await
+    write(&store, &caller, name, &query, &headers, None, |_| {
+        Action::Delete
+    })
+    .await
 }
 
 /// Lists the collections.
 #[utoipa::path(get, path = "/v1/data", responses((status = 200, body = Collections)))]
-async fn collections(State(store): State<Arc<Documents>>) -> Result<Json<Collections>, Problem> {
+async fn collections(
+    State(store): State<Arc<Documents>>,
+    caller: Caller,
+) -> Result<Json<Collections>, Problem> {
     let replica = store.replica.clone();
     let reading = tokio::task::spawn_blocking(move || {
         let names = replica.collections()?;
         let names = names
             .into_iter()
-            .filter(|name| !name.as_str().starts_with(RESERVED_PREFIX));
+            .filter(|name| caller.tenant().owns(name.as_str()));
         let line = |name: Collection| {
             Ok(CollectionLine {
                 documents: !replica.documents(&name, "", None, 1)?.documents.is_empty(),
-                name: name.to_string(),
+                name: public_name(name.as_str()).to_owned(),
             })
         };
         names.map(line).collect::<Result<_, ReadError>>()
@@ -242,12 +270,12 @@ async fn collections(State(store): State<Arc<Documents>>) -> Result<Json<Collect
     responses((status = 200, body = DataPage)))]
 async fn list(
     State(store): State<Arc<Documents>>,
+    caller: Caller,
     Named(collection): Named<String>,
     Params(query): Params<ListQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    readable(&collection)?;
-    let collection = Collection::new(&collection).map_err(invalid_name)?;
+    let collection = caller.collection(&collection)?;
     let limit = page_limit(query.limit.as_deref())?;
     let timeout = wait_limit(query.timeout.as_deref())?;
     let (mut session, _) = Session::enter(&store, &headers, timeout).await?;
@@ -280,6 +308,7 @@ pub(super) fn raw(document: &[u8]) -> Option<Box<RawValue>> {
 
 async fn write(
     store: &Documents,
+    caller: &Caller,
     (collection, name): (String, String),
     query: &WriteQuery,
     headers: &HeaderMap,
@@ -287,7 +316,7 @@ async fn write(
     action: impl FnOnce(Bytes) -> Action,
 ) -> Result<Response, Problem> {
     writable(&collection)?;
-    let key = key(&collection, &name)?;
+    let key = caller.key(&collection, &name)?;
     let preconditions = Preconditions::of_write(headers)?;
     let ttl = ttl(query.ttl.as_deref())?;
     let body = match body {
@@ -317,6 +346,7 @@ async fn write(
     };
     carry_out(
         store,
+        caller,
         headers,
         vec![operation],
         wait,
@@ -352,6 +382,7 @@ impl Wait {
 /// of `failed`.
 pub(super) async fn carry_out(
     store: &Documents,
+    caller: &Caller,
     headers: &HeaderMap,
     operations: Vec<Operation>,
     wait: Wait,
@@ -359,6 +390,7 @@ pub(super) async fn carry_out(
     written: impl FnOnce(&WriteReceipt) -> Option<Response>,
 ) -> Result<Response, Problem> {
     let (mut session, left) = Session::enter(store, headers, wait.limit).await?;
+    let _reservation = caller.reserve(&operations).await?;
     let answer = match store.replica.write(operations, wait.acks, left).await {
         Ok(receipt) => {
             for revision in &receipt.revisions {
@@ -388,19 +420,6 @@ pub(super) async fn carry_out(
     Ok(session.leave(store, answer))
 }
 
-/// Refuses what is kept from clients.
-pub(super) fn readable(collection: &str) -> Result<(), Problem> {
-    match System::named(collection) {
-        Some(System::Keys) => {
-            let detail = "the collection agent.keys holds encrypted secrets and cannot be read";
-            Err(Problem::new(StatusCode::FORBIDDEN, detail)
-                .with_code("reserved-collection")
-                .with_next("`basic-agent keys list` lists the keys"))
-        }
-        _ => Ok(()),
-    }
-}
-
 /// Refuses what only the agents write.
 pub(super) fn writable(collection: &str) -> Result<(), Problem> {
     if !collection.starts_with(RESERVED_PREFIX) {
@@ -426,22 +445,13 @@ pub(super) fn writable(collection: &str) -> Result<(), Problem> {
         .with_next(next))
 }
 
-pub(super) fn key(collection: &str, name: &str) -> Result<Key, Problem> {
-    let collection = Collection::new(collection).map_err(invalid_name)?;
-    Key::new(collection, name).map_err(invalid_name)
-}
-
-fn invalid_name(error: InvalidName) -> Problem {
-    Problem::bad_request(error.to_string())
-}
-
 pub(super) fn not_found(key: &Key) -> Problem {
     Problem::new(
         StatusCode::NOT_FOUND,
         format!(
             "there is no document \"{}\" in the collection \"{}\" on this node",
             key.name(),
-            key.collection()
+            public_name(key.collection().as_str())
         ),
     )
 }
@@ -493,7 +503,7 @@ pub(super) fn ttl(text: Option<&str>) -> Result<Option<Duration>, Problem> {
 /// What became of the agents' own records.
 pub(super) fn record_failed(error: RecordError) -> Problem {
     match error {
-        RecordError::Key(error) => invalid_name(error),
+        RecordError::Key(error) => Problem::bad_request(error.to_string()),
         RecordError::Write(error) => write_failed(error),
         RecordError::Read(_) | RecordError::Encode { .. } | RecordError::Unintelligible { .. } => {
             Problem::internal(&error)

@@ -1,6 +1,6 @@
 //! `/v1/database`: the application's database.
 //!
-//! Rows hold password hashes, so everything but the status is for loopback clients only. Each change
+//! Rows hold password hashes, so everything but the status needs an admin token or a loopback client. Each change
 //! is written to the audit record before it starts, without row values.
 
 use std::sync::Arc;
@@ -269,13 +269,7 @@ impl FromRequestParts<Api> for Admin {
                 .with_code("not-configured")
                 .with_next("set [database] url and restart the agent"));
         };
-        if !caller.address.is_loopback() {
-            let problem = Problem::new(
-                StatusCode::FORBIDDEN,
-                "database rows and commands are for loopback clients only",
-            );
-            return Err(problem.with_next("run the command on the agent's host, against 127.0.0.1"));
-        }
+        caller.require_verified_admin("access to database rows and commands")?;
         Ok(Self {
             audit: api.operations.audit().clone(),
             caller,

@@ -1,10 +1,8 @@
 //! Protects against cross-site request forgery and DNS rebinding.
 //!
-//! The API listens on loopback and trusts any client that reaches it. Another site's page can reach it through the
-//! visitor's browser, with a name that resolves to 127.0.0.1 (DNS rebinding) or with a form or script. So `Host`
-//! must name the loopback interface, a foreign `Origin` is rejected, and writes need a JSON content type, which a
-//! form cannot send. If the API is exposed to other hosts, `Host` may be any IP address, but not a name, which a
-//! rebinding attack needs.
+//! Loopback clients usually need no token. Another site's page can reach the API through the visitor's browser, with
+//! a name that resolves to 127.0.0.1 (DNS rebinding) or with a form or script. So `Host` must be an address or a
+//! configured name, a foreign `Origin` is rejected, and writes need a method or content type that a form cannot send.
 
 use std::net::IpAddr;
 
@@ -13,52 +11,78 @@ use axum::http::{HeaderMap, Method, Request, StatusCode, header};
 
 use super::problem::Problem;
 use basic_agent_api_types::BACKUP_TYPE;
+use basic_agent_config::HostName;
 
-/// Why a request is not let through, if so; `local_only` where the API listens on loopback.
-pub(super) fn refusal<B>(request: &Request<B>, local_only: bool) -> Option<Problem> {
-    let headers = request.headers();
-    let host = headers
-        .get(header::HOST)
-        .and_then(|host| host.to_str().ok());
-    let host = host.or_else(|| request.uri().authority().map(Authority::as_str));
-    if !host.is_some_and(|host| is_own(host, local_only)) {
-        return Some(Problem::new(
-            StatusCode::MISDIRECTED_REQUEST,
-            "the Host header must name localhost, 127.0.0.1 or [::1]: the API serves local requests only",
-        ));
-    }
-    if let Some(origin) = headers.get(header::ORIGIN)
-        && !origin
-            .to_str()
-            .is_ok_and(|origin| is_own_origin(origin, local_only))
-    {
-        return Some(Problem::new(
-            StatusCode::FORBIDDEN,
-            "cross-site requests are refused",
-        ));
-    }
-    let writes = matches!(
-        *request.method(),
-        Method::PUT | Method::POST | Method::PATCH
-    );
-    // A form that sends nothing says its origin all the same.
-    if writes && has_body(headers) && !is_ours(headers) {
-        return Some(Problem::new(
-            StatusCode::UNSUPPORTED_MEDIA_TYPE,
-            format!("set `content-type: application/json`, or `{BACKUP_TYPE}` for a backup"),
-        ));
-    }
-    None
+/// The hosts that the API responds to.
+pub(super) struct Guard {
+    /// The API listens on loopback, so no other IP address can be its own.
+    pub(super) local_only: bool,
+    pub(super) hosts: Vec<HostName>,
 }
 
-fn is_own_origin(origin: &str, local_only: bool) -> bool {
+impl Guard {
+    /// Why a request is rejected, if it is.
+    pub(super) fn refusal<B>(&self, request: &Request<B>) -> Option<Problem> {
+        let headers = request.headers();
+        let host = headers
+            .get(header::HOST)
+            .and_then(|host| host.to_str().ok());
+        let host = host.or_else(|| request.uri().authority().map(Authority::as_str));
+        let Some(host) = host.filter(|host| self.is_own(host)) else {
+            return Some(Problem::new(
+                StatusCode::MISDIRECTED_REQUEST,
+                "the Host header must be localhost, the API's IP address or a name in [api] hosts",
+            ));
+        };
+        if let Some(origin) = headers.get(header::ORIGIN)
+            && !origin
+                .to_str()
+                .is_ok_and(|origin| is_own_origin(origin, host))
+        {
+            return Some(Problem::new(
+                StatusCode::FORBIDDEN,
+                "cross-site requests are refused",
+            ));
+        }
+        let needs_json = match *request.method() {
+            // A shared file has any type. Browsers send a cross-site PUT only after a preflight, which fails.
+            Method::PUT => !request.uri().path().starts_with("/v1/config/"),
+            // Its preview is a POST, but changes nothing.
+            Method::POST => !is_config_preview(request.uri().path()),
+            Method::PATCH => true,
+            _ => false,
+        };
+        // A form that sends nothing says its origin all the same.
+        if needs_json && has_body(headers) && !is_ours(headers) {
+            return Some(Problem::new(
+                StatusCode::UNSUPPORTED_MEDIA_TYPE,
+                format!("set `content-type: application/json`, or `{BACKUP_TYPE}` for a backup"),
+            ));
+        }
+        None
+    }
+
+    fn is_own(&self, authority: &str) -> bool {
+        let is_listed =
+            |authority: Authority| self.hosts.iter().any(|name| name.matches(authority.host()));
+        is_literal(authority, self.local_only) || authority.parse().is_ok_and(is_listed)
+    }
+}
+
+fn is_config_preview(path: &str) -> bool {
+    path.starts_with("/v1/config/") && path.ends_with("/diff")
+}
+
+/// The dashboard's own origin, or a page on the browser's machine.
+fn is_own_origin(origin: &str, host: &str) -> bool {
     let rest = origin
         .strip_prefix("http://")
         .or_else(|| origin.strip_prefix("https://"));
-    rest.is_some_and(|rest| is_own(rest, local_only))
+    rest.is_some_and(|rest| rest.eq_ignore_ascii_case(host) || is_literal(rest, true))
 }
 
-fn is_own(authority: &str, local_only: bool) -> bool {
+/// Whether it is `localhost` or an IP address, which cannot be rebound.
+fn is_literal(authority: &str, local_only: bool) -> bool {
     let Ok(authority) = authority.parse::<Authority>() else {
         return false;
     };
@@ -95,6 +119,11 @@ mod tests {
     use axum::response::IntoResponse;
 
     use super::*;
+
+    fn refusal(request: &Request<Body>, local_only: bool) -> Option<Problem> {
+        let hosts = Vec::new();
+        Guard { local_only, hosts }.refusal(request)
+    }
 
     fn status(method: &str, headers: &[(&str, &str)]) -> Option<u16> {
         let mut request = Request::builder().method(method).uri("/v1/data/users/u1");

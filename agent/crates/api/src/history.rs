@@ -22,6 +22,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::Api;
+use super::caller::Caller;
 use super::data::{self, PAGE_MAX};
 use super::extract::{Named, Params};
 use super::problem::Problem;
@@ -51,12 +52,12 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
     responses((status = 200, body = HistoryPage)))]
 async fn list(
     State(store): State<Arc<Documents>>,
+    caller: Caller,
     Named((collection, name)): Named<(String, String)>,
     Params(query): Params<HistoryQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    data::readable(&collection)?;
-    let key = data::key(&collection, &name)?;
+    let key = caller.key(&collection, &name)?;
     let limit = data::page_limit(query.limit.as_deref())?;
     let before = query.before.as_deref().map(str::parse::<u64>).transpose();
     let before = before.map_err(|_| {

@@ -6,6 +6,7 @@
 //! `guard` turns away what a browser on some other page, or another name for this
 //! address, might send.
 
+mod access;
 mod backup;
 mod batch;
 mod caller;
@@ -20,6 +21,7 @@ mod guard;
 mod history;
 mod keys;
 mod limits;
+mod listeners;
 pub mod logs;
 mod members;
 pub mod migration;
@@ -52,6 +54,8 @@ use basic_balancer::probe::AppHealth;
 use basic_membership::Cluster;
 use basic_sql::Database;
 use basic_sync::net::Handle;
+use futures_util::future::{OptionFuture, join};
+use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
@@ -64,7 +68,9 @@ use basic_agent_control::scrub::Scrub;
 use basic_agent_control::servers::Registry;
 use basic_agent_delivery::sync_tasks::SyncTasks;
 use basic_agent_observe::events::Events;
-use basic_agent_peer::Statistics;
+use basic_agent_peer::{ClientCertificate, Statistics};
+
+pub use listeners::Listeners;
 
 /// What the handlers see of the agent.
 #[derive(Debug)]
@@ -124,6 +130,7 @@ pub struct Api(Arc<Shared>);
 struct Shared {
     parts: Parts,
     watches: limits::Watches,
+    access: Arc<access::Access>,
     monitor: Monitor,
     documents: Arc<state::Documents>,
     features: Features,
@@ -155,7 +162,10 @@ impl Api {
     }
 
     /// The same, with features.
-    pub fn with_features(parts: Parts, monitor: Monitor, features: Features) -> Self {
+    pub fn with_features(parts: Parts, monitor: Monitor, mut features: Features) -> Self {
+        let access = Arc::new(access::Access::new(&parts));
+        features.monitored.push(access.clone());
+        features.routes.push(access::routes(access.clone()));
         monitor.include(&features.monitored);
         let documents = Arc::new(state::Documents {
             replica: parts.replica.clone(),
@@ -165,6 +175,7 @@ impl Api {
         Self(Arc::new(Shared {
             parts,
             watches,
+            access,
             monitor,
             documents,
             features,
@@ -195,9 +206,54 @@ impl std::ops::Deref for Api {
 
 /// Serves the API until `closed` says that the agent stops.
 pub async fn serve(listener: TcpListener, api: Api, closed: tokio::sync::watch::Receiver<bool>) {
-    let local_only = api.config.api.listen.ip().is_loopback();
-    let watches = api.watches().clone();
-    server::serve(listener, routes(api), watches, local_only, closed).await;
+    match Listeners::open(&api.config.access).await {
+        Ok(listeners) => serve_with(listener, listeners, api, closed).await,
+        Err(error) => tracing::error!(%error, "cannot start the API"),
+    }
+}
+
+/// Like [`serve`], with listeners that were opened earlier.
+pub async fn serve_with(
+    listener: TcpListener,
+    Listeners { tls, probes }: Listeners,
+    api: Api,
+    closed: tokio::sync::watch::Receiver<bool>,
+) {
+    let serve = |listener, routes, checks, tls| {
+        let server = server::Server {
+            routes: TowerToHyperService::new(routes),
+            checks,
+            tls,
+            watches: api.watches().clone(),
+        };
+        server::serve(listener, server, closed.clone())
+    };
+    let guard = guard::Guard {
+        local_only: api.config.api.listen.ip().is_loopback(),
+        hosts: api.config.access.hosts.clone(),
+    };
+    let checks = Some((guard, api.0.access.clone()));
+    let main = serve(
+        listener,
+        routes(api.clone()),
+        checks,
+        tls.clone().map(|(_, tls)| tls),
+    );
+    let probes = probes.map(|listener| {
+        serve(
+            listener,
+            status::probes().with_state(api.clone()).into(),
+            None,
+            None,
+        )
+    });
+    let renewal = tls.map(|(files, tls)| files.watch_as(ClientCertificate::API, tls));
+    tokio::select! {
+        // Tokens are loaded before the first connection is accepted.
+        biased;
+        _ = join(api.0.access.follow(), OptionFuture::from(renewal)) => {}
+        _ = join(main, OptionFuture::from(probes)) => {}
+    }
 }
 
 fn routes(api: Api) -> Router {

@@ -33,6 +33,8 @@ fn complete(mut document: Value) -> Value {
         "description": "An error (RFC 9457).",
         "content": { MEDIA_TYPE: { "schema": { "$ref": "#/components/schemas/ProblemDetails" } } },
     });
+    document["components"]["securitySchemes"]["token"] =
+        json!({ "type": "http", "scheme": "bearer" });
     for (path, item) in members(&mut document["paths"]) {
         let words: Vec<_> = path
             .split(|c: char| !c.is_alphanumeric())
@@ -42,6 +44,7 @@ fn complete(mut document: Value) -> Value {
             // Handler names are not unique, and may change.
             operation["operationId"] = json!(format!("{method}_{}", words.join("_")));
             operation["tags"] = json!([words.first().unwrap_or(&"dashboard")]);
+            crate::access::policy::describe(method, path, operation);
             for (_, response) in members(&mut operation["responses"]) {
                 if response["description"].as_str().is_none_or(str::is_empty) {
                     response["description"] = json!("Success.");

@@ -1,28 +1,33 @@
 //! Serves API connections with a connection limit (`limits.rs`), a request header timeout, a write timeout
-//! (`write_timeout.rs`) and a shutdown timeout. Requests that `guard.rs` rejects never reach the routes.
+//! (`write_timeout.rs`) and a shutdown timeout. Requests that `guard.rs` or `access` reject never reach the routes.
 
 use std::convert::Infallible;
-use std::future::ready;
-use std::net::SocketAddr;
+use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::response::IntoResponse;
-use futures_util::future::Either;
+use axum::response::{IntoResponse, Response};
+use basic_balancer::ServerTls;
+use futures_util::FutureExt as _;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
-use super::guard;
+use super::access::Access;
+use super::guard::Guard;
 use super::limits::{ConnectionPermit, Connections, Watches};
+use super::listeners::{self, Accepted};
+use super::problem::Problem;
 use super::write_timeout::{WRITE_TIMEOUT, WriteTimeout};
 
 /// How long a request's head may take, and how long a connection may be idle.
@@ -36,18 +41,30 @@ const CLOSE_MAX: Duration = Duration::from_millis(500);
 /// Pause after accepting has failed, mostly for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Where a request came from; an extension of every request.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ClientAddress(pub(super) SocketAddr);
+/// What one listener serves.
+pub(super) struct Server {
+    pub(super) routes: TowerToHyperService<Router>,
+    /// `None` on the probe listener, whose routes are open to everyone.
+    pub(super) checks: Option<(Guard, Arc<Access>)>,
+    pub(super) tls: Option<ServerTls>,
+    pub(super) watches: Watches,
+}
 
-/// Serves `routes` until `closed` says so; `local_only` where `listener` is on loopback.
+struct Connection {
+    server: Arc<Server>,
+    client: IpAddr,
+    permit: ConnectionPermit,
+    /// The API has TLS, and a client on another host did not use it.
+    lacks_tls: bool,
+}
+
+/// Serves until `closed` becomes true.
 pub(super) async fn serve(
     listener: TcpListener,
-    routes: Router,
-    watches: Watches,
-    local_only: bool,
+    server: Server,
     mut closed: watch::Receiver<bool>,
 ) {
+    let server = Arc::new(server);
     let permits = Connections::new();
     let mut connections = JoinSet::new();
     loop {
@@ -58,10 +75,9 @@ pub(super) async fn serve(
         tokio::select! {
             (accepted, permit) = accepting => match accepted {
                 Ok((stream, client)) => {
-                    let client = ClientAddress(client);
-                    let (routes, closed) = (routes.clone(), closed.clone());
-                    let serving = serve_one(stream, client, permit, routes, watches.clone(), local_only, closed);
-                    connections.spawn(serving);
+                    let (server, client) = (Arc::clone(&server), client.ip().to_canonical());
+                    let connection = Connection { server, client, permit, lacks_tls: false };
+                    connections.spawn(connection.accept(stream, closed.clone()));
                 }
                 Err(error) => {
                     warn!(%error, "the API could not accept a connection");
@@ -79,46 +95,80 @@ pub(super) async fn serve(
     }
 }
 
-async fn serve_one(
-    stream: TcpStream,
-    client: ClientAddress,
-    permit: ConnectionPermit,
-    routes: Router,
-    watches: Watches,
-    local_only: bool,
-    mut closed: watch::Receiver<bool>,
-) {
-    // Answers are small and waited for.
-    let _ = stream.set_nodelay(true);
-    let routes = TowerToHyperService::new(routes);
-    let service = service_fn(move |mut request: Request<Incoming>| {
-        // Not in a layer of the routes: that would take several boxes more for each request.
-        if let Some(problem) = guard::refusal(&request, local_only) {
-            return Either::Left(ready(Ok::<_, Infallible>(problem.into_response())));
+impl Connection {
+    async fn accept(mut self, stream: TcpStream, closed: watch::Receiver<bool>) {
+        // Responses are small, and clients wait for them.
+        let _ = stream.set_nodelay(true);
+        let tls = self.server.tls.as_ref();
+        // The TLS futures are boxed so that plain connections do not pay for their size.
+        match timeout(HEAD_TIMEOUT, Box::pin(listeners::accept(stream, tls))).await {
+            Ok(Ok(Accepted::Tls(stream))) => Box::pin(self.serve(stream, closed)).await,
+            Ok(Ok(Accepted::Plain(stream))) => {
+                let is_own = || {
+                    stream
+                        .local_addr()
+                        .is_ok_and(|own| own.ip().to_canonical() == self.client)
+                };
+                self.lacks_tls = tls.is_some() && !self.client.is_loopback() && !is_own();
+                self.serve(stream, closed).await;
+            }
+            Ok(Err(error)) => debug!(%error, "a TLS handshake with the API failed"),
+            Err(_) => debug!("a TLS handshake with the API timed out"),
         }
-        request.extensions_mut().insert(client);
+    }
+
+    /// The checks are not router layers, which would cost several allocations per request.
+    async fn respond(&self, mut request: Request<Incoming>) -> Result<Response, Problem> {
+        let Server {
+            routes,
+            checks,
+            watches,
+            ..
+        } = &*self.server;
+        let route =
+            |request: Request<Incoming>| routes.call(request).map(IntoResponse::into_response);
+        let Some((guard, access)) = checks else {
+            return Ok(route(request).await);
+        };
+        if self.lacks_tls {
+            return Err(Problem::bad_request("this API requires https").with_code("tls-required"));
+        }
+        if let Some(problem) = guard.refusal(&request) {
+            return Err(problem);
+        }
         request.extensions_mut().insert(watches.clone());
-        request.extensions_mut().insert(permit.clone());
-        Either::Right(routes.call(request))
-    });
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIMEOUT)
-        .max_buf_size(BUFFER_MAX)
-        .serve_connection(
-            TokioIo::new(WriteTimeout::new(stream, WRITE_TIMEOUT)),
-            service,
-        );
-    let mut connection = std::pin::pin!(connection);
-    let served = tokio::select! {
-        served = connection.as_mut() => served,
-        () = told_to_close(&mut closed) => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
+        request.extensions_mut().insert(self.permit.clone());
+        access.serve(self.client, request, route).await
+    }
+
+    async fn serve(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin + 'static,
+        mut closed: watch::Receiver<bool>,
+    ) {
+        let service = service_fn(|request| {
+            self.respond(request)
+                .map(|result| Ok::<_, Infallible>(result.into_response()))
+        });
+        let connection = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(HEAD_TIMEOUT)
+            .max_buf_size(BUFFER_MAX)
+            .serve_connection(
+                TokioIo::new(WriteTimeout::new(stream, WRITE_TIMEOUT)),
+                service,
+            );
+        let mut connection = std::pin::pin!(connection);
+        let served = tokio::select! {
+            served = connection.as_mut() => served,
+            () = told_to_close(&mut closed) => {
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+        };
+        if let Err(error) = served {
+            debug!(%error, "a connection to the API ended early");
         }
-    };
-    if let Err(error) = served {
-        debug!(%error, "a connection to the API ended early");
     }
 }
 

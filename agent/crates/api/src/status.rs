@@ -15,12 +15,17 @@ use utoipa_axum::routes;
 use super::Api;
 use super::problem::{Problem, Reply};
 
-pub(super) fn routes() -> OpenApiRouter<Api> {
+/// The routes that the probe listener also serves.
+pub(super) fn probes() -> OpenApiRouter<Api> {
     OpenApiRouter::new()
         .routes(routes!(alive))
         .routes(routes!(ready))
-        .routes(routes!(status))
         .routes(routes!(metrics))
+}
+
+pub(super) fn routes() -> OpenApiRouter<Api> {
+    probes()
+        .routes(routes!(status))
         .routes(routes!(peers))
         .routes(routes!(stats))
         .routes(routes!(jobfirst_status))

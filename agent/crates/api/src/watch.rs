@@ -12,8 +12,9 @@ use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use basic_agent_api_types::access::public_name;
 use basic_agent_api_types::data::Change;
-use basic_sync::model::{self, Collection};
+use basic_sync::model;
 use basic_sync::net::{Cursor, Seen, Snapshot, Watch, WatchError};
 use basic_sync::storage::state::FeedItem;
 use futures_util::{Stream, StreamExt, stream};
@@ -24,11 +25,12 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use super::Api;
+use super::caller::Caller;
 use super::extract::Params;
 use super::limits::{self, WatchPermit, WatchSlot};
 use super::problem::Problem;
 use super::state::Documents;
-use super::{Api, data};
 
 /// About how many bytes an event takes besides its key and its document.
 const HEAD_BYTES: usize = 224;
@@ -82,14 +84,13 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
     responses((status = 200, content_type = "text/event-stream", body = String)))]
 async fn watch(
     State(store): State<Arc<Documents>>,
+    caller: Caller,
     Params(query): Params<WatchQuery>,
     headers: HeaderMap,
     slot: WatchSlot,
 ) -> Result<Response, Problem> {
     let collection = query.collection.as_deref().filter(|name| !name.is_empty());
-    collection.map_or(Ok(()), data::readable)?;
-    let collection = collection.map(Collection::new).transpose();
-    let collection = collection.map_err(|error| Problem::bad_request(error.to_string()))?;
+    let collection = collection.map(|name| caller.collection(name)).transpose()?;
     let last_event = headers.get("last-event-id").and_then(|id| id.to_str().ok());
     let from = last_event
         .or(query.from.as_deref())
@@ -112,7 +113,7 @@ async fn watch(
         (header::CONTENT_TYPE, "text/event-stream"),
         (header::CACHE_CONTROL, "no-cache"),
     ];
-    let body = Body::from_stream(Sending::stream(snapshot, watch, watching));
+    let body = Body::from_stream(Sending::stream(caller, snapshot, watch, watching));
     Ok(limits::close_after((headers, body).into_response()))
 }
 
@@ -143,6 +144,7 @@ fn refusal(error: WatchError) -> Problem {
 
 /// What a watcher is being sent.
 struct Sending {
+    caller: Caller,
     /// The documents that come first, and how many have come.
     snapshot: Option<(Snapshot, u64)>,
     watch: Watch,
@@ -153,6 +155,7 @@ impl Sending {
     /// When the watch cannot go on, the stream ends; the client comes back with its cursor
     /// and learns why.
     fn stream(
+        caller: Caller,
         snapshot: Option<Snapshot>,
         watch: Watch,
         watching: WatchPermit,
@@ -164,6 +167,7 @@ impl Sending {
             None => format!(": watching\nid: {}\n\n", watch.cursor()),
         };
         let sending = Self {
+            caller,
             snapshot: snapshot.map(|snapshot| (snapshot, 0)),
             watch,
             _watching: watching,
@@ -185,7 +189,10 @@ impl Sending {
                 return Some(event.into());
             };
             let mut text = Vec::new();
-            for document in found.iter().filter(|found| is_shown(found)) {
+            for document in found
+                .iter()
+                .filter(|found| self.caller.sees(found.key.collection()))
+            {
                 *count += 1;
                 push_event(&mut text, None, document, Effect::PUT);
             }
@@ -195,23 +202,30 @@ impl Sending {
             // A long stretch of documents that do not fit must not hold up others.
             tokio::task::yield_now().await;
         }
-        Some(match timeout(KEEP_ALIVE, self.watch.next_ready()).await {
-            // What came meanwhile leaves in one piece.
-            Ok(seen) => events_of(&seen.ok()?, self.watch.cursor()),
-            // A client that comes back need not go through what did not concern it.
-            Err(_) => Bytes::from(format!(":\nid: {}\n\n", self.watch.cursor())),
-        })
+        match timeout(KEEP_ALIVE, self.next_changes()).await {
+            Ok(events) => events,
+            // The cursor lets a client resume after the changes that did not concern it.
+            Err(_) => Some(format!(":\nid: {}\n\n", self.watch.cursor()).into()),
+        }
+    }
+
+    /// Waits for changes that the caller can see, so that other tenants' changes do not delay the keep-alive.
+    async fn next_changes(&mut self) -> Option<Bytes> {
+        loop {
+            let mut seen = self.watch.next_ready().await.ok()?;
+            seen.retain(|seen| self.caller.sees(seen.item.change.key.collection()));
+            if !seen.is_empty() {
+                return Some(events_of(&seen, self.watch.cursor()));
+            }
+            tokio::task::yield_now().await;
+        }
     }
 }
 
-/// A watch of all collections passes over those that are not shown.
-fn is_shown(change: &model::Change) -> bool {
-    data::readable(change.key.collection().as_str()).is_ok()
-}
-
 fn events_of(seen: &[Arc<Seen>], cursor: Cursor) -> Bytes {
-    let shown = seen.iter().filter(|seen| is_shown(&seen.item.change));
-    let texts = shown.map(|seen| seen.text(|item| event(item, cursor)));
+    let texts = seen
+        .iter()
+        .map(|seen| seen.text(|item| event(item, cursor)));
     let texts: Vec<&Bytes> = texts.collect();
     if let [only] = texts.as_slice() {
         return Bytes::clone(only);
@@ -242,7 +256,7 @@ fn push_event(text: &mut Vec<u8>, id: Option<&Cursor>, change: &model::Change, e
     }
     let model::Change { key, entry } = change;
     let head = Change {
-        collection: key.collection().as_str().into(),
+        collection: public_name(key.collection().as_str()).into(),
         key: key.name().into(),
         version: entry.revision.to_string(),
         op: effect.op.into(),

@@ -72,6 +72,9 @@ impl ConfigCommand {
 
 /// Reads the certificates that are configured, for one that cannot be used to be told now, too.
 fn read_certificates(config: &Config) -> Result<(), CliError> {
+    if let Some(files) = config.access.certificate() {
+        files.open_as(basic_agent_peer::ClientCertificate::API)?;
+    }
     if let Some(files) = config.proxy.certificate() {
         files.open()?;
     }

@@ -9,6 +9,7 @@ use crate::doctor::{self, Report, Verdict};
 use basic_agent_config::{Environment, Printable};
 
 use super::CliError;
+use super::credentials::TokenArgs;
 use super::flags::FormatArgs;
 use super::output::{Colour, Output};
 use super::settings::SettingsArgs;
@@ -19,6 +20,8 @@ use super::settings::SettingsArgs;
 pub(super) struct Doctor {
     #[command(flatten)]
     settings: SettingsArgs,
+    #[command(flatten)]
+    token: TokenArgs,
     #[command(flatten)]
     format: FormatArgs,
 }
@@ -41,6 +44,7 @@ impl Doctor {
         environment: Environment,
         output: &mut Output,
     ) -> Result<(), CliError> {
+        let credentials = self.token.headers(&environment)?;
         let mut sources = self.settings.sources(environment);
         let file = sources
             .file
@@ -56,7 +60,7 @@ impl Doctor {
             .enable_all()
             .build()
             .map_err(CliError::Runtime)?;
-        let report = runtime.block_on(doctor::examine(&sources));
+        let report = runtime.block_on(doctor::examine_with(&sources, &credentials));
         // What was given up, such as a name that does not resolve, must not delay the end.
         runtime.shutdown_background();
         if self.format.json {

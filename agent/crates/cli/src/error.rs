@@ -123,6 +123,14 @@ pub enum CliError {
     /// The answer cannot be written.
     #[error("the output cannot be written")]
     Output(#[source] io::Error),
+    /// The token, tenant or CA file is unusable; nothing was sent.
+    #[error("cannot use {what}")]
+    Credentials {
+        /// The file or value.
+        what: String,
+        /// What is wrong with it.
+        source: Box<dyn Error + Send + Sync>,
+    },
 }
 
 impl CliError {
@@ -156,7 +164,7 @@ impl CliError {
     pub(super) fn code(&self) -> u8 {
         match self {
             Self::Config(_) | Self::ApiUrl { .. } | Self::Document(_) => 2,
-            Self::Certificate(_) => 2,
+            Self::Certificate(_) | Self::Credentials { .. } => 2,
             Self::Unconfirmed { .. } | Self::RemovesItself { .. } => 2,
             Self::Secret(error) => match error {
                 SecretError::TooShort { .. }

@@ -4,9 +4,11 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use basic_agent_client::Connection;
 use basic_agent_config::{Environment, HostPort, HttpUrl, Sources};
 
 use super::CliError;
+use super::credentials::CredentialArgs;
 use super::setup::FILE_DEFAULT;
 
 /// Where the API is if only its host is named.
@@ -15,13 +17,15 @@ const API_PORT: &str = ":9401";
 /// How a command finds the agent.
 #[derive(Debug, Clone, Args)]
 pub(super) struct ClientArgs {
-    /// The agent's API, such as http://127.0.0.1:9401 or 127.0.0.1:9401 [env: BASIC_AGENT_API; default: as configured]
+    /// The agent's API, such as 127.0.0.1:9401 or `https://HOST:9401` [env: BASIC_AGENT_API; default: as configured]
     #[arg(long, value_name = "URL")]
     pub(super) api: Option<String>,
     /// The configuration file to read the API address from [env: BASIC_AGENT_CONFIG; default: basic-agent.toml, if it
     /// exists]
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) credentials: CredentialArgs,
 }
 
 /// The configuration file that was named, by flag or variable; else the one that `init` and `join` write in the working
@@ -46,8 +50,14 @@ pub(super) struct FormatArgs {
 }
 
 impl ClientArgs {
+    /// The agent's address, with the credentials for it.
+    pub(super) fn api(&self, environment: &Environment) -> Result<Connection, CliError> {
+        self.credentials
+            .connection(self.url(environment)?, environment)
+    }
+
     /// The agent's API: what a flag says, else `BASIC_AGENT_API`, else where the configuration says that it listens.
-    pub(super) fn api(&self, environment: &Environment) -> Result<HttpUrl, CliError> {
+    fn url(&self, environment: &Environment) -> Result<HttpUrl, CliError> {
         let given = self
             .api
             .as_ref()
@@ -56,12 +66,12 @@ impl ClientArgs {
         if let Some(value) = given {
             // A value that is not UTF-8 is no URL; what stands in for its bytes is none either.
             let text = value.to_string_lossy();
-            // `members` shows addresses without a scheme, and there is one only; and most agents listen on one port.
+            // `members` shows addresses without a scheme, and most agents listen on one port.
             let is_host = !text.is_empty() && !text.contains([':', '/']);
             let port = if is_host { API_PORT } else { "" };
             let url = match format!("{text}{port}").parse::<HostPort>() {
                 Ok(address) => HttpUrl::parse(&format!("http://{address}")),
-                Err(_) => HttpUrl::parse(&text),
+                Err(_) => HttpUrl::parse_api(&text),
             };
             return url.map_err(|fault| CliError::ApiUrl {
                 value: value.to_owned(),

@@ -6,11 +6,13 @@
 //! failed, 2 usage (also a configuration or a document that is wrong), 3 not reachable. A reader that closes the pipe
 //! ends a command quietly.
 
+mod access;
 mod audit;
 mod backup;
 mod batch;
 mod completions;
 mod config;
+mod credentials;
 mod data;
 mod database;
 mod diagnose;
@@ -41,6 +43,7 @@ mod status;
 mod sync;
 mod sync_task;
 mod table;
+mod tenant;
 mod time;
 mod token;
 mod verify;
@@ -88,6 +91,10 @@ enum Command {
     Token(token::Token),
     /// List, rotate and retire the keys of the cluster.
     Keys(keys::Keys),
+    /// Create, list and revoke the API's access tokens.
+    Access(access::Access),
+    /// Show tenants' usage, and set their quotas and rate limits.
+    Tenant(tenant::Tenants),
     /// Show cluster health, any problems and how to fix them.
     ///
     /// Exit code 0: no errors, though there may be warnings; 1: at least one error.
@@ -177,6 +184,8 @@ impl Cli {
             Command::Init(init) => init.execute(output),
             Command::Join(join) => join.execute(&environment, output),
             Command::Token(token) => token.execute(environment, output),
+            Command::Access(access) => block_on(access.execute(&environment, output)),
+            Command::Tenant(tenants) => block_on(tenants.execute(&environment, output)),
             Command::Keys(keys) => {
                 let client = Client::new(keys.client().api(&environment)?);
                 block_on(keys.execute(&client, output))

@@ -93,6 +93,16 @@ pub enum ClientError {
     /// Not a stream of events.
     #[error("the agent's change stream cannot be read")]
     Events(#[from] EventError),
+    /// The TLS handshake failed; nothing was sent.
+    #[error(
+        "the TLS handshake with {url} failed; check the address, and --ca-file for a private CA"
+    )]
+    Tls {
+        /// The agent.
+        url: HttpUrl,
+        /// What went wrong.
+        source: Box<rustls::Error>,
+    },
 }
 
 /// A refusal, told as problem+json (RFC 9457) or by its status alone.
@@ -118,6 +128,7 @@ impl ClientError {
             Self::Unreachable { .. }
             | Self::Silent { .. }
             | Self::NoAgent { .. }
+            | Self::Tls { .. }
             | Self::NoHttp { .. } => true,
             Self::Request(_)
             | Self::Broken { .. }
@@ -143,6 +154,7 @@ impl ClientError {
             }
             Self::Request(_)
             | Self::NoAgent { .. }
+            | Self::Tls { .. }
             | Self::NoHttp { .. }
             | Self::AnswerTooLarge { .. }
             | Self::Unintelligible(_)

@@ -5,6 +5,7 @@
 //! or an [`EventStream`]. Time and size are always limited, because the server may not be an agent. Errors
 //! distinguish an unreachable agent, a rejected request and an invalid response.
 
+mod connection;
 mod error;
 mod events;
 mod sse;
@@ -21,11 +22,12 @@ use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::{Body, Incoming};
 use serde::de::DeserializeOwned;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use basic_agent_config::HttpUrl;
+use basic_agent_api_types::access::Tenant;
+use connection::Stream;
 
+pub use connection::Connection;
 pub use error::{ClientError, Refusal};
 pub use events::EventStream;
 pub use sse::Event;
@@ -46,9 +48,9 @@ const RESPONSE_MAX: usize = 256 * 1024 * 1024;
 const REFUSAL_MAX: usize = 64 * 1024;
 
 /// A client of the agent at one address.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Client {
-    url: HttpUrl,
+    connection: Connection,
     response_timeout: Duration,
 }
 
@@ -64,10 +66,10 @@ pub struct Response {
 }
 
 impl Client {
-    /// A client of the agent at `url`. Nothing is connected before the first request.
-    pub fn new(url: HttpUrl) -> Self {
+    /// A client of one agent. Nothing is connected before the first request.
+    pub fn new(connection: impl Into<Connection>) -> Self {
         Self {
-            url,
+            connection: connection.into(),
             response_timeout: RESPONSE_TIMEOUT,
         }
     }
@@ -75,9 +77,16 @@ impl Client {
     /// The same with another time limit for a response.
     pub fn with_timeout(&self, response_timeout: Duration) -> Self {
         Self {
-            url: self.url.clone(),
+            connection: self.connection.clone(),
             response_timeout,
         }
+    }
+
+    /// The same for another tenant.
+    pub fn with_tenant(&self, tenant: &Tenant) -> Self {
+        let mut client = self.clone();
+        client.connection.select(tenant);
+        client
     }
 
     /// Asks for `target`.
@@ -132,7 +141,10 @@ impl Client {
         }
         let stream = self.connect().await?;
         let response = self.in_time(false, self.send(stream, request)).await?;
-        Ok(EventStream::new(self.url.clone(), response.into_body()))
+        Ok(EventStream::new(
+            self.connection.url.clone(),
+            response.into_body(),
+        ))
     }
 
     async fn request(
@@ -181,31 +193,38 @@ impl Client {
         let mut request = Request::builder()
             .method(method)
             .uri(target.as_str())
-            .header(HOST, self.url.host_port().to_string())
+            .header(HOST, self.connection.url.host_port().to_string())
             .header(ACCEPT, "application/json")
             .header(USER_AGENT, basic_agent_http::USER_AGENT);
+        for (name, value) in &self.connection.headers {
+            request = request.header(name, value);
+        }
         if let Some(kind) = kind {
             request = request.header(CONTENT_TYPE, kind);
         }
         request.body(body).map_err(ClientError::Request)
     }
 
-    async fn connect(&self) -> Result<TcpStream, ClientError> {
-        let address = self.url.host_port();
-        let connect = TcpStream::connect((address.host(), address.port()));
-        timeout(CONNECT_TIMEOUT, connect)
+    async fn connect(&self) -> Result<Box<dyn Stream>, ClientError> {
+        timeout(CONNECT_TIMEOUT, self.connection.open())
             .await
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-            .map_err(|cause| ClientError::Unreachable {
-                url: self.url.clone(),
-                cause,
+            .map_err(|cause| {
+                let url = self.connection.url.clone();
+                match cause.downcast() {
+                    Ok(source) => ClientError::Tls {
+                        url,
+                        source: Box::new(source),
+                    },
+                    Err(cause) => ClientError::Unreachable { url, cause },
+                }
             })
     }
 
     /// Sends a request and waits for the head of the response; a refusal becomes an error.
     async fn send<B>(
         &self,
-        stream: TcpStream,
+        stream: Box<dyn Stream>,
         request: Request<B>,
     ) -> Result<http::Response<Incoming>, ClientError>
     where
@@ -213,7 +232,7 @@ impl Client {
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
         let broken = |source: hyper::Error| {
-            let url = self.url.clone();
+            let url = self.connection.url.clone();
             if source.is_parse() {
                 ClientError::NoHttp { url, source }
             } else {
@@ -246,7 +265,7 @@ impl Client {
         };
         let refusal = Refusal::new(status, &body);
         if refusal.is_silent() && status.is_client_error() {
-            let url = self.url.clone();
+            let url = self.connection.url.clone();
             return Err(ClientError::NoAgent { url, status });
         }
         Err(ClientError::Refused { refusal })
@@ -258,7 +277,7 @@ impl Client {
             .await
             .map_err(|error| match error.downcast::<hyper::Error>() {
                 Ok(source) => ClientError::Broken {
-                    url: self.url.clone(),
+                    url: self.connection.url.clone(),
                     source: *source,
                 },
                 Err(error) => {
@@ -281,7 +300,7 @@ impl Client {
 
     fn silent(&self, waited: Duration, changes: bool) -> ClientError {
         ClientError::Silent {
-            url: self.url.clone(),
+            url: self.connection.url.clone(),
             waited,
             changes,
         }

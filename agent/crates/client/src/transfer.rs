@@ -61,7 +61,7 @@ impl Client {
         let stream = self.connect().await?;
         let response = self.in_time(false, self.send(stream, request)).await?;
         Ok(Download {
-            url: self.url.clone(),
+            url: self.connection.url.clone(),
             body: response.into_body(),
         })
     }

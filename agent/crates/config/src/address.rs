@@ -204,7 +204,7 @@ impl<T: Listed> Setting for Vec<T> {
 
 /// `http://host:port`, nothing more: where a server is, without a word on what to ask it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct HttpUrl(HostPort);
+pub struct HttpUrl(HostPort, &'static str);
 
 /// What is wrong with a URL of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -239,10 +239,13 @@ impl HttpUrl {
             IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
             ip => ip,
         };
-        Self(HostPort {
-            host: ip.to_string(),
-            port: address.port(),
-        })
+        Self(
+            HostPort {
+                host: ip.to_string(),
+                port: address.port(),
+            },
+            "http",
+        )
     }
 
     /// Reads a URL.
@@ -250,7 +253,20 @@ impl HttpUrl {
     /// # Errors
     /// If it is more, less or other than `http` with host and port.
     pub fn parse(text: &str) -> Result<Self, UrlFault> {
-        host_port_of(text, &Scheme::HTTP, ":80").map(Self)
+        host_port_of(text, &Scheme::HTTP, ":80").map(|address| Self(address, "http"))
+    }
+
+    /// Like [`HttpUrl::parse`], but also accepts `https`.
+    pub fn parse_api(text: &str) -> Result<Self, UrlFault> {
+        match host_port_of(text, &Scheme::HTTPS, ":443") {
+            Err(UrlFault::Scheme) => Self::parse(text),
+            address => Ok(Self(address?, "https")),
+        }
+    }
+
+    /// Whether the scheme is `https`.
+    pub fn is_https(&self) -> bool {
+        self.1 == "https"
     }
 }
 
@@ -283,7 +299,7 @@ fn host_port_of(text: &str, scheme: &Scheme, port_default: &str) -> Result<HostP
 
 impl fmt::Display for HttpUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "http://{}", self.0)
+        write!(f, "{}://{}", self.1, self.0)
     }
 }
 
@@ -364,7 +380,7 @@ impl Setting for AppUrl {
         if let Some(host) =
             HostPort::parse(local.as_deref().unwrap_or(text)).filter(|host| host.host != "unix")
         {
-            return Ok(Self::Http(HttpUrl(host)));
+            return Ok(Self::Http(HttpUrl(host, "http")));
         }
         let Some(path) = text.strip_prefix("unix:") else {
             let encrypted = host_port_of(text, &Scheme::HTTPS, ":443").map(Self::Https);

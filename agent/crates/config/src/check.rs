@@ -82,7 +82,7 @@ pub enum Conflict {
     },
     /// An API that other hosts reach.
     #[error(
-        "{listen} can be reached from other hosts, and the API has no authentication; listen on 127.0.0.1, or pass --insecure on a trusted network"
+        "{listen} can be reached from other hosts, and the API has no TLS; set [api] tls_cert and tls_key, set [api] auth to remote for tokens over plain HTTP, listen on 127.0.0.1, or pass --insecure on a trusted network"
     )]
     ApiExposed {
         /// The address listened on.
@@ -149,12 +149,16 @@ struct Found {
     conflict: Conflict,
 }
 
-fn listeners(config: &Config) -> [(KeyId, SocketAddr); 3] {
+fn listeners(config: &Config) -> Vec<(KeyId, SocketAddr)> {
+    let probes = config.access.probe_listen;
     [
         (peer::LISTEN.id(), config.peer.listen),
         (api::LISTEN.id(), config.api.listen),
         (proxy::LISTEN.id(), config.proxy.listen),
     ]
+    .into_iter()
+    .chain(probes.map(|address| (api::PROBE_LISTEN.id(), address)))
+    .collect()
 }
 
 fn absence(config: &Config) -> Vec<Found> {
@@ -324,7 +328,12 @@ fn certificate(config: &Config) -> Vec<Found> {
     let all = "[peer] tls_cert, tls_key and tls_ca";
     let peers = incomplete(&for_peers, all);
     let clients = incomplete(&for_clients, "[proxy] tls_cert and tls_key");
-    peers.into_iter().chain(clients).collect()
+    let for_api = [
+        (api::TLS_CERT.id(), config.access.tls_cert.is_some()),
+        (api::TLS_KEY.id(), config.access.tls_key.is_some()),
+    ];
+    let api = incomplete(&for_api, "[api] tls_cert and tls_key");
+    peers.into_iter().chain(clients).chain(api).collect()
 }
 
 /// What is missing of keys that are of use only together.
@@ -344,7 +353,8 @@ fn incomplete(keys: &[(KeyId, bool)], needed: &'static str) -> Option<Found> {
 
 fn api(config: &Config) -> Vec<Found> {
     let listen = config.api.listen;
-    if listen.ip().is_loopback() || config.peer.insecure {
+    let secured = config.access.auth != crate::Auth::Auto || config.access.tls_cert.is_some();
+    if listen.ip().is_loopback() || config.peer.insecure || secured {
         return Vec::new();
     }
     let key = api::LISTEN.id();

@@ -23,6 +23,13 @@ const CONFIG: &str = "BASIC_AGENT_CONFIG";
 const API: &str = "BASIC_AGENT_API";
 /// The token that `join` takes where none is given as an argument.
 pub(crate) const JOIN_TOKEN: &str = "BASIC_AGENT_JOIN_TOKEN";
+/// The credentials of client commands.
+const CLIENT: [&str; 4] = [
+    "BASIC_AGENT_TOKEN",
+    "BASIC_AGENT_TOKEN_FILE",
+    "BASIC_AGENT_CA_FILE",
+    "BASIC_AGENT_TENANT",
+];
 
 /// The variables that concern the agent, as they were when the program started.
 #[derive(Clone, Default)]
@@ -51,6 +58,12 @@ impl Environment {
         self.variables.get(JOIN_TOKEN).map(OsString::as_os_str)
     }
 
+    /// A variable for client commands, by its name after `BASIC_AGENT_`.
+    pub fn client(&self, name: &str) -> Option<String> {
+        let value = self.variables.get(&format!("{PREFIX}{name}"))?;
+        Some(value.to_string_lossy().into_owned())
+    }
+
     /// The secret in `BASIC_AGENT_PEER_SECRET`.
     pub(super) fn peer_secret(&self) -> Option<&OsStr> {
         self.variables.get(PEER_SECRET).map(OsString::as_os_str)
@@ -72,6 +85,7 @@ impl Environment {
         let mut layer = Layer::default();
         for (variable, value) in &self.variables {
             if [PEER_SECRET, CONFIG, API, JOIN_TOKEN].contains(&variable.as_str())
+                || CLIENT.contains(&variable.as_str())
                 || self.is_service_link(variable)
             {
                 continue;
@@ -157,7 +171,8 @@ fn variable_hint(variable: &str) -> Hint {
     let names = keys
         .iter()
         .map(String::as_str)
-        .chain([PEER_SECRET, CONFIG, API, JOIN_TOKEN]);
+        .chain([PEER_SECRET, CONFIG, API, JOIN_TOKEN])
+        .chain(CLIENT);
     // The prefix is common to all, so only the rest says how near they are.
     let rests = names.map(|name| name.trim_start_matches(PREFIX));
     match suggestion::nearest(variable.trim_start_matches(PREFIX), rests) {

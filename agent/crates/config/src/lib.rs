@@ -9,6 +9,7 @@
 //! [`ConfigErrors`]: place, key, what is wrong and what would be right. Values that a later source overrides are held
 //! to the same rules, because a wrong line is a wrong line even while it has no effect.
 
+mod access;
 mod address;
 mod check;
 mod collection;
@@ -42,6 +43,7 @@ mod value;
 #[cfg(test)]
 mod tests;
 
+pub use access::{AccessConfig, Auth, HostName};
 pub use address::{AppUrl, HealthPath, HostPort, HttpUrl, UrlFault};
 pub use check::Conflict;
 pub use collection::CollectionFault;

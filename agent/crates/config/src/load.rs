@@ -210,6 +210,13 @@ impl Reader {
                 listen: self.required(&schema::api::LISTEN),
                 watches_max: self.required(&schema::api::WATCHES_MAX),
             },
+            access: crate::AccessConfig {
+                auth: self.required(&schema::api::AUTH),
+                tls_cert: self.optional(&schema::api::TLS_CERT),
+                tls_key: self.optional(&schema::api::TLS_KEY),
+                hosts: self.required(&schema::api::HOSTS),
+                probe_listen: self.optional(&schema::api::PROBE_LISTEN),
+            },
             proxy: ProxyConfig {
                 listen: self.required(&schema::proxy::LISTEN),
                 strategy: self.required(&schema::proxy::STRATEGY),

@@ -35,6 +35,8 @@ pub struct Config {
     pub database: DatabaseConfig,
     /// Its HTTP API and page.
     pub api: ApiConfig,
+    /// Who can reach that API.
+    pub access: crate::AccessConfig,
     /// Its proxy for clients.
     pub proxy: ProxyConfig,
     /// How data reaches its peers.

@@ -1,5 +1,6 @@
 //! Replicated records, operator decisions, keys and access.
 
+pub mod access;
 pub mod clock;
 pub mod host;
 pub mod keys;

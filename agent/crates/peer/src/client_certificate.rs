@@ -1,4 +1,4 @@
-//! The certificate that clients of the proxy see: `[proxy] tls_cert` and `tls_key`.
+//! The certificate that clients of the proxy or the API see: `tls_cert` and `tls_key`.
 //!
 //! The two PEM files hold the certificate with its intermediates, and its private key. They are validated before
 //! startup, except for whether clients will trust them. The files are then polled: valid changes apply without a
@@ -26,16 +26,31 @@ pub struct ClientCertificate {
 }
 
 impl ClientCertificate {
+    /// The API's settings, for error messages.
+    pub const API: [&str; 2] = ["[api] tls_cert", "[api] tls_key"];
+    /// The proxy's settings, for error messages.
+    pub const PROXY: [&str; 2] = ["[proxy] tls_cert", "[proxy] tls_key"];
+
     /// Reads the files.
     ///
     /// # Errors
     /// [`CertificateFileError`].
     pub fn open(&self) -> Result<ServerTls, CertificateFileError> {
-        self.load().map(ServerTls::new)
+        self.open_as(Self::PROXY)
+    }
+
+    /// The same, naming these settings in errors.
+    pub fn open_as(&self, settings: [&'static str; 2]) -> Result<ServerTls, CertificateFileError> {
+        self.load(settings).map(ServerTls::new)
     }
 
     /// Puts new versions of the files to use as they appear; never returns.
     pub async fn watch(self, tls: ServerTls) {
+        self.watch_as(Self::PROXY, tls).await;
+    }
+
+    /// The same, naming these settings in errors.
+    pub async fn watch_as(self, settings: [&'static str; 2], tls: ServerTls) {
         let mut seen = self.version();
         loop {
             sleep(LOOK_INTERVAL).await;
@@ -44,7 +59,7 @@ impl ClientCertificate {
                 continue;
             }
             seen = found;
-            match self.load() {
+            match self.load(settings) {
                 Ok(config) => {
                     tls.replace(config);
                     info!(certificate = %self.certificate.display(), "serving the new certificate to clients");
@@ -57,10 +72,13 @@ impl ClientCertificate {
         }
     }
 
-    fn load(&self) -> Result<ServerConfig, CertificateFileError> {
+    fn load(
+        &self,
+        [certificate, key]: [&'static str; 2],
+    ) -> Result<ServerConfig, CertificateFileError> {
         let pair = Pair {
-            certificate: ("[proxy] tls_cert", &self.certificate),
-            key: ("[proxy] tls_key", &self.key),
+            certificate: (certificate, &self.certificate),
+            key: (key, &self.key),
         };
         let certified = pair.load()?;
         let config = ServerConfig::builder_with_provider(provider())

@@ -114,6 +114,17 @@ pub(super) fn target(
     Ok(Target::Via(way.with_host(host.to_string())))
 }
 
+/// Client settings that trust the certificates in `file`, and those that they have signed.
+pub fn tls_trusting(file: &Path) -> Result<ClientConfig, EncryptedAppError> {
+    let mut config = basic_agent_http::tls(RootCertStore::empty());
+    let provider = Arc::clone(config.crypto_provider());
+    let by = listed(file, &provider)?;
+    config
+        .dangerous()
+        .set_certificate_verifier(Arc::new(Believed { provider, by }));
+    Ok(config)
+}
+
 fn listed(file: &Path, provider: &Arc<CryptoProvider>) -> Result<By, EncryptedAppError> {
     let unusable = |source| EncryptedAppError::File {
         path: file.to_owned(),

@@ -41,3 +41,4 @@ mod tunnel;
 
 pub use basic_agent_control::{clock, scrub};
 pub use encrypted::EncryptedAppError;
+pub use encrypted::tls_trusting;

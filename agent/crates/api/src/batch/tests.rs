@@ -9,6 +9,17 @@ use serde_json::{Value, json};
 
 use super::*;
 
+fn operations(body: &Bytes) -> Result<Vec<Operation>, Problem> {
+    let caller = Caller {
+        address: [127, 0, 0, 1].into(),
+        token: None,
+        role: None,
+        tenant: "default".parse().unwrap(),
+        account: None,
+    };
+    super::operations(&caller, body)
+}
+
 fn read(body: &Value) -> Result<Vec<Operation>, Value> {
     let body = Bytes::from(body.to_string());
     operations(&body).map_err(|problem| serde_json::to_value(problem).unwrap())

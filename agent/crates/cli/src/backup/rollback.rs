@@ -29,7 +29,7 @@ use super::operation::attempts;
 use super::sides::{Now, Then, now_ms};
 use super::source::Source;
 use super::survey::moment;
-use basic_agent_control::records::RESERVED_PREFIX;
+use basic_agent_api_types::access::{public_name, split_collection};
 
 /// Operations and bytes of a batch; the agent takes 256 and 1.5 MiB, and a document alone may have 1 MiB.
 const OPERATIONS_MAX: usize = 256;
@@ -50,8 +50,9 @@ struct Done {
     tables: Option<usize>,
 }
 
-struct Rollback<'c> {
-    client: &'c Client,
+struct Rollback {
+    /// Selects the tenant of the current collection.
+    client: Client,
     delete_newer: bool,
     batch: Vec<Operation>,
     batch_bytes: usize,
@@ -105,7 +106,7 @@ pub(super) async fn execute(
     };
     record(words, begun, client).await?;
     let mut rollback = Rollback {
-        client,
+        client: client.clone(),
         delete_newer,
         batch: Vec::new(),
         batch_bytes: 0,
@@ -136,7 +137,7 @@ pub(super) async fn execute(
     rollback.done.print(json, output)
 }
 
-impl Rollback<'_> {
+impl Rollback {
     /// Compares all that the backup has, but for what is the agents' own.
     async fn collections(
         &mut self,
@@ -146,7 +147,10 @@ impl Rollback<'_> {
     ) -> Result<(), CliError> {
         let mut collection = scratch.collection_after(None).map_err(at)?;
         while let Some(name) = collection {
-            if !name.as_str().starts_with(RESERVED_PREFIX) {
+            if let Some(Ok(tenant)) =
+                split_collection(name.as_str()).map(|(tenant, _)| tenant.parse())
+            {
+                self.client = self.client.with_tenant(&tenant);
                 let compared = self.collection(scratch, &name, at, output).await;
                 output.end_progress();
                 compared?;
@@ -165,7 +169,8 @@ impl Rollback<'_> {
         output: &mut Output,
     ) -> Result<(), CliError> {
         let mut then = Then::new(scratch, name);
-        let mut now = Now::new(self.client, name);
+        let client = self.client.clone();
+        let mut now = Now::new(&client, name);
         let (mut before, mut after) = (then.next().map_err(at)?, now.next().await?);
         loop {
             output.count("compared", name.as_str(), self.done.total());
@@ -215,7 +220,7 @@ impl Rollback<'_> {
         let (key, bytes) = (&change.key, text.len());
         let put = Operation {
             op: Op::Put,
-            collection: key.collection().to_string(),
+            collection: public_name(key.collection().as_str()).to_owned(),
             key: key.name().to_owned(),
             value: RawValue::from_string(text).ok(),
             if_match: None,
@@ -232,7 +237,7 @@ impl Rollback<'_> {
         }
         let delete = Operation {
             op: Op::Delete,
-            collection: collection.to_string(),
+            collection: public_name(collection.as_str()).to_owned(),
             key,
             value: None,
             if_match: None,
@@ -258,7 +263,7 @@ impl Rollback<'_> {
         if batch.is_empty() {
             return Ok(());
         }
-        match write(self.client, &batch).await {
+        match write(&self.client, &batch).await {
             Ok(()) => batch.iter().for_each(|operation| self.done.note(operation)),
             Err(error) if is_about_documents(&error) => {
                 for operation in batch {
@@ -275,7 +280,7 @@ impl Rollback<'_> {
         for attempt in attempts(&operation) {
             let mut written = Ok(());
             for batch in &attempt {
-                written = write(self.client, batch).await;
+                written = write(&self.client, batch).await;
                 if written.is_err() {
                     break;
                 }
@@ -313,7 +318,9 @@ async fn write(client: &Client, operations: &[Operation]) -> Result<(), ClientEr
 /// Whether the agent would take other documents.
 fn is_about_documents(error: &ClientError) -> bool {
     match error {
-        ClientError::Refused { refusal } => refusal.status().is_client_error(),
+        ClientError::Refused { refusal } => {
+            refusal.status().is_client_error() && !matches!(refusal.status().as_u16(), 401 | 429)
+        }
         _ => false,
     }
 }

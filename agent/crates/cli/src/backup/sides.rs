@@ -2,6 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use basic_agent_api_types::access::public_name;
 use basic_agent_api_types::data::{DataItem, DataPage};
 use basic_sync::backup::{Scratch, ScratchError};
 use basic_sync::model::{Change, Collection};
@@ -78,7 +79,7 @@ impl<'c> Now<'c> {
             return Ok(None);
         }
         let target = Target::new("/v1/data")
-            .segment(self.collection.as_str())
+            .segment(public_name(self.collection.as_str()))
             .optional("after", self.after.as_deref())
             .parameter("limit", &PAGE.to_string());
         let page: DataPage = self.client.get(target).await?.json()?;

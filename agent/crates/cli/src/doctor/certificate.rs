@@ -1,4 +1,4 @@
-//! Checks the proxy's TLS certificate. The agent does not start if it is unusable.
+//! Checks the TLS certificates of the proxy and the API. The agent does not start if one is unusable.
 
 use std::error::Error as _;
 
@@ -9,21 +9,29 @@ use basic_agent_peer::ClientCertificate;
 const NAME: &str = "client certificate";
 
 /// Nothing where none is configured.
-pub(super) fn examine(subject: &Subject) -> Option<Check> {
-    let files = subject.config.proxy.certificate()?;
-    Some(judge(&files))
+pub(super) fn examine(subject: &Subject) -> impl Iterator<Item = Check> {
+    let (proxy, api) = (
+        subject.config.proxy.certificate(),
+        subject.config.access.certificate(),
+    );
+    let proxy = proxy.map(|files| judge(NAME, ClientCertificate::PROXY, &files));
+    let api = api.map(|files| judge("API certificate", ClientCertificate::API, &files));
+    proxy.into_iter().chain(api)
 }
 
-fn judge(files: &ClientCertificate) -> Check {
-    match files.open() {
+fn judge(name: &str, settings: [&'static str; 2], files: &ClientCertificate) -> Check {
+    match files.open_as(settings) {
         Ok(_) => Check::ok(
-            NAME,
+            name,
             format!("{} and its key can be used", files.certificate.display()),
         ),
         Err(error) => Check::failure(
-            NAME,
+            name,
             error.to_string(),
-            "correct the file, or [proxy] tls_cert and tls_key; the agent cannot start otherwise",
+            format!(
+                "correct the file, or {} and tls_key; the agent cannot start otherwise",
+                settings[0]
+            ),
         )
         .seen_if(error.source().map(ToString::to_string)),
     }
@@ -46,6 +54,7 @@ mod tests {
             certificate: directory.path().join("www.pem"),
             key: directory.path().join("www.key"),
         };
+        let judge = |files| judge(NAME, ClientCertificate::PROXY, files);
         assert_eq!(judge(&files).verdict, Verdict::Failure);
         let made = generate_simple_self_signed(["jobs.example".to_owned()]).unwrap();
         fs::write(&files.certificate, "no certificate").unwrap();

@@ -215,6 +215,9 @@ fn judge_store(subject: &Subject) -> Option<Check> {
             "use the configuration that the running agent was started with",
         ),
         (Store::Open(_), Some(_)) => Check::ok(STORE, "open in this agent, as expected"),
+        (Store::Open(_), None) if matches!(subject.at_api, AtApi::Denied) => {
+            Check::unknown(STORE, "open, probably in the agent that requires a token")
+        }
         (Store::Open(holder), None) => {
             let by = holder
                 .as_ref()

@@ -35,6 +35,7 @@ mod tests;
 
 use std::time::Duration;
 
+use http::HeaderMap;
 use tokio::time::timeout;
 
 pub use report::{Check, Report, Verdict};
@@ -84,6 +85,11 @@ impl Subject {
 
 /// Makes all checks. What cannot be looked at without a sound configuration is left out if there is none.
 pub async fn examine(sources: &Sources) -> Report {
+    examine_with(sources, &HeaderMap::new()).await
+}
+
+/// The same, sending these headers to the agent's API.
+pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> Report {
     let loaded = match Config::load(sources) {
         Ok(loaded) => loaded,
         Err(errors) => return Report::of(configuration::refused(&errors)),
@@ -109,7 +115,7 @@ pub async fn examine(sources: &Sources) -> Report {
     let (connector, keys) = trust::examine(&loaded.config, known.as_ref(), id.as_deref());
     checks.extend(keys);
     let subject = Subject {
-        at_api: running::ask(loaded.config.api.listen).await,
+        at_api: running::ask(loaded.config.api.listen, credentials).await,
         config: loaded.config,
         id,
         store,

@@ -52,8 +52,13 @@ pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
             Half::Tcp,
         ),
     ];
-    let tried = blocking(move || ports.map(|port| (try_port(&port), port))).await;
-    let own = subject.own_agent().is_some();
+    let probes = config
+        .access
+        .probe_listen
+        .map(|address| port("probe port", "[api] probe_listen", address, Half::Tcp));
+    let ports = ports.into_iter().chain(probes);
+    let tried: Vec<_> = blocking(move || ports.map(|port| (try_port(&port), port)).collect()).await;
+    let own = subject.own_agent().is_some() || matches!(subject.at_api, super::AtApi::Denied);
     let checks = tried
         .iter()
         .map(|(found, port)| judge(found, port, own, subject.own_pid()));

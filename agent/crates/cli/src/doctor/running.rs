@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use basic_agent_api_types::finding::Finding;
 use basic_agent_api_types::members::{Member, Members};
+use basic_agent_api_types::problem::MEDIA_TYPE;
 use basic_agent_api_types::status::Status;
 use basic_balancer::Target;
+use http::HeaderMap;
 
 use super::fetch::{self, Answer, GetError};
 use super::report::Check;
@@ -21,6 +23,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 pub(super) enum AtApi {
     /// Nothing listens.
     Nobody,
+    /// An agent that rejects the credentials.
+    Denied,
     /// An agent, of whatever cluster.
     Agent(Box<Running>),
     /// Something that listens and gives no answer.
@@ -60,14 +64,20 @@ impl Running {
 }
 
 /// Asks whatever listens where the API should be.
-pub(super) async fn ask(listen: SocketAddr) -> AtApi {
+pub(super) async fn ask(listen: SocketAddr, credentials: &HeaderMap) -> AtApi {
     let url = HttpUrl::of_listener(listen);
     let Some(address) = url.host_port().socket_address() else {
         return AtApi::Nobody;
     };
     let (address, host) = (Target::Tcp(address), url.host_port().to_string());
-    let status = fetch::get(&address, &host, "/v1/status", ANSWER_MAX).await;
-    let mut running = match status {
+    let get = |path| fetch::get_with(&address, &host, path, credentials.clone(), ANSWER_MAX);
+    let mut running = match get("/v1/status").await {
+        Ok(answer)
+            if matches!(answer.status.as_u16(), 401 | 403)
+                && answer.header("content-type") == Some(MEDIA_TYPE) =>
+        {
+            return AtApi::Denied;
+        }
         Ok(answer) => match understood(&answer) {
             Some(status) => Running {
                 status,
@@ -88,7 +98,7 @@ pub(super) async fn ask(listen: SocketAddr) -> AtApi {
             return AtApi::Stranger { answer };
         }
     };
-    if let Ok(answer) = fetch::get(&address, &host, "/v1/members", ANSWER_MAX).await
+    if let Ok(answer) = get("/v1/members").await
         && let Ok(Members { members, .. }) = serde_json::from_slice(&answer.body)
     {
         running.members = members;
@@ -110,6 +120,11 @@ pub(super) fn examine(at_api: &AtApi, config: &Config, id: Option<&str>) -> Chec
         AtApi::Nobody => Check::ok(
             NAME,
             format!("not running: nothing responds at http://{listen}"),
+        ),
+        AtApi::Denied => Check::warning(
+            NAME,
+            format!("the agent on {listen} needs a valid token to report its state"),
+            "pass a cluster-wide token with --token-file or BASIC_AGENT_TOKEN",
         ),
         AtApi::Silent { reason } => Check::failure(
             NAME,

@@ -98,7 +98,7 @@ fn an_api_that_is_no_url_is_refused_as_usage() {
         "error: the agent's address \"127.0.0.1:\" is not a URL such as \"http://127.0.0.1:8080\""
     );
     assert_eq!(
-        run_in(&[("BASIC_AGENT_API", "https://127.0.0.1:1")], &["members"]).code,
+        run_in(&[("BASIC_AGENT_API", "ftp://127.0.0.1:1")], &["members"]).code,
         2
     );
 }

@@ -1,10 +1,20 @@
 //! The keys of `[api]`.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use super::{AnyKey, Initial, Key, KeyId};
+use crate::access::{Auth, HostName};
 
-pub(super) static KEYS: &[&dyn AnyKey] = &[&LISTEN, &WATCHES_MAX];
+pub(super) static KEYS: &[&dyn AnyKey] = &[
+    &LISTEN,
+    &WATCHES_MAX,
+    &AUTH,
+    &TLS_CERT,
+    &TLS_KEY,
+    &HOSTS,
+    &PROBE_LISTEN,
+];
 
 const fn id(name: &'static str) -> KeyId {
     KeyId { table: "api", name }
@@ -23,3 +33,39 @@ pub(crate) static WATCHES_MAX: Key<u16> = Key::new(
     "Maximum concurrent watches. They have separate capacity, so they never block other requests.",
 )
 .within(1, u16::MAX);
+
+pub(crate) static AUTH: Key<Auth> = Key::new(
+    id("auth"),
+    Initial::Default("auto"),
+    "Which clients need an access token: auto (those on other hosts, unless --insecure), remote (those on other hosts) or always (all).",
+);
+
+pub(crate) static TLS_CERT: Key<PathBuf> = Key::new(
+    id("tls_cert"),
+    Initial::Unset {
+        example: "/etc/basic-agent/api.pem",
+    },
+    "PEM file with the API's certificate chain. Clients on other hosts must then use https.",
+);
+
+pub(crate) static TLS_KEY: Key<PathBuf> = Key::new(
+    id("tls_key"),
+    Initial::Unset {
+        example: "/etc/basic-agent/api.key",
+    },
+    "PEM file with the private key for tls_cert.",
+);
+
+pub(crate) static HOSTS: Key<Vec<HostName>> = Key::new(
+    id("hosts"),
+    Initial::Default(""),
+    "Host names by which clients reach the API, besides localhost. A leading *. matches one label.",
+);
+
+pub(crate) static PROBE_LISTEN: Key<SocketAddr> = Key::new(
+    id("probe_listen"),
+    Initial::Unset {
+        example: "0.0.0.0:9403",
+    },
+    "TCP address that serves only /healthz, /readyz and /metrics, without TLS or tokens.",
+);

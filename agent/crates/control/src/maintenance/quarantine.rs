@@ -24,6 +24,7 @@ use tracing::info;
 use super::Maintenance;
 use crate::operations::Actor;
 use crate::records::RecordError;
+use crate::records::is_private;
 
 /// Writes read at once.
 const PAGE: usize = 1000;
@@ -208,6 +209,7 @@ fn describe(one: &Exported, names: &BTreeMap<ReplicaId, PeerId>) -> ExportedWrit
     let document = Document::from_writes(vec![delta.write.clone()]).unwrap_or_default();
     let value = document
         .value(0)
+        .filter(|_| !is_private(delta.key.collection().as_str()))
         .and_then(|text| String::from_utf8(text.to_vec()).ok());
     ExportedWrite {
         number: *number,

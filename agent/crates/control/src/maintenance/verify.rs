@@ -13,7 +13,7 @@ use tracing::info;
 
 use super::Maintenance;
 use crate::operations::Actor;
-use crate::records::RecordError;
+use crate::records::{RecordError, is_private};
 
 /// Longest value that a report shows, in characters.
 const VALUE_MAX: usize = 200;
@@ -142,11 +142,18 @@ fn key_name(key: &[u8]) -> KeyName {
 }
 
 fn differing_key(finding: &Finding, names: &[String]) -> DifferingKey {
+    let key = key_name(&finding.difference.key);
     let parts = finding.difference.parts.iter();
+    let mut parts: Vec<_> = parts.map(|part| differing_part(part, names)).collect();
+    if is_private(&key.collection) {
+        for hold in parts.iter_mut().flat_map(|part| &mut part.holds) {
+            hold.value = None;
+        }
+    }
     let name = |node: &usize| names.get(*node).cloned();
     DifferingKey {
-        key: key_name(&finding.difference.key),
-        parts: parts.map(|part| differing_part(part, names)).collect(),
+        key,
+        parts,
         remedy: finding.remedy.as_ref().map(|remedy| KeyRemedy {
             nodes: remedy.nodes.iter().filter_map(name).collect(),
             reason: remedy
@@ -213,5 +220,39 @@ fn hold(state: &PartState, node: &str, of_row: bool) -> Hold {
         state: state.into(),
         value,
         version,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basic_sync::model::document::Revision;
+    use basic_sync::model::{Collection, Key};
+    use basic_sync::verify::Difference;
+
+    use super::*;
+
+    #[test]
+    fn reports_omit_the_values_of_private_collections() {
+        let revision: Revision = "1c9-0123456789abcdef0123456789abcdef-7-3".parse().unwrap();
+        let shown = ["users", "agent.state.tokens", "agent.t.shop.users"].map(|name| {
+            let key = Key::new(Collection::new(name).unwrap(), "k").unwrap();
+            let states = vec![Some(PartState::Is(revision.version, Some("secret".into())))];
+            let parts = vec![PartDifference {
+                part: Some(Part::Root),
+                states,
+            }];
+            let difference = Difference {
+                key: records::encode_key(&key).into(),
+                parts,
+            };
+            let finding = Finding {
+                difference,
+                remedy: None,
+            };
+            json!(differing_key(&finding, &["n1".into()]))
+                .to_string()
+                .contains("secret")
+        });
+        assert_eq!(shown, [true, false, false]);
     }
 }

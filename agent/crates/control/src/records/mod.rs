@@ -186,6 +186,12 @@ pub fn is_bound(collection: &str) -> bool {
         || System::named(collection).is_some_and(System::is_bound)
 }
 
+/// Whether a collection is hidden under its stored name: the keys, every feature's records, and tenants' documents.
+pub fn is_private(collection: &str) -> bool {
+    collection.starts_with(RESERVED_PREFIX)
+        && System::named(collection).is_none_or(|system| system == System::Keys)
+}
+
 impl fmt::Debug for Records {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Records").finish_non_exhaustive()

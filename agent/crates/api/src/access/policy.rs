@@ -1,0 +1,114 @@
+//! Who may call each route. A route that is not listed needs a cluster-wide admin.
+//!
+//! Paths are compared as sent, without decoding, exactly as the router compares them.
+
+use basic_agent_api_types::access::Role::{self, Admin, Read, Write};
+use serde_json::{Value, json};
+
+/// What a route requires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rule {
+    Public,
+    /// This role for the request's tenant. The handler must confine itself to `Caller::tenant`.
+    Tenant(Role),
+    /// This role in a cluster-wide token.
+    Cluster(Role),
+}
+
+/// The rule for a request, or for a path template. `reads` is true for GET and HEAD.
+pub(super) fn rule(reads: bool, path: &str) -> Rule {
+    let Some(rest) = path.strip_prefix("/v1/") else {
+        return match path {
+            _ if !reads => Rule::Cluster(Admin),
+            "/" | "/favicon.ico" | "/healthz" | "/readyz" | "/openapi.json" => Rule::Public,
+            _ if path.starts_with("/assets/") => Rule::Public,
+            "/metrics" | "/api/v1/cluster/status" | "/api/v1/cluster/nodes" => Rule::Cluster(Read),
+            _ => Rule::Cluster(Admin),
+        };
+    };
+    let subject = rest.split('/').next().unwrap_or(rest);
+    if matches!(subject, "data" | "data:batch" | "watch" | "config") {
+        return Rule::Tenant(if reads { Read } else { Write });
+    }
+    let listed = |patterns: &[&str]| patterns.iter().any(|pattern| fits(pattern, rest));
+    match reads {
+        true if rest == "access/self" => Rule::Public,
+        true if listed(CLUSTER_READS) => Rule::Cluster(Read),
+        false if listed(CLUSTER_WRITES) => Rule::Cluster(Write),
+        _ => Rule::Cluster(Admin),
+    }
+}
+
+/// Paths below `/v1/` that show no database rows or secrets. A final `*` is one segment.
+const CLUSTER_READS: &[&str] = &[
+    "alerts",
+    "alerts/rules",
+    "app",
+    "audit",
+    "backups",
+    "database",
+    "database/writer",
+    "discovery/prometheus",
+    "events",
+    "findings",
+    "keys",
+    "logs",
+    "members",
+    "members/*",
+    "migration",
+    "proxy",
+    "scaling",
+    "series",
+    "settings",
+    "status",
+    "sync/dead-letters",
+    "sync/dead-letters/*",
+    "sync/peers",
+    "sync/stats",
+    "sync/targets",
+    "sync/tasks",
+    "sync/tasks/*",
+    "sync/verify",
+    "tenants",
+    "tenants/*",
+];
+const CLUSTER_WRITES: &[&str] = &["alerts/silences", "alerts/silences/*", "sync/tasks"];
+
+/// Whether the route handles documents but cannot be confined to a tenant, so that selecting one would mislead.
+pub(super) fn rejects_tenant(path: &str) -> bool {
+    matches!(path, "/v1/backup" | "/v1/sync/tasks") || path.starts_with("/v1/restore")
+}
+
+/// Adds the rule to an operation of the OpenAPI document.
+pub(crate) fn describe(method: &str, path: &str, operation: &mut Value) {
+    let (scope, role) = match rule(method == "get", path) {
+        Rule::Public => return,
+        Rule::Tenant(role) => ("tenant", role),
+        Rule::Cluster(role) => ("cluster", role),
+    };
+    // The empty alternative stands for clients that need no token.
+    operation["security"] = json!([{ "token": [] }, {}]);
+    operation["x-access"] = json!({ "scope": scope, "role": role });
+    if scope == "tenant" {
+        let mut parameters = operation["parameters"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default();
+        parameters.push(json!({
+            "name": "Basic-Tenant",
+            "in": "header",
+            "description": "The tenant; by default the token's, or `default`.",
+            "schema": { "type": "string", "pattern": "^[a-z0-9_-]{1,24}$" },
+        }));
+        operation["parameters"] = parameters.into();
+    }
+}
+
+fn fits(pattern: &str, path: &str) -> bool {
+    match pattern.strip_suffix('*') {
+        Some(parent) => path
+            .strip_prefix(parent)
+            .is_some_and(|last| !last.contains('/')),
+        None => pattern == path,
+    }
+}
