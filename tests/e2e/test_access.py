@@ -179,7 +179,8 @@ def test_commands_bootstrap_use_and_audit_tokens(agents, directory):
 
 def test_tenants_see_only_their_own_documents(agents, directory):
     node = agents[0]
-    node.settings["collections.notes"] = {"history": 3}
+    for prefix in ("", "agent.t.acme.", "agent.t.acme-2."):
+        node.settings[f'collections."{prefix}notes"'] = {"history": 3}
     admin = start(node)
     tenants = {
         name: admin.using(node.cli("access create --role write --tenant", name, name).strip())

@@ -4,6 +4,7 @@ use basic_sync::model::document::Merge;
 use basic_sync::model::{Collection, InvalidName};
 
 use basic_agent_api_types::RESERVED_PREFIX;
+use basic_agent_api_types::access::split_collection;
 
 use super::printable::Printable;
 use super::suggestion::Hint;
@@ -36,7 +37,7 @@ pub enum CollectionFault {
 /// # Errors
 /// [`CollectionFault::Name`] or [`CollectionFault::Reserved`].
 pub(super) fn check_name(name: &str) -> Result<(), CollectionFault> {
-    if name.starts_with(RESERVED_PREFIX) {
+    if split_collection(name).is_none() {
         return Err(CollectionFault::Reserved {
             name: name.to_owned(),
         });
