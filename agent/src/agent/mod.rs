@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use basic_agent_rollout::files::Files;
 use basic_balancer::RunningProxy;
 use basic_balancer::probe::ProbeHandle;
 use basic_membership::{AnnouncedState, Cluster};
@@ -130,6 +131,7 @@ struct Agent {
     replica: Handle,
     records: Records,
     database: Option<Database>,
+    files: Files,
     events: Events,
     proxy: RunningProxy,
     probe: ProbeHandle,
@@ -148,10 +150,12 @@ impl Agent {
         let cluster = self.cluster.clone();
         let replica = self.replica.clone();
         let database = self.database.clone();
+        let files = self.files.clone();
         let began = self.began;
         async move {
             announce(&cluster, AnnouncedState::CatchingUp).await;
             readiness::caught_up(&cluster, &replica).await;
+            files.activate().await;
             if let Some(database) = database {
                 database.started().await;
             }
@@ -168,6 +172,7 @@ impl Agent {
     /// Stops in order. Nothing that was acknowledged is lost, at whatever point it is
     /// cut off; every wait has an end.
     async fn stop(mut self) {
+        self.files.stop();
         let config = self.settings.borrow().clone();
         // A node that is still catching up takes no traffic, and must not be listed as
         // one that can take some if need be.

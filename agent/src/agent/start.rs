@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use basic_agent_observe::series::Series;
+use basic_agent_rollout::files::Files;
 use basic_agent_rollout::splits::{self, Splits};
 use basic_balancer::probe::ProbeHandle;
 use basic_balancer::{Balancer, Proxy, Target};
@@ -175,6 +176,15 @@ impl Agent {
             transfers: api::transfers(),
         };
         let monitor = parts.monitor(database.clone(), current.clone());
+
+        let files = Files::new(
+            cluster.clone(),
+            replica.clone(),
+            records.clone(),
+            &core.rpc,
+            keys.clone(),
+            audit.clone(),
+        );
         let context = Context {
             config: &config,
             core: &core,
@@ -189,6 +199,7 @@ impl Agent {
             proxy_metrics: proxy.metrics(),
             app_health: probe.watch(),
             keys: &keys,
+            files: &files,
             operations: &operations,
             registry: &registry,
         };
@@ -207,6 +218,7 @@ impl Agent {
             replica,
             records,
             database,
+            files,
             events,
             proxy,
             probe,

@@ -1,5 +1,6 @@
 //! Starts the features that build on the core, one module each, and collects what they add to the API.
 
+mod files;
 mod observe;
 mod reload;
 mod splits;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 
 use basic_agent_observe::monitor::Monitor;
 use basic_agent_observe::series::Series;
+use basic_agent_rollout::files::Files;
 use basic_agent_rollout::splits::Splits;
 use basic_balancer::Balancer;
 use basic_balancer::metrics::ProxyMetrics;
@@ -42,6 +44,7 @@ pub(crate) struct Context<'a> {
     pub(crate) proxy_metrics: &'a Arc<ProxyMetrics>,
     pub(crate) app_health: watch::Receiver<AppHealth>,
     pub(crate) keys: &'a Keys,
+    pub(crate) files: &'a Files,
     pub(crate) operations: &'a Operations,
     pub(crate) registry: &'a Registry,
 }
@@ -54,5 +57,6 @@ pub(crate) async fn start(context: &Context<'_>, tasks: &mut Tasks) -> Result<Fe
     reload::start(context, &mut features);
     splits::start(context, tasks, &mut features);
     observe::start(context, tasks, &mut features)?;
+    files::start(context, tasks, &mut features).await?;
     Ok(features)
 }

@@ -48,6 +48,12 @@ pub enum Code {
     Database,
     /// Another member refuses writes.
     WritesRefused,
+    /// This node could not apply a shared file.
+    ConfigNotApplied,
+    /// A shared file has concurrent edits.
+    ConfigConflict,
+    /// The release of a shared file was aborted automatically.
+    ConfigAborted,
     /// Data does not reach a member.
     ReplicationBroken,
     /// Nodes hold different data.

@@ -14,6 +14,7 @@ pub mod data;
 pub mod database;
 pub mod event_kind;
 pub mod events;
+pub mod files;
 pub mod finding;
 pub mod jobfirst;
 pub mod keys;

@@ -17,6 +17,7 @@ mod database;
 mod events;
 mod exported;
 mod extract;
+pub mod files;
 mod guard;
 mod history;
 mod keys;

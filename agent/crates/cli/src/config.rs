@@ -37,6 +37,8 @@ enum Action {
     },
     /// Print a configuration file with every key at its default, explained.
     Default,
+    #[command(flatten)]
+    Shared(crate::files::FileCommand),
 }
 
 impl ConfigCommand {
@@ -65,6 +67,7 @@ impl ConfigCommand {
                     output.text(&loaded.to_toml(origin))
                 }
             }
+            Action::Shared(command) => command.execute(&environment, output),
             Action::Default => output.text(&default_file()),
         }
     }

@@ -20,6 +20,7 @@ pub mod doctor;
 mod error;
 mod events;
 mod exported;
+mod files;
 mod flags;
 mod follow;
 mod history;
@@ -148,7 +149,7 @@ enum Command {
     Register(register::Register),
     /// Show the audit log of operator decisions.
     Audit(audit::Audit),
-    /// Check, show or print the agent's own configuration.
+    /// Manage shared configuration files, or check and show the agent's own.
     Config(config::ConfigCommand),
     /// Print the completions for a shell.
     Completions(completions::Completions),

@@ -30,7 +30,7 @@ pub(super) struct Family {
 pub(super) type Named = (&'static str, String);
 
 /// All of them, in the order in which they are shown.
-pub(super) static FAMILIES: [&Family; 2] = [&COLLECTIONS, &ROUTES];
+pub(super) static FAMILIES: [&Family; 3] = [&COLLECTIONS, &ROUTES, &super::schema::files::FILES];
 
 /// The family of this name.
 pub(super) fn find(name: &str) -> Option<&'static Family> {

@@ -65,6 +65,7 @@ pub use problem::{ConfigErrors, Fault, Problem};
 pub use reload::{LiveConfig, SHARED_SETTINGS, check_shared};
 pub use render::default_file;
 pub use route::check_path;
+pub use schema::files::{FileSettings, ReloadSignal};
 pub use schema::{FlagShape, Initial, KEYS};
 pub use secrets::{KEYS_FILE_NAME, SECRET_FILE_NAME, write_secret};
 pub use secrets::{PeerSecret, PeerSecretSource, SecretError};

@@ -275,6 +275,7 @@ impl Reader {
             },
             collections: self.tables(&schema::COLLECTIONS, Self::collection_settings),
             routes: self.tables(&schema::ROUTES, Self::route_settings),
+            files: self.tables(&schema::files::FILES, Self::file_settings),
         }
     }
 
@@ -308,6 +309,26 @@ impl Reader {
             repeat: self.required(&schema::ROUTE_REPEAT),
             access: self.optional(&schema::ROUTE_ACCESS),
             retry_stalled: self.required(&schema::ROUTE_RETRY_STALLED),
+        }
+    }
+
+    fn file_settings(&mut self) -> crate::FileSettings {
+        use schema::files;
+        let path = self.optional(&files::PATH);
+        let name = self
+            .table
+            .as_ref()
+            .and_then(|(_, id)| id.rsplit('/').next());
+        crate::FileSettings {
+            path: path.unwrap_or_else(|| name.unwrap_or_default().into()),
+            check: self.required(&files::CHECK),
+            command: self.required(&files::COMMAND),
+            signal: self.optional(&files::SIGNAL),
+            pid_file: self.optional(&files::PID_FILE),
+            reload_url: self.optional(&files::RELOAD_URL),
+            timeout: self.required(&files::TIMEOUT),
+            observe: self.required(&files::OBSERVE),
+            drain: self.required(&files::DRAIN),
         }
     }
 

@@ -54,6 +54,8 @@ pub struct Config {
     pub collections: BTreeMap<String, CollectionSettings>,
     /// The paths whose requests are carried by rules of their own.
     pub routes: BTreeMap<String, RouteSettings>,
+    /// The shared files that are delivered to the app, by name.
+    pub files: BTreeMap<String, crate::FileSettings>,
 }
 
 impl Config {

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod clock;
+pub mod command;
 pub mod host;
 pub mod keys;
 pub mod maintenance;

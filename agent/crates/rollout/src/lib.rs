@@ -1,3 +1,4 @@
 //! Shared configuration and traffic splits.
 
+pub mod files;
 pub mod splits;

@@ -65,6 +65,8 @@ Exit codes: 0 done, 1 failed, 2 wrong usage.";
 pub(crate) enum Bench {
     /// Writes on one node until they are visible on the others, beside etcd
     Replication,
+    /// Publishing a shared file until all listeners have it, beside etcd
+    Config,
     /// A new node with an empty disk beside one with a million documents
     Bootstrap,
     /// Disk and memory of a document and of a deletion
@@ -112,7 +114,7 @@ impl Arguments {
             | Bench::Bootstrap
             | Bench::Storage
             | Bench::Database => self.nodes.get(..1).unwrap_or_default(),
-            Bench::Replication | Bench::Detection => &self.nodes,
+            Bench::Replication | Bench::Config | Bench::Detection => &self.nodes,
         }
     }
 
@@ -157,6 +159,7 @@ impl Bench {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Bench::Replication => "replication",
+            Bench::Config => "config",
             Bench::Bootstrap => "bootstrap",
             Bench::Storage => "storage",
             Bench::Detection => "detection",

@@ -17,6 +17,7 @@ mod arguments;
 mod backend;
 mod bootstrap;
 mod callgrind;
+mod config;
 mod database;
 mod detection;
 mod documents;
@@ -99,6 +100,7 @@ async fn measure(
 ) -> anyhow::Result<()> {
     let table = match bench {
         Bench::Replication => replication::run(arguments, nodes, workspace).await?,
+        Bench::Config => config::run(arguments, nodes, workspace).await?,
         Bench::Detection => detection::run(arguments, nodes, workspace).await?,
         Bench::Bootstrap => bootstrap::run(arguments, workspace).await?,
         Bench::Storage => storage::run(arguments, workspace).await?,

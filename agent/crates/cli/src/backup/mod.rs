@@ -9,6 +9,7 @@
 mod command;
 mod destination;
 mod error;
+mod files;
 mod key;
 mod operation;
 mod restore;

@@ -3,7 +3,7 @@
 //! The backup's writes are merged into documents in a temporary store, in a private directory under TMPDIR that is
 //! removed afterwards. Each collection is then compared with the agent's in key order, and differences are written
 //! in batches. These writes supersede all earlier ones, replicate normally and are visible to watches. Reserved
-//! collections are skipped.
+//! collections are skipped, apart from shared configuration ([`super::files`]).
 //!
 //! Concurrent writes may or may not be overwritten. A document that the agent rejects is left unchanged and
 //! reported at the end. If the agent becomes unreachable, completed writes remain, and a rerun does the rest. The
@@ -48,6 +48,8 @@ struct Done {
     refused: Vec<String>,
     /// The database tables restored, if the backup has a database.
     tables: Option<usize>,
+    /// The shared files restored.
+    files: usize,
 }
 
 struct Rollback {
@@ -112,7 +114,21 @@ pub(super) async fn execute(
         batch_bytes: 0,
         done,
     };
-    let outcome = rollback.collections(&scratch, &at, output).await;
+    let outcome = async {
+        rollback.collections(&scratch, &at, output).await?;
+        let done = &mut rollback.done;
+        done.files = super::files::restore(
+            &scratch,
+            &at,
+            delete_newer,
+            words,
+            client,
+            &mut done.refused,
+        )
+        .await?;
+        Ok::<_, CliError>(())
+    }
+    .await;
     let (written, deleted) = (rollback.done.written, rollback.done.deleted);
     let refused = rollback.done.refused.len() as u64;
     let ended = match outcome {
@@ -316,7 +332,7 @@ async fn write(client: &Client, operations: &[Operation]) -> Result<(), ClientEr
 }
 
 /// Whether the agent would take other documents.
-fn is_about_documents(error: &ClientError) -> bool {
+pub(super) fn is_about_documents(error: &ClientError) -> bool {
     match error {
         ClientError::Refused { refusal } => {
             refusal.status().is_client_error() && !matches!(refusal.status().as_u16(), 401 | 429)
@@ -349,6 +365,7 @@ impl Done {
             kept,
             refused,
             tables,
+            files,
         } = self;
         if json {
             let mut body = json!({
@@ -357,10 +374,16 @@ impl Done {
             if let Some(tables) = tables {
                 body["tables"] = json!(tables);
             }
+            if *files > 0 {
+                body["files"] = json!(files);
+            }
             output.document(body.to_string().as_bytes())?;
         } else {
             if let Some(tables) = tables {
                 output.text(&format!("{tables} database tables restored\n"))?;
+            }
+            if *files > 0 {
+                output.text(&format!("{files} shared files restored\n"))?;
             }
             output.text(&format!(
                 "{written} documents rolled back, {deleted} newer deleted, {same} unchanged, {kept} newer kept\n"

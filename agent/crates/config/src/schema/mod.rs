@@ -9,6 +9,7 @@ pub(super) mod app;
 mod collection;
 pub(super) mod database;
 pub(super) mod events;
+pub(crate) mod files;
 pub(super) mod gossip;
 pub(super) mod log;
 pub(super) mod node;

@@ -20,6 +20,7 @@
 //! | [`ring`] | [`KeyRing`]: the installed secrets and the rules of their order, pure |
 //! | [`file`](self) | `keys.json`: durable, checked, never silently recreated |
 //! | [`sealed`](self) | a secret encrypted under another |
+//! | [`data`] | encryption of stored data that survives rotation |
 //! | [`record`] | replicated key records and their effect on a ring |
 //! | `opening` | loading keys at startup |
 //! | [`rotation`] | the task that follows the records, and operator requests |
@@ -28,6 +29,7 @@
 //! The errors are [`KeyFileError`], [`RotateError`], [`RetireError`] and [`TokenError`]. No failure removes the
 //! active key.
 
+pub mod data;
 mod file;
 mod opening;
 pub mod record;

@@ -21,6 +21,7 @@ use crate::records::{Batch, RecordError, Records, System};
 use basic_agent_config::{PeerSecret, SecretError};
 use basic_agent_peer::{Credentials, PeerKeys};
 
+use super::data;
 use super::file::{KeyFile, KeyFileError};
 use super::record::{Change, KeyRecords, MadeKey, RetiredKey, made_key, retired_key};
 use super::ring::{InstalledKey, KeyRing};
@@ -264,6 +265,7 @@ impl Keys {
         if !away.is_empty() && !force {
             return Err(RetireError::Away { members: away });
         }
+        data::reseal(&ring, &self.parts.records).await?;
         let retired = RetiredKey {
             at_ms: millis(SystemTime::now()),
             on: self.parts.cluster.identity().id.to_string(),
@@ -335,8 +337,9 @@ impl Keys {
         Ok(())
     }
 
-    /// Takes out of the records what was sealed under a key while another node retired that.
+    /// Reseals the data keys, and removes what was sealed under a key while another node retired it.
     async fn sweep(&self) -> Result<(), RecordError> {
+        data::reseal(&self.ring(), &self.parts.records).await?;
         let recorded = KeyRecords::read(&self.parts.records)?;
         let own = &self.parts.cluster.identity().id;
         let members = self.parts.cluster.members();

@@ -39,15 +39,11 @@ impl SealedSecret {
         under: &InstalledKey,
         cluster: &str,
     ) -> Result<Self, getrandom::Error> {
-        let mut nonce = [0; NONCE_BYTES];
-        getrandom::fill(&mut nonce)?;
-        let payload = Payload {
-            msg: key.secret.expose().as_bytes(),
-            aad: &associated_data(cluster, key.id, under.id),
-        };
-        let ciphertext = cipher(under).encrypt(XNonce::from_slice(&nonce), payload);
-        let ciphertext = ciphertext.expect("a secret is far shorter than the cipher's limit");
-        let sealed = URL_SAFE_NO_PAD.encode([nonce.as_slice(), &ciphertext].concat());
+        let sealed = encrypt(
+            under,
+            key.secret.expose().as_bytes(),
+            &associated_data(cluster, key.id, under.id),
+        )?;
         Ok(Self {
             under: under.id,
             sealed,
@@ -59,20 +55,33 @@ impl SealedSecret {
         if under.id != self.under || self.sealed.len() > TEXT_MAX {
             return None;
         }
-        let bytes = URL_SAFE_NO_PAD.decode(&self.sealed).ok()?;
-        let (nonce, ciphertext) = bytes.split_at_checked(NONCE_BYTES)?;
-        let payload = Payload {
-            msg: ciphertext,
-            aad: &associated_data(cluster, id, under.id),
-        };
-        let opened = cipher(under)
-            .decrypt(XNonce::from_slice(nonce), payload)
-            .ok()?;
+        let opened = decrypt(under, &self.sealed, &associated_data(cluster, id, under.id))?;
         let secret =
             PeerSecret::parse(std::str::from_utf8(&opened).ok()?, "a sealed record").ok()?;
         // The cipher does not commit to its key; the id does.
         (InstalledKey::new(secret.clone(), 0).id == id).then_some(secret)
     }
+}
+
+/// Returns the nonce and ciphertext in base64url.
+pub(super) fn encrypt(
+    under: &InstalledKey,
+    msg: &[u8],
+    aad: &[u8],
+) -> Result<String, getrandom::Error> {
+    let mut nonce = [0; NONCE_BYTES];
+    getrandom::fill(&mut nonce)?;
+    let ciphertext = cipher(under).encrypt(XNonce::from_slice(&nonce), Payload { msg, aad });
+    let ciphertext = ciphertext.expect("a record is far shorter than the cipher's limit");
+    Ok(URL_SAFE_NO_PAD.encode([nonce.as_slice(), &ciphertext].concat()))
+}
+
+pub(super) fn decrypt(under: &InstalledKey, sealed: &str, aad: &[u8]) -> Option<Vec<u8>> {
+    let bytes = URL_SAFE_NO_PAD.decode(sealed).ok()?;
+    let (nonce, msg) = bytes.split_at_checked(NONCE_BYTES)?;
+    cipher(under)
+        .decrypt(XNonce::from_slice(nonce), Payload { msg, aad })
+        .ok()
 }
 
 fn cipher(under: &InstalledKey) -> XChaCha20Poly1305 {

@@ -21,6 +21,8 @@ use crate::records::{Batch, RecordError, Records, System};
 const ENTRIES_MAX: usize = 10_000;
 /// Entries that one addition deletes at most; the rest is left to the next.
 const PRUNED_MAX: usize = 256;
+/// Pruning reads the whole log, so only one in this many additions does it.
+const PRUNE_EVERY: u32 = 128;
 /// Longest name of whoever decides, in characters.
 const BY_MAX: usize = 100;
 /// Longest reason, in characters.
@@ -127,7 +129,8 @@ impl AuditLog {
     /// # Errors
     /// [`RecordError`]; nothing was recorded then.
     pub async fn write(&self, changes: Batch, entry: &AuditEntry) -> Result<(), RecordError> {
-        let batch = changes.put(System::Audit, &self.key(), entry)?;
+        let number = self.number.fetch_add(1, Ordering::Relaxed);
+        let batch = changes.put(System::Audit, &self.key(number), entry)?;
         self.records.write(batch).await?;
         let Order { by, from, why, .. } = &entry.order;
         info!(
@@ -138,8 +141,10 @@ impl AuditLog {
             why,
             "operator decision recorded"
         );
-        if let Err(error) = self.prune(ENTRIES_MAX).await {
-            // The entry is safe; the next one tries again.
+        if number.is_multiple_of(PRUNE_EVERY)
+            && let Err(error) = self.prune(ENTRIES_MAX).await
+        {
+            // The entry is safe; a later one tries again.
             warn!(%error, "old audit records could not be deleted");
         }
         Ok(())
@@ -171,28 +176,32 @@ impl AuditLog {
         Ok(wanted.take(limit).collect())
     }
 
-    fn key(&self) -> String {
+    fn key(&self, number: u32) -> String {
         let since = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
-        let number = self.number.fetch_add(1, Ordering::Relaxed);
         format!("{:015}-{number:08x}-{}", since.as_millis(), self.own)
     }
 
     async fn prune(&self, most: usize) -> Result<(), RecordError> {
         let records = self.records.clone();
-        let reading = tokio::task::spawn_blocking(move || records.all::<Value>(System::Audit));
+        let reading = tokio::task::spawn_blocking(move || {
+            records.all::<serde::de::IgnoredAny>(System::Audit)
+        });
         // A panic while reading has been reported by itself.
         let Ok(found) = reading.await else {
             return Ok(());
         };
         let keys: Vec<String> = found?.into_iter().map(|(key, _)| key).collect();
         let over = keys.len().saturating_sub(most).min(PRUNED_MAX);
-        for key in keys.iter().take(over) {
-            // Another node may have deleted it meanwhile.
-            self.records.delete(System::Audit, key).await?;
-        }
-        Ok(())
+        // Separate writes, because another node may have deleted some meanwhile.
+        let deletions = keys
+            .iter()
+            .take(over)
+            .map(|key| self.records.delete(System::Audit, key));
+        futures_util::future::try_join_all(deletions)
+            .await
+            .map(drop)
     }
 }
 

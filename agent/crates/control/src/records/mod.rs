@@ -278,6 +278,16 @@ impl Records {
         table: impl Into<Table>,
         is_wanted: impl Fn(&T) -> bool,
     ) -> Result<Vec<(String, T)>, RecordError> {
+        self.with_prefix(table, "", is_wanted)
+    }
+
+    /// The same, of the keys that begin with `prefix`.
+    pub fn with_prefix<T: DeserializeOwned>(
+        &self,
+        table: impl Into<Table>,
+        prefix: &str,
+        is_wanted: impl Fn(&T) -> bool,
+    ) -> Result<Vec<(String, T)>, RecordError> {
         let table = table.into();
         let collection = Collection::new(table.name())?;
         let mut found = Vec::new();
@@ -287,7 +297,7 @@ impl Records {
                 documents, more, ..
             } = self
                 .replica
-                .documents(&collection, "", after.as_deref(), PAGE)?;
+                .documents(&collection, prefix, after.as_deref(), PAGE)?;
             after = documents.last().map(|last| last.key.name().to_owned());
             for change in documents {
                 let Some(document) = change.entry.value else {

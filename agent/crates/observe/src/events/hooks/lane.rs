@@ -5,12 +5,12 @@ use std::time::SystemTime;
 
 use tracing::{debug, warn};
 
-use super::command::{CommandError, CommandHook};
 use super::payload::Payload;
 use super::queue::Queue;
 use super::statistics::{Counters, HookStatus};
 use super::webhook::{Webhook, WebhookError};
 use super::{Job, QUEUE_MAX};
+use basic_agent_control::command::{CommandError, CommandHook};
 
 /// Of every so many dropped events one is logged.
 const DROPPED_LOGGED: u64 = 100;
@@ -130,7 +130,7 @@ impl Lane {
     async fn deliver(&self, job: &Job) -> Result<(), DeliveryError> {
         let payload = Payload::of(&job.record)?;
         match &self.hook {
-            Hook::Command(command) => command.deliver(&payload).await?,
+            Hook::Command(command) => command.deliver(&payload.body).await?,
             Hook::Webhook(webhook) => {
                 let retried = |error: &WebhookError| {
                     let mut counters = self.counters();

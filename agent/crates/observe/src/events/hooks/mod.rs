@@ -9,7 +9,6 @@
 //! delivering. Receivers can deduplicate by node, kind and incarnation. A killed agent loses its hook queues, but
 //! the events stay in its journal.
 
-mod command;
 mod lane;
 mod owner;
 mod payload;
@@ -31,7 +30,7 @@ use super::kind::Kind;
 use super::record::Record;
 use basic_agent_config::{EventsConfig, HooksOn};
 
-use command::CommandHook;
+use basic_agent_control::command::CommandHook;
 use lane::{Hook, Lane};
 use queue::Queue;
 use webhook::Webhook;
@@ -94,7 +93,7 @@ impl Hooks {
     /// If a webhook wants TLS and the system has no certificates to trust.
     pub(super) fn new(config: &EventsConfig, own: NodeId) -> Result<Hooks, TlsError> {
         let mut lanes = Vec::new();
-        if let Some(command) = CommandHook::new(&config.command) {
+        if let Some(command) = CommandHook::new(&config.command, "[events] command") {
             lanes.push(Lane::new(Hook::Command(command)));
         }
         if let Some(url) = &config.webhook {

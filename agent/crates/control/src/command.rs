@@ -1,7 +1,7 @@
-//! A command that is run for each event, with the event's JSON on its standard input.
+//! Runs a configured command, such as an event hook or a reload.
 //!
 //! The command runs without a shell, in its own process group, with the agent's secrets removed from its
-//! environment. The group is killed after [`TIME_LIMIT`]. Exit code 0 means delivered; otherwise the error includes
+//! environment. The group is killed after its time limit. Exit code 0 means delivered; otherwise the error includes
 //! the last line of standard error.
 
 use std::io;
@@ -13,8 +13,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, ChildStderr, Command};
 use tokio::time::timeout;
 
-use super::payload::Payload;
-use crate::events::record::text;
 use basic_agent_config::CommandLine;
 
 /// How long a command may run.
@@ -23,22 +21,31 @@ const TIME_LIMIT: Duration = Duration::from_secs(10);
 const STDERR_LIMIT: Duration = Duration::from_millis(500);
 /// How much of the end of its standard error is kept, in bytes.
 const STDERR_KEPT: usize = 4096;
+/// Characters per line of it that an error shows.
+const LINE_MAX: usize = 300;
 /// How the names of variables begin that may hold a secret of the agent.
 const OWN_VARIABLES: &str = "BASIC_AGENT_";
 
 /// The command.
 #[derive(Debug)]
-pub(super) struct CommandHook {
+pub struct CommandHook {
     program: String,
     arguments: Vec<String>,
     time_limit: Duration,
+    setting: &'static str,
+    error_lines: usize,
 }
 
-/// Why a command has not been told of an event, as far as is known.
+/// Why a command failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum CommandError {
-    #[error("{program} cannot be run; correct [events] command")]
-    Start { program: String, source: io::Error },
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum CommandError {
+    #[error("{program} cannot be run; correct {setting}")]
+    Start {
+        program: String,
+        setting: &'static str,
+        source: io::Error,
+    },
     #[error("{program} ended with {status}{}", said(.last_line))]
     Failed {
         program: String,
@@ -56,36 +63,47 @@ pub(super) enum CommandError {
 }
 
 impl CommandHook {
-    /// The command of the configuration, if there is one.
-    pub(super) fn new(command: &CommandLine) -> Option<CommandHook> {
+    /// The command of the configuration, if there is one. Errors refer to it as `setting`.
+    pub fn new(command: &CommandLine, setting: &'static str) -> Option<CommandHook> {
         let (program, arguments) = command.words().split_first()?;
         Some(CommandHook {
             program: program.clone(),
             arguments: arguments.to_vec(),
             time_limit: TIME_LIMIT,
+            setting,
+            error_lines: 1,
         })
     }
 
     /// The same with another time limit.
-    #[cfg(test)]
-    pub(super) fn with_time_limit(self, time_limit: Duration) -> CommandHook {
+    pub fn with_time_limit(self, time_limit: Duration) -> CommandHook {
         CommandHook { time_limit, ..self }
     }
 
-    pub(super) fn program(&self) -> String {
+    /// The same, with this many lines of standard error in its errors.
+    pub fn with_error_lines(self, error_lines: usize) -> CommandHook {
+        CommandHook {
+            error_lines,
+            ..self
+        }
+    }
+
+    /// The program that it runs.
+    pub fn program(&self) -> String {
         self.program.clone()
     }
 
-    /// Runs it once.
+    /// Runs it once, with `input` and a newline on its standard input.
     ///
     /// # Errors
     /// [`CommandError`].
-    pub(super) async fn deliver(&self, payload: &Payload) -> Result<(), CommandError> {
+    pub async fn deliver(&self, input: &[u8]) -> Result<(), CommandError> {
         let program = || self.program();
         let mut child = self
             .command()
             .spawn()
             .map_err(|source| CommandError::Start {
+                setting: self.setting,
                 program: program(),
                 source,
             })?;
@@ -96,7 +114,7 @@ impl CommandHook {
             let feeding = async {
                 if let Some(mut stdin) = stdin {
                     // A command that does not read it is free not to.
-                    let _ = stdin.write_all(&payload.body).await;
+                    let _ = stdin.write_all(input).await;
                     let _ = stdin.write_all(b"\n").await;
                 }
             };
@@ -109,7 +127,7 @@ impl CommandHook {
             Ok(Ok(status)) => Err(CommandError::Failed {
                 program: program(),
                 status,
-                last_line: last_line.text(),
+                last_line: last_line.text(self.error_lines),
             }),
             Ok(Err(source)) => Err(CommandError::Wait {
                 program: program(),
@@ -120,7 +138,7 @@ impl CommandHook {
                 Err(CommandError::TimedOut {
                     program: program(),
                     limit: self.time_limit,
-                    last_line: last_line.text(),
+                    last_line: last_line.text(self.error_lines),
                 })
             }
         }
@@ -196,10 +214,18 @@ impl LastLine {
         }
     }
 
-    fn text(&self) -> String {
+    fn text(&self, count: usize) -> String {
         let said = String::from_utf8_lossy(&self.tail);
-        let last = said.lines().rev().find(|line| !line.trim().is_empty());
-        text(last.unwrap_or_default().trim())
+        let lines: Vec<_> = said
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty())
+            .collect();
+        let last = lines[lines.len().saturating_sub(count)..].join(" ");
+        last.replace(char::is_control, " ")
+            .chars()
+            .take(count * LINE_MAX)
+            .collect()
     }
 }
 
@@ -219,22 +245,17 @@ mod tests {
 
     fn hook(words: &[&str]) -> CommandHook {
         let words: Vec<String> = words.iter().map(ToString::to_string).collect();
-        CommandHook::new(&CommandLine::new(words)).unwrap()
+        CommandHook::new(&CommandLine::new(words), "[events] command").unwrap()
     }
 
-    fn payload() -> Payload {
-        Payload {
-            event_id: "n1/7".to_owned(),
-            body: br#"{"id":7}"#.to_vec(),
-        }
-    }
+    const INPUT: &[u8] = br#"{"id":7}"#;
 
     #[tokio::test]
     async fn a_command_gets_the_event_on_its_standard_input_and_no_shell_reads_its_arguments() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("a b;$(c)");
         let file = file.to_str().unwrap();
-        hook(&["tee", file]).deliver(&payload()).await.unwrap();
+        hook(&["tee", file]).deliver(INPUT).await.unwrap();
         assert_eq!(fs::read_to_string(file).unwrap(), "{\"id\":7}\n");
     }
 
@@ -245,7 +266,7 @@ mod tests {
             "-c",
             "echo first >&2; echo no such person >&2; exit 3",
         ]);
-        let error = failing.deliver(&payload()).await.unwrap_err();
+        let error = failing.deliver(INPUT).await.unwrap_err();
         assert_eq!(
             error.to_string(),
             "sh ended with exit status: 3; last output: no such person"
@@ -254,7 +275,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_program_that_is_not_there_is_named() {
-        let error = hook(&["/no/such/program"]).deliver(&payload()).await;
+        let error = hook(&["/no/such/program"]).deliver(INPUT).await;
         let error = error.unwrap_err().to_string();
         assert!(error.contains("/no/such/program"), "{error}");
         assert!(error.contains("[events] command"), "{error}");
@@ -269,7 +290,7 @@ mod tests {
             file.display()
         );
         let slow = hook(&["sh", "-c", &script]).with_time_limit(Duration::from_secs(1));
-        let error = slow.deliver(&payload()).await.unwrap_err().to_string();
+        let error = slow.deliver(INPUT).await.unwrap_err().to_string();
         assert!(error.contains("killed; last output: waiting"), "{error}");
         let pid = fs::read_to_string(file).unwrap();
         let status = format!("/proc/{}/stat", pid.trim());
@@ -289,7 +310,7 @@ mod tests {
     async fn a_command_that_leaves_a_process_behind_with_its_output_open_is_not_waited_for_longer()
     {
         let leaving = hook(&["sh", "-c", "sleep 5 & echo $! >&2; exit 1"]);
-        let error = leaving.deliver(&payload()).await.unwrap_err();
+        let error = leaving.deliver(INPUT).await.unwrap_err();
         let CommandError::Failed { last_line, .. } = error else {
             panic!("{error}");
         };

@@ -1,0 +1,111 @@
+//! Encryption of stored data, which must outlive the cluster key that it was written under.
+//!
+//! Each cluster key has a data key, derived from it one way. A data key that has been used is stored as
+//! `DATA-KEY/CLUSTER-KEY`, sealed under each installed cluster key. A rotation therefore rewrites no data, a retired
+//! key cannot decrypt later data, and a backup can be read by any cluster with a key that was installed at the time.
+
+use basic_agent_config::PeerSecret;
+use basic_membership::KeyId;
+use serde::{Deserialize, Serialize};
+
+use super::ring::{InstalledKey, KeyRing};
+use super::sealed::{self, SealedSecret};
+use crate::records::{Batch, RecordError, Records, Table};
+
+/// The sealed data keys.
+pub const DATA_KEYS: Table = Table::new("agent.data-keys");
+/// Takes the place of the cluster's name in a seal, so that a restore into another cluster works.
+const PURPOSE: &str = "basic-agent peer secret v1: data key";
+
+/// Encrypted bytes.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Encrypted {
+    key: KeyId,
+    sealed: String,
+}
+
+/// Why data cannot be encrypted or decrypted.
+#[derive(Debug, thiserror::Error)]
+pub enum DataKeyError {
+    /// No installed key opens it.
+    #[error(
+        "no installed key decrypts it; after a restore, a node needs the secret of the cluster that took the backup"
+    )]
+    Missing,
+    /// The system has no random numbers.
+    #[error("cannot generate random bytes")]
+    Random(#[from] getrandom::Error),
+    /// The store failed.
+    #[error(transparent)]
+    Record(#[from] RecordError),
+}
+
+impl Encrypted {
+    /// Encrypts `plain`. Decryption needs the same `context`.
+    pub async fn new(
+        plain: &[u8],
+        context: &str,
+        ring: &KeyRing,
+        records: &Records,
+    ) -> Result<Self, DataKeyError> {
+        let secret = blake3::derive_key(PURPOSE, ring.in_use().secret.expose().as_bytes());
+        let secret = PeerSecret::parse(&hex::encode(secret), PURPOSE)
+            .expect("64 hex digits are a valid secret");
+        let key = InstalledKey::new(secret, 0);
+        store(&key, ring, records).await?;
+        Ok(Self {
+            key: key.id,
+            sealed: sealed::encrypt(&key, plain, context.as_bytes())?,
+        })
+    }
+
+    /// The plain bytes.
+    pub fn decrypt(
+        &self,
+        context: &str,
+        ring: &KeyRing,
+        records: &Records,
+    ) -> Result<Vec<u8>, DataKeyError> {
+        open(self.key, ring, records)?
+            .and_then(|key| sealed::decrypt(&key, &self.sealed, context.as_bytes()))
+            .ok_or(DataKeyError::Missing)
+    }
+}
+
+/// Seals the data keys under newly installed keys, then deletes their copies under retired ones.
+pub(super) async fn reseal(ring: &KeyRing, records: &Records) -> Result<(), RecordError> {
+    for (name, sealed) in records.all::<SealedSecret>(DATA_KEYS)? {
+        if let Some(Ok(id)) = name.split('/').next().map(str::parse)
+            && let Some(key) = open(id, ring, records)?
+        {
+            store(&key, ring, records).await?;
+            if ring.retired().contains_key(&sealed.under) && ring.find(sealed.under).is_none() {
+                records.delete(DATA_KEYS, &name).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn open(id: KeyId, ring: &KeyRing, records: &Records) -> Result<Option<InstalledKey>, RecordError> {
+    for under in ring.installed() {
+        let sealed: Option<SealedSecret> = records.get(DATA_KEYS, &format!("{id}/{}", under.id))?;
+        if let Some(secret) = sealed.and_then(|sealed| sealed.open(id, under, PURPOSE)) {
+            return Ok(Some(InstalledKey::new(secret, 0)));
+        }
+    }
+    Ok(None)
+}
+
+async fn store(key: &InstalledKey, ring: &KeyRing, records: &Records) -> Result<(), RecordError> {
+    let mut batch = Batch::default();
+    for under in ring.installed() {
+        let name = format!("{}/{}", key.id, under.id);
+        if records.text(DATA_KEYS, &name)?.is_none() {
+            let sealed = SealedSecret::seal(key, under, PURPOSE)
+                .expect("random numbers were available at startup");
+            batch = batch.put(DATA_KEYS, &name, &sealed)?;
+        }
+    }
+    records.write(batch).await
+}

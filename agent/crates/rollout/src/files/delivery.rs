@@ -1,0 +1,326 @@
+//! Delivers a file to the app: write, check, reload, observe, and restore the old file on failure.
+//!
+//! A new version is tried on one node first, out of rotation. The others wait until it has been applied there, so a
+//! version that breaks the app is aborted before it serves a request.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use basic_agent_api_types::files::ListenerKind;
+use basic_agent_config::{CommandLine, FileSettings, ReloadSignal};
+use basic_agent_control::command::CommandHook;
+use basic_balancer::probe::{AppState, Probe, ProbeConfig, ProbeHandle, ProbeOptions};
+use basic_membership::{AnnouncedState, MemberState};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use super::swap::Swap;
+use super::{FileId, Files, Follower, Phase, Released};
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a waiting node asks the others for their progress.
+const TURN_POLL: Duration = Duration::from_millis(250);
+/// Time until a failure is retried, if that cannot affect requests.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+type Cause = Box<dyn std::error::Error + Send + Sync>;
+
+/// The delivery of one file to this node's app.
+pub struct Delivery {
+    /// The shared files.
+    pub files: Files,
+    /// The file to deliver.
+    pub id: FileId,
+    /// Where to write it and how to reload.
+    pub settings: FileSettings,
+    /// Returns the app's current probe settings.
+    pub probe: Box<dyn Fn() -> (ProbeConfig, ProbeOptions) + Send + Sync>,
+    /// How long other nodes take to learn that this one is draining.
+    pub drain_delay: Duration,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("cannot write {0}: {1}")]
+    Write(String, io::Error),
+    #[error("the check failed: {0}")]
+    Check(Cause),
+    #[error("the reload failed: {0}")]
+    Reload(Cause),
+    #[error("the app was unhealthy after the reload: {0}")]
+    Unhealthy(String),
+}
+
+impl Delivery {
+    /// Registers the listener at once, so that activation waits for it, and returns the task.
+    pub fn start(self) -> impl Future<Output = ()> {
+        let name = self.settings.path.to_string_lossy();
+        let mut follower = self
+            .files
+            .listen(self.id.clone(), &name, ListenerKind::File);
+        async move {
+            let _ = self
+                .files
+                .0
+                .phase
+                .subscribe()
+                .wait_for(|phase| *phase > Phase::CatchingUp)
+                .await;
+            loop {
+                match follower.next().await {
+                    Some(released) => self.deliver(released, &mut follower).await,
+                    // The app keeps its copy of a deleted file.
+                    None => follower.acknowledge(),
+                }
+            }
+        }
+    }
+
+    async fn deliver(&self, released: Arc<Released>, follower: &mut Follower) {
+        let content = released.content.clone();
+        if self
+            .on_disk(move |swap| Ok(swap.holds(&content)))
+            .await
+            .unwrap_or(false)
+        {
+            return follower.acknowledge();
+        }
+        let mut newer = follower.released.clone();
+        let (is_first, applying) = tokio::select! {
+            biased;
+            _ = newer.changed() => return,
+            turn = async {
+                (follower.is_fresh && self.wait_for_turn(&released.version).await, self.files.0.applying.lock().await)
+            } => turn,
+        };
+        let drained = is_first && self.settings.drain && self.drain().await;
+        let outcome = self.apply(released).await;
+        if drained {
+            self.announce(AnnouncedState::Draining, AnnouncedState::Active)
+                .await;
+            sleep(self.drain_delay).await;
+        }
+        drop(applying);
+        let retry = outcome.as_ref().is_err_and(|failure| {
+            matches!(failure, Failure::Write(..)) || self.files.phase() == Phase::Applying
+        });
+        follower
+            .report(outcome.map_err(|failure| failure.to_string()))
+            .await;
+        if retry && timeout(RETRY_INTERVAL, newer.changed()).await.is_err() {
+            follower.released.mark_changed();
+        }
+    }
+
+    /// Waits while a node with a smaller id tries the version. Returns whether this node has to try it.
+    async fn wait_for_turn(&self, version: &str) -> bool {
+        let Self {
+            files,
+            id,
+            settings,
+            ..
+        } = self;
+        let waiting = async {
+            loop {
+                let mut others = files.witnesses(id).await;
+                let Ok(history) = files.load(id) else {
+                    return true;
+                };
+                others.retain(|other| {
+                    other.kind == ListenerKind::File
+                        && history.released_to(&other.node) == history.released_to(files.node())
+                });
+                if others
+                    .iter()
+                    .any(|other| other.version.as_deref() == Some(version))
+                {
+                    return false;
+                }
+                if others
+                    .iter()
+                    .all(|other| other.node.as_str() > files.node())
+                {
+                    return true;
+                }
+                sleep(TURN_POLL).await;
+            }
+        };
+        // Long enough for every step of a trial and of its reversal.
+        let limit = settings.timeout * 5 + (settings.observe + self.drain_delay) * 3;
+        timeout(limit, waiting).await.unwrap_or(true)
+    }
+
+    /// Takes this node out of rotation, if another can serve. Returns whether it did.
+    async fn drain(&self) -> bool {
+        let members = self.files.0.cluster.members();
+        let drained = members.iter().any(|member| {
+            !member.is_self && member.state == MemberState::Active && member.metadata.app.healthy
+        }) && self
+            .announce(AnnouncedState::Active, AnnouncedState::Draining)
+            .await;
+        if drained {
+            sleep(self.drain_delay).await;
+        }
+        drained
+    }
+
+    async fn announce(&self, from: AnnouncedState, to: AnnouncedState) -> bool {
+        let mut changed = false;
+        let announcing = self.files.0.cluster.set_metadata(|metadata| {
+            changed = metadata.announced == from && self.files.phase() == Phase::Serving;
+            if changed {
+                metadata.announced = to;
+            }
+        });
+        announcing.await.is_ok() && changed
+    }
+
+    async fn apply(&self, released: Arc<Released>) -> Result<(), Failure> {
+        let probe = self.start_probe();
+        let was_healthy = probe
+            .watch()
+            .wait_for(|health| health.state != AppState::Unknown)
+            .await
+            .is_ok_and(|health| health.is_healthy());
+        drop(probe);
+        let (content, secret) = (released.content.clone(), released.secret);
+        self.on_disk(move |swap| swap.begin(&content, secret))
+            .await?;
+        if let Err(cause) = self.run(&self.settings.check, secret).await {
+            self.on_disk(Swap::undo).await?;
+            return Err(Failure::Check(cause));
+        }
+        if !was_healthy {
+            // The app may need this file to start, so its failure says nothing about the file.
+            if let Err(error) = self.reload(secret).await {
+                warn!(file = %self.id, %error, "cannot reload the app, which is down; keeping the new file");
+            }
+        } else if let Err(failure) = self.reload_and_observe(secret).await {
+            self.on_disk(Swap::undo).await?;
+            if let Err(error) = self.reload_and_observe(secret).await {
+                warn!(file = %self.id, %error, "the old file is restored, but did not reload either");
+            }
+            return Err(failure);
+        }
+        info!(file = %self.id, version = released.version, "applied a shared file");
+        self.on_disk(Swap::commit).await
+    }
+
+    /// The app may be unhealthy until the timeout, as in a restart. It must then stay healthy.
+    async fn reload_and_observe(&self, secret: bool) -> Result<(), Failure> {
+        self.reload(secret).await.map_err(Failure::Reload)?;
+        let probe = self.start_probe();
+        let began = Instant::now();
+        let mut healthy_since = began;
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            let health = probe.watch().borrow().clone();
+            if !health.is_healthy() {
+                if began.elapsed() >= self.settings.timeout {
+                    return Err(Failure::Unhealthy(
+                        health
+                            .last_error
+                            .unwrap_or_else(|| "no response".to_owned()),
+                    ));
+                }
+                healthy_since = Instant::now();
+            } else if health.consecutive_failures == 0
+                && healthy_since.elapsed() >= self.settings.observe
+            {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn reload(&self, secret: bool) -> Result<(), Cause> {
+        let FileSettings {
+            command,
+            signal,
+            pid_file,
+            reload_url,
+            timeout,
+            ..
+        } = &self.settings;
+        self.run(command, secret).await?;
+        let number = match signal {
+            Some(ReloadSignal::Hup) | None => Signal::HUP,
+            Some(ReloadSignal::Usr1) => Signal::USR1,
+            Some(ReloadSignal::Usr2) => Signal::USR2,
+        };
+        if let Some(path) = pid_file {
+            let sent = tokio::fs::read_to_string(path).await.and_then(|text| {
+                let pid = text
+                    .split_whitespace()
+                    .next()
+                    .and_then(|pid| pid.parse().ok());
+                // Zero and negative numbers would signal whole groups.
+                let pid = pid.filter(|pid| *pid > 0).and_then(Pid::from_raw);
+                Ok(kill_process(
+                    pid.ok_or_else(|| io::Error::other("not a process id"))?,
+                    number,
+                )?)
+            });
+            sent.map_err(|error| {
+                format!("cannot signal the process in {}: {error}", path.display())
+            })?;
+        } else if signal.is_some() {
+            self.files
+                .0
+                .signal_app
+                .get()
+                .ok_or("signal needs pid_file, unless the agent launches the app")?(
+                number
+            )?;
+        }
+        if let Some(url) = reload_url {
+            let scheme = if url.is_https() { "https" } else { "http" };
+            let url = format!("{scheme}://{}{}", url.authority(), url.path_and_query()).parse()?;
+            let client = basic_agent_http::Client::new(&url, *timeout)?;
+            client
+                .send(
+                    client
+                        .request(http::Method::POST, url)
+                        .header(http::header::CONTENT_LENGTH, 0),
+                )
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn run(&self, command: &CommandLine, secret: bool) -> Result<(), Cause> {
+        if let Some(command) = CommandHook::new(command, "the [files] table") {
+            // `nginx -t` and others print the cause before a summary. The output may quote a secret file.
+            command
+                .with_time_limit(self.settings.timeout)
+                .with_error_lines(if secret { 0 } else { 3 })
+                .deliver(&[])
+                .await?;
+        }
+        Ok(())
+    }
+
+    fn start_probe(&self) -> ProbeHandle {
+        let (config, options) = (self.probe)();
+        Probe::spawn_with(
+            ProbeConfig {
+                interval: PROBE_INTERVAL,
+                healthy_threshold: 1,
+                unhealthy_threshold: 2,
+                ..config
+            },
+            options,
+        )
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        step: impl FnOnce(&Swap) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let path = self.settings.path.clone();
+        let done = tokio::task::spawn_blocking(move || step(&Swap::new(&path)?)).await;
+        done.unwrap_or_else(|error| Err(error.into()))
+            .map_err(|error| Failure::Write(self.settings.path.display().to_string(), error))
+    }
+}

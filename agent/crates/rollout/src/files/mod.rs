@@ -1,0 +1,163 @@
+//! Shared configuration: versioned files, released to all nodes or to some.
+//!
+//! A version is two records, metadata and content, both under `TENANT/NAMESPACE/NAME/VERSION`. There is no pointer to
+//! the current version: each node derives it from the history, so concurrent edits cannot overwrite each other.
+//! Only files that have a listener are held in memory.
+
+mod delivery;
+mod error;
+mod follow;
+mod history;
+mod monitor;
+mod publish;
+mod read;
+mod release;
+mod restore;
+mod swap;
+mod syntax;
+
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+use std::{fmt, io};
+
+use basic_agent_control::keys::Keys;
+use basic_agent_control::operations::AuditLog;
+use basic_agent_control::records::{Records, Table};
+use basic_agent_control::rpc::Rpc;
+use basic_membership::Cluster;
+use basic_sync::net::Handle;
+use dashmap::DashMap;
+use rustix::process::Signal;
+use tokio::sync::{Mutex, watch};
+
+pub use basic_agent_api_types::files::FileId;
+pub use delivery::Delivery;
+pub use error::FileError;
+pub use follow::Follower;
+pub use publish::{Draft, Precondition};
+pub use read::Released;
+pub use syntax::{SyntaxError, parse_env};
+
+/// The metadata of each version.
+pub const VERSIONS: Table = Table::new("agent.config");
+/// The content of each version.
+pub const CONTENTS: Table = Table::new("agent.config.content");
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+type Veto = dyn Fn(&[u8]) -> Result<(), String> + Send + Sync;
+type SignalApp = dyn Fn(Signal) -> io::Result<()> + Send + Sync;
+
+/// The shared files. Clones share them.
+#[derive(Clone)]
+pub struct Files(Arc<Shared>);
+
+struct Shared {
+    cluster: Cluster,
+    replica: Handle,
+    records: Records,
+    rpc: Rpc,
+    keys: Keys,
+    audit: AuditLog,
+    phase: watch::Sender<Phase>,
+    topics: DashMap<FileId, follow::Topic>,
+    /// Files with a gray release, a conflict or an aborted last version.
+    notable: DashMap<FileId, history::History>,
+    /// Version numbers that this node has reserved for a writer, and when.
+    claims: DashMap<(FileId, u64), Instant>,
+    /// Serialise this node's edits, by a hash of the file.
+    editing: [Mutex<()>; 64],
+    /// One file is applied at a time, so that a failure is blamed on the right one.
+    applying: Mutex<()>,
+    vetoes: DashMap<FileId, Box<Veto>>,
+    signal_app: OnceLock<Box<SignalApp>>,
+    counters: monitor::Counters,
+}
+
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+enum Phase {
+    CatchingUp,
+    Applying,
+    Serving,
+    Stopping,
+}
+
+impl Files {
+    /// Opens the files. The caller spawns [`Files::track`] and [`Files::guard`].
+    pub fn new(
+        cluster: Cluster,
+        replica: Handle,
+        records: Records,
+        rpc: &Rpc,
+        keys: Keys,
+        audit: AuditLog,
+    ) -> Self {
+        let files = Self(Arc::new(Shared {
+            cluster,
+            replica,
+            records,
+            rpc: rpc.clone(),
+            keys,
+            audit,
+            phase: watch::Sender::new(Phase::CatchingUp),
+            topics: DashMap::new(),
+            notable: DashMap::new(),
+            claims: DashMap::new(),
+            editing: std::array::from_fn(|_| Mutex::new(())),
+            applying: Mutex::new(()),
+            vetoes: DashMap::new(),
+            signal_app: OnceLock::new(),
+            counters: monitor::Counters::default(),
+        }));
+        files.serve(follow::LISTENERS, Self::local_listeners);
+        files.serve(publish::CLAIM, Self::grant);
+        files
+    }
+
+    /// Rejects content for `id` that fails `check`, before this node stores it.
+    pub fn veto(
+        &self,
+        id: FileId,
+        check: impl Fn(&[u8]) -> Result<(), String> + Send + Sync + 'static,
+    ) {
+        self.0.vetoes.insert(id, Box::new(check));
+    }
+
+    /// Sets how to signal an app that has no pid file. Only the first call counts.
+    pub fn signal_app_with(&self, send: impl Fn(Signal) -> io::Result<()> + Send + Sync + 'static) {
+        self.0.signal_app.get_or_init(|| Box::new(send));
+    }
+
+    /// Keeps a delivery in progress from returning a stopping node to rotation.
+    pub fn stop(&self) {
+        self.0.phase.send_replace(Phase::Stopping);
+    }
+
+    fn phase(&self) -> Phase {
+        *self.0.phase.borrow()
+    }
+
+    fn node(&self) -> &str {
+        self.0.cluster.identity().id.as_str()
+    }
+
+    /// The handler holds a weak reference, because `Shared` owns the handlers.
+    fn serve<Q, R>(&self, method: &'static str, handler: fn(&Self, Q) -> R)
+    where
+        Q: serde::de::DeserializeOwned + 'static,
+        R: serde::Serialize + Send + 'static,
+    {
+        let shared = Arc::downgrade(&self.0);
+        self.0.rpc.handle(method, move |request| {
+            let response = shared
+                .upgrade()
+                .map(|shared| handler(&Self(shared), request));
+            std::future::ready(response.ok_or_else(|| "the agent is stopping".to_owned()))
+        });
+    }
+}
+
+impl fmt::Debug for Files {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Files").finish_non_exhaustive()
+    }
+}

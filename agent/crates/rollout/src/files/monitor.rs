@@ -1,0 +1,109 @@
+//! Findings and metrics of shared files.
+
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, SystemTime};
+
+use basic_agent_api_types::files::ListenerState;
+use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::rfc3339;
+use basic_agent_control::monitor::{Encoder, Monitored};
+
+use super::Files;
+
+/// How long after its publication an automatically aborted version is reported.
+const ABORT_SHOWN: Duration = Duration::from_secs(3600);
+const FINDINGS_MAX: usize = 20;
+
+#[derive(Default)]
+pub(super) struct Counters {
+    pub(super) published: AtomicU64,
+    pub(super) aborted: AtomicU64,
+}
+
+impl Monitored for Files {
+    fn findings(&self) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        for topic in &self.0.topics {
+            let id = topic.key();
+            if let Some((name, error)) = topic
+                .listeners(self.node())
+                .find_map(|each| Some((each.name, each.error?)))
+            {
+                findings.push(Finding::error(Code::ConfigNotApplied, format!("the released version of {id} is not applied"))
+                    .about(self.node()).cause(error).evidence(format!("reported by the listener {name}"))
+                    .next(format!("fix the cause or publish a new version; see `basic-agent config listeners {id}`")));
+            }
+        }
+        let recent = rfc3339(SystemTime::now() - ABORT_SHOWN);
+        for file in &self.0.notable {
+            let (id, history) = file.pair();
+            if history.has_conflict() {
+                findings.push(Finding::warning(Code::ConfigConflict, format!("{id} has conflicting edits"))
+                    .cause("it was edited on nodes that had not seen each other's change")
+                    .evidence(format!("versions {}", history.tips().join(", ")))
+                    .next(format!("compare them with `basic-agent config diff {id} --from A --to B`, then publish the merged file")));
+            }
+            if let Some(aborted) = history.aborted().filter(|aborted| aborted.time > recent)
+                && let Some(reason) = &aborted.reason
+            {
+                findings.push(
+                    Finding::warning(
+                        Code::ConfigAborted,
+                        format!("the last release of {id} was aborted"),
+                    )
+                    .cause(reason)
+                    .evidence(format!("version {} by {}", aborted.version, aborted.author))
+                    .next(format!(
+                        "see `basic-agent config diff {id} --to {}`, then publish a corrected file",
+                        aborted.version
+                    )),
+                );
+            }
+        }
+        findings.sort_by(|a, b| (a.code, &a.fact).cmp(&(b.code, &b.fact)));
+        findings.truncate(FINDINGS_MAX);
+        findings
+    }
+
+    fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
+        let (mut listeners, mut failed, mut gray, mut conflicts) = (0_u32, 0, 0, 0);
+        for topic in &self.0.topics {
+            for listener in topic.listeners("") {
+                listeners += 1;
+                failed += u32::from(listener.state == ListenerState::Failed);
+            }
+        }
+        for history in &self.0.notable {
+            gray += u32::from(history.gray().is_some());
+            conflicts += u32::from(history.has_conflict());
+        }
+        let Counters { published, aborted } = &self.0.counters;
+        encoder.counter(
+            "config_versions",
+            "Versions of shared files published through this node.",
+            published.load(Ordering::Relaxed),
+        )?;
+        encoder.counter(
+            "config_aborts",
+            "Releases that this node aborted automatically.",
+            aborted.load(Ordering::Relaxed),
+        )?;
+        encoder.gauge(
+            "config_listeners",
+            "Listeners of shared files on this node.",
+            listeners,
+        )?;
+        encoder.gauge(
+            "config_listeners_failed",
+            "Listeners that could not apply their version.",
+            failed,
+        )?;
+        encoder.gauge("config_gray_releases", "Gray releases in progress.", gray)?;
+        encoder.gauge(
+            "config_conflicts",
+            "Shared files with conflicting edits.",
+            conflicts,
+        )
+    }
+}

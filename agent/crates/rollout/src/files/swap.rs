@@ -1,0 +1,113 @@
+//! Replaces an app's file so that the change can be undone, also after a crash.
+//!
+//! The old file stays beside it as `.NAME.previous` until the change is committed. The leading dot keeps it out of
+//! patterns such as `conf.d/*`.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
+use std::path::{Path, PathBuf};
+
+/// A target file. All methods block.
+pub(super) struct Swap(PathBuf);
+
+impl Swap {
+    /// A symbolic link is followed, not replaced.
+    pub(super) fn new(path: &Path) -> io::Result<Self> {
+        fs::canonicalize(path)
+            .or_else(|_| std::path::absolute(path))
+            .map(Self)
+    }
+
+    /// Whether the file has this content, and no change is unfinished.
+    pub(super) fn holds(&self, content: &[u8]) -> bool {
+        !self.is_unfinished() && fs::read(&self.0).is_ok_and(|found| found == content)
+    }
+
+    pub(super) fn begin(&self, content: &[u8], secret: bool) -> io::Result<()> {
+        if !self.is_unfinished() {
+            match optional(fs::read(&self.0))? {
+                Some(old) => self.write(&self.sibling("previous"), &old, secret)?,
+                None => self.write(&self.sibling("absent"), &[], secret)?,
+            }
+        }
+        self.write(&self.0, content, secret)
+    }
+
+    pub(super) fn commit(&self) -> io::Result<()> {
+        optional(fs::remove_file(self.sibling("previous")))?;
+        optional(fs::remove_file(self.sibling("absent"))).map(drop)
+    }
+
+    pub(super) fn undo(&self) -> io::Result<()> {
+        if self.sibling("absent").exists() {
+            fs::remove_file(&self.0)?;
+        } else {
+            fs::rename(self.sibling("previous"), &self.0)?;
+        }
+        self.commit()
+    }
+
+    fn is_unfinished(&self) -> bool {
+        self.sibling("previous").exists() || self.sibling("absent").exists()
+    }
+
+    fn sibling(&self, suffix: &str) -> PathBuf {
+        self.0.with_file_name(format!(
+            ".{}.{suffix}",
+            self.0.file_name().unwrap_or_default().display()
+        ))
+    }
+
+    /// Writes `path` atomically, with the target's owner and mode, so that the app can still read it.
+    fn write(&self, path: &Path, content: &[u8], secret: bool) -> io::Result<()> {
+        let draft = self.sibling("new");
+        optional(fs::remove_file(&draft))?;
+        let mut file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&draft)?;
+        file.write_all(content)?;
+        if let Some(old) = optional(fs::metadata(&self.0))? {
+            // Only root can give a file away; others keep at least the group, if they are in it.
+            let _ = fchown(&file, Some(old.uid()), Some(old.gid()))
+                .or_else(|_| fchown(&file, None, Some(old.gid())));
+            file.set_permissions(old.permissions())?;
+        } else if !secret {
+            file.set_permissions(Permissions::from_mode(0o644))?;
+        }
+        file.sync_all()?;
+        fs::rename(&draft, path)?;
+        File::open(path.parent().unwrap_or(path))?.sync_all()
+    }
+}
+
+fn optional<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interrupted_change_is_repeated_and_can_still_be_undone() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("app.conf");
+        fs::write(&path, "old").unwrap();
+        fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
+        Swap::new(&path).unwrap().begin(b"new", false).unwrap();
+
+        let swap = Swap::new(&path).unwrap();
+        assert!(!swap.holds(b"new"));
+        swap.begin(b"new", false).unwrap();
+        swap.undo().unwrap();
+        assert!(swap.holds(b"old"));
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o640);
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+    }
+}
