@@ -220,6 +220,12 @@ def test_tenants_see_only_their_own_documents(agents, directory):
     for name in tenants:
         assert json.loads(node.cli("data get notes a --tenant", name)) == name
 
+    agents[1].settings["peer"]["seeds"] = []
+    rebuilt = start(agents[1])
+    agents[1].cli("restore", directory / "backup")
+    assert rebuilt.tenant("acme")("GET /v1/data/notes/a").json() == "acme"
+    assert rebuilt("GET /v1/access/tokens").json()["items"] == []
+
 
 def test_limits_apply_to_one_tenant_on_every_node(agents):
     node = agents[0]

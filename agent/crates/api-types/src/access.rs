@@ -86,7 +86,7 @@ pub struct AccessTokens {
 pub struct TenantLimits {
     /// The number of documents.
     pub documents_max: Option<u64>,
-    /// The total size of their keys and values.
+    /// The total size of documents and shared files.
     pub bytes_max: Option<u64>,
     /// The request rate on each node.
     pub requests_per_second: Option<u64>,
@@ -102,7 +102,7 @@ pub struct TenantStatus {
     pub name: Tenant,
     /// The number of documents.
     pub documents: u64,
-    /// The total size of their keys and values.
+    /// The total size of documents and shared files.
     pub bytes: u64,
     /// Its limits.
     pub limits: TenantLimits,

@@ -110,6 +110,14 @@ impl Caller {
         }
     }
 
+    /// Checks a new version of a shared file against the tenant's quota.
+    pub(crate) async fn admit_file(&self, bytes: usize) -> Result<(), Problem> {
+        match &self.account {
+            Some(account) => Ok(account.admit_file(bytes).await?),
+            None => Ok(()),
+        }
+    }
+
     /// Whether the caller may read a stored collection.
     pub(crate) fn sees(&self, stored: &Collection) -> bool {
         self.tenant.owns(stored.as_str()) || self.sees_system(stored.as_str())

@@ -44,7 +44,7 @@ struct Set {
     /// The number of documents.
     #[arg(long, value_name = "N", value_parser = limit)]
     documents_max: Option<Limit>,
-    /// The total size of their keys and values, such as 100MiB.
+    /// The total size of documents and shared files, such as 100MiB.
     #[arg(long, value_name = "SIZE", value_parser = limit)]
     bytes_max: Option<Limit>,
     /// The request rate on each node.

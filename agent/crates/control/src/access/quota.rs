@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::access::{Tenant, TenantLimits};
-use basic_sync::model::Key;
 use basic_sync::model::document::Action;
+use basic_sync::model::{Collection, Key};
 use basic_sync::net::{Handle, ReadError};
 use basic_sync::protocol::Operation;
 
@@ -18,6 +18,8 @@ use super::lock;
 /// A count is reused for this long, or for `SCAN_SPACING` times the duration of its scan if that is longer.
 const SCAN_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const SCAN_SPACING: u32 = 50;
+/// The versions of shared files. Their keys begin with `TENANT/`, and only their bytes count.
+const FILES: &str = "agent.config.content";
 
 /// Why a write was not admitted.
 #[derive(Debug, thiserror::Error)]
@@ -117,55 +119,61 @@ impl Meter {
             bytes: before.bytes.max(after.bytes),
         };
         let usage = lock(&self.usage).clone().unwrap_or_default();
-        let mut now = lock(&usage);
-        let next = now.replacing(before, held);
-        for (now, next, max, unit) in [
-            (
-                now.documents,
-                next.documents,
-                limits.documents_max,
-                "documents",
-            ),
-            (now.bytes, next.bytes, limits.bytes_max, "bytes"),
-        ] {
-            if let Some(max) = max.filter(|max| next > now.max(*max)) {
-                return Err(QuotaError::Exceeded(max, unit));
-            }
-        }
-        *now = next;
+        lock(&usage).grow(before, held, limits)?;
         Ok(Reservation {
             replica: self.replica.clone(),
-            usage: Arc::clone(&usage),
+            usage,
             keys: sizes.into_keys().collect(),
             held,
         })
     }
 
+    /// Adds bytes that the next scan confirms or drops.
+    pub(super) fn charge(&self, bytes: u64, limits: TenantLimits) -> Result<(), QuotaError> {
+        let usage = lock(&self.usage).clone().unwrap_or_default();
+        lock(&usage).grow(
+            Usage::default(),
+            Usage {
+                documents: 0,
+                bytes,
+            },
+            limits,
+        )
+    }
+
     fn scan(&self) -> Result<Usage, ReadError> {
-        let mut usage = Usage::default();
-        let collections = self.replica.collections()?;
-        for collection in collections
-            .iter()
-            .filter(|name| self.tenant.owns(name.as_str()))
-        {
-            let mut after = None;
-            loop {
-                let page = self.replica.documents(
-                    collection,
-                    "",
-                    after.take().as_ref().map(Key::name),
-                    1000,
-                )?;
-                for document in page.documents {
-                    usage.add(&document.key, document.entry.value.map(|value| value.len()));
-                    after = Some(document.key);
-                }
-                if !page.more || after.is_none() {
-                    break;
-                }
+        let (mut usage, mut files) = (Usage::default(), Usage::default());
+        for collection in self.replica.collections()? {
+            if self.tenant.owns(collection.as_str()) {
+                self.count(&collection, "", &mut usage)?;
+            } else if collection.as_str() == FILES {
+                self.count(&collection, &format!("{}/", self.tenant), &mut files)?;
             }
         }
+        usage.bytes += files.bytes;
         Ok(usage)
+    }
+
+    fn count(
+        &self,
+        collection: &Collection,
+        prefix: &str,
+        usage: &mut Usage,
+    ) -> Result<(), ReadError> {
+        let mut last = None;
+        loop {
+            let after = last.take();
+            let page =
+                self.replica
+                    .documents(collection, prefix, after.as_ref().map(Key::name), 1000)?;
+            for document in page.documents {
+                usage.add(&document.key, document.entry.value.map(|value| value.len()));
+                last = Some(document.key);
+            }
+            if !page.more || last.is_none() {
+                return Ok(());
+            }
+        }
     }
 }
 
@@ -187,6 +195,23 @@ impl Usage {
             self.documents += 1;
             self.bytes += (key.name().len() + size) as u64;
         }
+    }
+
+    fn grow(&mut self, old: Self, new: Self, limits: TenantLimits) -> Result<(), QuotaError> {
+        let check = |now: u64, next, max, unit| match max {
+            Some(max) if next > now.max(max) => Err(QuotaError::Exceeded(max, unit)),
+            _ => Ok(()),
+        };
+        let next = self.replacing(old, new);
+        check(
+            self.documents,
+            next.documents,
+            limits.documents_max,
+            "documents",
+        )?;
+        check(self.bytes, next.bytes, limits.bytes_max, "bytes")?;
+        *self = next;
+        Ok(())
     }
 
     fn replacing(self, old: Self, new: Self) -> Self {

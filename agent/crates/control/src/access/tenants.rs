@@ -189,12 +189,27 @@ impl Account {
         &self,
         operations: &[Operation],
     ) -> Result<Option<Reservation>, QuotaError> {
+        self.within_quota(|limits| self.meter.reserve(operations, limits))
+            .await
+    }
+
+    /// Checks a new version of a shared file against the quota.
+    pub async fn admit_file(&self, bytes: usize) -> Result<(), QuotaError> {
+        self.within_quota(|limits| self.meter.charge(bytes as u64, limits))
+            .await
+            .map(drop)
+    }
+
+    async fn within_quota<T>(
+        &self,
+        reserve: impl FnOnce(TenantLimits) -> Result<T, QuotaError>,
+    ) -> Result<Option<T>, QuotaError> {
         let limits = self.limits();
         if limits.documents_max.or(limits.bytes_max).is_none() {
             return Ok(None);
         }
         self.meter.refresh().await?;
-        let reserved = self.meter.reserve(operations, limits);
+        let reserved = reserve(limits);
         if let Err(QuotaError::Exceeded(..)) = reserved {
             let mut state = lock(&self.state);
             state.over_quota += 1;
@@ -240,6 +255,7 @@ impl Monitored for Tenants {
                 Code::TenantQuota,
                 format!("a write of the tenant {name} was refused in the last minute"),
             )
+            .subject(name)
             .cause("the tenant has reached its quota")
             .evidence(format!(
                 "it stores {} documents, {} bytes",
@@ -285,7 +301,7 @@ impl Monitored for Tenants {
         )?;
         encoder.gauges(
             "tenant_stored_bytes",
-            "Size of a tenant's documents when last counted",
+            "Size of a tenant's documents and files when last counted",
             series(&usage, |usage| usage.bytes),
         )
     }

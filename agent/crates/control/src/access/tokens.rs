@@ -211,6 +211,7 @@ impl Monitored for Tokens {
                 Code::TokenExpiring,
                 format!("the token {name} expires soon"),
             )
+            .subject(name)
             .cause("it was created with --expires")
             .evidence(format!("it is valid until {expires}"))
             .next(format!(
