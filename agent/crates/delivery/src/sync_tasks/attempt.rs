@@ -13,11 +13,11 @@ use basic_sync::net::WriteError;
 use basic_sync::protocol::{Condition, Operation, WriteRefused};
 use tracing::{info, warn};
 
-use super::board::{Id, Job};
 use super::confirm;
-use super::front::Shared;
+use super::handle::Shared;
 use super::record::{Record, Status, moment};
 use super::retry::{Delivery, Failure, Next, RetryPolicy};
+use super::table::{Id, Job};
 use basic_agent_control::records::{Batch, RecordError, System};
 
 /// Longest time before a retry, but for what is added at random.
@@ -50,10 +50,10 @@ pub(super) async fn carry_out(shared: Arc<Shared>, id: Id, job: Job) {
                 task = &*id,
                 "dropping a task whose write turned out not to be stored"
             );
-            shared.board().drop_task(&id);
+            shared.table().drop_task(&id);
         }
         Outcome::Missing => held_up(&shared, &id, "it is not known yet whether it was stored"),
-        Outcome::NotOurs => shared.board().drop_task(&id),
+        Outcome::NotOurs => shared.table().drop_task(&id),
     }
     shared.wake.notify_one();
 }
@@ -69,7 +69,7 @@ async fn attempt(shared: &Shared, id: &Id, job: &Job) -> Outcome {
         None => match write(shared, id, job).await {
             Ok((write, version)) => {
                 let at = moment(SystemTime::now());
-                shared.board().written(id, write, version, &at);
+                shared.table().written(id, write, version, &at);
                 // Others may wait for that.
                 shared.wake.notify_one();
                 write
@@ -164,7 +164,7 @@ async fn ended(shared: &Shared, id: &Id, job: &Job, result: Result<(), (Failure,
         Next::RetryAfter(delay) => {
             let reason = reason.unwrap_or_default();
             let kept = shared
-                .board()
+                .table()
                 .retry(id, attempts, &reason, due(shared, delay));
             if let Some(record) = kept {
                 keep(shared, Batch::default().put(System::Tasks, id, &record)).await;
@@ -179,8 +179,8 @@ async fn ended(shared: &Shared, id: &Id, job: &Job, result: Result<(), (Failure,
 
 /// What a task that failed says about its data.
 fn explained(shared: &Shared, id: &str, reason: String) -> String {
-    let board = shared.board();
-    let written = board
+    let table = shared.table();
+    let written = table
         .record(id)
         .is_some_and(|record| record.told.written_at.is_some());
     match written {
@@ -195,7 +195,7 @@ fn explained(shared: &Shared, id: &str, reason: String) -> String {
 
 async fn finish(shared: &Shared, id: &Id, attempts: u32, error: Option<&str>) {
     let at = moment(SystemTime::now());
-    let finished = shared.board().finish(id, attempts, error, &at);
+    let finished = shared.table().finish(id, attempts, error, &at);
     let Some((record, over)) = finished else {
         return;
     };
@@ -211,9 +211,9 @@ async fn finish(shared: &Shared, id: &Id, attempts: u32, error: Option<&str>) {
 }
 
 fn held_up(shared: &Shared, id: &Id, reason: &str) {
-    let times = shared.board().held_up(id);
+    let times = shared.table().held_up(id);
     let delay = policy(shared).delay(times + 1, random());
-    shared.board().hold_up(id, reason, due(shared, delay));
+    shared.table().hold_up(id, reason, due(shared, delay));
 }
 
 /// Writes the record of what is so already. If it cannot be, the task is found as it was before after a restart, which
@@ -256,7 +256,7 @@ pub(super) fn may_be_done(error: &RecordError) -> bool {
 fn was_not_stored(shared: &Shared, id: &str) -> bool {
     let disk = shared.replica.disk();
     let works = disk.stuck.is_none() && disk.failure.is_none();
-    works && shared.board().held_up(id) >= LOOKS_MAX
+    works && shared.table().held_up(id) >= LOOKS_MAX
 }
 
 /// What it means that the data could not be written.

@@ -7,10 +7,10 @@ use basic_sync::model::Dot;
 use basic_sync::protocol::Status;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::front::Shared;
+use super::handle::Shared;
+use super::progress::{self, Known, Progress};
 use super::record::{Record, TargetStatus, moment};
 use super::retry::Failure;
-use super::standing::{self, Known, Standing};
 
 /// Before the replica is asked for the first time what its peers have; doubled each time, until it tells by itself.
 const FIRST_LOOK: Duration = Duration::from_millis(1);
@@ -107,30 +107,30 @@ impl Round {
     }
 }
 
-/// Looks at the targets that have not confirmed, keeps those that still have not, and tells the board.
+/// Looks at the targets that have not confirmed, keeps those that still have not, and tells the table.
 fn look(shared: &Shared, id: &str, waiting: &mut Vec<NodeId>, write: Dot) -> Round {
     let status = shared.replica.status().borrow().clone();
     let mut round = Round::default();
-    let mut board = shared.board();
+    let mut table = shared.table();
     waiting.retain(|target| {
-        let standing = match *target == shared.own {
-            true => Standing::Confirmed,
-            false => standing::of(target, write, &status, || {
+        let progress = match *target == shared.own {
+            true => Progress::Confirmed,
+            false => progress::of(target, write, &status, || {
                 Known::of(target, &shared.cluster)
             }),
         };
-        let reason = match &standing {
-            Standing::Confirmed => {
-                board.confirmed(id, target.as_str(), &moment(SystemTime::now()));
+        let reason = match &progress {
+            Progress::Confirmed => {
+                table.confirmed(id, target.as_str(), &moment(SystemTime::now()));
                 return false;
             }
-            Standing::Awaited => None,
-            Standing::Down(reason) | Standing::Gone(reason) => Some(reason.as_str()),
+            Progress::Awaited => None,
+            Progress::Down(reason) | Progress::Gone(reason) => Some(reason.as_str()),
         };
-        board.explain(id, target.as_str(), reason);
-        match &standing {
-            Standing::Down(reason) => round.down.push(format!("{target}: {reason}")),
-            Standing::Gone(reason) => round.gone.push(format!("{target}: {reason}")),
+        table.explain(id, target.as_str(), reason);
+        match &progress {
+            Progress::Down(reason) => round.down.push(format!("{target}: {reason}")),
+            Progress::Gone(reason) => round.gone.push(format!("{target}: {reason}")),
             _ => {
                 round.awaited += 1;
                 round.is_far = round.is_far || is_far(target, &status);

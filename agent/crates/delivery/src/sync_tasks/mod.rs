@@ -5,9 +5,9 @@
 //! acknowledgements. The outputs are writes, one record per task in `agent.tasks`, and [`Statistics`].
 //!
 //! - [`task`]: request parsing. [`timestamp`]: its timestamps.
-//! - [`queue`]: ordering and capacity. [`retry`]: retry policy for any delivery. [`standing`]: the status of each
-//!   target. [`board`]: the task table. These are pure.
-//! - [`record`]: the stored and displayed form. [`front`]: submit and list. `refusal`: errors. `targets`: target
+//! - [`queue`]: ordering and capacity. [`retry`]: retry policy for any delivery. [`progress`]: the status of each
+//!   target. [`table`]: the task table. These are pure.
+//! - [`record`]: the stored and displayed form. [`handle`]: submit and list. `refusal`: errors. `targets`: target
 //!   selection.
 //! - `runner`, `attempt`, `confirm`: execution. `takeover`: tasks of removed nodes.
 //!
@@ -25,14 +25,14 @@
 //! after removal; other nodes just show the record.
 
 mod attempt;
-pub mod board;
 mod confirm;
-pub mod front;
+pub mod handle;
+pub mod progress;
 pub mod queue;
 pub mod record;
 mod refusal;
 mod runner;
-pub mod standing;
+pub mod table;
 use basic_agent_api_types::tasks::statistics;
 mod takeover;
 mod targets;
@@ -40,8 +40,10 @@ pub mod task;
 pub mod timestamp;
 
 pub use basic_agent_http::retry;
-pub use front::{Submitted, SyncTasks};
+pub use handle::{Submitted, SyncTasks};
 pub use record::{Status, TaskView};
 pub use refusal::SubmitError;
 pub use statistics::{Statistics, TargetCounts};
 pub use task::{Task, TaskError};
+// Released paths.
+pub use {handle as front, progress as standing, table as board};

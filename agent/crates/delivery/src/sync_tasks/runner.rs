@@ -10,15 +10,15 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::attempt;
-use super::board::Board;
-use super::front::Shared;
+use super::handle::Shared;
 use super::record::Record;
+use super::table::TaskTable;
 use super::takeover;
 use basic_agent_control::records::{RecordError, Records, System};
 
-/// Puts this node's tasks on the board as the store has them; returns how many of them are not done.
+/// Puts this node's tasks on the table as the store has them; returns how many of them are not done.
 pub(super) fn find(
-    board: &mut Board,
+    table: &mut TaskTable,
     records: &Records,
     own: &NodeId,
 ) -> Result<usize, RecordError> {
@@ -42,7 +42,7 @@ pub(super) fn find(
             record.told.version = Some(written.to_string());
         }
         let write = written.map(|written| written.version.dot);
-        board.resume(id.as_str().into(), record, document, write);
+        table.resume(id.as_str().into(), record, document, write);
     }
     Ok(unfinished)
 }
@@ -51,7 +51,7 @@ pub(super) fn find(
 /// restored may show tasks as waiting that were done long ago.
 pub(super) async fn run(shared: Arc<Shared>) {
     has_caught_up(&shared).await;
-    let over = shared.board().forget();
+    let over = shared.table().forget();
     attempt::forget(&shared, over).await;
     tokio::join!(work(&shared), takeover::keep_taking_over(&shared));
 }
@@ -61,11 +61,11 @@ async fn work(shared: &Arc<Shared>) {
     let mut running = JoinSet::new();
     loop {
         while running.len() < workers {
-            let next = shared.board().take(shared.began.elapsed());
+            let next = shared.table().take(shared.began.elapsed());
             let Some((id, job)) = next else { break };
             running.spawn(attempt::carry_out(shared.clone(), id, job));
         }
-        let due = shared.board().next_due();
+        let due = shared.table().next_due();
         tokio::select! {
             () = shared.wake.notified() => {}
             () = until(shared.began, due), if due.is_some() && running.len() < workers => {}

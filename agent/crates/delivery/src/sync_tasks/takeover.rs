@@ -22,9 +22,9 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::attempt;
-use super::front::Shared;
+use super::handle::Shared;
+use super::progress::Known;
 use super::record::{Record, Status, moment};
-use super::standing::Known;
 use basic_agent_control::records::{Batch, RecordError, System};
 
 /// How often it is looked which nodes were removed.
@@ -115,7 +115,7 @@ async fn adopt(
     mut record: Record,
     revision: Revision,
 ) -> Result<bool, RecordError> {
-    if shared.board().record(id).is_some() {
+    if shared.table().record(id).is_some() {
         return Ok(false);
     }
     let document = Key::new(Collection::new(&record.told.collection)?, &record.told.key)?;
@@ -124,7 +124,7 @@ async fn adopt(
     let status = shared.replica.status().borrow().clone();
     let written = attempt::written_as(&record, &revision);
     let written = written.filter(|written| status.vector.contains(written.version.dot));
-    record.number = shared.board().next_number();
+    record.number = shared.table().next_number();
     let told = &mut record.told;
     told.status = Status::Queued;
     told.version = written.map(|written| written.to_string());
@@ -149,7 +149,7 @@ async fn adopt(
         _ => {}
     }
     let write = written.map(|written| written.version.dot);
-    shared.board().resume(id.into(), record, document, write);
+    shared.table().resume(id.into(), record, document, write);
     shared.wake.notify_one();
     Ok(true)
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use basic_membership::{Cluster, MemberState, NodeId};
 
+use super::progress::Known;
 use super::refusal::SubmitError;
-use super::standing::Known;
 use basic_agent_config::nearest;
 
 /// The nodes that a task names, each once; without names, all that belong to the cluster now.

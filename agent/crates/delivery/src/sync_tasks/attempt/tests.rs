@@ -3,7 +3,7 @@
 use basic_sync::model::Collection;
 
 use super::*;
-use crate::sync_tasks::board::tests::record;
+use crate::sync_tasks::table::tests::record;
 use basic_agent_control::records::Records;
 use basic_agent_control::testing::records;
 

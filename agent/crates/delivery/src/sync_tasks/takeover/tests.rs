@@ -7,8 +7,8 @@ use tokio::time::timeout;
 
 use super::*;
 use crate::sync_tasks::SyncTasks;
-use crate::sync_tasks::board::Counts;
-use crate::sync_tasks::board::tests::record;
+use crate::sync_tasks::table::Counts;
+use crate::sync_tasks::table::tests::record;
 use basic_agent_config::{Config, Sources};
 use basic_agent_control::records::Records;
 use basic_agent_control::testing::cluster;

@@ -1,15 +1,18 @@
 //! Which targets have a write, and whether the others are worth waiting for.
 //!
-//! A pure function from peer acknowledgements and membership to one [`Standing`] per target. A task waits for a
+//! A pure function from peer acknowledgements and membership to one [`Progress`] per target. A task waits for a
 //! live but slow target. It does not tie up a worker for a target known to be down. A target that is no longer a
 //! member will never confirm.
 
 use basic_membership::{Cluster, Member, MemberState, NodeId};
 use basic_sync::model::{Dot, PeerId};
 
+// The released name.
+pub use Progress as Standing;
+
 /// Where a target stands.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Standing {
+pub enum Progress {
     /// It has the write on its disk.
     Confirmed,
     /// It is there and may confirm any moment.
@@ -60,23 +63,23 @@ impl Known {
     }
 
     /// Where it stands while it has not confirmed.
-    pub fn unconfirmed(&self) -> Standing {
+    pub fn unconfirmed(&self) -> Progress {
         match self {
-            Self::No => Standing::Gone("it is no longer a member of the cluster".to_owned()),
+            Self::No => Progress::Gone("it is no longer a member of the cluster".to_owned()),
             Self::Away => {
-                Standing::Down("it has not been seen since this agent started".to_owned())
+                Progress::Down("it has not been seen since this agent started".to_owned())
             }
             Self::Member(member) => by_state(member.state, member.is_present()),
         }
     }
 }
 
-fn by_state(state: MemberState, present: bool) -> Standing {
+fn by_state(state: MemberState, present: bool) -> Progress {
     match state {
-        MemberState::Removed => Standing::Gone("it was removed from the cluster".to_owned()),
-        MemberState::Left => Standing::Down("it has left".to_owned()),
-        _ if present => Standing::Awaited,
-        state => Standing::Down(format!("it is {state}, its heartbeats have stopped")),
+        MemberState::Removed => Progress::Gone("it was removed from the cluster".to_owned()),
+        MemberState::Left => Progress::Down("it has left".to_owned()),
+        _ if present => Progress::Awaited,
+        state => Progress::Down(format!("it is {state}, its heartbeats have stopped")),
     }
 }
 
@@ -86,9 +89,9 @@ pub fn of(
     write: Dot,
     replica: &basic_sync::protocol::Status,
     known: impl FnOnce() -> Known,
-) -> Standing {
+) -> Progress {
     match replica.peer_has(&PeerId::new(target.as_str()), write) {
-        true => Standing::Confirmed,
+        true => Progress::Confirmed,
         false => known().unconfirmed(),
     }
 }
@@ -99,7 +102,7 @@ mod tests {
 
     #[test]
     fn only_who_is_there_is_waited_for_and_only_who_is_removed_is_given_up() {
-        let awaited = |state, present| by_state(state, present) == Standing::Awaited;
+        let awaited = |state, present| by_state(state, present) == Progress::Awaited;
         for state in [
             MemberState::Active,
             MemberState::CatchingUp,
@@ -116,18 +119,18 @@ mod tests {
             MemberState::Left,
         ] {
             assert!(
-                matches!(by_state(state, false), Standing::Down(_)),
+                matches!(by_state(state, false), Progress::Down(_)),
                 "{state}"
             );
         }
         for present in [true, false] {
             assert!(matches!(
                 by_state(MemberState::Removed, present),
-                Standing::Gone(_)
+                Progress::Gone(_)
             ));
         }
-        assert!(matches!(Known::No.unconfirmed(), Standing::Gone(_)));
-        assert!(matches!(Known::Away.unconfirmed(), Standing::Down(_)));
+        assert!(matches!(Known::No.unconfirmed(), Progress::Gone(_)));
+        assert!(matches!(Known::Away.unconfirmed(), Progress::Down(_)));
         assert!(Known::Away.can_be_target() && !Known::No.can_be_target());
         assert!(Known::No.is_gone() && !Known::Away.is_gone());
     }

@@ -17,6 +17,8 @@ use super::record::{Record, Status, Target, TargetStatus, TaskView};
 use super::statistics::Statistics;
 
 pub use entry::{Counts, Job};
+// The released name.
+pub use TaskTable as Board;
 
 use entry::Entry;
 
@@ -28,7 +30,7 @@ pub type Id = Arc<str>;
 
 /// The tasks.
 #[derive(Debug)]
-pub struct Board {
+pub struct TaskTable {
     queue: Queue<Key>,
     entries: HashMap<Id, Entry>,
     /// The ids of those that are not done, by number.
@@ -41,7 +43,7 @@ pub struct Board {
     statistics: Statistics,
 }
 
-impl Board {
+impl TaskTable {
     /// An empty one with so many places for tasks that wait, which remembers so many that are done.
     pub fn new(places: usize, finished_max: usize) -> Self {
         Self {

@@ -13,11 +13,11 @@ use tokio::sync::Notify;
 use tracing::info;
 
 use super::attempt;
-use super::board::{Board, Counts, FINISHED_MAX};
 use super::record::{Record, Status, Target, TaskView, Told, moment};
 use super::refusal::SubmitError;
 use super::runner;
 use super::statistics::Statistics;
+use super::table::{Counts, FINISHED_MAX, TaskTable};
 use super::targets;
 use super::task::{Task, new_id};
 use basic_agent_config::{CollectionSettings, Config, SyncConfig};
@@ -36,7 +36,7 @@ pub(super) struct Shared {
     pub(super) config: SyncConfig,
     collections: BTreeMap<String, CollectionSettings>,
     pub(super) began: Instant,
-    board: Mutex<Board>,
+    table: Mutex<TaskTable>,
     /// There may be something to do.
     pub(super) wake: Notify,
 }
@@ -68,9 +68,9 @@ impl SyncTasks {
         replica: Handle,
         records: Records,
     ) -> Result<(Self, impl Future<Output = ()> + Send + use<>), RecordError> {
-        let mut board = Board::new(config.sync.queue_max.into(), FINISHED_MAX);
+        let mut table = TaskTable::new(config.sync.queue_max.into(), FINISHED_MAX);
         let own = cluster.identity().id.clone();
-        let found = runner::find(&mut board, &records, &own)?;
+        let found = runner::find(&mut table, &records, &own)?;
         if found > 0 {
             info!(tasks = found, "resuming tasks from a previous run");
         }
@@ -82,7 +82,7 @@ impl SyncTasks {
             config: config.sync.clone(),
             collections: config.collections.clone(),
             began: Instant::now(),
-            board: Mutex::new(board),
+            table: Mutex::new(table),
             wake: Notify::new(),
         }));
         let running = runner::run(tasks.0.clone());
@@ -111,7 +111,7 @@ impl SyncTasks {
     /// # Errors
     /// [`RecordError`].
     pub fn get(&self, id: &str) -> Result<Option<TaskView>, RecordError> {
-        let own = self.0.board().view(id);
+        let own = self.0.table().view(id);
         match own {
             Some(view) => Ok(Some(view)),
             None => self
@@ -123,23 +123,23 @@ impl SyncTasks {
 
     /// The newest tasks of this node first, at most so many, of one status or of all.
     pub fn list(&self, status: Option<Status>, limit: usize) -> Vec<TaskView> {
-        self.0.board().list(status, limit)
+        self.0.table().list(status, limit)
     }
 
     /// What has become of this node's tasks since its start.
     pub fn statistics(&self) -> Statistics {
-        self.0.board().statistics()
+        self.0.table().statistics()
     }
 
     /// How many there are now.
     pub fn counts(&self) -> Counts {
-        self.0.board().counts()
+        self.0.table().counts()
     }
 }
 
 impl Shared {
-    pub(super) fn board(&self) -> MutexGuard<'_, Board> {
-        self.board.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn table(&self) -> MutexGuard<'_, TaskTable> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn submit(&self, task: Task) -> Result<Submitted, SubmitError> {
@@ -153,7 +153,7 @@ impl Shared {
         self.check(&task)?;
         let targets = targets::targets(&self.cluster, &task.targets)?;
         let priority = task.priority;
-        let number = self.board().hold(priority)?;
+        let number = self.table().hold(priority)?;
         let document = task.document.clone();
         let data = task.data.clone();
         let fingerprint = task.fingerprint.clone();
@@ -164,12 +164,12 @@ impl Shared {
         };
         match stored {
             Err(error) if !attempt::may_be_done(&error) => {
-                self.board().let_go(priority);
+                self.table().let_go(priority);
                 return self.lost_the_race(&id, &fingerprint, error);
             }
             stored => {
                 // What may be stored is looked for before anything is done about it.
-                self.board()
+                self.table()
                     .accept(id.as_str().into(), record.clone(), document);
                 self.wake.notify_one();
                 stored?;
@@ -181,8 +181,8 @@ impl Shared {
     /// The task with this id, if there is one that says the same.
     fn known(&self, id: &str, fingerprint: &str) -> Result<Option<Submitted>, SubmitError> {
         let own = {
-            let board = self.board();
-            board.view(id).zip(board.record(id).cloned())
+            let table = self.table();
+            table.view(id).zip(table.record(id).cloned())
         };
         let found = match own {
             Some((view, record)) => Some((view, record.fingerprint)),
