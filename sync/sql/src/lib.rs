@@ -37,10 +37,13 @@ use std::time::Duration;
 
 pub use cluster::{
     Connect, Database, Member, Membership, NodeReport, Permit, Remembered, Report, State, Stream,
-    Topology, Verification,
+    TableReader, Topology, Verification,
 };
 pub use error::{Code, Error};
-pub use replica::{Conflict, Conflicts, Difference, Outcome, Plan, Resolution, plan, uninstall};
+pub use replica::{
+    Conflict, Conflicts, Difference, Outcome, Plan, Resolution, RowChange, RowChanges, TableCursor,
+    plan, uninstall,
+};
 pub use url::DatabaseUrl;
 
 /// The step between generated ids, and so the most nodes whose ids can be kept apart.

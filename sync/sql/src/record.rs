@@ -107,6 +107,17 @@ impl Record {
         }
     }
 
+    /// The times of the latest insert, and of the latest insert or update.
+    pub(crate) fn times(&self) -> (u64, u64) {
+        let inserted = self.seen.dots().map(|dot| dot.seq).max().unwrap_or(0);
+        let cells = self
+            .instances
+            .iter()
+            .flat_map(|instance| instance.cells.values());
+        let updates = cells.filter_map(|(stamp, _)| Some(stamp.as_ref()?.micros));
+        (inserted, updates.fold(inserted, u64::max))
+    }
+
     /// Records a local write. It wins over all that the record holds, whatever the clock says.
     pub(crate) fn write(&mut self, row: Option<&Row>, mut stamp: Stamp) {
         let Some(row) = row else {
@@ -114,13 +125,7 @@ impl Record {
                 .instances
                 .retain(|instance| instance.withheld.is_some());
         };
-        let cells = self
-            .instances
-            .iter()
-            .flat_map(|instance| instance.cells.values());
-        let times = cells.filter_map(|(stamp, _)| Some(stamp.as_ref()?.micros));
-        let latest = times.chain(self.seen.dots().map(|dot| dot.seq)).max();
-        stamp.micros = stamp.micros.max(latest.unwrap_or(0).saturating_add(1));
+        stamp.micros = stamp.micros.max(self.times().1.saturating_add(1));
         if self.visible().is_none() {
             self.seen.insert(Dot {
                 origin: stamp.origin,

@@ -21,7 +21,7 @@ use super::readers::Readers;
 use super::ring::Ring;
 use super::verify::{Report, Responder, Verifier, VerifyError, VerifyOptions, VerifyProgress};
 use super::watch::{Cursor, Snapshot, Watch, WatchError};
-use super::{Connector, Stream, wall_ms};
+use super::{Changes, Connector, Stream, wall_ms};
 use crate::backup::{About, Backup, BackupFailed};
 use crate::model::{
     Collection, Delta, Dot, Entry, Frontier, Key, Origin, PeerId, ReplicaId, VersionVector,
@@ -572,6 +572,15 @@ impl Handle {
         let storage = self.storage.clone();
         let snapshot = Snapshot::begin(storage, collection, prefix.to_owned());
         Ok((snapshot, watch))
+    }
+
+    /// The documents of a collection that have a write which `base` lacks. `None` while a snapshot is being installed.
+    pub fn changes(
+        &self,
+        collection: &Collection,
+        base: &VersionVector,
+    ) -> Result<Option<Changes>, ReadError> {
+        Changes::begin(self.storage.clone(), collection, base)
     }
 
     /// The cursor before the first change that this node keeps.

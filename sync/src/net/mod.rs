@@ -31,6 +31,7 @@
 
 mod arrival;
 mod background;
+mod changes;
 mod disk;
 mod driver;
 mod handle;
@@ -52,6 +53,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use arrival::{Lacking, WaitError};
+pub use changes::Changes;
 pub use disk::{DiskFailure, DiskStatus};
 pub use handle::{Handle, Options, ReadError, StartError, WriteError, start};
 pub use hub::Seen;

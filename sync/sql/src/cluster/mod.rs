@@ -5,6 +5,7 @@ mod bootstrap;
 mod hold;
 mod peers;
 mod report;
+mod table_reader;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -29,6 +30,7 @@ use tokio::time::{sleep, timeout};
 pub use admin::Verification;
 pub use hold::Permit;
 pub use report::{NodeReport, Report, Topology};
+pub use table_reader::TableReader;
 pub use view::{Member, Membership, Remembered, State};
 
 use self::view::{Status, View};
@@ -79,6 +81,8 @@ struct Shared {
     recent: Arc<Mutex<Recent>>,
     readers: Mutex<Vec<Box<dyn Engine>>>,
     reader_slots: Arc<Semaphore>,
+    /// Keeps table readers from taking every reader slot from replication.
+    table_slots: Semaphore,
 }
 
 /// Stops the worker thread when dropped.
@@ -106,6 +110,7 @@ impl Database {
             recent: Arc::default(),
             readers: Mutex::default(),
             reader_slots: Arc::new(Semaphore::new(READERS_MAX)),
+            table_slots: Semaphore::new(READERS_MAX / 2),
         }));
         (database.clone(), Running(database).run(queue))
     }
@@ -192,11 +197,19 @@ impl Database {
         result.await.map_err(|_| busy())?
     }
 
-    /// Reads a delta on a connection of its own, so that the worker goes on meanwhile.
     async fn export(&self, base: Vector) -> Result<SpooledTempFile> {
         if let Some(delta) = lock(&self.0.recent).export(&self.0.config, &base)? {
             return Ok(delta);
         }
+        self.read(move |db, config| crate::replica::export(db, config, &base, None))
+            .await
+    }
+
+    /// Reads on a connection of its own, so that the worker goes on meanwhile.
+    async fn read<T: Send + 'static>(
+        &self,
+        query: impl Fn(&mut dyn Engine, &Config) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
         let (shared, slot) = (
             self.0.clone(),
             self.0.reader_slots.clone().acquire_owned().await,
@@ -204,9 +217,9 @@ impl Database {
         blocking(move || {
             let _slot = slot;
             let read = |mut db: Box<dyn Engine>| {
-                let delta = crate::replica::export(&mut *db, &shared.config, &base)?;
+                let result = query(&mut *db, &shared.config)?;
                 lock(&shared.readers).push(db);
-                Ok(delta)
+                Ok(result)
             };
             let idle = lock(&shared.readers).pop();
             // An idle connection may have gone stale.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tempfile::SpooledTempFile;
 
-use super::shadow::table_of;
+use super::shadow::{prefix, range, table_of};
 use super::{Head, read_state};
 use crate::engine::{Dialect, Engine, Mode};
 use crate::error::{Code, Error, Result};
@@ -44,11 +44,12 @@ pub(crate) struct Digests {
     pub(crate) tables: BTreeMap<String, (u64, Vector)>,
 }
 
-/// Reads the delta from `base`. After an error, the connection must not be used again.
+/// Reads the delta from `base`, of one table or all. After an error, the connection must not be used again.
 pub(crate) fn export(
     db: &mut dyn Engine,
     config: &Config,
     base: &Vector,
+    table: Option<u64>,
 ) -> Result<SpooledTempFile> {
     let engine = config.url.dialect;
     db.batch(engine.begin(Mode::Read))?;
@@ -86,10 +87,16 @@ pub(crate) fn export(
             origin: row[1].number(),
             seq: row[2].number(),
         };
-        delta.push(&(table_of(row[0].bytes()), dot, row[3].bytes()))
+        match table_of(row[0].bytes()) {
+            id if table.is_some_and(|wanted| wanted != id) => Ok(()),
+            id => delta.push(&(id, dot, row[3].bytes())),
+        }
     };
     if base.total() == 0 {
-        db.stream(&sql.text, &[], &mut push)?;
+        if let Some(table) = table {
+            range(sql.push(" WHERE "), "id", &prefix(table), &[]);
+        }
+        db.stream(&sql.text, &sql.params, &mut push)?;
     } else {
         sql.push(" WHERE origin = ")
             .bind(0)

@@ -6,6 +6,7 @@
 mod apply;
 mod audit;
 mod capture;
+mod changes;
 mod conflicts;
 mod delta;
 mod inspect;
@@ -28,6 +29,8 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use audit::Audit;
 pub use audit::Difference;
+pub(crate) use changes::read_table;
+pub use changes::{RowChange, RowChanges, TableCursor};
 pub(crate) use delta::{Delta, Digests, export};
 pub use install::{Plan, plan, uninstall};
 pub(crate) use recent::Recent;

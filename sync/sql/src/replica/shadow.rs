@@ -103,7 +103,12 @@ fn topic(table: &Table, names: &[String], values: &Key) -> Topic {
 }
 
 /// The condition that `column` starts with `prefix` and sorts after `prefix + after`.
-fn range<'s>(sql: &'s mut Sql, column: &str, prefix: &[u8], after: &[u8]) -> &'s mut Sql {
+pub(super) fn range<'s>(
+    sql: &'s mut Sql,
+    column: &str,
+    prefix: &[u8],
+    after: &[u8],
+) -> &'s mut Sql {
     sql.push(column)
         .push(" > ")
         .bind(Value::blob(&[prefix, after].concat()));

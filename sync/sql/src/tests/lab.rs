@@ -246,7 +246,7 @@ impl Node {
         let recent = crate::lock(&self.replica.recent)
             .export(&self.config, base)
             .unwrap();
-        recent.unwrap_or_else(|| export(&mut *self.reader, &self.config, base).unwrap())
+        recent.unwrap_or_else(|| export(&mut *self.reader, &self.config, base, None).unwrap())
     }
 
     pub(super) fn delta(&mut self, base: &Vector) -> Delta {

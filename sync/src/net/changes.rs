@@ -1,0 +1,108 @@
+//! The latest state of the documents that a version vector lacks.
+//!
+//! Unlike a feed position, a vector means the same on every node and is never too old. Only garbage-collected
+//! tombstones are missing from the result.
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use super::{ReadError, wall_ms};
+use crate::model::document::Document;
+use crate::model::{Change, Collection, Dot, Entry, Origin, SeqRange, VersionVector};
+use crate::storage::chunks::{Chunk, row_of};
+use crate::storage::{self, Reader, Storage, StoreError, Table, records, state};
+
+/// A page ends after this many documents, or this many writes to any collection.
+const DOCUMENTS_MAX: usize = 1000;
+const WRITES_MAX: usize = 50_000;
+
+/// One pass over the changed documents of a collection. It holds no transaction between pages.
+pub struct Changes {
+    storage: Arc<dyn Storage>,
+    prefix: Vec<u8>,
+    base: VersionVector,
+    vector: VersionVector,
+    ranges: VecDeque<(Origin, SeqRange)>,
+}
+
+impl Changes {
+    pub(super) fn begin(
+        storage: Arc<dyn Storage>,
+        collection: &Collection,
+        base: &VersionVector,
+    ) -> Result<Option<Self>, ReadError> {
+        let (stability, vector) = storage::read(&*storage, |reader| {
+            Ok((storage::settlement(reader)?, state::vector(reader)?))
+        })?;
+        let indexed = stability.fill.is_none() && stability.unindexed.is_none();
+        Ok(indexed.then(|| Self {
+            storage,
+            prefix: records::encode_prefix(collection, ""),
+            ranges: base.missing_from(&vector).into(),
+            base: base.clone(),
+            vector,
+        }))
+    }
+
+    /// The vector at the start. A document written since is left to a pass from this vector.
+    pub fn vector(&self) -> &VersionVector {
+        &self.vector
+    }
+
+    /// The next documents and tombstones, or `None` at the end. A page may be empty. No key is listed twice.
+    pub fn page(&mut self) -> Result<Option<Vec<Change>>, ReadError> {
+        let Some(&(origin, range)) = self.ranges.front() else {
+            return Ok(None);
+        };
+        let (page, rest) =
+            storage::read(&*self.storage, |reader| self.read(reader, origin, range))?;
+        self.ranges.pop_front();
+        if let Some(rest) = rest {
+            self.ranges.push_front((origin, rest));
+        }
+        Ok(Some(page))
+    }
+
+    /// A document of several new writes is listed at the first of them.
+    fn lists_at(&self, document: &Document, dot: Dot) -> bool {
+        let dots = document.writes().iter().map(|write| write.version.dot);
+        dots.clone().all(|dot| self.vector.contains(dot))
+            && dots.filter(|dot| !self.base.contains(*dot)).min() == Some(dot)
+    }
+
+    fn read(
+        &self,
+        reader: &dyn Reader,
+        origin: Origin,
+        range: SeqRange,
+    ) -> Result<(Vec<Change>, Option<SeqRange>), StoreError> {
+        let (mut page, mut rest, mut bytes, mut writes) = (Vec::new(), None, 0, 0);
+        let [from, to] = [row_of(range.first), row_of(range.last) + 1]
+            .map(|row| records::encode_dots_row(origin, row));
+        state::each(reader, Table::Dots, &from, Some(&to), |row, chunk| {
+            for item in Chunk::new(Table::Dots, records::decode_dots_row(row)?.1, chunk) {
+                let (seq, key) = item?;
+                writes += 1;
+                if page.len() >= DOCUMENTS_MAX || bytes >= state::PAGE_BYTES || writes > WRITES_MAX
+                {
+                    rest = SeqRange::checked(seq, range.last);
+                    return Ok(ControlFlow::Break(()));
+                }
+                if !(range.first..=range.last).contains(&seq) || !key.starts_with(&self.prefix) {
+                    continue;
+                }
+                let key = records::decode_key(key)?;
+                if let Some(record) = state::entry(reader, &key)?
+                    && self.lists_at(&record.document, Dot { origin, seq })
+                    && let Some(entry) = Entry::of(&record.document, wall_ms())
+                {
+                    bytes += record.document.weight();
+                    page.push(Change { key, entry });
+                }
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok((page, rest))
+    }
+}
