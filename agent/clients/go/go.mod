@@ -1,0 +1,3 @@
+module basicagent
+
+go 1.19
