@@ -3,6 +3,7 @@
 mod files;
 mod observe;
 mod reload;
+mod sinks;
 mod splits;
 
 use std::sync::Arc;
@@ -55,6 +56,7 @@ pub(crate) async fn start(context: &Context<'_>, tasks: &mut Tasks) -> Result<Fe
         ..Features::default()
     };
     reload::start(context, &mut features);
+    sinks::start(context, tasks, &mut features)?;
     splits::start(context, tasks, &mut features);
     observe::start(context, tasks, &mut features)?;
     files::start(context, tasks, &mut features).await?;

@@ -118,6 +118,14 @@ pub enum Code {
     AlertReceiverFails,
     /// A hook is not told of events.
     HookFails,
+    /// A sink cannot deliver.
+    SinkFailing,
+    /// A sink has dead letters.
+    SinkDeadLetters,
+    /// A receiver differs from its source, or could not be read back.
+    SinkInconsistent,
+    /// Nodes have different settings for a sink.
+    SinkSettingsDiffer,
     /// A code that only a newer agent knows.
     #[serde(other)]
     Unknown,

@@ -28,6 +28,7 @@ pub mod replication;
 pub mod restore;
 pub mod series;
 pub mod settings;
+pub mod sinks;
 pub mod status;
 pub mod tasks;
 pub mod verify;

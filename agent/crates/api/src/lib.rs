@@ -35,6 +35,7 @@ mod server;
 mod servers;
 mod sessions;
 pub mod settings;
+pub mod sinks;
 mod state;
 mod status;
 mod sync_tasks;
@@ -142,6 +143,8 @@ struct Shared {
 pub struct Features {
     /// The replicated database.
     pub database: Option<Database>,
+    /// The sinks, which share the routes of sync tasks.
+    pub sinks: Option<basic_agent_delivery::sinks::Sinks>,
     /// Sources of findings and metrics.
     pub monitored: Vec<Arc<dyn basic_agent_control::monitor::Monitored>>,
     /// Routes that carry their own state.

@@ -9,6 +9,7 @@ use basic_agent_control::keys::Keys;
 use basic_agent_control::maintenance::Maintenance;
 use basic_agent_control::operations::{AuditLog, Operations, Strategies};
 use basic_agent_control::servers::Registry;
+use basic_agent_delivery::sinks::Sinks;
 use basic_agent_delivery::sync_tasks::SyncTasks;
 use basic_agent_observe::events::Journal;
 use basic_agent_observe::monitor::{Monitor, Sources};
@@ -56,6 +57,7 @@ substates! { api:
     Monitor = api.0.monitor.clone();
     Operations = api.operations.clone();
     Option<Database> = api.database().cloned();
+    Option<Sinks> = api.0.features.sinks.clone();
     Registry = api.registry.clone();
     Shutdown = Self { stop: api.stop.clone(), timeout: api.0.monitor.sources().settings.borrow().shutdown_timeout() };
     Strategies = api.strategies.clone();

@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Response};
 use basic_agent_api_types::jobfirst::{NodesResponse, StatusResponse};
 use basic_agent_api_types::replication::{SyncPeers, SyncStats};
 use basic_agent_api_types::status::{Probe, Status};
+use basic_agent_delivery::sinks::Sinks;
 use basic_agent_observe::metrics::Format;
 use basic_agent_observe::monitor::Monitor;
 use utoipa_axum::router::OpenApiRouter;
@@ -76,8 +77,15 @@ async fn peers(State(monitor): State<Monitor>) -> Reply<SyncPeers> {
 
 /// Returns replication and task counters.
 #[utoipa::path(get, path = "/v1/sync/stats", responses((status = 200, body = SyncStats)))]
-async fn stats(State(monitor): State<Monitor>) -> Json<SyncStats> {
-    Json(monitor.sync_stats())
+async fn stats(
+    State(monitor): State<Monitor>,
+    State(sinks): State<Option<Sinks>>,
+) -> Json<SyncStats> {
+    let mut stats = monitor.sync_stats();
+    if let Some(sinks) = sinks {
+        sinks.add_statistics(&mut stats.statistics);
+    }
+    Json(stats)
 }
 
 /// Returns the cluster in JobFirst's format.

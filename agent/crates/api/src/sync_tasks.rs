@@ -1,14 +1,16 @@
-//! Submits JobFirst-compatible `ClusterSyncTask`s and reports their status.
+//! Submits JobFirst-compatible `ClusterSyncTask`s and `ServiceSyncTask`s, and reports their status.
 
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use basic_agent_api_types::tasks::{ClusterSyncTask, TaskAccepted, TaskList};
+use basic_agent_api_types::sinks::{AnySyncTask, AnyTaskStatus};
+use basic_agent_api_types::tasks::{TaskAccepted, TaskList};
+use basic_agent_delivery::sinks::Sinks;
 use basic_agent_delivery::sync_tasks::task::collection_of;
 use basic_agent_delivery::sync_tasks::{
-    Status, SubmitError, Submitted, SyncTasks, Task, TaskError, TaskView,
+    Status, SubmitError, Submitted, SyncTasks, Task, TaskError,
 };
 use basic_sync::model::VALUE_BYTES_MAX;
 use serde::Deserialize;
@@ -16,7 +18,7 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::extract::{Named, Params, collect};
+use super::extract::{Named, Params, collect, decode};
 use super::problem::Problem;
 use super::{Api, data};
 
@@ -32,6 +34,13 @@ struct ListQuery {
     limit: Option<String>,
 }
 
+/// What tells a `ServiceSyncTask` from a `ClusterSyncTask`.
+#[derive(Deserialize)]
+struct ForService {
+    #[serde(rename = "target_service")]
+    _target: serde::de::IgnoredAny,
+}
+
 pub(super) fn routes() -> OpenApiRouter<Api> {
     OpenApiRouter::new()
         .routes(routes!(list, submit))
@@ -39,36 +48,58 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
 }
 
 /// Submits a task. Repeating one returns its status with 200.
-#[utoipa::path(post, path = "/v1/sync/tasks", request_body = ClusterSyncTask,
-    responses((status = 200, body = TaskView), (status = 202, body = TaskAccepted)))]
-async fn submit(State(tasks): State<SyncTasks>, body: Body) -> Result<Response, Problem> {
+#[utoipa::path(post, path = "/v1/sync/tasks", request_body = AnySyncTask,
+    responses((status = 200, body = AnyTaskStatus), (status = 202, body = TaskAccepted)))]
+async fn submit(
+    State(tasks): State<SyncTasks>,
+    State(sinks): State<Option<Sinks>>,
+    body: Body,
+) -> Result<Response, Problem> {
     let body = collect(body, BODY_MAX).await?;
+    if let Some(sinks) = sinks
+        && serde_json::from_slice::<ForService>(&body).is_ok()
+    {
+        return Ok(match sinks.submit(decode(&body)?).await? {
+            (new, true) => accepted(new.task_id, new.status),
+            (known, false) => Json(known).into_response(),
+        });
+    }
     let task = Task::from_json(&body).map_err(|error| malformed(&error))?;
     data::writable(collection_of(&task.data_type))?;
     match tasks.submit(task).await.map_err(refused)? {
         Submitted::Known(view) => Ok(Json(view).into_response()),
-        Submitted::New(view) => {
-            let location = format!("/v1/sync/tasks/{}", basic_agent_http::escape(&view.task_id));
-            let body = Json(TaskAccepted {
-                task_id: view.task_id.clone(),
-                status: view.told.status.as_str().into(),
-            });
-            Ok((StatusCode::ACCEPTED, [(header::LOCATION, location)], body).into_response())
-        }
+        Submitted::New(view) => Ok(accepted(view.task_id, view.told.status.as_str().into())),
     }
+}
+
+fn accepted(task_id: String, status: String) -> Response {
+    let location = format!("/v1/sync/tasks/{}", basic_agent_http::escape(&task_id));
+    (
+        StatusCode::ACCEPTED,
+        [(header::LOCATION, location)],
+        Json(TaskAccepted { task_id, status }),
+    )
+        .into_response()
 }
 
 /// Returns one task.
 #[utoipa::path(get, path = "/v1/sync/tasks/{id}", params(("id" = String, Path)),
-    responses((status = 200, body = TaskView)))]
+    responses((status = 200, body = AnyTaskStatus)))]
 async fn get(
     State(tasks): State<SyncTasks>,
+    State(sinks): State<Option<Sinks>>,
     Named(id): Named<String>,
 ) -> Result<Response, Problem> {
     let found = match basic_agent_delivery::sync_tasks::task::is_id(&id) {
         true => tasks.get(&id)?,
         false => None,
     };
+    if found.is_none()
+        && let Some(sinks) = sinks
+        && let Some(task) = sinks.task(&id)?
+    {
+        return Ok(Json(task).into_response());
+    }
     match found {
         Some(view) => Ok(Json(view).into_response()),
         None => Err(Problem::new(

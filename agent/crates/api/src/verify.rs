@@ -121,7 +121,7 @@ async fn repair(
     }
 }
 
-fn limit(text: Option<&str>) -> Result<Duration, Problem> {
+pub(super) fn limit(text: Option<&str>) -> Result<Duration, Problem> {
     let Some(text) = text else {
         return Ok(LIMIT_DEFAULT);
     };

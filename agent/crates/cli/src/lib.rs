@@ -40,6 +40,7 @@ mod run;
 mod running;
 mod settings;
 mod setup;
+mod sinks;
 mod status;
 mod sync;
 mod sync_task;

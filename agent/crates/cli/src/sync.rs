@@ -18,6 +18,7 @@ use super::client::{Client, Target};
 use super::exported::Exported;
 use super::flags::{ClientArgs, FormatArgs};
 use super::output::{Colour, Output};
+use super::sinks::SinkAction;
 use super::sync_task::TaskAction;
 use super::table::{Cell, Table};
 use super::time::{age, age_of};
@@ -45,6 +46,8 @@ enum Action {
     /// Submit and inspect sync tasks, which deliver data to nodes.
     #[command(subcommand)]
     Task(TaskAction),
+    #[command(flatten)]
+    Sinks(SinkAction),
     /// List, reapply or discard the writes quarantined after this node was offline for too long.
     Exported(Exported),
     /// Compare every document across all nodes and list the differences. Changes nothing.
@@ -73,6 +76,7 @@ impl Sync {
         match &self.action {
             Action::Status(status) => &status.client,
             Action::Task(task) => task.client(),
+            Action::Sinks(sinks) => sinks.client(),
             Action::Exported(exported) => &exported.client,
             Action::Verify(verify) => &verify.client,
             Action::Repair(repair) => &repair.client,
@@ -87,6 +91,7 @@ impl Sync {
         match self.action {
             Action::Status(status) => status.execute(client, output).await,
             Action::Task(task) => task.execute(client, output).await,
+            Action::Sinks(sinks) => sinks.execute(client, output).await,
             Action::Exported(exported) => exported.execute(client, output).await,
             Action::Verify(verify) => verify.execute(client, output).await,
             Action::Repair(repair) => repair.execute(client, output).await,

@@ -4,6 +4,7 @@
 
 use std::io;
 
+use basic_agent_api_types::sinks::AnyTaskStatus;
 use basic_agent_api_types::tasks::{Status, TaskAccepted, TaskList, TaskView};
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser};
 use clap::{Args, Subcommand};
@@ -27,7 +28,7 @@ pub(super) enum TaskAction {
 
 #[derive(Debug, Args)]
 pub(super) struct Put {
-    /// A file with a ClusterSyncTask, such as {"target_nodes":["n2"],"data_type":"user","data":{"id":1}}, or - for
+    /// A file with a ServiceSyncTask or a ClusterSyncTask, such as {"target_nodes":["n2"],"data_type":"user","data":{"id":1}}, or - for
     /// standard input.
     #[arg(value_name = "FILE", default_value = "-")]
     file: String,
@@ -110,8 +111,21 @@ impl Get {
         if self.format.json {
             return output.document(&answer.body);
         }
-        let task: TaskView = answer.json()?;
         let mut targets = Table::new(&["TARGET", "STATUS", "AT", "REASON"]);
+        let task = match answer.json()? {
+            AnyTaskStatus::Cluster(task) => task,
+            AnyTaskStatus::Service(task) => {
+                for (name, target) in task.targets {
+                    targets.row(vec![
+                        Cell::new(name),
+                        status(Some(&target.status)),
+                        Cell::optional(target.at),
+                        Cell::optional(target.reason),
+                    ]);
+                }
+                return output.text(&format!("{}\n\n{}", task.status, targets.render(output)));
+            }
+        };
         for (name, target) in &task.told.targets {
             targets.row(vec![
                 Cell::new(name),

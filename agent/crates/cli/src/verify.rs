@@ -8,6 +8,7 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use basic_agent_api_types::Attribution;
+use basic_agent_api_types::sinks::SinkRepair;
 use basic_agent_api_types::verify::{
     DifferingKey, Hold, KeyName, Verification, VerificationProgress,
 };
@@ -20,12 +21,13 @@ use super::client::{Client, ClientError, Response, Target};
 use super::flags::{ClientArgs, FormatArgs};
 use super::operate::user;
 use super::output::{Colour, Output};
+use super::sinks;
 use super::sync::span;
 use super::table::{Cell, Table};
 use basic_agent_config::Printable;
 
 /// The agent ends at the time limit, and may have to wait for a node before it does.
-const SLACK: Duration = Duration::from_secs(60);
+pub(super) const SLACK: Duration = Duration::from_secs(60);
 /// Time between two remarks about how far it is.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Longest value that a table shows, in characters; `--json` has more of it.
@@ -41,6 +43,9 @@ pub(super) struct Verify {
     /// Also check each node's indexes and digest.
     #[arg(long)]
     deep: bool,
+    /// Compare the receiver of this sink with its source, instead of the nodes.
+    #[arg(long, value_name = "NAME", conflicts_with = "deep")]
+    target: Option<String>,
     /// Time limit; an incomplete comparison is reported.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = basic_agent_config::durations::parse_duration)]
     timeout: Duration,
@@ -62,6 +67,9 @@ pub(super) struct Mending {
     /// Proceed even if some nodes are unavailable. Their data might have changed the result.
     #[arg(long, requires = "apply")]
     partial: bool,
+    /// Repair the receiver of this sink, instead of the nodes.
+    #[arg(long, value_name = "NAME", conflicts_with = "partial")]
+    target: Option<String>,
     /// The reason, for the audit log.
     #[arg(long, value_name = "TEXT")]
     why: Option<String>,
@@ -79,6 +87,10 @@ impl Verify {
         client: &Client,
         output: &mut Output,
     ) -> Result<(), CliError> {
+        if let Some(name) = &self.target {
+            let request = SinkRepair::default();
+            return sinks::verify(name, request, self.timeout, self.format, client, output).await;
+        }
         let target = Target::new("/v1/sync/verify")
             .parameter("timeout", &limit(self.timeout))
             .optional("deep", self.deep.then_some("true"));
@@ -93,6 +105,14 @@ impl Mending {
         client: &Client,
         output: &mut Output,
     ) -> Result<(), CliError> {
+        if let Some(name) = &self.target {
+            let request = SinkRepair {
+                apply: self.apply,
+                by: self.by.or_else(user),
+                why: self.why,
+            };
+            return sinks::verify(name, request, self.timeout, self.format, client, output).await;
+        }
         let target = Target::new("/v1/sync/repair")
             .parameter("timeout", &limit(self.timeout))
             .optional("dry_run", self.apply.then_some("false"))
@@ -106,7 +126,7 @@ impl Mending {
     }
 }
 
-fn limit(timeout: Duration) -> String {
+pub(super) fn limit(timeout: Duration) -> String {
     format!("{}ms", timeout.as_millis())
 }
 

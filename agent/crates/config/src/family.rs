@@ -5,6 +5,7 @@
 
 use super::printable::Printable;
 use super::problem::Fault;
+use super::schema::sink::SINKS;
 use super::schema::{AnyKey, COLLECTIONS, ROUTES};
 
 /// Longest name that is shown without quotation marks, in bytes: as long as that of a collection may be.
@@ -30,7 +31,8 @@ pub(super) struct Family {
 pub(super) type Named = (&'static str, String);
 
 /// All of them, in the order in which they are shown.
-pub(super) static FAMILIES: [&Family; 3] = [&COLLECTIONS, &ROUTES, &super::schema::files::FILES];
+pub(super) static FAMILIES: [&Family; 4] =
+    [&COLLECTIONS, &ROUTES, &super::schema::files::FILES, &SINKS];
 
 /// The family of this name.
 pub(super) fn find(name: &str) -> Option<&'static Family> {

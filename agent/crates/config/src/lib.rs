@@ -37,6 +37,7 @@ mod route;
 mod schema;
 mod secrets;
 mod settings;
+pub mod sink;
 mod suggestion;
 mod value;
 

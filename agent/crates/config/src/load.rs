@@ -1,5 +1,7 @@
 //! Merges the sources, reads each key once and collects all errors.
 
+mod sink;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -276,6 +278,7 @@ impl Reader {
             collections: self.tables(&schema::COLLECTIONS, Self::collection_settings),
             routes: self.tables(&schema::ROUTES, Self::route_settings),
             files: self.tables(&schema::files::FILES, Self::file_settings),
+            sinks: self.sinks(),
         }
     }
 

@@ -96,6 +96,9 @@ pub enum Fault {
     /// A value that another value does not go with.
     #[error(transparent)]
     Conflict(#[from] Conflict),
+    /// A sink that cannot work as configured.
+    #[error("{0}")]
+    Sink(String),
     /// A key in the cluster-wide settings that only a node may set.
     #[error("cannot be set cluster-wide; set it in each node's own configuration")]
     LocalOnly,

@@ -32,6 +32,8 @@ fn scope(table: &str, key: &str) -> Scope {
             Scope::Shared
         }
         ("node", "labels") | ("app", "weight") => Scope::Local,
+        ("sinks", "token_file" | "secret_file") => Scope::Local,
+        ("sinks", _) => Scope::Shared,
         _ => Scope::Startup,
     }
 }

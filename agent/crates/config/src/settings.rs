@@ -56,6 +56,8 @@ pub struct Config {
     pub routes: BTreeMap<String, RouteSettings>,
     /// The shared files that are delivered to the app, by name.
     pub files: BTreeMap<String, crate::FileSettings>,
+    /// The services that receive changes, by name.
+    pub sinks: BTreeMap<String, crate::sink::SinkSettings>,
 }
 
 impl Config {

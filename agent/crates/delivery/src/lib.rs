@@ -1,3 +1,4 @@
 //! Sync tasks and sinks.
 
+pub mod sinks;
 pub mod sync_tasks;

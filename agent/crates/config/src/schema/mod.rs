@@ -17,6 +17,7 @@ pub(super) mod peer;
 pub(super) mod proxy;
 pub(super) mod replication;
 mod route;
+pub(super) mod sink;
 pub(super) mod sync;
 
 use std::fmt;

@@ -169,7 +169,7 @@ pub fn collection_of(data_type: &str) -> &str {
     }
 }
 
-fn key_in(data: &Value, data_type: &str) -> Result<String, TaskError> {
+pub(crate) fn key_in(data: &Value, data_type: &str) -> Result<String, TaskError> {
     let members = data.as_object().ok_or(TaskError::NotAnObject)?;
     let of_type = format!("{data_type}_id");
     let member = |name: &str| {

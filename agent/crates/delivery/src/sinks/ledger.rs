@@ -1,0 +1,51 @@
+//! The ledger: for each key of a sink's source, an [`Entry`] that describes what the receiver has.
+
+use super::event::{Entry, Transition};
+use super::source::Change;
+use super::store::LEDGER;
+use super::{Result, Sink, digest};
+
+/// Longer keys are hashed. Others keep their order, which the store handles faster.
+const KEY_BYTES_MAX: usize = 200;
+
+impl Sink {
+    /// What delivering this change would do.
+    pub(super) fn plan(&self, change: Change) -> Result<Transition> {
+        let before = self.entry(&change.key)?.unwrap_or_default();
+        Ok(self.transition(change, before))
+    }
+
+    /// The same for a key's current state. `None` if neither the source nor the ledger knows the key.
+    pub(super) async fn plan_key(&self, key: &str, locator: &str) -> Result<Option<Transition>> {
+        let change = match self.source.get(locator).await? {
+            None => self.entry(key)?.map(|entry| entry.deletion()),
+            found => found,
+        };
+        change.map(|change| self.plan(change)).transpose()
+    }
+
+    pub(super) fn remember(&self, entry: &Entry) {
+        self.store
+            .put_expiring(LEDGER, &self.ledger_id(&entry.key), entry, !entry.live);
+    }
+
+    pub(super) fn entries(
+        &self,
+        after: &mut Option<String>,
+    ) -> Result<Option<Vec<(String, Entry)>>> {
+        Ok(self.store.page(LEDGER, &self.ledger_id(""), after)?)
+    }
+
+    fn entry(&self, key: &str) -> Result<Option<Entry>> {
+        Ok(self.store.get(LEDGER, &self.ledger_id(key))?)
+    }
+
+    fn ledger_id(&self, key: &str) -> String {
+        let source = &digest(&[&self.settings.source.to_string()])[..8];
+        if key.len() > KEY_BYTES_MAX || key.starts_with('#') || key.contains(char::is_control) {
+            format!("{source}#{}", digest(&[key]))
+        } else {
+            format!("{source}{key}")
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Sinks: deliver the changes of a table or collection to HTTP services.
+//!
+//! Changes are not queued. A sink's cursor is a version vector, and the source lists the latest state of what the
+//! cursor lacks. A ledger holds a digest of the state last sent for each key: it tells a creation from an update,
+//! suppresses repeats, and reveals deletions whose tombstones are gone. Both are replicated, so any node can take over.
+//!
+//! - `event`, `request`: from a row to an HTTP request.
+//! - `source`, `target`, `store`, `ledger`: reading changes, sending requests, and the replicated state.
+//! - `ownership`, `worker`, `dispatch`: which node delivers, what is due, and what becomes of each delivery.
+//! - `admin`, `service_task`, `verify`, `status`: what the API calls.
+
+mod admin;
+mod dispatch;
+mod event;
+mod ledger;
+mod ownership;
+mod request;
+mod service_task;
+mod source;
+mod status;
+mod store;
+mod target;
+mod verify;
+mod worker;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use basic_agent_config::Config;
+use basic_agent_config::sink::SinkSettings;
+use basic_agent_control::operations::AuditLog;
+use basic_agent_control::records::{RecordError, Records};
+use basic_membership::Cluster;
+use basic_sql::Database;
+use basic_sync::net::Handle;
+use tokio::sync::watch;
+
+use self::request::Renderer;
+use self::source::Source;
+use self::store::Store;
+use self::target::Target;
+
+type Result<T, E = SinkError> = std::result::Result<T, E>;
+type Fields = serde_json::Map<String, serde_json::Value>;
+
+/// What sinks use of the agent.
+#[derive(Debug)]
+pub struct Parts {
+    /// The current settings.
+    pub settings: watch::Receiver<Arc<Config>>,
+    /// The members.
+    pub cluster: Cluster,
+    /// The documents.
+    pub replica: Handle,
+    /// The agents' records.
+    pub records: Records,
+    /// The audit log.
+    pub audit: AuditLog,
+    /// The app's database.
+    pub database: Option<Database>,
+}
+
+/// All sinks of this agent. Clones share them.
+#[derive(Clone, Debug)]
+pub struct Sinks {
+    parts: Arc<Parts>,
+    paused: watch::Sender<bool>,
+}
+
+/// Why an operation on a sink failed.
+#[derive(Debug, thiserror::Error)]
+pub enum SinkError {
+    /// The sink, key or dead letter does not exist.
+    #[error("there is no {0}")]
+    NotFound(String),
+    /// The request is wrong.
+    #[error("{0}")]
+    Invalid(String),
+    /// The sink's settings or state do not allow it.
+    #[error("{0}")]
+    Conflict(String),
+    /// The limit on tasks or dead letters is reached.
+    #[error("the limit of {0} {1} is reached")]
+    Full(usize, &'static str),
+    /// The source cannot be read now.
+    #[error("the source cannot be read: {0}")]
+    Source(String),
+    /// The sink's state cannot be read or written.
+    #[error(transparent)]
+    Record(#[from] RecordError),
+}
+
+/// One sink, opened for delivery or for a command.
+struct Sink {
+    settings: Arc<SinkSettings>,
+    source: Source,
+    renderer: Renderer,
+    target: Target,
+    store: Store,
+}
+
+impl Sinks {
+    /// Checks every sink's credentials. Nothing is delivered until [`Sinks::run`] is polled.
+    pub fn new(parts: Parts) -> Result<Self> {
+        let sinks = Self {
+            parts: Arc::new(parts),
+            paused: watch::Sender::new(false),
+        };
+        for name in sinks.config().sinks.keys() {
+            sinks.open(name)?;
+        }
+        Ok(sinks)
+    }
+
+    /// Stops or resumes this node's deliveries, health checks and scheduled verifications. No change is lost.
+    pub fn set_paused(&self, paused: bool) {
+        self.paused.send_replace(paused);
+    }
+
+    fn config(&self) -> Arc<Config> {
+        self.parts.settings.borrow().clone()
+    }
+
+    fn node(&self) -> &str {
+        self.parts.cluster.identity().id.as_str()
+    }
+
+    fn store(&self, name: &str) -> Store {
+        Store::new(&self.parts, name)
+    }
+
+    fn open(&self, name: &str) -> Result<Sink> {
+        let config = self.config();
+        let settings = Arc::new(config.sinks.get(name).ok_or_else(|| unknown(name))?.clone());
+        let unusable = |cause| SinkError::Conflict(format!("[sinks.{name}]: {cause}"));
+        let renderer =
+            Renderer::new(settings.clone(), config.node.cluster.to_string()).map_err(unusable)?;
+        let store = self.store(name);
+        Ok(Sink {
+            source: Source::new(&self.parts, settings.clone())?,
+            target: Target::new(
+                settings.clone(),
+                renderer.base.clone(),
+                store.progress.clone(),
+            )
+            .map_err(unusable)?,
+            renderer,
+            store,
+            settings,
+        })
+    }
+}
+
+fn unknown(name: &str) -> SinkError {
+    SinkError::NotFound(format!("sink named {name:?}"))
+}
+
+/// A 96-bit hash in hexadecimal. Task ids and record keys depend on it, so it must never change.
+fn digest(parts: &[&str]) -> String {
+    hex::encode(&basic_agent_control::owner::score(parts)[..12])
+}
+
+/// Times are microseconds since 1970.
+fn now() -> u64 {
+    micros(
+        SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default(),
+    )
+}
+
+fn micros(duration: Duration) -> u64 {
+    duration.as_micros().try_into().unwrap_or(u64::MAX)
+}
+
+fn rfc3339(time: u64) -> String {
+    basic_agent_api_types::rfc3339(UNIX_EPOCH + Duration::from_micros(time))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
