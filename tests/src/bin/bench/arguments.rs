@@ -71,6 +71,8 @@ pub(crate) enum Bench {
     Bootstrap,
     /// Disk and memory of a document and of a deletion
     Storage,
+    /// Delivery of changes to a service, beside direct POSTs
+    Services,
     /// A killed node, a leaving one, a cold start and idleness, beside serf
     Detection,
     /// Requests through the proxy, beside nginx and HAProxy
@@ -113,6 +115,7 @@ impl Arguments {
             | Bench::Failover
             | Bench::Bootstrap
             | Bench::Storage
+            | Bench::Services
             | Bench::Database => self.nodes.get(..1).unwrap_or_default(),
             Bench::Replication | Bench::Config | Bench::Detection => &self.nodes,
         }
@@ -162,6 +165,7 @@ impl Bench {
             Bench::Config => "config",
             Bench::Bootstrap => "bootstrap",
             Bench::Storage => "storage",
+            Bench::Services => "services",
             Bench::Detection => "detection",
             Bench::Proxy => "proxy",
             Bench::Failover => "failover",

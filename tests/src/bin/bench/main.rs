@@ -34,6 +34,7 @@ mod proxy;
 mod replication;
 mod results;
 mod service;
+mod services;
 mod sightings;
 mod storage;
 mod table;
@@ -103,6 +104,7 @@ async fn measure(
         Bench::Config => config::run(arguments, nodes, workspace).await?,
         Bench::Detection => detection::run(arguments, nodes, workspace).await?,
         Bench::Bootstrap => bootstrap::run(arguments, workspace).await?,
+        Bench::Services => services::run(arguments, workspace).await?,
         Bench::Storage => storage::run(arguments, workspace).await?,
         Bench::Proxy if arguments.instructions => {
             let instructions = instructions::run(arguments, workspace).await?;

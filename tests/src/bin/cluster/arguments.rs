@@ -87,6 +87,11 @@ pub(crate) enum Task {
     },
     /// Print shell variables: eval "$(scripts/cluster env)"
     Env,
+    /// Run the stand-in services in the foreground
+    Services {
+        /// Where to listen, such as 127.0.0.1:9419
+        address: std::net::SocketAddr,
+    },
 }
 
 /// The cluster to start.
@@ -101,6 +106,9 @@ pub(crate) struct UpOptions {
     /// Where the sample servers keep their users; a missing server is installed from Debian
     #[arg(long, value_name = "ENGINE", value_enum, default_value = "sqlite")]
     pub(crate) database: Engine,
+    /// Also start a stand-in for each JobFirst service, and deliver users to them
+    #[arg(long)]
+    pub(crate) services: bool,
     /// Run the release build
     #[arg(long)]
     release: bool,

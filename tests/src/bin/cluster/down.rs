@@ -58,7 +58,11 @@ pub(crate) async fn stop_all(state: &State) {
         .map(|node| state.processes(&node))
         .collect();
     let agents: Vec<_> = processes.iter().filter_map(|node| node.agent).collect();
-    let apps: Vec<_> = processes.iter().filter_map(|node| node.app).collect();
+    let apps: Vec<_> = processes
+        .iter()
+        .flat_map(|node| [node.app, node.services])
+        .flatten()
+        .collect();
     terminate("agent", &agents, AGENT_GRACE).await;
     terminate("server", &apps, APP_GRACE).await;
     let databases: Vec<_> = processes.iter().filter_map(|node| node.database).collect();

@@ -15,6 +15,7 @@ mod down;
 mod failure;
 mod output;
 mod probe;
+mod services;
 mod start;
 mod state;
 mod status;
@@ -46,6 +47,7 @@ async fn run(arguments: Arguments) -> Result<(), Failure> {
         Task::Down { kill } => down::down(&directory, kill).await,
         Task::Restart { node } => start::restart(&directory, node).await,
         Task::Status { json } => status::status(&directory, json).await,
+        Task::Services { address } => services::serve(address).await,
         Task::Env => status::environment(&directory),
         Task::Logs { node, follow, app } => status::logs(&directory, node, follow, app),
         Task::Kill(target) => disturb::kill(&directory, &target).await,

@@ -35,12 +35,14 @@ pub(crate) struct Processes {
     pub(crate) agent: Option<ProcessId>,
     pub(crate) app: Option<ProcessId>,
     pub(crate) database: Option<ProcessId>,
+    /// The stand-in services, which are recorded with the first node.
+    pub(crate) services: Option<ProcessId>,
 }
 
 impl Processes {
     /// Those that have not ended.
     pub(crate) fn alive(self) -> impl Iterator<Item = ProcessId> {
-        [self.agent, self.app, self.database]
+        [self.agent, self.app, self.database, self.services]
             .into_iter()
             .flatten()
             .filter(|process| process.is_alive())

@@ -152,6 +152,12 @@ pub(crate) fn environment(directory: &Path) -> Result<(), Failure> {
         if let Some(url) = state.engine.url(&node) {
             output::line(format!("DATABASE_{number}={}", shell_word(Path::new(&url))));
         }
+        if processes.services.is_some() {
+            output::line(format!(
+                "SERVICES=http://{}",
+                crate::services::address(&node)
+            ));
+        }
         if processes.database.is_some() {
             output::line(format!("DATABASE_PID_{number}={}", pid(processes.database)));
         }

@@ -13,7 +13,7 @@ use crate::arguments::{UpOptions, usual_directory};
 use crate::failure::Failure;
 use crate::probe::Probe;
 use crate::state::{self, State};
-use crate::{down, output, start, status};
+use crate::{down, output, services, start, status};
 
 /// Records the engine. It is in a node's directory so that it is deleted with the data.
 const ENGINE_FILE: &str = "node-1/engine.json";
@@ -25,6 +25,11 @@ pub(crate) async fn up(directory: PathBuf, options: &UpOptions) -> Result<(), Fa
     let _lock = state::lock(&directory)?;
     if let Some(running) = State::find(&directory)?.filter(State::is_running) {
         check_engine(&directory, options.database)?;
+        if options.services && running.node(1)?.1.services.is_none() {
+            return Err(Failure::Failed(anyhow!(
+                "the cluster runs without services; run `scripts/cluster down` first"
+            )));
+        }
         return already_running(&running, &layout).await;
     }
     let binaries = options.binaries()?;
@@ -53,7 +58,7 @@ pub(crate) async fn up(directory: PathBuf, options: &UpOptions) -> Result<(), Fa
     let outcome = tokio::select! {
         biased;
         _ = tokio::signal::ctrl_c() => Err(Failure::Failed(anyhow!("interrupted"))),
-        outcome = bring_up(&mut state) => outcome,
+        outcome = bring_up(&mut state, options) => outcome,
     };
     if let Err(failure) = outcome {
         down::stop_all(&state).await;
@@ -64,10 +69,13 @@ pub(crate) async fn up(directory: PathBuf, options: &UpOptions) -> Result<(), Fa
 }
 
 /// Starts every process and waits until all nodes are ready.
-async fn bring_up(state: &mut State) -> Result<(), Failure> {
+async fn bring_up(state: &mut State, options: &UpOptions) -> Result<(), Failure> {
     let nodes: Vec<NodeLayout> = state.layout.iter().collect();
     // Saved before the first process runs: whatever happens, `down` knows all.
     state.save()?;
+    if options.services {
+        services::start(state)?;
+    }
     for node in &nodes {
         start::start_missing(state, node).await?;
     }
@@ -129,6 +137,7 @@ async fn announce(state: &State, took: Duration) -> Result<(), Failure> {
         nodes.len(),
         took.as_secs_f64()
     ));
+    output::line(format!("Dashboard: http://{}/", first.api()));
     output::line(format!("API: http://{}/v1/status", first.api()));
     output::line(format!(
         "Logs and data: {}",
@@ -149,6 +158,12 @@ async fn announce(state: &State, took: Duration) -> Result<(), Failure> {
                 "  curl http://{proxy}/api/v1/auth/{action} --json '{user}'"
             ));
         }
+    }
+    if state.processes(&first).services.is_some() {
+        output::line(format!(
+            "  curl http://{}/    # what each service has received",
+            services::address(&first)
+        ));
     }
     output::line(format!("  curl http://{}/whoami", first.proxy()));
     output::line(format!("  scripts/cluster kill 2{dir}"));

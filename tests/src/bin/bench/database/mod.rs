@@ -130,7 +130,7 @@ async fn visible(connections: &mut [Connection], query: &str) -> anyhow::Result<
     Ok(())
 }
 
-const fn column(key: &'static str, heading: &'static str, unit: Unit) -> Column {
+pub(crate) const fn column(key: &'static str, heading: &'static str, unit: Unit) -> Column {
     Column {
         key,
         heading,

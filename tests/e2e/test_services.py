@@ -1,0 +1,169 @@
+"""An unchanged app's rows reach the JobFirst services; submitted tasks; the Go client."""
+
+import json
+import shlex
+from urllib.parse import urlsplit
+
+import pytest
+
+from nodes import account
+from receivers import Receiver, wait_sink
+from support import BINARIES, SCRIPTS, Process, free_ports, request, run, wait
+
+USERS = (
+    "CREATE TABLE users (id AUTO_ID, username VARCHAR(40) NOT NULL UNIQUE, email TEXT, phone TEXT,"
+    " password_hash TEXT, created_at TEXT, status VARCHAR(20) DEFAULT 'active', deleted_at TEXT,"
+    " verified BOOLEAN DEFAULT FALSE)"
+)
+PERMISSIONS = (
+    "CREATE TABLE user_permissions (user_id INT, name VARCHAR(20), PRIMARY KEY (user_id, name))"
+)
+
+
+@pytest.fixture
+def services(directory):
+    port, process = free_ports(), Process(directory / "services.log")
+    process.start(BINARIES / "cluster", "services", f"127.0.0.1:{port}")
+    yield port
+    process.kill()
+
+
+def wait_applied(port, **counts):
+    def applied():
+        found = [service["applied"] for service in request(port, "/").json().values()]
+        assert found == [{f"user.{event}": count for event, count in counts.items()}] * 8
+
+    wait(applied)
+
+
+@pytest.mark.engines("mariadb")
+@pytest.mark.parametrize("topology", ["per-node", "shared"])
+def test_every_service_applies_each_change_once(cluster, services, topology):
+    first, second, third = cluster
+    for name in wait(request, services, "/").json():
+        cluster.configure(f"sinks.{name}", url=f"http://127.0.0.1:{services}/{name}")
+    if topology == "shared":
+        second.db = third.db = first.db
+        cluster.configure("database", url=first.db.url)
+    cluster.start(USERS, topology=topology)
+    second.register("ann").expect(200)
+    wait_applied(services, created=1)
+    assert "password" not in request(services, "/").text
+    assert "1 keys compared, 0 differ" in third.cli("sync verify --target unified-auth")
+    third.db.sql("UPDATE users SET email = 'new@example.org'")
+    wait_applied(services, created=1, updated=1)
+    for name in request(services, "/").json():
+        wait(lambda name=name: wait_sink(third, name)["success"] >= 2)
+    first.kill()
+    third.db.sql("UPDATE users SET status = 'suspended'")
+    wait_applied(services, created=1, updated=1, status_changed=1)
+    third.db.sql("UPDATE users SET deleted_at = '2030-01-01'")
+    wait_applied(services, created=1, updated=1, status_changed=1, deleted=1)
+
+
+def test_rows_keep_their_types_and_a_rebuilt_table_loses_no_deletion(cluster):
+    node, sql = cluster[0], cluster[0].db.sql
+    with Receiver() as receiver:
+        cluster.configure("sinks.user-service", url=receiver.url)
+        cluster.configure(
+            "sinks.unified-auth-permissions", url=receiver.url, source="table:user_permissions"
+        )
+        cluster.start(USERS, nodes=1)
+        assert "does not exist" in wait(
+            lambda: wait_sink(node, "unified-auth-permissions", state="blocked")["error"]
+        )
+        receiver.after(sql, PERMISSIONS, "INSERT INTO user_permissions VALUES (1, 'read')")
+        revoked = receiver.after(sql, "DELETE FROM user_permissions")
+        assert (revoked["event_type"], revoked["user_id"]) == ("permission.deleted", 1)
+        assert revoked["data"]["permission"]["name"] == "read"
+
+        ann, bob, eve = (receiver.after(node.register, name) for name in ("ann", "bob", "eve"))
+        updated = receiver.after(sql, "UPDATE users SET verified = TRUE WHERE username = 'ann'")
+        assert json.dumps(updated["data"]["changes"]) == '{"verified": true}'
+        deleted = receiver.after(sql, "DELETE FROM users WHERE username = 'ann'")
+        assert (deleted["user_id"], deleted["username"]) == (ann["user_id"], "ann")
+        assert ann["version"] < updated["version"] < deleted["version"]
+
+        sql("ALTER TABLE users DROP COLUMN phone")
+        node.wait_state("paused")
+        sql(f"DELETE FROM users WHERE id = {bob['user_id']}")
+        node.cli("database schema apply --from n1")
+        receiver.wait_keys([eve["user_id"]])
+
+
+def test_cluster_script_starts_the_services(directory):
+    def script(*arguments, code=0):
+        return run(SCRIPTS / "cluster", *arguments, "--dir", directory, code=code)
+
+    try:
+        script("up", "--services", "-n", 2, "--base-port", free_ports(30))
+        env = dict(word.split("=", 1) for word in shlex.split(script("env")))
+        proxy, services = (urlsplit(env[name]).port for name in ("PROXY_1", "SERVICES"))
+        account(proxy, "register", "ann").expect(200)
+        wait_applied(services, created=1)
+    finally:
+        script("down", code=None)
+    with pytest.raises(ConnectionRefusedError):
+        request(services, "/")
+
+
+def test_service_tasks(agents):
+    node = agents[0]
+
+    def submit(task_id, status=202, **fields):
+        task = {
+            "task_id": task_id,
+            "source_service": "billing",
+            "target_service": "ai-service",
+            "data_type": "user",
+            "data": {"id": 1, "password": "x"},
+            "sync_mode": "realtime",
+            "timestamp": "2025-09-19T08:15:47.123456789+08:00",
+        }
+        request(node.api, "/v1/sync/tasks", task | fields).expect(status)
+
+    def wait_status(task_id, status):
+        wait(lambda: node.get(f"/v1/sync/tasks/{task_id}").json()["status"] == status)
+
+    with Receiver() as one, Receiver() as two:
+        for name, receiver in (("ai-service", one), ("ai-service-2", two)):
+            agents.configure(f"sinks.{name}", url=receiver.url, interval="1h")
+        agents.configure("sync", queue_max=2)
+        agents.start(nodes=1)
+        submit("slow", sync_mode="batch")
+        node.agent.kill()
+        node.start()
+        wait(submit, "urgent")
+        wait_status("urgent", "completed")
+        assert list(one.tasks) == list(two.tasks) == ["slow", "urgent"]
+        assert one.tasks["urgent"]["data"]["user"] == {"id": 1}
+        assert one.calls[-1].headers["x-sync-source"] == "billing"
+        submit("urgent", 200)
+        submit("urgent", 409, data={"id": 2})
+        for field in ("target_service", "data_type", "data", "sync_mode", "timestamp", "typo"):
+            submit("bad", 400, **{field: "?"})
+
+        two.script = lambda call: 400 if call.json["task_id"] == "old" else 503
+        submit("old")
+        wait_status("old", "failed")
+        wait_sink(node, "ai-service-2", dead_letters=1)
+        submit("new", data_type="user.deleted")
+        wait_status("new", "retrying")
+        submit("more", 429)
+        two.script = lambda call: 200
+        wait_sink(node, "ai-service-2", dead_letters=0, success=3)
+        assert "superseded" in node.cli("sync task get old")
+        counts = node.get("/v1/sync/stats").json()["sync_targets"]["ai-service-2"]
+        assert counts == {"success": 3, "failed": 1}
+
+
+def test_go_client(agents, monkeypatch):
+    monkeypatch.chdir(SCRIPTS.parent / "agent/clients/go")
+    assert run("gofmt", "-l", ".") == ""
+    run("go", "vet", ".")
+    with Receiver() as receiver:
+        agents.configure("sinks.user-service", url=receiver.url, interval="100ms")
+        agents.start(nodes=2)
+        urls = " ".join(f"http://127.0.0.1:{node.api}" for node in agents[:2])
+        run("go", "test", "-count=1", "-vet=off", ".", env={"AGENT_URLS": urls})
+        receiver.wait_keys([7])
