@@ -14,6 +14,7 @@
 //! - `routes.rs`: per-path rules. Pure.
 //! - [`WriteGate`] (`gate.rs`): pins writes to one endpoint and holds their responses until they
 //!   are replicated.
+//! - [`RequestTracer`] (`spans.rs`): receives the sampled requests.
 //! - `http1/`: a strict HTTP/1 parser. Pure.
 //! - [`probe`]: active HTTP health checks of one app.
 //! - [`Proxy`] (`proxy/`): the data plane, with sockets and threads.
@@ -44,6 +45,7 @@ mod retry;
 mod roster;
 mod routes;
 mod snapshot;
+mod spans;
 mod split;
 mod stall;
 mod strategy;
@@ -64,6 +66,7 @@ pub use proxy::{AffinityKeys, Drained, Proxy, Reconfigure, RunningProxy};
 pub use retry::BudgetConfig;
 pub use routes::{Access, HashKey, Repeat, RouteConfig, Routes, SpreadRule, UnknownHashKey};
 pub use snapshot::EndpointSnapshot;
+pub use spans::{RequestSpan, RequestTracer, TraceContext};
 pub use split::Split;
 pub use strategy::{Spread, Strategy, UnknownStrategy};
 pub use target::{Connect, Connecting, HttpVersion, Stream, Target, Way};

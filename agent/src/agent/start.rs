@@ -130,6 +130,8 @@ impl Agent {
             audit: audit.clone(),
             database: database.clone(),
         });
+        let traces = features::observe::traces(&config, &core, &mut tasks)?;
+        let proxy = proxy.with_tracer(traces.clone().map(|traces| traces as _));
         let proxy = database::gate(proxy, database.as_ref(), &config)
             .await
             .run()?;
@@ -189,6 +191,7 @@ impl Agent {
             config: &config,
             core: &core,
             monitor: &monitor,
+            traces,
             series: Series::new(cluster.clone(), core.rpc.clone()),
             audit: &audit,
             database: database.as_ref(),

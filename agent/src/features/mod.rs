@@ -1,7 +1,7 @@
 //! Starts the features that build on the core, one module each, and collects what they add to the API.
 
 mod files;
-mod observe;
+pub(crate) mod observe;
 mod reload;
 mod sinks;
 mod splits;
@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use basic_agent_observe::monitor::Monitor;
 use basic_agent_observe::series::Series;
+use basic_agent_observe::traces::Traces;
 use basic_agent_rollout::files::Files;
 use basic_agent_rollout::splits::Splits;
 use basic_balancer::Balancer;
@@ -39,6 +40,7 @@ pub(crate) struct Context<'a> {
     pub(crate) core: &'a Core,
     pub(crate) monitor: &'a Monitor,
     pub(crate) series: Series,
+    pub(crate) traces: Option<Arc<Traces>>,
     pub(crate) audit: &'a AuditLog,
     pub(crate) database: Option<&'a Database>,
     pub(crate) balancer: &'a Balancer,
@@ -53,6 +55,7 @@ pub(crate) struct Context<'a> {
 pub(crate) async fn start(context: &Context<'_>, tasks: &mut Tasks) -> Result<Features, RunError> {
     let mut features = Features {
         database: context.database.cloned(),
+        traces: context.traces.clone(),
         ..Features::default()
     };
     reload::start(context, &mut features);

@@ -1,14 +1,39 @@
-//! Starts the log store, the time series and alerts.
+//! Starts the log store, the time series, alerts and traces.
 
 use std::sync::Arc;
 
+use basic_agent_observe::alerts::Alerts;
 use basic_agent_observe::logs::Logs;
+use basic_agent_observe::traces::Traces;
 
 use super::Context;
 use crate::agent::core::Core;
 use crate::api::{self, Features};
+use crate::config::Config;
 use crate::error::RunError;
 use crate::tasks::Tasks;
+
+/// Starts before the other features, because the proxy needs it.
+pub(crate) fn traces(
+    config: &Config,
+    core: &Core,
+    tasks: &mut Tasks,
+) -> Result<Option<Arc<Traces>>, RunError> {
+    let Some(endpoint) = &config.traces.endpoint else {
+        return Ok(None);
+    };
+    let node = core.cluster.identity().id.as_str();
+    let (traces, task) = Traces::open(
+        endpoint,
+        config,
+        node,
+        core.rpc.clone(),
+        core.replica.clone(),
+    )
+    .map_err(RunError::feature("tracing"))?;
+    tasks.spawn("traces", task);
+    Ok(Some(traces))
+}
 
 pub(super) fn start(
     context: &Context<'_>,
@@ -44,5 +69,20 @@ pub(super) fn start(
     tasks.spawn("time series", recording);
     features.monitored.push(Arc::new(series.clone()));
     features.routes.push(api::series::routes(series));
+
+    let alerts = Alerts::new(
+        context.settings.clone(),
+        context.monitor.clone(),
+        rpc.clone(),
+        context.core.records.clone(),
+        context.audit.clone(),
+    );
+    tasks.spawn("alerts", alerts.clone().run());
+    features.monitored.push(Arc::new(alerts.clone()));
+    features.routes.push(api::alerts::routes(alerts));
+
+    if let Some(traces) = &context.traces {
+        features.monitored.push(traces.clone());
+    }
     Ok(())
 }

@@ -11,6 +11,7 @@
 use std::cell::{Cell, RefCell};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
+use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use crate::config::{AccessLogConfig, AccessLogFormat};
 use crate::endpoint::EndpointId;
 use crate::http1::{Field, Request};
 use crate::metrics::ProxyMetrics;
+use crate::spans::RequestSpan;
 
 /// Bytes after which a block is handed on.
 const BLOCK_BYTES: usize = 32 * 1024;
@@ -119,6 +121,8 @@ pub(super) struct Entry {
 pub(super) struct Notes {
     pub(super) id: RequestId,
     pub(super) entry: Entry,
+    /// Present if the request is sampled for tracing.
+    pub(super) span: Option<Box<RequestSpan>>,
 }
 
 /// What is known of a request at its end, told by whoever gets that far.
@@ -131,6 +135,8 @@ pub(super) struct Account {
     pub(super) attempts: Cell<u32>,
     /// Who was asked last.
     pub(super) node: RefCell<Option<EndpointId>>,
+    /// When the response was held for replication.
+    pub(super) held: RefCell<Option<Range<SystemTime>>>,
 }
 
 /// How a request ended.

@@ -63,7 +63,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         let route = self.terms.options.route();
         let _in_flight = InFlight::new(&*self.worker.metrics, route);
         let account = Account::default();
-        let began = self.worker.journal.as_ref().map(|_| Instant::now());
+        let began = self.is_recorded().then(Instant::now);
         let after = match self.forward(&account).await {
             Ok(after) => after,
             Err(failure) => self.refuse(failure, &account).await,
@@ -77,6 +77,11 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             self.worker.write_down(self.notes, &end);
         }
         after
+    }
+
+    /// Whether the access log or a span needs the outcome.
+    fn is_recorded(&self) -> bool {
+        self.worker.journal.is_some() || self.notes.span.is_some()
     }
 
     /// Attempts until an endpoint answers, or the retry policy or the endpoints are exhausted.
@@ -160,7 +165,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             write,
         } = attempt;
         let worker = self.worker;
-        if worker.journal.is_some() {
+        if self.is_recorded() {
             account.attempts.set(account.attempts.get() + 1);
             account.node.replace(Some(picked.id().clone()));
         }

@@ -58,6 +58,7 @@ use tokio::runtime::{LocalOptions, LocalRuntime};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 pub use self::affinity::AffinityKeys;
+pub(crate) use self::trace::parse_traceparent;
 
 use self::acceptor::Colleague;
 use self::access_log::AccessLog;
@@ -68,6 +69,7 @@ use crate::error::{BindError, StartError};
 use crate::gate::WriteGate;
 use crate::metrics::{ProxyMetrics, RouteCounters};
 use crate::routes::Routes;
+use crate::spans::RequestTracer;
 
 /// Connections that wait in the kernel to be accepted.
 const BACKLOG: i32 = 1024;
@@ -95,6 +97,7 @@ pub struct Proxy {
     balancer: Balancer,
     config: ProxyConfig,
     gate: Option<Arc<dyn WriteGate>>,
+    tracer: Option<Arc<dyn RequestTracer>>,
 }
 
 impl Proxy {
@@ -116,7 +119,15 @@ impl Proxy {
             balancer,
             config,
             gate: None,
+            tracer: None,
         })
+    }
+
+    /// Samples requests and reports them to `tracer`, if there is one.
+    #[must_use]
+    pub fn with_tracer(mut self, tracer: Option<Arc<dyn RequestTracer>>) -> Self {
+        self.tracer = tracer;
+        self
     }
 
     /// Passes every write through `gate`.
@@ -183,6 +194,7 @@ impl Proxy {
                 lifecycle: observer.clone(),
                 log: log.clone(),
                 gate: self.gate.clone(),
+                tracer: self.tracer.clone(),
                 routes: routes.clone(),
                 timeouts: Arc::clone(&running.timeouts),
                 permits: Arc::clone(&permits),

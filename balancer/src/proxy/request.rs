@@ -18,6 +18,7 @@ use crate::http1::{
     Body, BodyRefusal, Field, Framing, HEAD_BYTES_MAX, HeadRefusal, HeaderSlots, Keep, Request,
     encode_target,
 };
+use crate::spans::RequestSpan;
 
 /// Bytes that a body of known length has to bring in the time for which one may stand still.
 const PACE: u64 = 500;
@@ -168,6 +169,26 @@ impl Payload {
             }
             place += line.len();
         }
+    }
+
+    /// Makes `span` the parent in a head that has just been taken. A new trace drops the client's `tracestate`.
+    #[cold]
+    pub(super) fn set_traceparent(&mut self, buffer: &mut Buffer, span: &RequestSpan) {
+        let mut head = Vec::with_capacity(self.head);
+        for line in
+            buffer.bytes()[..self.head - b"\r\n".len()].split_inclusive(|byte| *byte == b'\n')
+        {
+            let is = |name: &[u8]| {
+                line.get(..name.len())
+                    .is_some_and(|start| start.eq_ignore_ascii_case(name))
+            };
+            if !(is(b"traceparent:") || (span.parent == 0 && is(b"tracestate:"))) {
+                head.extend_from_slice(line);
+            }
+        }
+        head.extend_from_slice(format!("traceparent: {}\r\n\r\n", span.context).as_bytes());
+        buffer.replace_front(self.head, &head);
+        [self.head, self.ready, self.seen] = [head.len(); 3];
     }
 
     /// How long more of the body may take to come, asked at `now`, where a body may stand still for `limit`.

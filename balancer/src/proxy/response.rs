@@ -6,7 +6,7 @@
 //! the client cannot mistake it for a complete one ([`RelayError`]).
 
 use std::cell::Cell;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use tokio::net::tcp::ReadHalf;
 
@@ -174,7 +174,9 @@ impl ResponseRelay<'_> {
     /// Holds the head at the front of `buffer` until the write is replicated. Returns the number of bytes added to it.
     async fn hold(&self, write: &Write<'_>, buffer: &mut Buffer) -> Result<usize, RelayError> {
         const PENDING: &[u8] = b"Basic-Replication: pending\r\n";
+        let began = SystemTime::now();
         let replicated = write.replicated(self.picked.id()).await;
+        self.account.held.replace(Some(began..SystemTime::now()));
         if replicated.map_err(RelayError::Client)? {
             return Ok(0);
         }

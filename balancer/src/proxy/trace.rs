@@ -1,7 +1,7 @@
 //! Request correlation ids: `X-Request-Id` and W3C `traceparent`.
 //!
 //! A valid request id from the client is kept. Otherwise the id is the client's trace id, or random.
-//! The proxy exports no spans, so it only reads `traceparent` and never writes one. Its format is in
+//! The proxy writes `traceparent` only for a request that it samples (`spans.rs`). Its format is in
 //! W3C Trace Context, 3.2: version, trace id, parent id, flags, in lower-case hexadecimal.
 
 /// Most characters of a request id of a client. It ends up in logs.
@@ -73,7 +73,7 @@ fn is_request_id(id: &[u8]) -> bool {
 }
 
 /// The trace id. Of a version after 00, what version 00 knows of it (4.2).
-fn parse_traceparent(sent: &[u8]) -> Option<[u8; TRACE_DIGITS]> {
+pub(crate) fn parse_traceparent(sent: &[u8]) -> Option<[u8; TRACE_DIGITS]> {
     let mut parts = sent.splitn(5, |byte| *byte == b'-');
     let (version, trace) = (parts.next()?, parts.next()?);
     let (parent, flags) = (parts.next()?, parts.next()?);

@@ -38,10 +38,11 @@ use super::trace::Randoms;
 use crate::balancer::{Balancer, Outcome, Picked};
 use crate::config::{ProxyConfig, Timeouts};
 use crate::gate::WriteGate;
-use crate::http1::{HeadRefusal, Request};
+use crate::http1::{Field, HeadRefusal, Request};
 use crate::metrics::ProxyMetrics;
 use crate::retry::RetryBudget;
 use crate::routes::Routes;
+use crate::spans::{RequestSpan, RequestTracer, TraceContext};
 
 /// How often idle connections to endpoints are looked through, and the date is told anew.
 const UPKEEP: Duration = Duration::from_secs(1);
@@ -57,6 +58,7 @@ pub(super) struct Context {
     /// Read again whenever `lifecycle` signals.
     pub(super) timeouts: Arc<ArcSwap<Timeouts>>,
     pub(super) gate: Option<Arc<dyn WriteGate>>,
+    pub(super) tracer: Option<Arc<dyn RequestTracer>>,
     /// One for each connection that may be open.
     pub(super) permits: Arc<Semaphore>,
     pub(super) client_connections: Arc<ClientConnections>,
@@ -83,6 +85,7 @@ pub(super) struct Worker {
     pub(super) hop: Hop,
     pub(super) guide: Guide,
     pub(super) gate: Option<Arc<dyn WriteGate>>,
+    pub(super) tracer: Option<Arc<dyn RequestTracer>>,
     /// A copy of the current timeouts, so that reading them needs no synchronization.
     timeouts: Cell<Timeouts>,
     /// Ids need not be secret, only different.
@@ -96,6 +99,7 @@ impl Worker {
         Self {
             balancer: context.balancer.clone(),
             gate: context.gate.clone(),
+            tracer: context.tracer.clone(),
             metrics: Arc::clone(&context.metrics),
             sweep: Rc::new(Sweep::new()),
             buffers: Rc::default(),
@@ -137,8 +141,13 @@ impl Worker {
             trace: self.random.borrow_mut().random(),
         };
         let mut scratch = self.scratch.borrow_mut();
-        let Notes { id, entry } = notes;
+        let Notes { id, entry, span } = notes;
         let note = |request: &Request<'_, '_>| {
+            if let Some(tracer) = &self.tracer {
+                let sent = request.fields.only(Field::Traceparent);
+                *span = TraceContext::sample(sent, tracer.ratio(), randoms.trace)
+                    .map(|parent| RequestSpan::begin(parent, request.method, request.target));
+            }
             if let Some(journal) = &self.journal {
                 let origin = self.hop.origin(client, &request.fields);
                 journal
@@ -147,7 +156,13 @@ impl Worker {
             }
         };
         let by = (&self.hop, &self.guide);
-        order.take((buffer, &mut scratch), by, client, randoms, id, note)
+        let taken = order.take((buffer, &mut scratch), by, client, randoms, id, note)?;
+        if let (Some(span), Some(tracer), true) = (span, &self.tracer, taken) {
+            span.is_write = order.terms.options.is_write();
+            order.payload.set_traceparent(buffer, span);
+            tracer.begin(span);
+        }
+        Ok(taken)
     }
 
     /// A random number, for whoever picks.
@@ -182,6 +197,17 @@ impl Worker {
 
     /// Writes down that a request has ended.
     pub(super) fn write_down(&self, notes: &Notes, end: &End<'_>) {
+        if let (Some(span), Some(tracer)) = (&notes.span, &self.tracer) {
+            tracer.end(RequestSpan {
+                time: span.time.start..SystemTime::now(),
+                status: end.account.status.get(),
+                is_cut: end.is_cut,
+                attempts: end.account.attempts.get(),
+                endpoint: end.account.node.borrow().clone(),
+                held: end.account.held.take(),
+                ..RequestSpan::clone(span)
+            });
+        }
         if let Some(journal) = &self.journal {
             let dice = self.random.borrow_mut().random();
             journal.borrow_mut().end(notes, end, dice);

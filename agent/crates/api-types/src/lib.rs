@@ -9,6 +9,7 @@
 )]
 
 pub mod access;
+pub mod alerts;
 pub mod audit;
 pub mod data;
 pub mod database;

@@ -391,7 +391,15 @@ pub(super) async fn carry_out(
 ) -> Result<Response, Problem> {
     let (mut session, left) = Session::enter(store, headers, wait.limit).await?;
     let _reservation = caller.reserve(&operations).await?;
-    let answer = match store.replica.write(operations, wait.acks, left).await {
+    let span = store
+        .traces
+        .as_ref()
+        .and_then(|traces| traces.write(headers));
+    let result = store.replica.write(operations, wait.acks, left).await;
+    if let Some(end) = span {
+        end(&result);
+    }
+    let answer = match result {
         Ok(receipt) => {
             for revision in &receipt.revisions {
                 session.told(revision);

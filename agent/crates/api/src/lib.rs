@@ -7,6 +7,7 @@
 //! address, might send.
 
 mod access;
+pub mod alerts;
 mod backup;
 mod batch;
 mod caller;
@@ -145,6 +146,8 @@ pub struct Features {
     pub database: Option<Database>,
     /// The sinks, which share the routes of sync tasks.
     pub sinks: Option<basic_agent_delivery::sinks::Sinks>,
+    /// The tracer, if traces are exported.
+    pub traces: Option<Arc<basic_agent_observe::traces::Traces>>,
     /// Sources of findings and metrics.
     pub monitored: Vec<Arc<dyn basic_agent_control::monitor::Monitored>>,
     /// Routes that carry their own state.
@@ -172,6 +175,7 @@ impl Api {
         features.routes.push(access::routes(access.clone()));
         monitor.include(&features.monitored);
         let documents = Arc::new(state::Documents {
+            traces: features.traces.clone(),
             replica: parts.replica.clone(),
             cluster: parts.config.node.cluster.to_string(),
         });

@@ -27,6 +27,7 @@ pub(super) struct Documents {
     pub(super) replica: Handle,
     /// The cluster's name, which session tokens and backups carry.
     pub(super) cluster: String,
+    pub(super) traces: Option<Arc<basic_agent_observe::traces::Traces>>,
 }
 
 /// Asks the agent to leave and stop.

@@ -7,6 +7,7 @@
 //! ends a command quietly.
 
 mod access;
+mod alerts;
 mod audit;
 mod backup;
 mod batch;
@@ -123,6 +124,8 @@ enum Command {
     Events(events::Events),
     /// Search or follow the agents' and the apps' logs.
     Logs(logs::Logs),
+    /// List the cluster's alerts, silence them, or test a receiver.
+    Alerts(alerts::Alerts),
     /// Leave the cluster gracefully and stop the agent.
     Leave(leave::Leave),
     /// Stop sending new requests to a node; requests in flight finish.
@@ -254,6 +257,10 @@ impl Cli {
             Command::Logs(logs) => {
                 let client = Client::new(logs.client.api(&environment)?);
                 block_on(logs.execute(&client, output))
+            }
+            Command::Alerts(alerts) => {
+                let client = Client::new(alerts.client.api(&environment)?);
+                block_on(alerts.execute(&client, output))
             }
             Command::Leave(leave) => {
                 let client = Client::new(leave.client.api(&environment)?);

@@ -28,6 +28,9 @@ pub(super) struct Status {
     pub(super) client: ClientArgs,
     #[command(flatten)]
     format: FormatArgs,
+    /// List what is monitored, with each alert's runbook command.
+    #[arg(long)]
+    coverage: bool,
 }
 
 impl Status {
@@ -36,6 +39,9 @@ impl Status {
         client: &Client,
         output: &mut Output,
     ) -> Result<(), CliError> {
+        if self.coverage {
+            return super::alerts::coverage(client, self.format, output).await;
+        }
         let answer = client.get(Target::new("/v1/status")).await?;
         if self.format.json {
             output.document(&answer.body)?;

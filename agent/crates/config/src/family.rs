@@ -31,8 +31,14 @@ pub(super) struct Family {
 pub(super) type Named = (&'static str, String);
 
 /// All of them, in the order in which they are shown.
-pub(super) static FAMILIES: [&Family; 4] =
-    [&COLLECTIONS, &ROUTES, &super::schema::files::FILES, &SINKS];
+pub(super) static FAMILIES: [&Family; 6] = [
+    &COLLECTIONS,
+    &ROUTES,
+    &super::schema::files::FILES,
+    &SINKS,
+    &super::schema::alerts::RULES,
+    &super::schema::alerts::RECEIVERS,
+];
 
 /// The family of this name.
 pub(super) fn find(name: &str) -> Option<&'static Family> {

@@ -11,6 +11,7 @@
 
 mod access;
 mod address;
+mod alerts;
 mod check;
 mod collection;
 mod database;
@@ -46,6 +47,7 @@ mod tests;
 
 pub use access::{AccessConfig, Auth, HostName};
 pub use address::{AppUrl, HealthPath, HostPort, HttpUrl, UrlFault};
+pub use alerts::{AlertFormat, AlertReceiver, AlertRule, AlertsConfig, PrivateUrl, TracesConfig};
 pub use check::Conflict;
 pub use collection::CollectionFault;
 pub use database::{DatabaseConfig, DatabaseUrl, Topology, Writes};

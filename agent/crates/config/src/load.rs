@@ -1,5 +1,6 @@
 //! Merges the sources, reads each key once and collects all errors.
 
+mod observe;
 mod sink;
 
 use std::collections::BTreeMap;
@@ -270,6 +271,8 @@ impl Reader {
                 level: self.required(&schema::log::LEVEL),
                 format: self.required(&schema::log::FORMAT),
             },
+            alerts: self.alerts(),
+            traces: self.traces(),
             log_store: crate::LogStoreConfig {
                 files: self.required(&schema::log::FILES).0,
                 store_max: self.required(&schema::log::STORE_MAX),

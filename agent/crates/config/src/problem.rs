@@ -99,6 +99,12 @@ pub enum Fault {
     /// A sink that cannot work as configured.
     #[error("{0}")]
     Sink(String),
+    /// A table lacks something.
+    #[error("the table needs {needs}")]
+    Incomplete {
+        /// What it lacks.
+        needs: &'static str,
+    },
     /// A key in the cluster-wide settings that only a node may set.
     #[error("cannot be set cluster-wide; set it in each node's own configuration")]
     LocalOnly,

@@ -23,7 +23,7 @@ enum Scope {
 
 fn scope(table: &str, key: &str) -> Scope {
     match (table, key) {
-        ("routes", _)
+        ("routes" | "alerts" | "alert_rules", _)
         | ("log", "level")
         | ("proxy", "strategy" | "prefer" | "hash" | "shutdown_timeout" | "queue_timeout")
         | ("proxy", "connect_timeout" | "response_timeout" | "body_timeout")
@@ -31,9 +31,9 @@ fn scope(table: &str, key: &str) -> Scope {
         | ("app", "probe_interval" | "probe_timeout" | "probes_up" | "probes_down") => {
             Scope::Shared
         }
-        ("node", "labels") | ("app", "weight") => Scope::Local,
         ("sinks", "token_file" | "secret_file") => Scope::Local,
         ("sinks", _) => Scope::Shared,
+        ("node", "labels") | ("app", "weight") | ("alert_receivers", _) => Scope::Local,
         _ => Scope::Startup,
     }
 }

@@ -49,6 +49,10 @@ pub struct Config {
     pub log: LogConfig,
     /// Which log lines it stores.
     pub log_store: crate::LogStoreConfig,
+    /// When it alerts, and whom.
+    pub alerts: crate::AlertsConfig,
+    /// Where it exports spans.
+    pub traces: crate::TracesConfig,
     /// The collections of documents with a policy of their own, by name. For all others [`CollectionSettings::default`]
     /// holds.
     pub collections: BTreeMap<String, CollectionSettings>,

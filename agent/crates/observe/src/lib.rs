@@ -1,5 +1,6 @@
 //! Events, findings, alerts, metrics, logs and traces.
 
+pub mod alerts;
 pub mod events;
 mod fan_out;
 mod findings;
@@ -9,6 +10,7 @@ pub mod monitor;
 pub mod series;
 mod status;
 pub mod telemetry;
+pub mod traces;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -47,6 +47,7 @@ impl Scene {
             bytes: Cell::new(1234),
             attempts: Cell::new(2),
             node: RefCell::new(Some("n1".into())),
+            ..Account::default()
         };
         let end = End {
             account: &account,

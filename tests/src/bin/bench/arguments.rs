@@ -73,6 +73,8 @@ pub(crate) enum Bench {
     Storage,
     /// Delivery of changes to a service, beside direct POSTs
     Services,
+    /// An idle agent's memory, and searches of a million log lines on each node
+    Logs,
     /// A killed node, a leaving one, a cold start and idleness, beside serf
     Detection,
     /// Requests through the proxy, beside nginx and HAProxy
@@ -117,7 +119,7 @@ impl Arguments {
             | Bench::Storage
             | Bench::Services
             | Bench::Database => self.nodes.get(..1).unwrap_or_default(),
-            Bench::Replication | Bench::Config | Bench::Detection => &self.nodes,
+            Bench::Replication | Bench::Logs | Bench::Config | Bench::Detection => &self.nodes,
         }
     }
 
@@ -166,6 +168,7 @@ impl Bench {
             Bench::Bootstrap => "bootstrap",
             Bench::Storage => "storage",
             Bench::Services => "services",
+            Bench::Logs => "logs",
             Bench::Detection => "detection",
             Bench::Proxy => "proxy",
             Bench::Failover => "failover",

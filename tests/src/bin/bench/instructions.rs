@@ -34,9 +34,11 @@ const WORKER: &str = "basic_balancer::proxy::worker::run";
 
 const KEPT: &str = "instructions_per_request";
 const NEW: &str = "instructions_per_new_connection";
+const TRACED: &str = "tracing_overhead_percent";
 
 const GOALS: &[Goal] = &[
     Goal::ours(KEPT, Bound::AtMost(12_000.0)),
+    Goal::ours(TRACED, Bound::AtMost(3.0)),
     Goal::beside(Program::Nginx, NEW, Bound::AtMost(1.0)),
 ];
 
@@ -51,6 +53,12 @@ const COLUMNS: &[Column] = &[
         key: NEW,
         heading: "on a new connection",
         unit: Unit::Count,
+        summary: Summary::Median,
+    },
+    Column {
+        key: TRACED,
+        heading: "added by tracing 1 in 100",
+        unit: Unit::Percent,
         summary: Summary::Median,
     },
 ];
@@ -82,9 +90,22 @@ pub(crate) async fn run(
     if let Some(agents) = &mut backends.agents {
         agents.stop(0).await?;
         for (load, cost) in LOADS.into_iter().zip(&mut ours) {
-            *cost = of_agent(load, agents, workspace.path()).await?;
+            *cost = of_agent(load, agents, workspace.path(), &[]).await?;
         }
-        contestants.push(figures(OURS, Agents::version()?, &ours));
+        // It need not respond: the export runs outside the workers, and its queue holds every span of a run.
+        let collector = std::net::TcpListener::bind("127.0.0.1:0")?;
+        let tracing = [
+            (
+                "BASIC_AGENT_TRACES_ENDPOINT",
+                &*format!("http://{}", collector.local_addr()?),
+            ),
+            ("BASIC_AGENT_TRACES_SAMPLE", "0.01"),
+        ];
+        let traced = of_agent(LOADS[0], agents, workspace.path(), &tracing).await?;
+        let ratio = traced.values().sum::<f64>() / ours[0].values().sum::<f64>();
+        let mut figures = figures(OURS, Agents::version()?, &ours);
+        figures.add(TRACED, (ratio - 1.0) * 100.0);
+        contestants.push(figures);
     }
     let mut absent = Vec::new();
     match Program::Nginx.find() {
@@ -125,12 +146,21 @@ fn figures(name: &str, version: String, costs: &[Cost; 2]) -> Figures {
     figures
 }
 
-async fn of_agent(load: Load, agents: &mut Agents, directory: &Path) -> anyhow::Result<Cost> {
+async fn of_agent(
+    load: Load,
+    agents: &mut Agents,
+    directory: &Path,
+    environment: &[(&str, &str)],
+) -> anyhow::Result<Cost> {
     let mut profiles = Vec::new();
     for requests in REQUESTS {
         announce(OURS, load, requests);
         let file = directory.join(format!("{OURS}-{requests}.callgrind"));
-        agents.start_again_by(0, |agent| counting(&agent, &file, Some(WORKER)))?;
+        agents.start_again_by(0, |agent| {
+            let mut command = counting(&agent, &file, Some(WORKER));
+            command.envs(environment.iter().copied());
+            command
+        })?;
         agents.wait_all_active().await?;
         load.run(agents.proxy()?, End::Requests(requests)).await?;
         agents.stop(0).await?;

@@ -27,6 +27,7 @@ mod goals;
 mod instructions;
 mod lines;
 mod load;
+mod logs;
 mod peers;
 #[cfg_attr(not(target_os = "linux"), path = "processors_shared.rs")]
 mod processors;
@@ -106,6 +107,7 @@ async fn measure(
         Bench::Bootstrap => bootstrap::run(arguments, workspace).await?,
         Bench::Services => services::run(arguments, workspace).await?,
         Bench::Storage => storage::run(arguments, workspace).await?,
+        Bench::Logs => logs::run(arguments, nodes, workspace).await?,
         Bench::Proxy if arguments.instructions => {
             let instructions = instructions::run(arguments, workspace).await?;
             results.add_instructions(&instructions)?;

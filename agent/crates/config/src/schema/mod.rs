@@ -4,6 +4,7 @@
 //! the flags of `run`, `config show` and `config default` are all derived from [`KEYS`], and from its
 //! families ([`FAMILIES`]) for tables whose names the user chooses.
 
+pub(super) mod alerts;
 pub(super) mod api;
 pub(super) mod app;
 mod collection;
@@ -19,6 +20,7 @@ pub(super) mod replication;
 mod route;
 pub(super) mod sink;
 pub(super) mod sync;
+pub(super) mod traces;
 
 use std::fmt;
 
@@ -106,6 +108,8 @@ static TABLES: &[&[&dyn AnyKey]] = &[
     sync::KEYS,
     events::KEYS,
     log::KEYS,
+    alerts::KEYS,
+    traces::KEYS,
 ];
 
 /// Every key but those of the families.

@@ -1,0 +1,295 @@
+//! Alerts: findings and thresholds that persist, with one notification per cluster.
+//!
+//! Every node evaluates its own findings and metrics (`rules`, `thresholds`). For each receiver one node
+//! (`notifier`) collects all nodes' alerts, compares them with what has been sent (`ledger`) and posts the
+//! difference (`message`). The ledger and the `silences` are replicated records, so another node can take over.
+
+mod coverage;
+mod ledger;
+mod message;
+mod notifier;
+mod rules;
+mod silences;
+mod thresholds;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::future::ready;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use basic_agent_api_types::alerts::{
+    Alert, AlertList, AlertReceiverStatus, AlertRules, AlertState, ClusterFinding, ClusterFindings,
+};
+use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_config::{AlertsConfig, Config};
+use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_agent_control::operations::AuditLog;
+use basic_agent_control::records::Records;
+use basic_agent_control::rpc::Rpc;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use crate::metrics::Format;
+use crate::monitor::Monitor;
+use crate::{fan_out, lock};
+pub use silences::{SilenceError, Silences};
+
+const REPORT: &str = "alerts.report";
+const RECEIVERS: &str = "alerts.receivers";
+const FINDINGS: &str = "alerts.findings";
+/// The most alerts that a node reports, and that are tracked for a receiver.
+const ALERTS_MAX: usize = 1000;
+
+/// The alerts of the cluster. Clones share them.
+#[derive(Clone, Debug)]
+pub struct Alerts {
+    settings: watch::Receiver<Arc<Config>>,
+    monitor: Monitor,
+    rpc: Rpc,
+    records: Records,
+    silences: Silences,
+    local: Arc<Mutex<Report>>,
+}
+
+/// One node's part.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Report {
+    alerts: Vec<Alert>,
+    /// The receivers that it notifies.
+    receivers: Vec<AlertReceiverStatus>,
+    sent: u64,
+    failed: u64,
+}
+
+impl Alerts {
+    /// Serves this node's alerts and findings. There are no alerts until [`Alerts::run`] runs.
+    pub fn new(
+        settings: watch::Receiver<Arc<Config>>,
+        monitor: Monitor,
+        rpc: Rpc,
+        records: Records,
+        audit: AuditLog,
+    ) -> Self {
+        let local = Arc::<Mutex<Report>>::default();
+        let (report, config, source) = (Arc::clone(&local), settings.clone(), monitor.clone());
+        rpc.handle(REPORT, move |()| ready(Ok(lock(&report).clone())));
+        rpc.handle(RECEIVERS, move |()| {
+            ready(Ok(Vec::from_iter(
+                config.borrow().alerts.receivers.keys().cloned(),
+            )))
+        });
+        rpc.handle(FINDINGS, move |()| ready(Ok(source.findings())));
+        Self {
+            silences: Silences {
+                records: records.clone(),
+                audit,
+            },
+            settings,
+            monitor,
+            rpc,
+            records,
+            local,
+        }
+    }
+
+    /// Evaluates the rules and notifies the receivers for as long as the agent runs.
+    pub async fn run(self) {
+        let evaluating = async {
+            let (mut evaluator, mut rates) =
+                (rules::Evaluator::default(), thresholds::Rates::default());
+            loop {
+                tokio::time::sleep(self.config().interval).await;
+                let (config, now) = (self.config(), Instant::now());
+                let findings = self
+                    .monitor
+                    .findings()
+                    .into_iter()
+                    .map(|finding| (rules::word(finding.code), finding));
+                let exceeded =
+                    rates.exceeded(&config.rules, &self.exposition(&config), self.node(), now);
+                let alerts =
+                    evaluator.evaluate(&config, self.node(), findings.chain(exceeded), now);
+                lock(&self.local).alerts = alerts;
+            }
+        };
+        tokio::join!(evaluating, notifier::run(&self));
+    }
+
+    /// The silences.
+    pub fn silences(&self) -> &Silences {
+        &self.silences
+    }
+
+    /// What this node monitors.
+    pub fn rules(&self) -> AlertRules {
+        let config = self.config();
+        AlertRules {
+            rules: coverage::rules(&config, &self.exposition(&config)),
+        }
+    }
+
+    /// The alerts of all nodes, each once.
+    pub async fn list(&self) -> AlertList {
+        let (reports, unreachable) =
+            fan_out::split::<Report>(self.rpc.call_all(REPORT, &(), fan_out::TIMEOUT).await);
+        // A failing store must not hide the alerts about it.
+        let silences = self.silences.active().unwrap_or_default();
+        let (mut merged, mut receivers) = (BTreeMap::<String, Alert>::new(), Vec::new());
+        for (node, report) in reports {
+            receivers.extend(report.receivers);
+            for alert in report.alerts {
+                let known = merged.entry(alert.id.clone()).or_insert_with(|| Alert {
+                    silenced_by: silences::matching(&silences, &alert),
+                    ..alert.clone()
+                });
+                known.state = known.state.min(alert.state);
+                known.since = alert.since.min(known.since.clone());
+                known.reported_by.push(node.clone());
+            }
+        }
+        let mut alerts: Vec<_> = merged.into_values().collect();
+        alerts.sort_by_cached_key(|alert| {
+            (
+                alert.state,
+                alert.severity,
+                alert.name.clone(),
+                alert.node.clone(),
+            )
+        });
+        AlertList {
+            alerts,
+            silences,
+            receivers,
+            unreachable,
+        }
+    }
+
+    /// The current findings of all nodes, each once.
+    pub async fn cluster_findings(&self) -> ClusterFindings {
+        let (nodes, unreachable) = fan_out::split::<Vec<Finding>>(
+            self.rpc.call_all(FINDINGS, &(), fan_out::TIMEOUT).await,
+        );
+        let mut merged = BTreeMap::<_, Vec<ClusterFinding>>::new();
+        for (node, findings) in nodes {
+            for finding in findings {
+                let finding = rules::locate(finding, &node);
+                let alike = merged
+                    .entry((
+                        finding.severity,
+                        finding.code,
+                        finding.node.clone(),
+                        finding.subject.clone(),
+                    ))
+                    .or_default();
+                // Two findings of one node are different problems.
+                match alike
+                    .iter_mut()
+                    .find(|known| !known.reported_by.contains(&node))
+                {
+                    Some(known) => known.reported_by.push(node.clone()),
+                    None => alike.push(ClusterFinding {
+                        finding,
+                        reported_by: vec![node.clone()],
+                    }),
+                }
+            }
+        }
+        ClusterFindings {
+            findings: merged.into_values().flatten().collect(),
+            unreachable,
+        }
+    }
+
+    /// Sends a test alert from this node. `None` if it has no such receiver.
+    pub async fn test(&self, name: &str) -> Option<AlertReceiverStatus> {
+        let receiver = self.config().receivers.remove(name)?;
+        let finding = Finding::warning(Code::Unknown, "this is a test notification")
+            .cause("basic-agent alerts test")
+            .next("nothing");
+        let alert = Alert {
+            state: AlertState::Firing,
+            ..rules::alert("test".to_owned(), finding, self.node())
+        };
+        let sent = message::send(&receiver, self.cluster_name(), &[alert]).await;
+        Some(AlertReceiverStatus {
+            name: name.to_owned(),
+            format: receiver.format.name(),
+            node: self.node().to_owned(),
+            error: sent.err().map(|error| error.to_string()),
+        })
+    }
+
+    fn config(&self) -> AlertsConfig {
+        self.settings.borrow().alerts.clone()
+    }
+
+    fn cluster_name(&self) -> &str {
+        self.monitor.sources().config.node.cluster.as_str()
+    }
+
+    fn node(&self) -> &str {
+        self.monitor.sources().cluster.identity().id.as_str()
+    }
+
+    /// The text of `/metrics`, if a rule needs it.
+    fn exposition(&self, config: &AlertsConfig) -> String {
+        if config.rules.values().all(|rule| rule.metric.is_none()) {
+            return String::new();
+        }
+        Format::Prometheus
+            .write(&self.monitor.metrics())
+            .unwrap_or_default()
+    }
+}
+
+impl Monitored for Alerts {
+    fn findings(&self) -> Vec<Finding> {
+        let failing = |AlertReceiverStatus {
+                           name, error, node, ..
+                       }: &AlertReceiverStatus| {
+            let finding = Finding::warning(
+                Code::AlertReceiverFails,
+                format!("alerts do not reach the receiver {name}"),
+            )
+            .subject(name)
+            .cause(error.as_ref()?)
+            .evidence(format!(
+                "the last notification from {node} failed; it will be retried"
+            ))
+            .next(format!("basic-agent alerts test {name}"));
+            Some(finding)
+        };
+        lock(&self.local)
+            .receivers
+            .iter()
+            .filter_map(failing)
+            .collect()
+    }
+
+    fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
+        let report = lock(&self.local);
+        let counts = [AlertState::Pending, AlertState::Firing].map(|state| {
+            (
+                [("state", rules::word(state))],
+                report
+                    .alerts
+                    .iter()
+                    .filter(|alert| alert.state == state)
+                    .count(),
+            )
+        });
+        encoder.gauges("alerts", "Alerts that this node reports.", counts)?;
+        encoder.counter(
+            "alert_notifications",
+            "Messages that receivers accepted.",
+            report.sent,
+        )?;
+        encoder.counter(
+            "alert_notifications_failed",
+            "Failed attempts to notify a receiver.",
+            report.failed,
+        )
+    }
+}

@@ -1,0 +1,174 @@
+//! Notifies the receivers for which this node is responsible.
+//!
+//! A notification is recorded after it is sent, so a crash in between repeats it. The ledger in memory is the
+//! authority, so a node whose disk is full still notifies, and only once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use basic_agent_api_types::alerts::{AlertList, AlertReceiverStatus};
+use basic_agent_config::{AlertFormat, AlertReceiver};
+use basic_agent_control::owner;
+use basic_agent_control::records::{RecordError, Records, Table};
+use basic_agent_http::retry::{Failure, RetryPolicy};
+use futures_util::future::join_all;
+use tracing::{debug, info, warn};
+
+use super::ledger::{Entry, Ledger};
+use super::{Alerts, RECEIVERS, message};
+use crate::{fan_out, lock};
+
+/// One record per receiver and alert, so that the two sides of a partition merge.
+const TABLE: Table = Table::new("agent.state.alerts");
+const RETRY: RetryPolicy = RetryPolicy::unlimited(Duration::from_secs(1), Duration::from_secs(30));
+
+#[derive(Default)]
+struct Notifier {
+    ledger: Ledger,
+    /// Ids whose records must not be adopted again, because the ledger has or had them.
+    known: BTreeSet<String>,
+    not_before: Option<Instant>,
+    failures: u32,
+    error: Option<String>,
+}
+
+pub(super) async fn run(alerts: &Alerts) {
+    let mut notifiers = BTreeMap::<String, Notifier>::new();
+    loop {
+        let owned = owned(alerts).await;
+        notifiers.retain(|name, _| owned.contains_key(name));
+        if !notifiers.is_empty() {
+            let list = alerts.list().await;
+            join_all(
+                notifiers
+                    .iter_mut()
+                    .map(|(name, notifier)| notifier.step(alerts, name, &owned[name], &list)),
+            )
+            .await;
+        }
+        // A new notifier starts in the next round, when its predecessor's last records have arrived.
+        let statuses = owned
+            .into_iter()
+            .map(|(name, receiver)| AlertReceiverStatus {
+                error: notifiers.entry(name.clone()).or_default().error.clone(),
+                format: receiver.format.name(),
+                node: alerts.node().to_owned(),
+                name,
+            });
+        lock(&alerts.local).receivers = statuses.collect();
+        tokio::time::sleep(alerts.config().interval).await;
+    }
+}
+
+/// This node's receivers that no higher-ranking node has. Asking them allows for differing settings and versions.
+async fn owned(alerts: &Alerts) -> BTreeMap<String, AlertReceiver> {
+    let (mut receivers, members) = (
+        alerts.config().receivers,
+        alerts.monitor.sources().cluster.members(),
+    );
+    let mut candidates: Vec<_> = members.iter().collect();
+    while !receivers.is_empty()
+        && let Some(first) =
+            owner::of("alerts", candidates.iter().copied()).filter(|first| !first.is_self)
+    {
+        let theirs: Vec<String> = alerts
+            .rpc
+            .call(first, RECEIVERS, &(), fan_out::TIMEOUT)
+            .await
+            .unwrap_or_default();
+        receivers.retain(|name, _| !theirs.contains(name));
+        candidates.retain(|member| member.id != first.id);
+    }
+    receivers
+}
+
+impl Notifier {
+    async fn step(
+        &mut self,
+        alerts: &Alerts,
+        name: &str,
+        receiver: &AlertReceiver,
+        list: &AlertList,
+    ) {
+        let stored = stored(&alerts.records, name).unwrap_or_default();
+        self.ledger.0.extend(
+            stored
+                .into_iter()
+                .filter(|(id, _)| self.known.insert(id.clone())),
+        );
+        self.ledger.update(
+            list,
+            receiver.severity,
+            alerts.config().resolve_after,
+            Instant::now(),
+        );
+        self.known.extend(self.ledger.0.keys().cloned());
+        if self.not_before.is_none_or(|time| Instant::now() >= time) {
+            self.send(alerts, name, receiver).await;
+        }
+        // A store that fails or hangs has findings of its own, which still have to be sent.
+        let saved = tokio::time::timeout(fan_out::TIMEOUT, self.save(&alerts.records, name)).await;
+        if let Ok(Err(error)) = saved {
+            debug!(%error, "cannot record the notifications");
+        }
+    }
+
+    async fn send(&mut self, alerts: &Alerts, name: &str, receiver: &AlertReceiver) {
+        let repeat =
+            (receiver.format == AlertFormat::Alertmanager).then_some(message::ALERTMANAGER_REPEAT);
+        let mut due = self.ledger.due(repeat, Instant::now());
+        due.truncate(message::capacity(receiver.format, &due));
+        if due.is_empty() {
+            self.error = None;
+            return;
+        }
+        let mut pause = message::pause(receiver.format);
+        match message::send(receiver, alerts.cluster_name(), &due).await {
+            Ok(()) => {
+                lock(&alerts.local).sent += 1;
+                self.ledger.accepted(&due, Instant::now());
+                self.failures = 0;
+                if self.error.take().is_some() {
+                    info!(receiver = name, "the alert receiver has recovered");
+                }
+            }
+            Err(error) => {
+                lock(&alerts.local).failed += 1;
+                if error.failure == Failure::Lasting {
+                    self.ledger.rejected(&due);
+                }
+                self.failures += 1;
+                pause = pause
+                    .max(error.retry_after)
+                    .max(RETRY.backoff(self.failures));
+                if self.error.replace(error.to_string()).is_none() {
+                    warn!(receiver = name, %error, "cannot notify the alert receiver");
+                }
+            }
+        }
+        self.not_before = Some(Instant::now() + pause);
+    }
+
+    async fn save(&mut self, records: &Records, name: &str) -> Result<(), RecordError> {
+        let stored = stored(records, name)?;
+        self.known
+            .retain(|id| stored.contains_key(id) || self.ledger.0.contains_key(id));
+        for id in &self.known {
+            let key = format!("{name}:{id}");
+            match (self.ledger.0.get(id), stored.get(id)) {
+                (Some(entry), Some(stored)) if !entry.differs(stored) => {}
+                (Some(entry), _) => records.put(TABLE, &key, entry).await?,
+                (None, _) => records.delete(TABLE, &key).await.map(drop)?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The recorded ledger of a receiver.
+fn stored(records: &Records, name: &str) -> Result<BTreeMap<String, Entry>, RecordError> {
+    let own = |(key, entry): (String, Entry)| {
+        Some((key.strip_prefix(name)?.strip_prefix(':')?.to_owned(), entry))
+    };
+    Ok(records.all(TABLE)?.into_iter().filter_map(own).collect())
+}
