@@ -58,7 +58,7 @@ pub(crate) async fn start(context: &Context<'_>, tasks: &mut Tasks) -> Result<Fe
         traces: context.traces.clone(),
         ..Features::default()
     };
-    reload::start(context, &mut features);
+    reload::start(context, tasks, &mut features).await;
     sinks::start(context, tasks, &mut features)?;
     splits::start(context, tasks, &mut features);
     observe::start(context, tasks, &mut features)?;

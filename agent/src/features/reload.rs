@@ -1,11 +1,43 @@
-//! Hot reload of the agent's own settings.
+//! Hot reload of the agent's own settings, from its file and from the cluster-wide one.
+
+use basic_agent_rollout::files::{FileId, Follower};
 
 use super::Context;
 use crate::api::{self, Features};
+use crate::config::{SHARED_SETTINGS, check_shared};
+use crate::tasks::Tasks;
+use crate::wiring::reload::Reloader;
 
-pub(super) fn start(context: &Context<'_>, features: &mut Features) {
+/// Returns once the stored cluster-wide settings are in force, so that later features start with them.
+pub(super) async fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Features) {
+    let reloader = context.reloader.clone();
     features
         .routes
-        .push(api::settings::routes(context.reloader.clone()));
-    features.monitored.push(context.reloader.clone());
+        .push(api::settings::routes(reloader.clone()));
+    features.monitored.push(reloader.clone());
+
+    let id: FileId = SHARED_SETTINGS.parse().expect("a valid file name");
+    context.files.veto(id.clone(), |content| {
+        check_shared(content).map_err(|errors| errors.one_line())
+    });
+    let mut follower = context.files.follow(id, "agent settings");
+    if let Some(released) = follower.next().await {
+        apply(&reloader, &follower, &released.content).await;
+    }
+    tasks.spawn("cluster-wide settings", async move {
+        loop {
+            let content = follower
+                .next()
+                .await
+                .map(|released| released.content.clone());
+            apply(&reloader, &follower, &content.unwrap_or_default()).await;
+        }
+    });
+}
+
+async fn apply(reloader: &Reloader, follower: &Follower, content: &[u8]) {
+    let outcome = reloader.set_shared(content.to_vec()).await;
+    follower
+        .report(outcome.map_err(|error| error.to_string()))
+        .await;
 }

@@ -42,11 +42,6 @@ async fn reload(
             ReloadError::Invalid(_) => StatusCode::UNPROCESSABLE_ENTITY,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
-        let detail = error
-            .to_string()
-            .replace(":\n  ", ": ")
-            .replace("\n  ", "; ");
-        Problem::new(status, format!("nothing was changed: {detail}"))
-            .with_code("settings-rejected")
+        Problem::new(status, format!("nothing was changed: {error}")).with_code("settings-rejected")
     })
 }

@@ -116,6 +116,17 @@ impl ConfigErrors {
         &self.problems
     }
 
+    /// The first problems on one line, for logs and API responses.
+    pub fn one_line(&self) -> String {
+        let shown: Vec<_> = self
+            .problems
+            .iter()
+            .take(SHOWN_MAX)
+            .map(ToString::to_string)
+            .collect();
+        shown.join("; ")
+    }
+
     /// None if there are no problems.
     pub(super) fn of(mut problems: Vec<Problem>) -> Option<Self> {
         // Stable, so that several problems of one place keep the order in which they were found.

@@ -9,6 +9,7 @@ use basic_agent_api_types::settings::SettingsStatus;
 use basic_agent_config::{Config, ConfigErrors, LiveConfig, Loaded};
 use basic_agent_control::monitor::{Encoder, Monitored};
 use basic_agent_control::operations::{Actor, AuditLog, Strategies};
+use basic_agent_observe::telemetry;
 use basic_balancer::{AffinityKeys, Reconfigure};
 use basic_membership::{Cluster, MetadataError};
 use serde_json::json;
@@ -26,7 +27,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum ReloadError {
     /// The new ones are invalid.
-    #[error(transparent)]
+    #[error("{}", .0.one_line())]
     Invalid(#[from] ConfigErrors),
     /// The file system does not respond.
     #[error("the configuration could not be read within {READ_TIMEOUT:?}")]
@@ -175,6 +176,7 @@ impl Reloader {
         parts
             .proxy
             .apply(&settings::proxy(config, parts.cluster.identity(), &unused));
+        telemetry::set_level(&config.log.level);
         parts.settings.send_replace(Arc::new(config.clone()));
         Ok(())
     }
