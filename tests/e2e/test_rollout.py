@@ -186,6 +186,12 @@ def test_cluster_wide_settings(agents, apps):
     request(first.api, f"{path}/rollback", {}).expect(200)
     wait(lambda: strategies(first, late) == ["latency"] * 2)
 
+    url = f"http://127.0.0.1:{first.app_port}"
+    sink = f"[sinks.audit]\nurl = '{url}'\nsource = 'collection:c'\nhealth = '/sink'\n"
+    publish(f"{sink}token_file = '{first.config}'").expect(422)
+    publish(sink).expect(200)
+    wait(lambda: "/sink" in apps[0].paths)
+
     logged = late.agent.log.read_text
     assert "TRACE" not in logged() and "DEBUG" not in logged()
     publish("[log]\nlevel = 'trace'\n[proxy]\nstrategy = 'latency'").expect(200)

@@ -104,6 +104,8 @@ impl From<SplitError> for Problem {
             SplitError::Unhealthy(_) => "group-unhealthy",
             SplitError::Unsupported(_) => "agent-unavailable",
         };
-        Self::conflict(code, error.to_string())
+        Self::conflict(code, error.to_string()).with_next(
+            "`basic-agent migrate status` shows the split, and `basic-agent members` the servers",
+        )
     }
 }

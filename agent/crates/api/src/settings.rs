@@ -42,6 +42,8 @@ async fn reload(
             ReloadError::Invalid(_) => StatusCode::UNPROCESSABLE_ENTITY,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
-        Problem::new(status, format!("nothing was changed: {error}")).with_code("settings-rejected")
+        Problem::new(status, format!("nothing was changed: {error}"))
+            .with_code("settings-rejected")
+            .with_next("correct the configuration file and reload again")
     })
 }

@@ -50,9 +50,7 @@ pub enum SplitError {
     #[error("the group {0} already receives all traffic")]
     AlreadyServing(String),
     /// This group cannot take traffic.
-    #[error(
-        "the group {0} has no healthy server; see `basic-agent members` and `basic-agent proxy`"
-    )]
+    #[error("the group {0} has no healthy server")]
     Unhealthy(String),
     /// This agent's proxy might ignore the split.
     #[error("the agent {0} does not respond, or is too old to split traffic")]

@@ -118,11 +118,18 @@ impl Monitored for Splits {
             "{to} has had {}% of the traffic since {}",
             split.percent, current.since
         );
-        let warning = |fact: String| Finding::warning(Code::Migration, fact).evidence(&share);
+        let warning = |subject: &str, fact: String| {
+            Finding::warning(Code::Migration, fact)
+                .subject(subject)
+                .evidence(&share)
+        };
         let mut findings = Vec::new();
         if let Some(mark) = current.aborted.as_ref().filter(|mark| mark.automatic) {
-            findings.push(warning(format!("the migration to {to} was rolled back")).cause(&mark.reason)
-                .next("fix the new group and start again, or remove it and run `basic-agent migrate clear`"));
+            findings.push(
+                warning("rollback", format!("the migration to {to} was rolled back"))
+                    .cause(&mark.reason)
+                    .next("fix the group, or remove it and run `basic-agent migrate clear`"),
+            );
         }
         let age = humantime::parse_rfc3339(&current.since)
             .ok()
@@ -134,12 +141,21 @@ impl Monitored for Splits {
                     .criteria
                     .map(|criteria| criteria.duration + OVERDUE_MAX)
         {
-            findings.push(warning(format!("the migration to {to} is waiting")).cause("there have been too few requests to judge this step")
-                .next("see `basic-agent migrate status`; send more traffic, or promote or abort it"));
+            findings.push(
+                warning("waiting", format!("the migration to {to} is waiting"))
+                    .cause("there have been too few requests to judge this step")
+                    .next("see `basic-agent migrate status`, then wait, promote or abort"),
+            );
         }
         if let Some(group) = self.unhealthy_group(&current) {
-            findings.push(warning(format!("requests for the group {group} go to other servers")).cause("the group has no healthy server")
-                .next("repair the group, or run `basic-agent migrate switch` or `basic-agent migrate clear`"));
+            findings.push(
+                warning(
+                    "group",
+                    format!("requests for the group {group} go to other servers"),
+                )
+                .cause("the group has no healthy server")
+                .next("repair the group, or run `basic-agent migrate switch`"),
+            );
         }
         let writer = self
             .parts
@@ -148,9 +164,10 @@ impl Monitored for Splits {
             .and_then(|database| database.report().writer);
         if let Some(writer) = writer.filter(|writer| !split.has_share(&writer.as_str().into())) {
             findings.push(
-                warning(format!(
-                    "{writer} has no share of the traffic but still receives writes"
-                ))
+                warning(
+                    "writer",
+                    format!("{writer} has no share of the traffic but still receives writes"),
+                )
                 .about(writer)
                 .cause("it is the database's preferred writer")
                 .next("move the role with `basic-agent database writer NODE`"),
