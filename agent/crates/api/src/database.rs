@@ -167,6 +167,11 @@ async fn schema_diff(admin: Admin) -> Reply<Verification> {
 #[utoipa::path(post, path = "/v1/database/schema/apply", request_body = ApplySchema,
     responses((status = 200, body = Object)))]
 async fn schema_apply(admin: Admin, JsonBody(request): JsonBody<ApplySchema>) -> Reply<Outcome> {
+    let nodes = admin.database.report().nodes;
+    if nodes.iter().all(|known| known.node != request.from) {
+        let problem = Problem::new(StatusCode::NOT_FOUND, "the source node is not a member");
+        return Err(problem.with_next("`basic-agent database status` lists the nodes"));
+    }
     admin
         .record(
             "database-schema-apply",
@@ -205,6 +210,10 @@ async fn repair(
 #[utoipa::path(post, path = "/v1/database/adopt", request_body = Option<Adopt>,
     responses((status = 200, body = Object)))]
 async fn adopt(admin: Admin, JsonBody(request): JsonBody<Adopt>) -> Reply<Outcome> {
+    if !request.as_source && admin.database.report().nodes.len() == 1 {
+        let problem = Problem::conflict("last-member", "there is no other node to copy from");
+        return Err(problem.with_next("join a cluster first, or use --as-source"));
+    }
     admin
         .record(
             "database-adopt",
