@@ -15,9 +15,8 @@ use super::CliError;
 use super::client::{Client, Target};
 use super::flags::{ClientArgs, FormatArgs};
 use super::operate::user;
-use super::output::Output;
+use super::output::{Output, shown};
 use super::table::{Cell, Table};
-use basic_agent_config::Printable;
 
 /// How long the agent may take for a decision about all of them.
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -158,8 +157,4 @@ fn shortened(value: &str) -> String {
         Some((at, _)) => format!("{}…", &value[..at]),
         None => value.to_owned(),
     }
-}
-
-fn shown(text: &str) -> String {
-    Printable::plain(text).to_string()
 }

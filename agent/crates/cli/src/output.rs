@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write};
 use std::time::{Duration, Instant};
 
+use basic_agent_config::Printable;
 use bytesize::ByteSize;
 
 use super::CliError;
@@ -144,4 +145,9 @@ impl Output {
             text.to_owned()
         }
     }
+}
+
+/// Text from the agent, with control characters escaped.
+pub(super) fn shown(text: &str) -> String {
+    Printable::plain(text).to_string()
 }

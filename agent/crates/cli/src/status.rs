@@ -11,13 +11,12 @@ use basic_agent_api_types::proxy::Endpoint;
 use basic_agent_api_types::status::Status as Report;
 use clap::Args;
 
-use basic_agent_config::Printable;
 use basic_agent_control::host::bytes;
 
 use super::CliError;
 use super::client::{Client, Target};
 use super::flags::{ClientArgs, FormatArgs};
-use super::output::{Colour, Output};
+use super::output::{Colour, Output, shown};
 use super::sync::{SILENT_MS, span};
 use super::time::{age, age_of};
 
@@ -283,8 +282,4 @@ fn agent(status: &Report) -> Option<String> {
 /// `None` for a section that the agent did not send.
 fn reported<T: Default + PartialEq>(section: &T) -> Option<&T> {
     (*section != T::default()).then_some(section)
-}
-
-fn shown(text: &str) -> String {
-    Printable::plain(text).to_string()
 }

@@ -10,14 +10,13 @@ use std::time::{Duration, SystemTime};
 use basic_agent_api_types::replication::{OriginProgress, PeerProgress, ReplicaLine, SyncPeers};
 use clap::{Args, Subcommand};
 
-use basic_agent_config::Printable;
 use basic_agent_control::host::bytes;
 
 use super::CliError;
 use super::client::{Client, Target};
 use super::exported::Exported;
 use super::flags::{ClientArgs, FormatArgs};
-use super::output::{Colour, Output};
+use super::output::{Colour, Output, shown};
 use super::sinks::SinkAction;
 use super::sync_task::TaskAction;
 use super::table::{Cell, Table};
@@ -42,6 +41,9 @@ pub(super) struct Sync {
 #[derive(Debug, Subcommand)]
 enum Action {
     /// Show the replication lag to and from each peer.
+    ///
+    /// Also shows the lag per origin, queued data, active and fenced replicas, and bootstrap progress. Above 64
+    /// peers, shows which ones this node links to.
     Status(Status),
     /// Submit and inspect sync tasks, which deliver data to nodes.
     #[command(subcommand)]
@@ -356,8 +358,4 @@ pub(super) fn span(ms: u64) -> String {
         1_000..60_000 => format!("{}.{}s", ms / 1_000, ms % 1_000 / 100),
         _ => age(Duration::from_millis(ms)),
     }
-}
-
-fn shown(text: &str) -> String {
-    Printable::plain(text).to_string()
 }

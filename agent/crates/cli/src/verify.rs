@@ -20,11 +20,10 @@ use super::CliError;
 use super::client::{Client, ClientError, Response, Target};
 use super::flags::{ClientArgs, FormatArgs};
 use super::operate::user;
-use super::output::{Colour, Output};
+use super::output::{Colour, Output, shown};
 use super::sinks;
 use super::sync::span;
 use super::table::{Cell, Table};
-use basic_agent_config::Printable;
 
 /// The agent ends at the time limit, and may have to wait for a node before it does.
 pub(super) const SLACK: Duration = Duration::from_secs(60);
@@ -377,8 +376,4 @@ fn words(report: &Verification, repair: bool) -> String {
 
 fn full_name(key: &KeyName) -> String {
     format!("{}/{}", key.collection, key.key)
-}
-
-fn shown(text: &str) -> String {
-    Printable::plain(text).to_string()
 }

@@ -5,8 +5,8 @@ use std::io;
 use std::time::Duration;
 
 use http::StatusCode;
-use serde::Deserialize;
 
+use basic_agent_api_types::problem::ProblemDetails;
 use basic_agent_config::{HttpUrl, Printable};
 
 use super::sse::EventError;
@@ -109,16 +109,7 @@ pub enum ClientError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     status: StatusCode,
-    problem: ProblemDetails,
-}
-
-/// The members of problem+json that are shown; each may be missing.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
-struct ProblemDetails {
-    title: Option<String>,
-    detail: Option<String>,
-    next: Option<String>,
+    problem: Box<ProblemDetails>,
 }
 
 impl ClientError {
@@ -175,12 +166,19 @@ impl Refusal {
 
     /// Whether it says nothing of itself, as every refusal of an agent does.
     pub(crate) fn is_silent(&self) -> bool {
-        self.problem == ProblemDetails::default()
+        self.problem.detail.is_empty()
+            && self.problem.title.is_empty()
+            && self.problem.next.is_none()
     }
 
     /// The status of the response.
     pub fn status(&self) -> StatusCode {
         self.status
+    }
+
+    /// The stable error code; empty if the agent is too old to send one.
+    pub fn code(&self) -> &str {
+        &self.problem.code
     }
 
     /// What to do about it: the agent's own words, else what the status suggests.
@@ -205,7 +203,8 @@ impl Refusal {
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.problem.detail.as_ref().or(self.problem.title.as_ref()) {
+        let texts = [&self.problem.detail, &self.problem.title];
+        match texts.into_iter().find(|text| !text.is_empty()) {
             Some(text) => write!(f, "{}", Printable::plain(text)),
             None => write!(f, "the agent returned {}", self.status),
         }
