@@ -21,7 +21,7 @@ const LEAD: u16 = 10;
 /// Flags of `events`.
 #[derive(Debug, Args)]
 pub(super) struct Events {
-    /// Stream new events.
+    /// Stream new events, resuming after a disconnect.
     #[arg(long, short)]
     follow: bool,
     /// Only events within this duration, such as 10m, or since a timestamp such as 2026-01-31T12:00:00Z.

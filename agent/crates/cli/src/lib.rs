@@ -104,11 +104,16 @@ enum Command {
     Status(status::Status),
     /// Check this host for problems, whether or not the agent is running. Changes nothing.
     ///
+    /// Checks ports, the server, the database, seeds, addresses, clocks, disk, secrets and certificates. Adopts the
+    /// flags, but not the environment, of the agent that runs with the same configuration file.
+    ///
     /// Exit code 0: no check failed (warnings are no failure); 1: one did.
     Doctor(diagnose::Doctor),
     /// List the members of the cluster.
     Members(members::Members),
     /// Inspect and operate the replication of the app's SQL database.
+    ///
+    /// `repair`, `adopt` and `uninstall` act on the node you contact.
     Database(database::Database),
     /// Read, write and watch the documents that are replicated to every node.
     Data(data::Data),
@@ -127,6 +132,8 @@ enum Command {
     /// List the cluster's alerts, silence them, or test a receiver.
     Alerts(alerts::Alerts),
     /// Leave the cluster gracefully and stop the agent.
+    ///
+    /// Exit code 1 if `[proxy] shutdown_timeout` cut off requests.
     Leave(leave::Leave),
     /// Stop sending new requests to a node; requests in flight finish.
     Drain(operate::Decide),

@@ -66,7 +66,7 @@ pub use printable::Printable;
 pub use probe::{ProbeHeader, ProbeHost, ProbeMode, StatusRange};
 pub use problem::{ConfigErrors, Fault, Problem};
 pub use reload::{LiveConfig, SHARED_SETTINGS, check_shared};
-pub use render::default_file;
+pub use render::{default_file, reference};
 pub use route::check_path;
 pub use schema::files::{FileSettings, ReloadSignal};
 pub use schema::{FlagShape, Initial, KEYS};

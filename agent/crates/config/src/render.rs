@@ -39,6 +39,33 @@ pub fn default_file() -> String {
     text
 }
 
+/// Every key as Markdown tables, for the manual.
+#[doc(hidden)]
+pub fn reference() -> String {
+    const HEAD: &str = "| Key | Default | Meaning |\n|---|---|---|\n";
+    let row = |key: &&dyn AnyKey| {
+        let unset = match key.initial() {
+            Initial::Default(_) => "",
+            Initial::Unset { .. } => "unset; for example ",
+        };
+        let (name, meaning) = (key.id().name, explanation(*key).replace('|', "\\|"));
+        format!("| `{name}` | {unset}`{}` | {meaning} |\n", initial(*key))
+    };
+    let mut text = String::new();
+    for table in schema::tables() {
+        text += &format!("\n## `[{table}]`\n\n{HEAD}");
+        let keys = schema::KEYS.iter().filter(|key| key.id().table == table);
+        text.extend(keys.map(row));
+    }
+    for family in FAMILIES {
+        let (max, example) = (family.tables_max, family.header(family.example));
+        text += &format!("\n## `[{}]`\n\n{}\n", family.name, family.doc);
+        text += &format!("Up to {max} tables such as `{example}`, in the file only.\n\n{HEAD}");
+        text.extend(family.keys.iter().map(row));
+    }
+    text
+}
+
 impl Loaded {
     /// A configuration file with what is not at its default, and every other key explained in a comment.
     /// It includes database passwords.

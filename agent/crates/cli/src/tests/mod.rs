@@ -11,6 +11,7 @@ mod join;
 mod keys;
 mod operate;
 mod parsing;
+mod reference;
 mod register;
 mod server;
 mod sync;
