@@ -5,8 +5,11 @@ use serde::{Deserialize, Serialize};
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// A failed operation or a standing problem. It never contains row values.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[derive(
+    Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error, utoipa::ToSchema,
+)]
 #[error("{message}")]
+#[schema(as = database::Error)]
 pub struct Error {
     /// The kind of error.
     pub code: Code,
@@ -20,9 +23,10 @@ pub struct Error {
 }
 
 /// The kinds of [`Error`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
+#[schema(as = database::Code)]
 pub enum Code {
     /// The database cannot be reached.
     Connection,

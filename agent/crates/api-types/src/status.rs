@@ -33,8 +33,6 @@ pub struct Status {
     /// The number of members in each state, and their `total`.
     pub members: BTreeMap<String, usize>,
     pub app: App,
-    /// As in `/v1/database`.
-    #[schema(value_type = Option<Object>)]
     pub database: Option<basic_sql::Report>,
     pub proxy: Proxy,
     pub sync: Replication,

@@ -86,26 +86,26 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
 }
 
 /// Returns the status of every node's database.
-#[utoipa::path(get, path = "/v1/database", responses((status = 200, body = Object)))]
+#[utoipa::path(get, path = "/v1/database", responses((status = 200, body = Report)))]
 async fn status(State(monitor): State<Monitor>) -> Json<Report> {
     Json(monitor.database())
 }
 
 /// Returns the status, which names the preferred writer.
-#[utoipa::path(get, path = "/v1/database/writer", responses((status = 200, body = Object)))]
+#[utoipa::path(get, path = "/v1/database/writer", responses((status = 200, body = Report)))]
 async fn writer(State(monitor): State<Monitor>) -> Json<Report> {
     Json(monitor.database())
 }
 
 /// Returns the grants that the agent needs and the SQL that it installs.
-#[utoipa::path(get, path = "/v1/database/plan", responses((status = 200, body = Object)))]
+#[utoipa::path(get, path = "/v1/database/plan", responses((status = 200, body = Plan)))]
 async fn plan(admin: Admin) -> Reply<Plan> {
     Ok(Json(admin.database.plan().await?))
 }
 
 /// Sets the preferred writer.
 #[utoipa::path(put, path = "/v1/database/writer", request_body = SetWriter,
-    responses((status = 200, body = Object)))]
+    responses((status = 200, body = Report)))]
 async fn set_writer(admin: Admin, JsonBody(request): JsonBody<SetWriter>) -> Reply<Report> {
     admin
         .record(
@@ -120,7 +120,7 @@ async fn set_writer(admin: Admin, JsonBody(request): JsonBody<SetWriter>) -> Rep
 }
 
 /// Lists the withheld rows.
-#[utoipa::path(get, path = "/v1/database/conflicts", params(Page), responses((status = 200, body = Object)))]
+#[utoipa::path(get, path = "/v1/database/conflicts", params(Page), responses((status = 200, body = Conflicts)))]
 async fn conflicts(admin: Admin, Params(page): Params<Page>) -> Reply<Conflicts> {
     let after = page.after.unwrap_or_default();
     Ok(Json(admin.database.conflicts(after).await?))
@@ -128,14 +128,14 @@ async fn conflicts(admin: Admin, Params(page): Params<Page>) -> Reply<Conflicts>
 
 /// Returns a withheld row.
 #[utoipa::path(get, path = "/v1/database/conflicts/{id}", params(("id" = String, Path)),
-    responses((status = 200, body = Object)))]
+    responses((status = 200, body = Conflict)))]
 async fn conflict(admin: Admin, Named(id): Named<String>) -> Reply<Conflict> {
     Ok(Json(admin.database.conflict(id).await?))
 }
 
 /// Discards or restores a withheld row.
 #[utoipa::path(post, path = "/v1/database/conflicts/{id}", params(("id" = String, Path)),
-    request_body = ResolveConflict, responses((status = 200, body = Object)))]
+    request_body = ResolveConflict, responses((status = 200, body = Outcome)))]
 async fn resolve(
     admin: Admin,
     Named(id): Named<String>,
@@ -158,14 +158,14 @@ async fn resolve(
 }
 
 /// Compares the nodes' schemas.
-#[utoipa::path(get, path = "/v1/database/schema/diff", responses((status = 200, body = Object)))]
+#[utoipa::path(get, path = "/v1/database/schema/diff", responses((status = 200, body = Verification)))]
 async fn schema_diff(admin: Admin) -> Reply<Verification> {
     Ok(Json(admin.database.schema_diff().await))
 }
 
 /// Rebuilds the changed tables on all nodes but one.
 #[utoipa::path(post, path = "/v1/database/schema/apply", request_body = ApplySchema,
-    responses((status = 200, body = Object)))]
+    responses((status = 200, body = Outcome)))]
 async fn schema_apply(admin: Admin, JsonBody(request): JsonBody<ApplySchema>) -> Reply<Outcome> {
     let nodes = admin.database.report().nodes;
     if nodes.iter().all(|known| known.node != request.from) {
@@ -184,14 +184,14 @@ async fn schema_apply(admin: Admin, JsonBody(request): JsonBody<ApplySchema>) ->
 }
 
 /// Compares the rows of all nodes.
-#[utoipa::path(post, path = "/v1/database/verify", responses((status = 200, body = Object)))]
+#[utoipa::path(post, path = "/v1/database/verify", responses((status = 200, body = Verification)))]
 async fn verify(admin: Admin) -> Reply<Verification> {
     Ok(Json(admin.database.verify().await))
 }
 
 /// Lists the tables that differ from the replicated state, or rebuilds them with `dry_run=false`.
 #[utoipa::path(post, path = "/v1/database/repair", params(Repair), request_body = Option<Attribution>,
-    responses((status = 200, body = Object)))]
+    responses((status = 200, body = Outcome)))]
 async fn repair(
     admin: Admin,
     Params(query): Params<Repair>,
@@ -208,7 +208,7 @@ async fn repair(
 
 /// Resolves a database whose rows differ from the cluster's.
 #[utoipa::path(post, path = "/v1/database/adopt", request_body = Option<Adopt>,
-    responses((status = 200, body = Object)))]
+    responses((status = 200, body = Outcome)))]
 async fn adopt(admin: Admin, JsonBody(request): JsonBody<Adopt>) -> Reply<Outcome> {
     if !request.as_source && admin.database.report().nodes.len() == 1 {
         let problem = Problem::conflict("last-member", "there is no other node to copy from");
@@ -227,7 +227,7 @@ async fn adopt(admin: Admin, JsonBody(request): JsonBody<Adopt>) -> Reply<Outcom
 
 /// Removes replication from this node's database.
 #[utoipa::path(post, path = "/v1/database/uninstall", request_body = Option<Attribution>,
-    responses((status = 200, body = Object)))]
+    responses((status = 200, body = Outcome)))]
 async fn uninstall(admin: Admin, JsonBody(request): JsonBody<Attribution>) -> Reply<Outcome> {
     admin
         .record("database-uninstall", request.by, request.why, json!({}))
@@ -237,7 +237,7 @@ async fn uninstall(admin: Admin, JsonBody(request): JsonBody<Attribution>) -> Re
 
 /// Rolls the rows back to the database attachment of a backup. A truncated one is rejected.
 #[utoipa::path(post, path = "/v1/database/restore", params(Restore),
-    request_body(content_type = BACKUP_TYPE, content = String), responses((status = 200, body = Object)))]
+    request_body(content_type = BACKUP_TYPE, content = String), responses((status = 200, body = Outcome)))]
 async fn restore(
     admin: Admin,
     State(transfers): State<Arc<Semaphore>>,

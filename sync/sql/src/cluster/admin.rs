@@ -28,8 +28,9 @@ use crate::vector::Vector;
 const AUDIT_SLICE: Duration = Duration::from_millis(200);
 
 /// The result of comparing the nodes.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(default)]
+#[schema(as = database::Verification)]
 pub struct Verification {
     /// The nodes that were compared.
     pub nodes: Vec<String>,

@@ -12,8 +12,9 @@ use super::view::{State, View};
 use crate::error::{Code, Error};
 
 /// The cluster's databases as one node sees them.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(default)]
+#[schema(as = database::Report)]
 pub struct Report {
     /// Whether the database is replicated.
     pub mode: Topology,
@@ -34,8 +35,9 @@ pub struct Report {
 }
 
 /// One node's database.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(default)]
+#[schema(as = database::NodeReport)]
 pub struct NodeReport {
     /// The node's name.
     pub node: String,
@@ -50,9 +52,10 @@ pub struct NodeReport {
 }
 
 /// What the agent does with the application's database.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
+#[schema(as = database::Topology)]
 pub enum Topology {
     /// Nothing.
     #[default]

@@ -18,9 +18,10 @@ use crate::vector::Vector;
 const LAG_EXPIRY: Duration = Duration::from_secs(10);
 
 /// The state of one node's database.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
+#[schema(as = database::State)]
 pub enum State {
     /// The agent is connecting.
     #[default]

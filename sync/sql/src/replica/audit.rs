@@ -55,7 +55,8 @@ pub(crate) struct Audit {
 }
 
 /// Something that differs on one node.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
+#[schema(as = database::Difference)]
 pub struct Difference {
     /// The node.
     pub node: String,

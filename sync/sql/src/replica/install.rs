@@ -13,7 +13,8 @@ use crate::value::Value;
 use crate::{Config, ID_STRIDE};
 
 /// What the agent would do to a database.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
+#[schema(as = database::Plan)]
 pub struct Plan {
     /// The database, without its password.
     pub database: String,

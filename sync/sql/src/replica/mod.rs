@@ -112,11 +112,13 @@ pub(crate) struct Lineage {
 }
 
 /// What an operation changed.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
+#[schema(as = database::Outcome)]
 pub struct Outcome {
     /// The tables affected.
     pub tables: BTreeSet<String>,
     /// The file that holds the rows that were replaced.
+    #[schema(value_type = Option<String>)]
     pub saved: Option<std::path::PathBuf>,
 }
 

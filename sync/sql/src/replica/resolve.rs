@@ -19,7 +19,8 @@ use crate::spool::PAGE_ROWS;
 use crate::value::{Key, Value, hash};
 
 /// A withheld row.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
+#[schema(as = database::Conflict)]
 pub struct Conflict {
     /// The same on every node.
     pub id: String,
@@ -35,7 +36,8 @@ pub struct Conflict {
 }
 
 /// One page of conflicts.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
+#[schema(as = database::Conflicts)]
 pub struct Conflicts {
     /// The conflicts of up to 500 keys.
     pub items: Vec<Conflict>,
