@@ -200,7 +200,7 @@ fn the_proxy_is_shown_with_who_decided_on_its_strategy_and_who_is_left_out() {
     let lines: Vec<&str> = shown.stdout.lines().collect();
     assert_eq!(
         lines[0],
-        "127.0.0.1:9402, latency, as liang decided: a slow disk"
+        "127.0.0.1:9402, latency, set by liang: a slow disk"
     );
     assert!(lines[2].contains("100, slow start at 35 %"), "{}", lines[2]);
     assert!(

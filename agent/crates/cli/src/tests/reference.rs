@@ -2,6 +2,7 @@
 
 use std::{env, fs};
 
+use basic_agent_config::KEYS;
 use clap::{Arg, Command, CommandFactory as _};
 
 use crate::Cli;
@@ -51,9 +52,21 @@ fn section(command: &Command, level: &str) -> String {
     let about = command.get_long_about().or(command.get_about()).unwrap();
     let usage = command.clone().render_usage().to_string();
     let mut text = format!("\n{level} `{name}`\n\n{about}\n\n```text\n{usage}\n```\n");
+    let is_setting = |arg: &Arg| {
+        let flag = format!("--{}", arg.get_long().unwrap_or_default());
+        KEYS.iter().any(|key| key.flag() == Some(&flag))
+    };
+    let inherits = name != "run"
+        && command
+            .get_arguments()
+            .any(|arg| arg.get_long() == Some("peer-listen"));
+    if inherits {
+        text += "\nAlso takes the settings flags of [`run`](#run).\n";
+    }
     let (common, own): (Vec<_>, Vec<_>) = command
         .get_arguments()
         .filter(|arg| !arg.is_hide_set() && arg.get_id() != "help")
+        .filter(|arg| !(inherits && is_setting(arg)))
         .partition(|arg| arg.get_long().is_some_and(|long| COMMON.contains(&long)));
     if !own.is_empty() {
         text += "\n| Argument | Meaning |\n|---|---|\n";

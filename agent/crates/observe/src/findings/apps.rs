@@ -203,7 +203,7 @@ mod tests {
     fn an_app_that_is_down_and_another_service_in_its_place_are_told_apart() {
         let down = own_app("cannot connect").only(Code::AppUnhealthy);
         assert!(
-            down.is_error() && down.evidence.starts_with("4 checks"),
+            down.is_error() && down.evidence.starts_with("4 consecutive checks"),
             "{down:?}"
         );
         let unwell = own_app("answered with status 503 Service Unavailable");

@@ -480,7 +480,7 @@ mod tests {
         scene.roster = copies(ROSTER_MAX / 2);
         let many = scene.only(Code::CopiesTooMany);
         assert!(
-            !many.is_error() && many.evidence.ends_with("of n2"),
+            !many.is_error() && many.evidence.ends_with("to n2"),
             "{many:?}"
         );
         scene.roster = copies(ROSTER_MAX);

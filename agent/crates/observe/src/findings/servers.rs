@@ -139,7 +139,7 @@ mod tests {
         assert_eq!(finding["node"], "s1");
         assert_eq!(
             finding["evidence"],
-            "the agent of n1 asks 10.0.0.9:8080/health"
+            "the agent of n1 probes 10.0.0.9:8080/health"
         );
     }
 
