@@ -134,8 +134,9 @@ def test_every_operation_conforms(cluster, monkeypatch):
     schema.validate()
     populate(schema, node, server.app_port)
     operations = [result.ok() for result in schema.get_all_operations()]
-    # Uninstalling takes the node out of service.
-    operations.sort(key=lambda each: ("uninstall" in each.path, ORDER.index(each.method.lower())))
+    operations.sort(key=lambda each: ORDER.index(each.method.lower()))
+    # A restore may delete what was written, and uninstalling takes the node out of service.
+    operations.sort(key=lambda each: ("uninstall" in each.path, "restore" in each.path))
     failures, succeeded = [], 0
     for operation in operations:
         modes = [schemathesis.GenerationMode.POSITIVE]
