@@ -47,7 +47,7 @@ class Node:
             self.settings['routes."/api/v1/auth/login"'] = {"access": "read"}
 
     def start_app(self):
-        if not self.app.running:
+        if not self.app.running and "command" not in self.settings["app"]:
             server = BINARIES / "sample-server"
             database = ("--database", self.db.url) if self.db else ()
             self.app.start(server, "--port", self.app_port, *database)

@@ -15,6 +15,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use basic_agent_autopilot::apps::Apps;
+use basic_agent_autopilot::systemd;
 use basic_agent_rollout::files::Files;
 use basic_balancer::RunningProxy;
 use basic_balancer::probe::ProbeHandle;
@@ -125,6 +127,7 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
 
 /// Everything that runs.
 struct Agent {
+    apps: Arc<Apps>,
     settings: watch::Sender<Arc<Config>>,
     reloader: Arc<Reloader>,
     cluster: Cluster,
@@ -151,6 +154,7 @@ impl Agent {
         let replica = self.replica.clone();
         let database = self.database.clone();
         let files = self.files.clone();
+        let supervisor = self.apps.supervisor().clone();
         let began = self.began;
         async move {
             announce(&cluster, AnnouncedState::CatchingUp).await;
@@ -159,7 +163,9 @@ impl Agent {
             if let Some(database) = database {
                 database.started().await;
             }
+            supervisor.start().await;
             announce(&cluster, AnnouncedState::Active).await;
+            systemd::notify("READY=1");
             info!(took_ms = began.elapsed().as_millis(), "ready");
         }
     }
@@ -172,6 +178,7 @@ impl Agent {
     /// Stops in order. Nothing that was acknowledged is lost, at whatever point it is
     /// cut off; every wait has an end.
     async fn stop(mut self) {
+        systemd::notify("STOPPING=1");
         self.files.stop();
         let config = self.settings.borrow().clone();
         // A node that is still catching up takes no traffic, and must not be listed as
@@ -182,6 +189,7 @@ impl Agent {
         }
         self.draining.send_replace(true);
         let limit = config.shutdown_timeout();
+        let drain_began = Instant::now();
         let (drained, relayed) = tokio::join!(
             self.proxy.shutdown(limit),
             timeout(limit, self.tasks.until_ended(RELAY_TASK)),
@@ -199,6 +207,9 @@ impl Agent {
             self.requests_cut.store(true, Ordering::Relaxed);
             sleep(CUT_NOTICE).await;
         }
+        self.apps
+            .stop_local(limit.saturating_sub(drain_began.elapsed()))
+            .await;
         if let Some(database) = &self.database {
             database.flush().await;
         }

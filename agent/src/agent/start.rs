@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use basic_agent_autopilot::apps::Apps;
+use basic_agent_autopilot::supervisor::Supervisor;
 use basic_agent_observe::series::Series;
 use basic_agent_rollout::files::Files;
 use basic_agent_rollout::splits::{self, Splits};
@@ -105,6 +107,9 @@ impl Agent {
                 )
             })
             .unzip();
+        let (supervisor, supervising) =
+            Supervisor::new(current.clone(), cluster.identity().id.as_str(), app.clone());
+        tasks.spawn("app supervision", supervising);
         let (registry, probe) = start_routing(
             &current, &core, &proxy, &balancer, app, &database, &mut tasks,
         );
@@ -187,7 +192,16 @@ impl Agent {
             keys.clone(),
             audit.clone(),
         );
+        let apps = Apps::new(
+            supervisor,
+            cluster.clone(),
+            core.rpc.clone(),
+            operations.clone(),
+            balancer.clone(),
+            database.clone(),
+        );
         let context = Context {
+            apps: &apps,
             config: &config,
             core: &core,
             monitor: &monitor,
@@ -215,6 +229,7 @@ impl Agent {
         );
         info!(node = %cluster.identity().id, cluster = %config.node.cluster, peer = %core.advertised, api = %api_address, proxy = %proxy.local_addr(), "started");
         Ok(Self {
+            apps,
             settings,
             reloader,
             cluster,

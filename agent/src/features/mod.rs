@@ -1,5 +1,6 @@
 //! Starts the features that build on the core, one module each, and collects what they add to the API.
 
+mod autopilot;
 mod files;
 pub(crate) mod observe;
 mod reload;
@@ -8,6 +9,7 @@ mod splits;
 
 use std::sync::Arc;
 
+use basic_agent_autopilot::apps::Apps;
 use basic_agent_observe::monitor::Monitor;
 use basic_agent_observe::series::Series;
 use basic_agent_observe::traces::Traces;
@@ -37,6 +39,7 @@ pub(crate) struct Context<'a> {
     pub(crate) settings: watch::Receiver<Arc<Config>>,
     pub(crate) reloader: &'a Arc<Reloader>,
     pub(crate) splits: &'a Arc<Splits>,
+    pub(crate) apps: &'a Arc<Apps>,
     pub(crate) core: &'a Core,
     pub(crate) monitor: &'a Monitor,
     pub(crate) series: Series,
@@ -62,6 +65,7 @@ pub(crate) async fn start(context: &Context<'_>, tasks: &mut Tasks) -> Result<Fe
     sinks::start(context, tasks, &mut features)?;
     splits::start(context, tasks, &mut features);
     observe::start(context, tasks, &mut features)?;
+    autopilot::start(context, tasks, &mut features);
     files::start(context, tasks, &mut features).await?;
     Ok(features)
 }

@@ -46,6 +46,8 @@ pub enum Kind {
     NodeStopped,
     /// Events came faster than they could be recorded, and some are missing here.
     Missed,
+    /// The recommended node count has changed.
+    ScalingAdvised,
 }
 
 impl Kind {
@@ -70,6 +72,7 @@ impl Kind {
         ("node-started", Kind::NodeStarted),
         ("node-stopped", Kind::NodeStopped),
         ("missed", Kind::Missed),
+        ("scaling-advised", Kind::ScalingAdvised),
     ];
 
     /// The name, in kebab case.
@@ -93,6 +96,7 @@ impl Kind {
                 | Kind::NodeStarted
                 | Kind::NodeStopped
                 | Kind::Missed
+                | Kind::ScalingAdvised
         )
     }
 }

@@ -36,6 +36,10 @@ pub enum Code {
     StrangeAgent,
     /// A member's heartbeats have stopped.
     MemberFailed,
+    /// A supervised app failed too often and is no longer restarted.
+    AppCrashLoop,
+    /// A supervised app is waiting to be launched.
+    AppNotRunning,
     /// An app is not healthy.
     AppUnhealthy,
     /// What answers in the place of an app is another service.
@@ -102,6 +106,10 @@ pub enum Code {
     SettingsNotApplied,
     /// Not all members use the same key.
     KeysDiffer,
+    /// A scheduled backup failed.
+    BackupFailed,
+    /// The load calls for more nodes.
+    TooFewNodes,
     /// An access token expires within three days.
     TokenExpiring,
     /// A tenant's write exceeded its quota.

@@ -11,6 +11,7 @@
 pub mod access;
 pub mod alerts;
 pub mod audit;
+pub mod autopilot;
 pub mod data;
 pub mod database;
 pub mod event_kind;

@@ -8,6 +8,7 @@
 
 mod access;
 pub mod alerts;
+pub mod autopilot;
 mod backup;
 mod batch;
 mod caller;
@@ -15,6 +16,7 @@ mod conditions;
 mod dashboard;
 mod data;
 mod database;
+pub mod discovery;
 mod events;
 mod exported;
 mod extract;

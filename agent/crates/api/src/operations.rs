@@ -153,7 +153,7 @@ async fn carry_out(
     Ok(Json(body).into_response())
 }
 
-fn problem(error: OperationError) -> Problem {
+pub(super) fn problem(error: OperationError) -> Problem {
     let detail = error.to_string();
     match error {
         OperationError::Unknown { .. } => Problem::new(StatusCode::NOT_FOUND, detail)

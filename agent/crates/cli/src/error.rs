@@ -14,6 +14,7 @@ use basic_agent_peer::CertificateFileError;
 use super::backup::ArchiveError;
 use super::client::ClientError;
 use super::data::DocumentError;
+use super::launch::LaunchError;
 use super::setup::SetupError;
 
 /// Why a command was not done.
@@ -97,6 +98,9 @@ pub enum CliError {
     /// The node was not set up.
     #[error(transparent)]
     Setup(#[from] SetupError),
+    /// An app or a local cluster was not started.
+    #[error(transparent)]
+    Launch(#[from] LaunchError),
     /// A rotation goes on.
     #[error(
         "key {id} was created, but after {} it is not yet in use on {missing}; the rotation continues automatically, and `basic-agent keys list` shows the progress", humantime::format_duration(*.waited)
@@ -178,6 +182,8 @@ impl CliError {
                 | SecretError::FileUnwritable { .. }
                 | SecretError::Random(_) => 1,
             },
+            Self::Launch(LaunchError::NotFound(_)) => 2,
+            Self::Launch(_) => 1,
             Self::Setup(error) => error.code(),
             Self::Archive(error) => error.code(),
             Self::Client(error) if error.is_unreachable() => 3,

@@ -9,6 +9,7 @@
 mod access;
 mod alerts;
 mod audit;
+mod autopilot;
 mod backup;
 mod batch;
 mod completions;
@@ -16,6 +17,7 @@ mod config;
 mod credentials;
 mod data;
 mod database;
+mod dev;
 mod diagnose;
 pub mod doctor;
 mod error;
@@ -26,8 +28,10 @@ mod flags;
 mod follow;
 mod history;
 mod init;
+mod istio;
 mod join;
 mod keys;
+mod launch;
 mod leave;
 mod logs;
 mod members;
@@ -37,6 +41,7 @@ mod output;
 mod proxy;
 mod register;
 mod reload;
+mod restart;
 mod run;
 mod running;
 mod settings;
@@ -68,6 +73,7 @@ pub use backup::ArchiveError;
 pub use client::{ClientError, EventError, Refusal};
 pub use data::DocumentError;
 pub use error::CliError;
+pub use launch::LaunchError;
 pub use setup::SetupError;
 
 use client::Client;
@@ -86,6 +92,14 @@ pub struct Cli {
 enum Command {
     /// Run the agent in the foreground.
     Run(run::Run),
+    /// Run a local cluster of your own server, until Ctrl-C.
+    Dev(dev::Dev),
+    /// Run a command for an agent, and stop all its processes afterwards.
+    #[command(hide = true)]
+    Reap(launch::Reap),
+    /// Write the manual pages into a directory.
+    #[command(hide = true)]
+    Manpages(completions::Manpages),
     /// Set up the first node of a cluster (configuration, identity, secret) and print a join token.
     Init(init::Init),
     /// Set up another node with a join token, or rejoin after removal.
@@ -135,6 +149,12 @@ enum Command {
     ///
     /// Exit code 1 if `[proxy] shutdown_timeout` cut off requests.
     Leave(leave::Leave),
+    /// Show the app process of every node.
+    Apps(autopilot::Show),
+    /// Drain and restart supervised apps one node at a time, halting at the first failure.
+    Restart(restart::Restart),
+    /// Show the recommended node count and its reasons.
+    Scaling(autopilot::Show),
     /// Stop sending new requests to a node; requests in flight finish.
     Drain(operate::Decide),
     /// Resume sending requests to a drained node.
@@ -193,6 +213,17 @@ impl Cli {
     {
         match self.command {
             Command::Run(run) => run.execute(environment, agent),
+            Command::Dev(dev) => block_on(dev.execute(output)),
+            Command::Reap(reap) => reap.execute(),
+            Command::Manpages(manpages) => manpages.execute(),
+            Command::Apps(show) => show.execute("/v1/apps", autopilot::apps, &environment, output),
+            Command::Scaling(show) => {
+                show.execute("/v1/scaling", autopilot::scaling, &environment, output)
+            }
+            Command::Restart(restart) => {
+                let client = Client::new(restart.change.client.api(&environment)?);
+                block_on(restart.execute(&client, output))
+            }
             Command::Init(init) => init.execute(output),
             Command::Join(join) => join.execute(&environment, output),
             Command::Token(token) => token.execute(environment, output),

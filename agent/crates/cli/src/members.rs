@@ -25,6 +25,8 @@ pub(super) struct Members {
     state: Vec<String>,
     #[command(flatten)]
     format: FormatArgs,
+    #[command(flatten)]
+    istio: crate::istio::Istio,
 }
 
 impl Members {
@@ -33,6 +35,9 @@ impl Members {
         client: &Client,
         output: &mut Output,
     ) -> Result<(), CliError> {
+        if self.istio.format.is_some() {
+            return self.istio.execute(client, output).await;
+        }
         let target = Target::new("/v1/members");
         let states = self.state.join(",");
         let target = match &self.node {

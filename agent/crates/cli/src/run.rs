@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use clap::Args;
 
-use basic_agent_config::{Config, Environment, Loaded, PeerSecret};
+use basic_agent_config::{Config, Environment, FlagValue, Loaded, PeerSecret, SET};
 use basic_agent_control::host::OpenFiles;
 use basic_agent_observe::telemetry;
 
-use super::CliError;
 use super::settings::SettingsArgs;
+use super::{CliError, launch};
 
 /// How long threads that are blocked in the system may delay the end.
 const RUNTIME_CLOSE_MAX: Duration = Duration::from_secs(1);
@@ -21,6 +21,9 @@ const RUNTIME_CLOSE_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Run {
     #[command(flatten)]
     pub(super) settings: SettingsArgs,
+    /// The server to launch and supervise, with its arguments.
+    #[arg(last = true)]
+    command: Vec<String>,
 }
 
 impl Run {
@@ -31,7 +34,18 @@ impl Run {
         F: Future<Output = Result<(), E>>,
         E: Error + Send + Sync + 'static,
     {
-        let loaded = Config::load(&self.settings.sources(environment))?;
+        if std::process::id() == 1 {
+            return launch::init();
+        }
+        let mut sources = self.settings.sources(environment);
+        if !self.command.is_empty() {
+            sources.flags.push(FlagValue {
+                flag: SET.to_owned(),
+                value: format!("app.command={}", toml_edit::Array::from_iter(self.command)),
+            });
+        }
+        let loaded = Config::load(&sources)?;
+        launch::check(loaded.config.launch.command.words())?;
         let secret = loaded.peer_secret.read_or_create()?;
         telemetry::init(&loaded.config.log)?;
         if let Some(file) = loaded.peer_secret.overridden() {

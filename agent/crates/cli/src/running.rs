@@ -13,7 +13,13 @@ use basic_agent_config::FlagValue;
 /// `None` unless there is exactly one and it has flags.
 pub(super) fn flags(file: Option<&Path>) -> Option<(u32, Vec<FlagValue>)> {
     let mut agents = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| {
-        let pid = entry.file_name().to_str()?.parse().ok()?;
+        // As PID 1, `run` is only the parent of the agent.
+        let pid = entry
+            .file_name()
+            .to_str()?
+            .parse()
+            .ok()
+            .filter(|pid| *pid != 1)?;
         Some((pid, flags_of(&entry.path(), file)?))
     });
     let agent = agents.next()?;

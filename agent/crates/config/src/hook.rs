@@ -143,9 +143,12 @@ impl Setting for CommandLine {
     const EXPECTED: &'static str = "an array of a program and its arguments such as [\"/usr/local/bin/notify\", \"--cluster\"]";
     const FLAG_SHAPE: FlagShape = FlagShape::Many;
 
-    /// Reads `/usr/local/bin/notify,--cluster`; a word with a comma needs a file.
+    /// Reads `/usr/local/bin/notify,--cluster`, or a TOML array, whose words may contain commas.
     fn from_text(text: &str) -> Result<Self, ValueError> {
-        words(texts(text))
+        match text.parse() {
+            Ok(array @ Value::Array(_)) => Self::from_toml(&array),
+            _ => words(texts(text)),
+        }
     }
 
     fn to_text(&self) -> String {

@@ -12,6 +12,8 @@
 mod access;
 mod address;
 mod alerts;
+mod autopilot;
+mod backup_key;
 mod check;
 mod collection;
 mod database;
@@ -48,6 +50,8 @@ mod tests;
 pub use access::{AccessConfig, Auth, HostName};
 pub use address::{AppUrl, HealthPath, HostPort, HttpUrl, UrlFault};
 pub use alerts::{AlertFormat, AlertReceiver, AlertRule, AlertsConfig, PrivateUrl, TracesConfig};
+pub use autopilot::{BackupConfig, LaunchConfig, ScalingConfig};
+pub use backup_key::read_backup_key;
 pub use check::Conflict;
 pub use collection::CollectionFault;
 pub use database::{DatabaseConfig, DatabaseUrl, Topology, Writes};

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use super::autopilot::{BackupConfig, LaunchConfig, ScalingConfig};
 use super::check;
 use super::database::DatabaseConfig;
 use super::environment::Environment;
@@ -198,6 +199,12 @@ impl Reader {
                 probes_up: self.required(&schema::app::PROBES_UP),
                 probes_down: self.required(&schema::app::PROBES_DOWN),
             },
+            launch: LaunchConfig {
+                command: self.required(&schema::app::COMMAND),
+                environment: self.optional(&schema::app::ENVIRONMENT),
+                stop_timeout: self.required(&schema::app::STOP_TIMEOUT),
+                restarts_max: self.required(&schema::app::RESTARTS_MAX),
+            },
             database: DatabaseConfig {
                 url: self.optional(&schema::database::URL),
                 install_url: self.optional(&schema::database::INSTALL_URL),
@@ -260,6 +267,19 @@ impl Reader {
                 retries: self.required(&schema::sync::RETRIES),
                 retry_interval: self.required(&schema::sync::RETRY_INTERVAL),
                 task_timeout: self.required(&schema::sync::TASK_TIMEOUT),
+            },
+            backup: BackupConfig {
+                dir: self.optional(&schema::backup::DIR),
+                interval: self.required(&schema::backup::INTERVAL),
+                keep: self.required(&schema::backup::KEEP),
+                key_file: self.optional(&schema::backup::KEY_FILE),
+            },
+            scaling: ScalingConfig {
+                concurrency: self.optional(&schema::scaling::CONCURRENCY),
+                latency: self.optional(&schema::scaling::LATENCY),
+                nodes_min: self.required(&schema::scaling::NODES_MIN),
+                nodes_max: self.required(&schema::scaling::NODES_MAX),
+                window: self.required(&schema::scaling::WINDOW),
             },
             events: EventsConfig {
                 command: self.required(&schema::events::COMMAND),

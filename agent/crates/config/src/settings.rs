@@ -13,6 +13,7 @@ use ipnet::IpNet;
 use basic_agent_peer::{CertificateFiles, ClientCertificate};
 
 use super::address::{AppUrl, HealthPath, HostPort};
+use super::autopilot::{BackupConfig, LaunchConfig, ScalingConfig};
 use super::database::DatabaseConfig;
 use super::hook::{CommandLine, EventKinds, HooksOn, WebhookUrl};
 use super::log_filter::LogFilter;
@@ -31,6 +32,8 @@ pub struct Config {
     pub gossip: GossipConfig,
     /// The server beside it.
     pub app: AppConfig,
+    /// How the agent launches that server.
+    pub launch: LaunchConfig,
     /// That server's database.
     pub database: DatabaseConfig,
     /// Its HTTP API and page.
@@ -41,6 +44,10 @@ pub struct Config {
     pub proxy: ProxyConfig,
     /// How data reaches its peers.
     pub replication: ReplicationConfig,
+    /// Scheduled backups.
+    pub backup: BackupConfig,
+    /// Scaling advice.
+    pub scaling: ScalingConfig,
     /// How it carries out tasks.
     pub sync: SyncConfig,
     /// Whom it tells of events.

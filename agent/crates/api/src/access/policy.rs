@@ -43,7 +43,7 @@ pub(super) fn rule(reads: bool, path: &str) -> Rule {
 const CLUSTER_READS: &[&str] = &[
     "alerts",
     "alerts/rules",
-    "app",
+    "apps",
     "audit",
     "backups",
     "database",

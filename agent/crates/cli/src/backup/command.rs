@@ -28,6 +28,8 @@ pub(crate) struct Backup {
 
 #[derive(Debug, Subcommand)]
 enum Action {
+    /// List this node's scheduled backups.
+    List(crate::autopilot::Show),
     /// Read a whole backup, verify its checksums and summarise its contents. Needs no agent.
     Verify(Verify),
 }
@@ -68,6 +70,12 @@ impl Backup {
         output: &mut Output,
     ) -> Result<(), CliError> {
         match self.action {
+            Some(Action::List(show)) => show.execute(
+                "/v1/backups",
+                crate::autopilot::backups,
+                environment,
+                output,
+            ),
             Some(Action::Verify(verify)) => verify.execute(output),
             None => {
                 let client = Client::new(self.take.client.api(environment)?);

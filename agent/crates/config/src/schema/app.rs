@@ -3,8 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use basic_agent_api_types::files::FileId;
+
 use super::{AnyKey, Initial, Key, KeyId};
 use crate::address::{AppUrl, HealthPath, HostPort};
+use crate::hook::CommandLine;
 use crate::probe::{ProbeHeader, ProbeHost, ProbeMode, StatusRange};
 
 pub(super) static KEYS: &[&dyn AnyKey] = &[
@@ -22,6 +25,10 @@ pub(super) static KEYS: &[&dyn AnyKey] = &[
     &PROBE_TIMEOUT,
     &PROBES_UP,
     &PROBES_DOWN,
+    &COMMAND,
+    &ENVIRONMENT,
+    &STOP_TIMEOUT,
+    &RESTARTS_MAX,
 ];
 
 const fn id(name: &'static str) -> KeyId {
@@ -126,3 +133,30 @@ pub(crate) static PROBES_DOWN: Key<u16> = Key::new(
     "Consecutive failed probes before the app stops receiving requests.",
 )
 .within(1, 100);
+
+pub(crate) static COMMAND: Key<CommandLine> = Key::new(
+    id("command"),
+    Initial::Default(""),
+    "Program and arguments that the agent launches and restarts, without a shell. If empty, the app is started by other means.",
+);
+
+pub(crate) static ENVIRONMENT: Key<FileId> = Key::new(
+    id("environment"),
+    Initial::Unset {
+        example: "agent/app.env",
+    },
+    "Shared file whose NAME=value lines are added to the command's environment at each launch.",
+);
+
+pub(crate) static STOP_TIMEOUT: Key<Duration> = Key::new(
+    id("stop_timeout"),
+    Initial::Default("10s"),
+    "Time between SIGTERM and SIGKILL when the command is stopped.",
+)
+.within(Duration::from_millis(100), Duration::from_secs(600));
+
+pub(crate) static RESTARTS_MAX: Key<u16> = Key::new(
+    id("restarts_max"),
+    Initial::Default("10"),
+    "Consecutive restarts of the command before the agent reports a crash loop and gives up.",
+);

@@ -7,6 +7,7 @@
 pub(super) mod alerts;
 pub(super) mod api;
 pub(super) mod app;
+pub(super) mod backup;
 mod collection;
 pub(super) mod database;
 pub(super) mod events;
@@ -18,6 +19,7 @@ pub(super) mod peer;
 pub(super) mod proxy;
 pub(super) mod replication;
 mod route;
+pub(super) mod scaling;
 pub(super) mod sink;
 pub(super) mod sync;
 pub(super) mod traces;
@@ -106,6 +108,8 @@ static TABLES: &[&[&dyn AnyKey]] = &[
     proxy::KEYS,
     replication::KEYS,
     sync::KEYS,
+    backup::KEYS,
+    scaling::KEYS,
     events::KEYS,
     log::KEYS,
     alerts::KEYS,

@@ -53,6 +53,7 @@ pub(super) fn line(record: &Record) {
         Kind::Operator => info!(%node, decision = fact.message, "operator decision observed"),
         // Said with more detail where the agent starts and stops.
         Kind::NodeStarted | Kind::NodeStopped => debug!(%node, "{}", fact.message),
+        Kind::ScalingAdvised => info!("{}", fact.message),
         Kind::Missed => warn!(
             missed = evidence.missed,
             "membership events came too fast to record"

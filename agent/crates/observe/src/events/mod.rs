@@ -127,7 +127,8 @@ impl Events {
         &self.hooks
     }
 
-    fn note(&self, fact: Fact) {
+    /// Records an event, logs it and offers it to the hooks.
+    pub fn note(&self, fact: Fact) {
         let record = self.journal.append(fact);
         log::line(&record);
         self.hooks.offer(&record);

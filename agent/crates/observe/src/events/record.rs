@@ -100,6 +100,8 @@ pub enum CauseCode {
     Command,
     /// More events than could be taken up.
     Overload,
+    /// The load on the apps.
+    Load,
 }
 
 /// What shows that something happened. Durations are in milliseconds.
@@ -139,6 +141,9 @@ pub struct Evidence {
     /// How many events are missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missed: Option<u64>,
+    /// The node count that the load calls for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recommended_nodes: Option<u16>,
     /// The operator's decision.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decision: Option<Decision>,

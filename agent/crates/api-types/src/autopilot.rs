@@ -1,0 +1,128 @@
+//! Supervised apps, scheduled backups, scaling advice and service discovery.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The apps of all nodes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct AppProcesses {
+    /// One entry per node.
+    pub nodes: Vec<AppProcess>,
+}
+
+/// One node's app.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct AppProcess {
+    /// The node's id.
+    pub node: String,
+    /// What its process is doing.
+    pub state: ProcessState,
+    /// Whether the responding agent's proxy sends it requests.
+    pub serving: bool,
+    /// The id of its main process.
+    pub pid: Option<i32>,
+    /// Automatic restarts since its agent started.
+    pub restarts: u64,
+    /// Why it is not running.
+    pub error: Option<String>,
+    /// The last output of the process that failed.
+    pub last_lines: Vec<String>,
+}
+
+impl AppProcess {
+    /// The error together with the last output.
+    pub fn failure(&self) -> Option<String> {
+        let error = self.error.clone()?;
+        Some(match self.last_lines.as_slice() {
+            [] => error,
+            lines => format!("{error}; its last lines: {lines:?}"),
+        })
+    }
+}
+
+/// The state of an app's process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum ProcessState {
+    /// The agent does not launch it.
+    Unsupervised,
+    /// The agent is catching up or shutting down.
+    Stopped,
+    /// The shared file with its environment is missing.
+    Waiting,
+    /// It has not passed a health check yet.
+    Starting,
+    /// It has passed a health check.
+    Running,
+    /// It was sent SIGTERM.
+    Stopping,
+    /// It failed and will be restarted.
+    Backoff,
+    /// It failed too often and will not be restarted.
+    CrashLoop,
+    /// Its agent did not respond.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+/// A request to restart an app.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AppRestart {
+    /// The operator's name, for the audit log.
+    pub by: Option<String>,
+    /// The reason, for the audit log.
+    pub why: Option<String>,
+    /// How long draining, starting and returning to rotation may each take; 60,000 by default.
+    pub timeout_ms: Option<u32>,
+    /// Restart even the only node that accepts requests.
+    pub force: bool,
+}
+
+/// One node's scheduled backups.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct BackupSchedule {
+    /// The retained backups, newest first.
+    pub files: Vec<BackupFile>,
+    /// Why the latest attempt failed.
+    pub error: Option<String>,
+}
+
+/// A scheduled backup.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct BackupFile {
+    /// Its name in the backup directory.
+    pub name: String,
+    /// Its size.
+    pub bytes: u64,
+    /// When it was taken, in RFC 3339 format.
+    pub taken: String,
+}
+
+/// How many nodes the load calls for.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct ScalingAdvice {
+    /// The nodes that were running.
+    pub nodes: u16,
+    /// The recommended count, once the agent has observed one window.
+    pub recommended: Option<u16>,
+    /// What the count is based on.
+    pub reasons: Vec<String>,
+}
+
+/// A target group of Prometheus HTTP service discovery.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ScrapeTargets {
+    /// Addresses as `host:port`.
+    pub targets: Vec<String>,
+    /// Their labels.
+    pub labels: BTreeMap<String, String>,
+}

@@ -1,0 +1,102 @@
+//! Supervised apps, scheduled backups and scaling advice.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use basic_agent_api_types::autopilot::{
+    AppProcess, AppProcesses, AppRestart, BackupSchedule, ScalingAdvice,
+};
+use basic_agent_autopilot::apps::{Apps, RestartError};
+use basic_agent_autopilot::backups::Backups;
+use basic_agent_autopilot::scaling::Advisor;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use crate::caller::Caller;
+use crate::extract::{JsonBody, Named};
+use crate::problem::{Problem, Reply};
+
+const RESTART_TIMEOUT_MS: u32 = 60_000;
+
+/// The routes. Those of a feature that is `None` respond with 409.
+pub fn routes(
+    apps: Arc<Apps>,
+    backups: Option<Arc<Backups>>,
+    advisor: Option<Arc<Advisor>>,
+) -> OpenApiRouter {
+    OpenApiRouter::new()
+        .routes(routes!(list_apps))
+        .routes(routes!(restart))
+        .with_state(apps)
+        .routes(routes!(list_backups))
+        .with_state(backups)
+        .routes(routes!(scaling))
+        .with_state(advisor)
+}
+
+/// Lists the app process of every node.
+#[utoipa::path(get, path = "/v1/apps", responses((status = 200, body = AppProcesses)))]
+async fn list_apps(State(apps): State<Arc<Apps>>) -> Json<AppProcesses> {
+    Json(AppProcesses {
+        nodes: apps.list().await,
+    })
+}
+
+/// Drains a node, restarts its app, and waits until it serves again.
+#[utoipa::path(post, path = "/v1/apps/{node}/restart", params(("node" = String, Path)), request_body = AppRestart,
+    responses((status = 200, body = AppProcess)))]
+async fn restart(
+    State(apps): State<Arc<Apps>>,
+    Named(node): Named<String>,
+    caller: Caller,
+    JsonBody(request): JsonBody<AppRestart>,
+) -> Reply<AppProcess> {
+    let actor = caller.actor(
+        request.by.as_deref(),
+        request.why.as_deref().or(Some("app restart")),
+    )?;
+    let limit = Duration::from_millis(request.timeout_ms.unwrap_or(RESTART_TIMEOUT_MS).into());
+    // A client that disconnects must not leave the node drained.
+    let restarting =
+        tokio::spawn(async move { apps.restart(&node, &actor, limit, request.force).await });
+    Ok(Json(restarting.await??))
+}
+
+/// Lists this node's scheduled backups.
+#[utoipa::path(get, path = "/v1/backups", responses((status = 200, body = BackupSchedule)))]
+async fn list_backups(State(backups): State<Option<Arc<Backups>>>) -> Reply<BackupSchedule> {
+    Ok(Json(backups.ok_or_else(|| unset("[backup] dir"))?.status()))
+}
+
+/// Returns the recommended node count.
+#[utoipa::path(get, path = "/v1/scaling", responses((status = 200, body = ScalingAdvice)))]
+async fn scaling(State(advisor): State<Option<Arc<Advisor>>>) -> Reply<ScalingAdvice> {
+    Ok(Json(
+        advisor
+            .ok_or_else(|| unset("[scaling] concurrency"))?
+            .advice(),
+    ))
+}
+
+fn unset(key: &str) -> Problem {
+    Problem::conflict("not-configured", format!("{key} is not set on this node"))
+}
+
+impl From<RestartError> for Problem {
+    fn from(error: RestartError) -> Self {
+        let detail = error.to_string();
+        match error {
+            RestartError::Unknown(_) => Self::new(StatusCode::NOT_FOUND, detail)
+                .with_next("`basic-agent apps` lists the nodes"),
+            RestartError::Unsupervised(_) => Self::conflict("not-configured", detail),
+            RestartError::NotReady(..) => Self::conflict("member-unreachable", detail),
+            RestartError::Busy => Self::conflict("restart-in-progress", detail),
+            RestartError::Failed(..) => Self::conflict("restart-failed", detail)
+                .with_next("see `basic-agent logs --all`, fix the app and restart it again"),
+            RestartError::Operation(error) => crate::operations::problem(error),
+        }
+    }
+}

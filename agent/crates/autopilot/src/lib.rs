@@ -1,0 +1,14 @@
+//! What runs without an operator: the supervised app, scheduled backups and scaling advice.
+//!
+//! [`process`] knows nothing of the cluster. [`supervisor`] uses it to run this node's app, and [`apps`] drains and
+//! restarts the app of any node.
+
+pub mod apps;
+pub mod backups;
+pub mod process;
+pub mod scaling;
+pub mod supervisor;
+pub mod systemd;
+
+/// How long another agent may take to report its state.
+const CALL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);

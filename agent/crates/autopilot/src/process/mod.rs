@@ -1,0 +1,142 @@
+//! Runs a command so that none of its processes outlives the caller.
+//!
+//! The command runs under a *reaper*: this binary again, as `basic-agent reap`. The reaper adopts the command's
+//! orphans, which the agent cannot do without stealing the exit status of its hooks. Its standard input is a socket.
+//! It writes the command's pid there, and stops the command when the socket closes, even if the caller was killed.
+
+pub mod reaper;
+
+use std::io::{self, PipeReader, Read as _};
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{env, thread};
+
+use basic_agent_observe::logs::Lines;
+use rustix::fs::{Access, access};
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+use tokio::process::{Child, Command};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+/// How long the last output may take once the reaper has exited.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A running command. Dropping it stops the command in the background.
+#[derive(Debug)]
+pub struct Process {
+    reaper: Child,
+    socket: UnixStream,
+    pid: Option<Pid>,
+    /// Closes at the end of the output.
+    output: mpsc::Receiver<()>,
+}
+
+impl Process {
+    /// Starts a command. `on_line` gets its standard output and error, on a thread of its own.
+    ///
+    /// The agent's own variables are not inherited, because they may hold the cluster secret.
+    pub fn spawn(
+        words: &[String],
+        variables: Vec<(String, String)>,
+        stop_timeout: Duration,
+        on_line: impl FnMut(&[u8]) + Send + 'static,
+    ) -> io::Result<Self> {
+        let (socket, theirs) = UnixStream::pair()?;
+        let (reader, writer) = io::pipe()?;
+        let (reading, output) = mpsc::channel(1);
+        thread::Builder::new()
+            .name("output".into())
+            .spawn(move || {
+                read_lines(reader, on_line);
+                drop(reading);
+            })?;
+        let inherited = env::vars_os().filter(|(name, _)| {
+            name != "NOTIFY_SOCKET" && !name.as_encoded_bytes().starts_with(b"BASIC_AGENT_")
+        });
+        let reaper = Command::new(own_binary()?)
+            .arg0("basic-agent")
+            .args(["reap", &stop_timeout.as_millis().to_string(), "--"])
+            .args(words)
+            .env_clear()
+            .envs(inherited)
+            .envs(variables)
+            .stdin(OwnedFd::from(theirs.into_std()?))
+            .stdout(writer.try_clone()?)
+            .stderr(writer)
+            // Ctrl-C must reach only the caller, which drains first.
+            .process_group(0)
+            .spawn()?;
+        Ok(Self {
+            reaper,
+            socket,
+            pid: None,
+            output,
+        })
+    }
+
+    /// The command's pid; `None` if it could not be executed.
+    pub(crate) async fn pid(&mut self) -> Option<Pid> {
+        if self.pid.is_none() {
+            self.pid = Pid::from_raw(self.socket.read_i32().await.ok()?);
+        }
+        self.pid
+    }
+
+    /// Waits until the command and its descendants are gone. Returns its exit code as a shell would.
+    pub async fn wait(&mut self) -> i32 {
+        let code = self
+            .reaper
+            .wait()
+            .await
+            .ok()
+            .and_then(|status| status.code());
+        if code.is_none()
+            && let Some(pid) = self.pid().await
+        {
+            // The reaper was killed, so it has not cleaned up.
+            let _ = kill_process_group(pid, Signal::KILL);
+        }
+        self.pid = None;
+        let _ = timeout(OUTPUT_TIMEOUT, self.output.recv()).await;
+        code.unwrap_or(reaper::KILLED)
+    }
+
+    /// Sends SIGTERM, and SIGKILL after the stop timeout.
+    pub async fn stop(mut self) {
+        let _ = self.socket.shutdown().await;
+        self.wait().await;
+    }
+}
+
+/// Whether `program` names an executable file, directly or through `PATH`.
+pub fn is_executable(program: &str) -> bool {
+    let runs = |path: &Path| path.is_file() && access(path, Access::EXEC_OK).is_ok();
+    if program.contains('/') {
+        return runs(program.as_ref());
+    }
+    let path = env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
+    env::split_paths(&path).any(|directory| runs(&directory.join(program)))
+}
+
+/// On Linux this still works after a package upgrade has replaced the file.
+fn own_binary() -> io::Result<PathBuf> {
+    if cfg!(target_os = "linux") {
+        Ok("/proc/self/exe".into())
+    } else {
+        env::current_exe()
+    }
+}
+
+fn read_lines(mut reader: PipeReader, mut on_line: impl FnMut(&[u8])) {
+    let (mut lines, mut buffer) = (Lines::default(), [0; 8192]);
+    loop {
+        match reader.read(&mut buffer) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Ok(0) | Err(_) => return lines.finish(on_line),
+            Ok(length) => lines.push(&buffer[..length], &mut on_line),
+        }
+    }
+}

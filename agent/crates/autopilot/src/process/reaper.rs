@@ -1,0 +1,140 @@
+//! The two roles that collect the exit status of *any* child. Each must be all that its process does.
+
+use std::collections::HashSet;
+use std::io::{self, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+use std::{env, fs};
+
+use rustix::process::{
+    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, getpgid, kill_process, kill_process_group,
+    test_kill_process_group, wait, waitid,
+};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::sleep;
+
+/// The exit code of a command that SIGKILL ended.
+pub(super) const KILLED: i32 = 128 + 9;
+/// How long to wait for a process that survives SIGKILL, such as one blocked on a disk.
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The other end of [`super::Process`]. Returns the command's exit code.
+pub async fn run(program: &str, arguments: &[String], stop_timeout: Duration) -> io::Result<i32> {
+    #[cfg(target_os = "linux")]
+    rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
+    let socket = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    socket.local_addr()?;
+    let mut socket = UnixStream::from_std(socket)?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut children = Children::spawn(Command::new(program).args(arguments))?;
+    let _ = socket.write_i32(children.main.as_raw_pid()).await;
+    tokio::select! {
+        _ = children.main_exit() => {}
+        _ = socket.read_u8() => {}
+        _ = terminate.recv() => {}
+    }
+    Ok(children.stop(stop_timeout).await)
+}
+
+/// For PID 1: repeats this command line in a child, forwards signals to it and reaps orphans. Returns its exit code.
+pub async fn init() -> io::Result<i32> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut hangup = signal(SignalKind::hangup())?;
+    let mut children =
+        Children::spawn(Command::new(env::current_exe()?).args(env::args_os().skip(1)))?;
+    loop {
+        let received = tokio::select! {
+            code = children.main_exit() => return Ok(code),
+            _ = terminate.recv() => Signal::TERM,
+            _ = interrupt.recv() => Signal::INT,
+            _ = hangup.recv() => Signal::HUP,
+        };
+        kill_process(children.main, received)?;
+    }
+}
+
+/// One spawned child, which leads a process group, and the orphans that this process adopts.
+struct Children {
+    main: Pid,
+    code: Option<i32>,
+    exits: tokio::signal::unix::Signal,
+}
+
+impl Children {
+    fn spawn(command: &mut Command) -> io::Result<Self> {
+        let exits = signal(SignalKind::child())?;
+        let child = command.stdin(Stdio::null()).process_group(0).spawn()?;
+        Ok(Self {
+            main: Pid::from_child(&child),
+            code: None,
+            exits,
+        })
+    }
+
+    async fn main_exit(&mut self) -> i32 {
+        loop {
+            self.reap();
+            if let Some(code) = self.code {
+                return code;
+            }
+            self.exits.recv().await;
+        }
+    }
+
+    /// Collects the children that have exited, and returns whether any remain.
+    fn reap(&mut self) -> bool {
+        loop {
+            match wait(WaitOptions::NOHANG) {
+                Ok(Some((pid, status))) if pid == self.main => {
+                    let signalled = status.terminating_signal().map(|signal| 128 + signal);
+                    self.code = status.exit_status().or(signalled);
+                }
+                Ok(Some(_)) => {}
+                outcome => return outcome.is_ok(),
+            }
+        }
+    }
+
+    async fn stop(mut self, timeout: Duration) -> i32 {
+        // Once the group is empty, its id may be reused.
+        let mut group = Some(self.main);
+        for (signal, limit) in [(Signal::TERM, timeout), (Signal::KILL, KILL_TIMEOUT)] {
+            group = group.filter(|group| kill_process_group(*group, signal).is_ok());
+            // Many servers take a second SIGTERM as a demand to exit at once.
+            let (began, mut signalled) = (Instant::now(), HashSet::new());
+            while began.elapsed() < limit {
+                let remain = self.reap();
+                group = group.filter(|group| test_kill_process_group(*group).is_ok());
+                if !remain && group.is_none() {
+                    return self.code.unwrap_or(KILLED);
+                }
+                for child in own_children() {
+                    if getpgid(Some(child)).ok() != group && signalled.insert(child) {
+                        let _ = kill_process(child, signal);
+                    }
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+            let _ = writeln!(
+                io::stderr(),
+                "basic-agent: processes remain after {limit:?}; killing them"
+            );
+        }
+        KILLED
+    }
+}
+
+/// `waitid` succeeds only for a child, whose pid cannot be reused until it is reaped.
+fn own_children() -> impl Iterator<Item = Pid> {
+    let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries
+        .filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?))
+        .filter(move |pid| waitid(WaitId::Pid(*pid), peek).is_ok())
+}

@@ -1,0 +1,325 @@
+//! Runs `[app] command` on this node, restarts it with backoff, and gives up on a crash loop.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::future::pending;
+use std::io::{self, Write as _};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use basic_agent_api_types::autopilot::{AppProcess, ProcessState};
+use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_config::{AppUrl, Config, LaunchConfig};
+use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_agent_http::retry::RetryPolicy;
+use basic_agent_observe::logs;
+use basic_agent_wiring::settings;
+use basic_balancer::Target;
+use basic_balancer::probe::{AppHealth, Probe};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{sleep, timeout};
+use tracing::{error, info, warn};
+
+use crate::process::Process;
+
+const BACKOFF: RetryPolicy =
+    RetryPolicy::unlimited(Duration::from_millis(250), Duration::from_secs(30));
+/// An app that has been healthy for this long is not in a crash loop.
+const STABLE_AFTER: Duration = Duration::from_secs(30);
+/// How long a starting app delays the node's readiness.
+const STARTUP_WAIT: Duration = Duration::from_secs(30);
+const STARTUP_PROBE_INTERVAL: Duration = Duration::from_millis(200);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const LAST_LINES: usize = 10;
+const LINE_CHARS_MAX: usize = 300;
+
+type Variables = Vec<(String, String)>;
+
+/// This node's app. Without `[app] command` it does nothing.
+#[derive(Debug)]
+pub struct Supervisor {
+    config: LaunchConfig,
+    url: AppUrl,
+    app: Target,
+    /// The health check can be reloaded.
+    settings: watch::Receiver<Arc<Config>>,
+    status: watch::Sender<AppProcess>,
+    /// `None` while the shared file is missing.
+    variables: watch::Sender<Option<Variables>>,
+    /// The state to enter, `Starting` or `Stopped`, and who waits for the old process to be gone.
+    requests: mpsc::Sender<(ProcessState, oneshot::Sender<()>)>,
+}
+
+impl Supervisor {
+    /// Returns the handle and its task. The app starts with [`Supervisor::start`].
+    pub fn new(
+        settings: watch::Receiver<Arc<Config>>,
+        node: &str,
+        app: Target,
+    ) -> (Arc<Self>, impl Future<Output = ()> + use<>) {
+        let (requests, mut queue) = mpsc::channel(1);
+        let config = settings.borrow().clone();
+        let mut state = ProcessState::Stopped;
+        if config.launch.command.words().is_empty() {
+            state = ProcessState::Unsupervised;
+            queue.close();
+        }
+        let this = Arc::new(Self {
+            config: config.launch.clone(),
+            url: config.app.url.clone(),
+            app,
+            settings,
+            status: watch::Sender::new(AppProcess {
+                node: node.to_owned(),
+                state,
+                ..AppProcess::default()
+            }),
+            variables: watch::Sender::new(config.launch.environment.is_none().then(Vec::new)),
+            requests,
+        });
+        (Arc::clone(&this), async move {
+            this.serve(queue).await;
+            pending().await
+        })
+    }
+
+    /// Launches the app, and waits a bounded time until it is healthy or has failed.
+    pub async fn start(&self) {
+        if self.launch(STARTUP_WAIT).await.state == ProcessState::Starting {
+            warn!(url = %self.url, "the app is not healthy yet; check its port and [app] health");
+        }
+    }
+
+    /// Stops the app for good.
+    pub(crate) async fn stop(&self) {
+        self.request(ProcessState::Stopped).await;
+    }
+
+    /// Replaces the app's process. Returns when the new one is healthy or has failed, or after `limit`.
+    pub(crate) async fn launch(&self, limit: Duration) -> AppProcess {
+        self.request(ProcessState::Starting).await;
+        let mut status = self.status.subscribe();
+        let _ = timeout(
+            limit,
+            status.wait_for(|status| status.state != ProcessState::Starting),
+        )
+        .await;
+        self.status()
+    }
+
+    pub(crate) fn status(&self) -> AppProcess {
+        self.status.borrow().clone()
+    }
+
+    /// Sets the variables of the next launch.
+    pub fn set_environment(&self, variables: Variables) {
+        self.variables.send_replace(Some(variables));
+    }
+
+    /// Signals the app's main process. An app that is not running has nothing to reload.
+    pub fn signal(&self, signal: Signal) -> io::Result<()> {
+        let pid = self.status.borrow().pid.and_then(Pid::from_raw);
+        Ok(pid.map_or(Ok(()), |pid| kill_process(pid, signal))?)
+    }
+
+    async fn request(&self, state: ProcessState) {
+        let (done, stopped) = oneshot::channel();
+        if self.requests.send((state, done)).await.is_ok() {
+            let _ = stopped.await;
+        }
+    }
+
+    async fn serve(&self, mut queue: mpsc::Receiver<(ProcessState, oneshot::Sender<()>)>) {
+        let mut process: Option<Process> = None;
+        let mut request = queue.recv().await;
+        while let Some((state, done)) = request {
+            if let Some(process) = process.take() {
+                self.enter(ProcessState::Stopping, None);
+                process.stop().await;
+            }
+            self.enter(state, None);
+            let _ = done.send(());
+            if state == ProcessState::Stopped {
+                return;
+            }
+            request = tokio::select! {
+                request = queue.recv() => request,
+                () = self.keep_running(&mut process) => queue.recv().await,
+            };
+        }
+    }
+
+    /// Returns on a crash loop. The process lives in `slot`, so that the caller can stop it after cancelling this.
+    async fn keep_running(&self, slot: &mut Option<Process>) {
+        let mut failures = 0;
+        loop {
+            let (reason, stable) = self
+                .run_once(slot)
+                .await
+                .unwrap_or_else(|error| (error.to_string(), false));
+            failures = if stable { 1 } else { failures + 1 };
+            if failures > u32::from(self.config.restarts_max) {
+                error!(
+                    reason,
+                    failures,
+                    "the app is in a crash loop; run `basic-agent restart` once it is fixed"
+                );
+                return self.enter(ProcessState::CrashLoop, Some(reason));
+            }
+            let backoff = BACKOFF.backoff(failures);
+            warn!(
+                reason,
+                backoff_ms = backoff.as_millis(),
+                "the app failed; restarting it"
+            );
+            self.enter(ProcessState::Backoff, Some(reason));
+            sleep(backoff).await;
+            self.status.send_modify(|status| status.restarts += 1);
+        }
+    }
+
+    /// Returns how the app ended, and whether it had been stable.
+    async fn run_once(&self, slot: &mut Option<Process>) -> io::Result<(String, bool)> {
+        let variables = self.environment().await;
+        // Otherwise the health checks would vouch for another server.
+        if timeout(CONNECT_TIMEOUT, is_listening(&self.url)).await == Ok(true) {
+            let reason = format!(
+                "{} is in use by another process; stop it, or change [app] url",
+                self.url
+            );
+            return Err(io::Error::other(reason));
+        }
+        let (lines, last_lines) = watch::channel(VecDeque::new());
+        let on_line = move |line: &[u8]| {
+            logs::append("stdout", line);
+            lines.send_modify(|lines| {
+                if lines.len() == LAST_LINES {
+                    lines.pop_front();
+                }
+                lines.push_back(String::from_utf8_lossy(line).into_owned());
+            });
+            let _ = io::stdout().write_all(&[line, b"\n"].concat());
+        };
+        let words = self.config.command.words();
+        let process = slot.insert(Process::spawn(
+            words,
+            variables,
+            self.config.stop_timeout,
+            on_line,
+        )?);
+        let pid = process.pid().await.map(Pid::as_raw_pid);
+        info!(pid, "launched the app");
+        self.status
+            .send_modify(|status| (status.state, status.pid) = (ProcessState::Starting, pid));
+        let (code, stable) = tokio::select! {
+            code = process.wait() => (code, false),
+            () = self.await_health() => {
+                let began = Instant::now();
+                (process.wait().await, began.elapsed() >= STABLE_AFTER)
+            }
+        };
+        *slot = None;
+        let shorten = |line: &String| logs::redact(line).chars().take(LINE_CHARS_MAX).collect();
+        self.status.send_modify(|status| {
+            status.last_lines = last_lines.borrow().iter().map(shorten).collect()
+        });
+        Ok((format!("{} exited with code {code}", words[0]), stable))
+    }
+
+    async fn environment(&self) -> Variables {
+        let mut variables = self.variables.subscribe();
+        if let Some(file) = &self.config.environment
+            && variables.borrow().is_none()
+        {
+            let reason =
+                format!("the shared file {file} of [app] environment is missing or invalid");
+            self.enter(ProcessState::Waiting, Some(reason));
+        }
+        let _ = variables.wait_for(Option::is_some).await;
+        variables.borrow().clone().unwrap_or_default()
+    }
+
+    /// Uses a new probe, because the node's own may still report on the previous process.
+    async fn await_health(&self) {
+        let mut current = self.settings.clone();
+        loop {
+            let config = current.borrow_and_update().clone();
+            let mut check = settings::probe(&config, self.app.clone());
+            check.interval = check.interval.min(STARTUP_PROBE_INTERVAL);
+            let probe = Probe::spawn_with(check, config.app.probe_options());
+            let mut health = probe.watch();
+            tokio::select! {
+                _ = health.wait_for(AppHealth::is_healthy) => break,
+                Ok(()) = current.changed() => {}
+            }
+        }
+        self.status.send_modify(|status| {
+            (status.state, status.error) = (ProcessState::Running, None);
+            status.last_lines.clear();
+        });
+    }
+
+    /// Enters a state in which there is no process to signal.
+    fn enter(&self, state: ProcessState, error: Option<String>) {
+        self.status
+            .send_modify(|status| (status.state, status.error, status.pid) = (state, error, None));
+    }
+}
+
+impl Monitored for Supervisor {
+    fn findings(&self) -> Vec<Finding> {
+        let AppProcess {
+            node,
+            state,
+            error: Some(cause),
+            last_lines,
+            ..
+        } = self.status()
+        else {
+            return Vec::new();
+        };
+        let not_running = Finding::warning(
+            Code::AppNotRunning,
+            format!("the app on {node} is not running"),
+        );
+        let finding = match state {
+            ProcessState::CrashLoop => Finding::error(
+                Code::AppCrashLoop,
+                format!("the app on {node} is in a crash loop and is no longer restarted"),
+            )
+            .next(format!(
+                "fix the cause, then run `basic-agent restart {node}`"
+            )),
+            ProcessState::Waiting => {
+                not_running.next("store the file with `basic-agent config set`")
+            }
+            _ => not_running.next("it restarts automatically; `basic-agent logs` shows its output"),
+        };
+        let evidence = format!("its last lines: {last_lines:?}");
+        vec![finding.about(node).cause(cause).evidence(evidence)]
+    }
+
+    fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
+        let status = self.status();
+        encoder.counter(
+            "app_restarts",
+            "Automatic restarts of the supervised app.",
+            status.restarts,
+        )?;
+        encoder.flag(
+            "app_crash_loop",
+            "Whether the agent has stopped restarting the app.",
+            status.state == ProcessState::CrashLoop,
+        )
+    }
+}
+
+async fn is_listening(url: &AppUrl) -> bool {
+    match (url, url.host_port()) {
+        (AppUrl::Unix(path), _) => UnixStream::connect(path).await.is_ok(),
+        (_, Some(address)) => TcpStream::connect(address.to_string()).await.is_ok(),
+        (_, None) => false,
+    }
+}

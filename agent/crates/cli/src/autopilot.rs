@@ -1,0 +1,86 @@
+//! `apps`, `backup list` and `scaling`.
+
+use basic_agent_api_types::autopilot::{AppProcesses, BackupSchedule, ScalingAdvice};
+use basic_agent_config::{Environment, Printable};
+use basic_agent_control::host::bytes;
+use clap::Args;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use crate::client::{Client, Target};
+use crate::flags::{ClientArgs, FormatArgs};
+use crate::output::Output;
+use crate::table::{Cell, Table};
+use crate::{CliError, block_on};
+
+/// Flags of a command that prints one resource.
+#[derive(Debug, Args)]
+pub(super) struct Show {
+    #[command(flatten)]
+    client: ClientArgs,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+impl Show {
+    pub(super) fn execute<T: DeserializeOwned>(
+        self,
+        path: &'static str,
+        render: fn(T, &Output) -> String,
+        environment: &Environment,
+        output: &mut Output,
+    ) -> Result<(), CliError> {
+        let client = Client::new(self.client.api(environment)?);
+        block_on(async {
+            let response = client.get(Target::new(path)).await?;
+            if self.format.json {
+                return output.document(&response.body);
+            }
+            output.text(&render(response.json()?, output))
+        })
+    }
+}
+
+pub(super) fn apps(apps: AppProcesses, output: &Output) -> String {
+    let mut table = Table::new(&["NODE", "STATE", "SERVING", "PID", "RESTARTS", "ERROR"]);
+    for app in apps.nodes {
+        table.row(vec![
+            Cell::new(&app.node),
+            Cell::optional(json!(app.state).as_str()),
+            Cell::new(if app.serving { "yes" } else { "no" }),
+            Cell::optional(app.pid.map(|pid| pid.to_string())),
+            Cell::new(app.restarts.to_string()),
+            Cell::optional(app.failure()),
+        ]);
+    }
+    table.render(output)
+}
+
+pub(super) fn backups(schedule: BackupSchedule, output: &Output) -> String {
+    let mut table = Table::new(&["FILE", "TAKEN", "SIZE"]);
+    for file in schedule.files {
+        table.row(
+            [file.name, file.taken, bytes(file.bytes)]
+                .map(Cell::new)
+                .into(),
+        );
+    }
+    let failure = schedule
+        .error
+        .map(|error| format!("the latest attempt failed: {}\n", Printable::plain(&error)));
+    table.render(output) + &failure.unwrap_or_default()
+}
+
+pub(super) fn scaling(advice: ScalingAdvice, _: &Output) -> String {
+    let count = advice
+        .recommended
+        .map_or("unknown".to_owned(), |count| count.to_string());
+    let mut text = format!("running nodes: {}\nrecommended:   {count}\n", advice.nodes);
+    text.extend(
+        advice
+            .reasons
+            .iter()
+            .map(|reason| format!("  {}\n", Printable::plain(reason))),
+    );
+    text
+}

@@ -1,0 +1,264 @@
+//! `dev`: a local cluster of the user's own server, in the foreground.
+
+use std::io::{self, Write as _};
+use std::net::{Ipv4Addr, TcpListener};
+use std::time::Duration;
+use std::{env, fs};
+
+use basic_agent_api_types::autopilot::{AppProcesses, ProcessState};
+use basic_agent_autopilot::process::Process;
+use basic_agent_config::{HttpUrl, PeerSecret, write_secret};
+use clap::{Args, value_parser};
+use futures_util::future::{join_all, select_all};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::sleep;
+
+use crate::CliError;
+use crate::client::{Client, Target};
+use crate::launch::{self, LaunchError};
+use crate::output::Output;
+use crate::table::{Cell, Table};
+
+/// How long an agent may take to drain and to stop its app.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Flags of `dev`.
+#[derive(Debug, Args)]
+pub(super) struct Dev {
+    /// The number of nodes.
+    #[arg(short, long, default_value_t = 3, value_parser = value_parser!(u16).range(1..=16))]
+    nodes: u16,
+    /// The database to replicate, such as sqlite:{node}.db. Without a placeholder, all nodes share it.
+    #[arg(long, value_name = "URL")]
+    database: Option<String>,
+    /// The app's health check path [default: only connect to its port]
+    #[arg(long, value_name = "PATH")]
+    health: Option<String>,
+    /// The first port. Each node uses four (peer, API, proxy, app), and the next node starts ten higher.
+    #[arg(long, value_name = "PORT", default_value_t = 9400, value_parser = value_parser!(u16).range(1..=65000))]
+    base_port: u16,
+    /// The directory of the agents' data, and of agent.toml with further settings for all nodes.
+    #[arg(long, default_value = "basic-agent-dev")]
+    dir: String,
+    /// A setting for all nodes. May be repeated.
+    #[arg(long, value_name = "TABLE.KEY=VALUE")]
+    set: Vec<String>,
+    /// The server and its arguments. {port} and {node} are replaced, and the variable PORT is set.
+    #[arg(last = true, required = true)]
+    command: Vec<String>,
+}
+
+struct Node {
+    name: String,
+    peer: u16,
+    api: u16,
+    proxy: u16,
+    app: u16,
+}
+
+impl Dev {
+    pub(super) async fn execute(self, output: &mut Output) -> Result<(), CliError> {
+        let mut interrupt = signal(SignalKind::interrupt()).map_err(CliError::Runtime)?;
+        let mut terminate = signal(SignalKind::terminate()).map_err(CliError::Runtime)?;
+        let nodes: Vec<_> = (0..self.nodes)
+            .map(|index| Node::new(index, self.base_port))
+            .collect();
+        self.prepare(&nodes)?;
+        let mut agents = Vec::new();
+        let outcome = tokio::select! {
+            outcome = self.run(&nodes, &mut agents, output) => outcome,
+            _ = interrupt.recv() => Ok(()),
+            _ = terminate.recv() => Ok(()),
+        };
+        join_all(agents.into_iter().map(Process::stop)).await;
+        outcome
+    }
+
+    fn prepare(&self, nodes: &[Node]) -> Result<(), CliError> {
+        for node in nodes {
+            launch::check(&[node.substitute(&self.command[0])])?;
+            for port in [node.peer, node.api, node.proxy, node.app] {
+                TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+                    .map_err(|error| LaunchError::Port(port, error))?;
+            }
+        }
+        let directory = std::path::Path::new(&self.dir);
+        // Naming a file keeps the agents from reading a real node's basic-agent.toml.
+        fs::create_dir_all(directory)
+            .and_then(|()| {
+                fs::File::options()
+                    .append(true)
+                    .create(true)
+                    .open(directory.join("agent.toml"))
+            })
+            .map_err(|error| LaunchError::Directory(self.dir.clone(), error))?;
+        let secret = directory.join("peer.secret");
+        if !secret.exists() {
+            write_secret(&secret, &PeerSecret::random()?)?;
+        }
+        Ok(())
+    }
+
+    async fn run(
+        &self,
+        nodes: &[Node],
+        agents: &mut Vec<Process>,
+        output: &mut Output,
+    ) -> Result<(), CliError> {
+        // The first app creates and seeds its database alone; the others get a copy.
+        for started in [&nodes[..1], nodes] {
+            for node in &started[agents.len()..] {
+                output.remark(format!(
+                    "starting {}; its app must listen on 127.0.0.1:{}",
+                    node.name, node.app
+                ));
+                agents.push(
+                    self.spawn(node)
+                        .map_err(|error| LaunchError::Spawn("an agent".to_owned(), error))?,
+                );
+            }
+            let exits = select_all(agents.iter_mut().map(|agent| Box::pin(agent.wait())));
+            tokio::select! {
+                ready = await_ready(started, started.len() == nodes.len()) => ready?,
+                (code, ..) = exits => return Err(LaunchError::Agent(code).into()),
+            }
+        }
+        self.announce(nodes, output)?;
+        // Killing a node is a fair experiment, so the others keep running.
+        match join_all(agents.iter_mut().map(Process::wait))
+            .await
+            .into_iter()
+            .max()
+        {
+            Some(code @ 1..) => Err(LaunchError::Agent(code).into()),
+            _ => Ok(()),
+        }
+    }
+
+    fn spawn(&self, node: &Node) -> io::Result<Process> {
+        let (
+            Node {
+                name,
+                peer,
+                api,
+                proxy,
+                app,
+            },
+            dir,
+        ) = (node, &self.dir);
+        let mut settings = vec![
+            "node.cluster=dev".to_owned(),
+            format!("node.id={name}"),
+            format!("node.data_dir={dir}/{name}"),
+            format!("peer.secret_file={dir}/peer.secret"),
+            format!("peer.listen=127.0.0.1:{peer}"),
+            format!("peer.seeds=127.0.0.1:{}", self.base_port),
+            format!("api.listen=127.0.0.1:{api}"),
+            format!("proxy.listen=127.0.0.1:{proxy}"),
+            "proxy.shutdown_timeout=5s".to_owned(),
+            format!("app.url=http://127.0.0.1:{app}"),
+            self.health
+                .as_ref()
+                .map_or("app.probe=tcp".to_owned(), |path| {
+                    format!("app.health={path}")
+                }),
+        ];
+        if let Some(url) = &self.database {
+            settings.push(format!("database.url={}", node.substitute(url)));
+            settings.extend(
+                (node.substitute(url) == *url).then(|| "database.topology=shared".to_owned()),
+            );
+        }
+        settings.extend(self.set.iter().map(|setting| node.substitute(setting)));
+        let binary = env::current_exe()?.to_string_lossy().into_owned();
+        let mut words = vec![
+            binary,
+            "run".to_owned(),
+            format!("--config={dir}/agent.toml"),
+        ];
+        words.extend(settings.iter().map(|setting| format!("--set={setting}")));
+        words.push("--".to_owned());
+        words.extend(self.command.iter().map(|word| node.substitute(word)));
+        let prefix = format!("{name} | ");
+        Process::spawn(
+            &words,
+            vec![("PORT".to_owned(), app.to_string())],
+            STOP_TIMEOUT,
+            move |line| {
+                let _ = io::stderr().write_all(&[prefix.as_bytes(), line, b"\n"].concat());
+            },
+        )
+    }
+
+    fn announce(&self, nodes: &[Node], output: &mut Output) -> Result<(), CliError> {
+        let url = |port| format!("http://127.0.0.1:{port}");
+        let mut table = Table::new(&["NODE", "PROXY", "API", "APP"]);
+        for node in nodes {
+            table.row(
+                [
+                    node.name.clone(),
+                    url(node.proxy),
+                    url(node.api),
+                    url(node.app),
+                ]
+                .map(Cell::new)
+                .into(),
+            );
+        }
+        let (table, dashboard) = (table.render(output), url(nodes[0].api));
+        output.text(&format!("\n{table}\ndashboard: {dashboard}/\nThe cluster is ready. Send requests to any proxy; Ctrl-C stops it.\n"))?;
+        if self.database.is_none() {
+            output.remark("To replicate the app's database, add --database.");
+        }
+        Ok(())
+    }
+}
+
+impl Node {
+    fn new(index: u16, base_port: u16) -> Self {
+        let peer = base_port + 10 * index;
+        Self {
+            name: format!("n{}", index + 1),
+            peer,
+            api: peer + 1,
+            proxy: peer + 2,
+            app: peer + 3,
+        }
+    }
+
+    fn substitute(&self, text: &str) -> String {
+        text.replace("{port}", &self.app.to_string())
+            .replace("{node}", &self.name)
+    }
+}
+
+/// Waits until every app runs and, with `serving`, until every proxy uses all of them.
+async fn await_ready(nodes: &[Node], serving: bool) -> Result<(), CliError> {
+    for node in nodes {
+        let client = Client::new(HttpUrl::of_listener((Ipv4Addr::LOCALHOST, node.api).into()));
+        loop {
+            let apps: AppProcesses = match client.get(Target::new("/v1/apps")).await {
+                Err(error) if error.is_unreachable() => AppProcesses::default(),
+                response => response?.json()?,
+            };
+            let mut ready = 0;
+            for app in apps.nodes {
+                match app.state {
+                    ProcessState::Running if app.serving || !serving => ready += 1,
+                    ProcessState::Backoff | ProcessState::CrashLoop => {
+                        return Err(
+                            LaunchError::App(app.node, app.error.unwrap_or_default()).into()
+                        );
+                    }
+                    _ => {}
+                }
+            }
+            if ready >= nodes.len() {
+                break;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,78 @@
+//! What the commands that start processes share, and the internal `reap` command.
+
+use std::io;
+use std::time::Duration;
+
+use basic_agent_autopilot::process::{is_executable, reaper};
+use clap::Args;
+
+use crate::{CliError, block_on};
+
+/// Why an app or a local cluster was not started.
+#[derive(Debug, thiserror::Error)]
+pub enum LaunchError {
+    /// The app's program does not exist.
+    #[error(
+        "the app's command {0:?} was not found or is not executable; give the program and each argument separately, and write ./NAME for a file in this directory"
+    )]
+    NotFound(String),
+    /// The system refused to start a program.
+    #[error("cannot run {0}")]
+    Spawn(String, #[source] io::Error),
+    /// A port of the local cluster is taken.
+    #[error("cannot listen on port {0}; free it, or choose other ports with --base-port")]
+    Port(u16, #[source] io::Error),
+    /// The local cluster's directory cannot be written.
+    #[error("cannot write to {0}; choose another directory with --dir")]
+    Directory(String, #[source] io::Error),
+    /// An app of the local cluster failed.
+    #[error("the app on {0} did not start: {1}")]
+    App(String, String),
+    /// An agent of the local cluster failed.
+    #[error("an agent exited with code {0}; its log is above")]
+    Agent(i32),
+}
+
+/// Arguments of `reap`.
+#[derive(Debug, Args)]
+pub(super) struct Reap {
+    stop_timeout_ms: u64,
+    #[arg(last = true, required = true)]
+    command: Vec<String>,
+}
+
+impl Reap {
+    pub(super) fn execute(self) -> Result<(), CliError> {
+        let (program, arguments) = (&self.command[0], &self.command[1..]);
+        exit_with(
+            program,
+            reaper::run(
+                program,
+                arguments,
+                Duration::from_millis(self.stop_timeout_ms),
+            ),
+        )
+    }
+}
+
+/// Acts as the init process of a container, with the agent as its child.
+pub(super) fn init() -> Result<(), CliError> {
+    exit_with("the agent", reaper::init())
+}
+
+/// Refuses a command whose program does not exist.
+pub(super) fn check(command: &[String]) -> Result<(), LaunchError> {
+    match command.first() {
+        Some(program) if !is_executable(program) => Err(LaunchError::NotFound(program.clone())),
+        _ => Ok(()),
+    }
+}
+
+fn exit_with(program: &str, code: impl Future<Output = io::Result<i32>>) -> Result<(), CliError> {
+    block_on(async {
+        std::process::exit(
+            code.await
+                .map_err(|error| LaunchError::Spawn(program.to_owned(), error))?,
+        )
+    })
+}

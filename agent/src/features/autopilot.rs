@@ -1,0 +1,71 @@
+//! App supervision, scheduled backups, scaling advice and service discovery.
+
+use basic_agent_autopilot::backups::Backups;
+use basic_agent_autopilot::scaling::Advisor;
+use basic_agent_rollout::files::parse_env;
+
+use super::Context;
+use crate::api::{self, Features};
+use crate::tasks::Tasks;
+
+pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Features) {
+    let (config, core) = (context.config, context.core);
+    if !config.launch.command.words().is_empty() {
+        features.monitored.push(context.apps.supervisor().clone());
+        connect_shared_files(context, tasks);
+    }
+    let node = core.cluster.identity().id.as_str();
+    let backups = Backups::new(
+        config,
+        node,
+        core.replica.clone(),
+        context.database.cloned(),
+    );
+    if let Some(backups) = &backups {
+        tasks.spawn(
+            "scheduled backups",
+            backups.clone().run(core.cluster.clone()),
+        );
+        features.monitored.push(backups.clone());
+    }
+    let advisor = Advisor::new(
+        &config.scaling,
+        core.cluster.clone(),
+        context.series.clone(),
+        core.events.clone(),
+    );
+    let advisor = advisor.map(|(advisor, task)| {
+        tasks.spawn("scaling advice", task);
+        features.monitored.push(advisor.clone());
+        advisor
+    });
+    features.routes.extend([
+        api::autopilot::routes(context.apps.clone(), backups, advisor),
+        api::discovery::routes(core.cluster.clone()),
+    ]);
+}
+
+/// Lets shared files signal the app and provide its environment.
+fn connect_shared_files(context: &Context<'_>, tasks: &mut Tasks) {
+    let supervisor = context.apps.supervisor().clone();
+    context
+        .files
+        .signal_app_with(move |signal| supervisor.signal(signal));
+    let Some(file) = context.config.launch.environment.clone() else {
+        return;
+    };
+    let parse = |content: &[u8]| parse_env(content).map_err(|error| error.to_string());
+    context
+        .files
+        .veto(file.clone(), move |content| parse(content).map(drop));
+    let mut follower = context.files.follow(file, "app environment");
+    let supervisor = context.apps.supervisor().clone();
+    tasks.spawn("app environment", async move {
+        loop {
+            let outcome = follower.next().await.map_or(Ok(()), |released| {
+                parse(&released.content).map(|variables| supervisor.set_environment(variables))
+            });
+            follower.report(outcome).await;
+        }
+    });
+}
