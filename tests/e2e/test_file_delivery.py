@@ -66,7 +66,10 @@ def test_changes_reach_every_node_and_broken_ones_fail_no_request(nginx):
         publish(n2, site("v1"))
         wait_served(nginx, "v1", "v1", "v1")
         assert "unknown directive" in publish(n3, "nonsense on;", code=1)
-        assert "unhealthy" in publish(n3, site("broken", 500, 500), code=1)
+        # Aborting the second falls back to the first, which must be tried and aborted too.
+        publish(n3, site("broken", 500, 500), "--wait 0s")
+        publish(n3, "more nonsense;", code=1)
+        wait(lambda: "unhealthy" in n1.cli("config history web/site.conf"))
     assert {node.config.with_name("site.conf").read_text() for node in nginx} == {site("v1")}
     wait(lambda: "config-aborted" in n2.get("/v1/status").text)
 

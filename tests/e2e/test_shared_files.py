@@ -151,7 +151,7 @@ def test_secrets_and_history_survive_key_retirement_and_both_restores(agents):
     assert b"a2VwdA" in stored and b"UFc9aHVudGVy" not in stored and b"hunter2" not in stored
     replace_key()
     backup, secret, versions = agents.directory / "backup", key()["secret"], history(node, "db.env")
-    node.cli("backup", backup)
+    node.cli("backup --output", backup)
 
     replace_key()
     put(node, "db.env", "PW=third").expect(200)

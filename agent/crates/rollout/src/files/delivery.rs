@@ -92,11 +92,11 @@ impl Delivery {
             biased;
             _ = newer.changed() => return,
             turn = async {
-                (follower.is_fresh && self.wait_for_turn(&released.version).await, self.files.0.applying.lock().await)
+                (follower.is_fresh() && self.wait_for_turn(&released.version).await, self.files.0.applying.lock().await)
             } => turn,
         };
         let drained = is_first && self.settings.drain && self.drain().await;
-        let outcome = self.apply(released).await;
+        let outcome = self.apply(&released).await;
         if drained {
             self.announce(AnnouncedState::Draining, AnnouncedState::Active)
                 .await;
@@ -106,11 +106,28 @@ impl Delivery {
         let retry = outcome.as_ref().is_err_and(|failure| {
             matches!(failure, Failure::Write(..)) || self.files.phase() == Phase::Applying
         });
+        let deferred = matches!(outcome, Ok(true));
         follower
-            .report(outcome.map_err(|failure| failure.to_string()))
+            .report(outcome.map(drop).map_err(|failure| failure.to_string()))
             .await;
         if retry && timeout(RETRY_INTERVAL, newer.changed()).await.is_err() {
             follower.released.mark_changed();
+        } else if deferred {
+            // An app that was starting may have read the old file.
+            let probe = self.start_probe();
+            let is_up = async {
+                probe
+                    .watch()
+                    .wait_for(|health| health.is_healthy())
+                    .await
+                    .is_ok()
+            };
+            tokio::select! {
+                _ = newer.changed() => {}
+                true = is_up => if let Err(cause) = self.reload(released.secret).await {
+                    follower.report(Err(Failure::Reload(cause).to_string())).await;
+                },
+            }
         }
     }
 
@@ -124,13 +141,12 @@ impl Delivery {
         } = self;
         let waiting = async {
             loop {
-                let mut others = files.witnesses(id).await;
+                let mut others = files.witnesses(id, ListenerKind::File).await;
                 let Ok(history) = files.load(id) else {
                     return true;
                 };
                 others.retain(|other| {
-                    other.kind == ListenerKind::File
-                        && history.released_to(&other.node) == history.released_to(files.node())
+                    history.released_to(&other.node) == history.released_to(files.node())
                 });
                 if others
                     .iter()
@@ -177,7 +193,8 @@ impl Delivery {
         announcing.await.is_ok() && changed
     }
 
-    async fn apply(&self, released: Arc<Released>) -> Result<(), Failure> {
+    /// Returns whether the app still has to be reloaded.
+    async fn apply(&self, released: &Released) -> Result<bool, Failure> {
         let probe = self.start_probe();
         let was_healthy = probe
             .watch()
@@ -192,10 +209,12 @@ impl Delivery {
             self.on_disk(Swap::undo).await?;
             return Err(Failure::Check(cause));
         }
+        let mut deferred = false;
         if !was_healthy {
             // The app may need this file to start, so its failure says nothing about the file.
             if let Err(error) = self.reload(secret).await {
-                warn!(file = %self.id, %error, "cannot reload the app, which is down; keeping the new file");
+                warn!(file = %self.id, %error, "cannot reload the app, which is down; will retry when it is up");
+                deferred = true;
             }
         } else if let Err(failure) = self.reload_and_observe(secret).await {
             self.on_disk(Swap::undo).await?;
@@ -205,7 +224,7 @@ impl Delivery {
             return Err(failure);
         }
         info!(file = %self.id, version = released.version, "applied a shared file");
-        self.on_disk(Swap::commit).await
+        self.on_disk(Swap::commit).await.map(|()| deferred)
     }
 
     /// The app may be unhealthy until the timeout, as in a restart. It must then stay healthy.

@@ -35,6 +35,8 @@ struct Progress {
     name: String,
     kind: ListenerKind,
     applied: Option<String>,
+    /// The highest version number whose release this listener can no longer abort.
+    passed: u64,
     /// The version of the last report, and its error.
     reported: Option<String>,
     error: Option<String>,
@@ -45,10 +47,9 @@ pub struct Follower {
     files: Files,
     id: FileId,
     slot: usize,
+    kind: ListenerKind,
     pub(super) released: watch::Receiver<Option<Arc<Released>>>,
     version: Option<String>,
-    /// Whether `version` was released while this node was serving, and is not a fallback after an abort.
-    pub(super) is_fresh: bool,
 }
 
 impl Follower {
@@ -59,10 +60,7 @@ impl Follower {
             .await
             .expect("a topic outlives its followers");
         let released = self.released.borrow_and_update().clone();
-        let version = released.as_ref().map(|released| released.version.clone());
-        self.is_fresh = self.files.phase() == Phase::Serving
-            && version.as_deref().map(number) > self.version.as_deref().map(number);
-        self.version = version;
+        self.version = released.as_ref().map(|released| released.version.clone());
         released
     }
 
@@ -72,11 +70,12 @@ impl Follower {
         let error = outcome
             .err()
             .map(|error| error.chars().take(ERROR_MAX).collect::<String>());
+        let mut unproven = false;
         if let (Some(error), Some(version)) = (&error, &self.version) {
             warn!(file = %id, version, error, "cannot apply a shared file");
-            let unproven = self.is_fresh
+            unproven = self.is_fresh()
                 && !files
-                    .witnesses(id)
+                    .witnesses(id, self.kind)
                     .await
                     .iter()
                     .any(|other| other.version == self.version);
@@ -84,17 +83,30 @@ impl Follower {
                 .abort(id, version, format!("{}: {error}", files.node()), unproven)
                 .await;
         }
-        self.record(error);
+        self.record(error, !unproven);
     }
 
     /// Reports that the last version was applied.
     pub fn acknowledge(&self) {
-        self.record(None);
+        self.record(None, true);
     }
 
-    fn record(&self, error: Option<String>) {
+    /// Whether the last version was released while this node was serving, and is not a return to an older one.
+    pub(super) fn is_fresh(&self) -> bool {
+        let topic = self.files.0.topics.get(&self.id);
+        self.files.phase() == Phase::Serving
+            && self.version.as_deref().map(number)
+                > topic.map(|topic| topic.listeners[self.slot].passed)
+    }
+
+    fn record(&self, error: Option<String>, passed: bool) {
         if let Some(mut topic) = self.files.0.topics.get_mut(&self.id) {
             let progress = &mut topic.listeners[self.slot];
+            if passed {
+                progress.passed = progress
+                    .passed
+                    .max(self.version.as_deref().map_or(0, number));
+            }
             if error.is_none() {
                 progress.applied.clone_from(&self.version);
             }
@@ -167,6 +179,7 @@ impl Files {
             name: name.to_owned(),
             kind,
             applied: None,
+            passed: 0,
             reported: None,
             error: None,
         });
@@ -176,9 +189,9 @@ impl Files {
             files: self.clone(),
             id,
             slot,
+            kind,
             released,
             version: None,
-            is_fresh: false,
         }
     }
 
@@ -220,11 +233,11 @@ impl Files {
     }
 
     /// The listeners on other nodes that test what they apply. A delivery to an app that is down tests nothing.
-    pub(super) async fn witnesses(&self, id: &FileId) -> Vec<FileListener> {
+    pub(super) async fn witnesses(&self, id: &FileId, kind: ListenerKind) -> Vec<FileListener> {
         let mut listeners = self.listeners(id).await.listeners;
         let members = self.0.cluster.members();
         listeners.retain(|listener| {
-            listener.kind != ListenerKind::Http
+            listener.kind == kind
                 && members.iter().any(|member| {
                     let on_trial = listener.state == ListenerState::Pending;
                     !member.is_self

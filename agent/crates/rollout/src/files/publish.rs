@@ -11,6 +11,8 @@ use basic_agent_control::keys::data::Encrypted;
 use basic_agent_control::operations::{Actor, AuditEntry};
 use basic_agent_control::owner;
 use basic_agent_control::records::{Batch, RecordError};
+use basic_sync::net::WriteError;
+use basic_sync::protocol::WriteRefused;
 use bytes::Bytes;
 use serde_json::json;
 use tokio::sync::MutexGuard;
@@ -297,16 +299,23 @@ impl Edit<'_> {
             ),
             false => Content::Base64(BASE64_STANDARD.encode(content)),
         };
-        self.save(
-            action,
-            &version,
-            Batch::default().put(CONTENTS, &key, &content)?,
-        )
-        .await?;
-        files.0.counters.published.fetch_add(1, Ordering::Relaxed);
-        if let Err(error) = self.prune().await {
-            tracing::warn!(file = %id, %error, "cannot prune the history; the next edit will retry");
+        loop {
+            match self
+                .save(
+                    action,
+                    &version,
+                    self.pruning()?.put(CONTENTS, &key, &content)?,
+                )
+                .await
+            {
+                // Another node has just pruned the same version.
+                Err(RecordError::Write(WriteError::Refused(WriteRefused::NotFound(_)))) => {
+                    tokio::task::yield_now().await
+                }
+                saved => break saved?,
+            }
         }
+        files.0.counters.published.fetch_add(1, Ordering::Relaxed);
         Ok(version)
     }
 
@@ -353,17 +362,16 @@ impl Edit<'_> {
         holds.then_some(()).ok_or(FileError::Stale)
     }
 
-    /// Runs apart from the edit, because it fails if another node prunes at the same time.
-    async fn prune(&self) -> Result<(), RecordError> {
-        let records = &self.files.0.records;
+    fn pruning(&self) -> Result<Batch, RecordError> {
         let mut batch = Batch::default();
         for key in self.history.excess().map(|old| self.id.key(&old.version)) {
-            batch = batch.delete(VERSIONS, &key)?;
-            if records.text(CONTENTS, &key)?.is_some() {
-                batch = batch.delete(CONTENTS, &key)?;
+            for table in [VERSIONS, CONTENTS] {
+                if self.files.0.records.text(table, &key)?.is_some() {
+                    batch = batch.delete(table, &key)?;
+                }
             }
         }
-        records.write(batch).await
+        Ok(batch)
     }
 }
 

@@ -206,7 +206,8 @@ fn yaml<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, SyntaxError> {
             column,
             message: without_position(
                 error.render_with_formatter(&serde_saphyr::UserMessageFormatter),
-            ),
+            )
+            .replace("total_replayed_events=", "values expanded from aliases: "),
         }
     })
 }
