@@ -77,6 +77,23 @@ def test_files_are_validated_and_kept_byte_for_byte(agents):
     request(node.api, BASE + "many", headers={"Basic-Tenant": "other"}).expect(404)
 
 
+def test_roles_and_quotas_apply(agents):
+    node = agents[0]
+    start(node)
+
+    def token(name, *options):
+        created = json.loads(node.cli("access create --json", name, *options))
+        return {"Authorization": f"Bearer {created['token']}"}
+
+    reader, writer = token("reader", "--role=read"), token("writer", "--role=write")
+    put(node, "a?secret=true", "x", writer).expect(201)
+    request(node.api, BASE + "a?reveal=true", headers=reader).expect(403)
+    request(node.api, BASE + "a?reveal=true", headers=writer).expect(200)
+    request(node.api, "/v1/config/agent/a", "x", writer, "PUT").expect(403)
+    request(node.api, "/v1/tenants/small", {"bytes_max": 100}, method="PUT").expect(200)
+    put(node, "a", "x" * 200, token("tenant", "--role=write", "--tenant=small")).expect(507)
+
+
 def test_history_listeners_and_concurrent_edits(agents):
     n1, n2, n3 = agents
     agents.start(nodes=2)

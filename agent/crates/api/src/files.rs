@@ -75,6 +75,7 @@ async fn publish(
     body: Body,
 ) -> Result<Response, Problem> {
     let draft = query.draft(&headers, body).await?;
+    caller.admit_file(draft.content.len()).await?;
     let audience = query.audience()?;
     let actor = caller.actor(query.by, query.message)?;
     let (version, is_new) = files
@@ -161,6 +162,9 @@ async fn rollback(
         FileVersionName::Full(version) => version,
         FileVersionName::Number(number) => number.to_string(),
     });
+    caller
+        .admit_file(files.rollback_size(&id, to.as_deref())?)
+        .await?;
     let actor = caller.actor(query.by, query.message)?;
     Ok(Json(
         files
@@ -213,6 +217,7 @@ async fn restore(
     Params(query): Params<basic_agent_api_types::Attribution>,
     JsonBody(step): JsonBody<FileRestore, RESTORE_MAX>,
 ) -> Result<StatusCode, Problem> {
+    caller.require_verified_admin("restoring shared files")?;
     files
         .restore(step, &caller.actor(query.by, query.why)?)
         .await?;

@@ -98,14 +98,13 @@ impl<S: Send + Sync> FromRequestParts<S> for File {
 
 /// Changing a file and revealing it need the same role. The namespace `agent` holds the agents' own settings.
 pub(super) fn require_write(caller: &Caller, id: &FileId) -> Result<(), Problem> {
-    let (role, name) = match id.parts() {
-        ["default", "agent", _] => (Role::Admin, "admin"),
-        _ => (Role::Write, "write"),
-    };
-    (caller.role() >= role).then_some(()).ok_or_else(|| {
+    if let ["default", "agent", _] = id.parts() {
+        return caller.require_verified_admin(&format!("changing or revealing {id}"));
+    }
+    (caller.role() >= Role::Write).then_some(()).ok_or_else(|| {
         Problem::new(
             StatusCode::FORBIDDEN,
-            format!("changing or revealing {id} needs the {name} role"),
+            format!("changing or revealing {id} needs the write role"),
         )
     })
 }

@@ -107,6 +107,15 @@ impl History {
         }
     }
 
+    pub(super) fn rollback_target(&self, name: Option<&str>) -> Result<&FileVersion, FileError> {
+        match name {
+            Some(name) => self.find(name),
+            None => self
+                .previous()
+                .ok_or_else(|| FileError::NoVersion("previous".to_owned())),
+        }
+    }
+
     /// What to prune when a version is added, oldest first. The current one stays, in case the new one is aborted.
     pub(super) fn excess(&self) -> impl Iterator<Item = &FileVersion> {
         let old = self.0.iter().skip(VERSIONS_MAX - 1).rev();

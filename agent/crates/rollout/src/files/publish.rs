@@ -101,13 +101,7 @@ impl Files {
         actor: &Actor,
     ) -> Result<FileVersion, FileError> {
         let edit = self.edit(id, actor).await?;
-        let old = match to {
-            Some(to) => edit.history.find(to)?,
-            None => edit
-                .history
-                .previous()
-                .ok_or_else(|| FileError::NoVersion("previous".to_owned()))?,
-        };
+        let old = edit.history.rollback_target(to)?;
         let mut version = edit.copy_of(old);
         if let Some(current) = edit
             .history
@@ -120,6 +114,11 @@ impl Files {
         self.validate_in_background(id, &version, &content).await?;
         edit.append("config-rollback", version, &content, expected)
             .await
+    }
+
+    /// The bytes that [`Files::rollback`] would add.
+    pub fn rollback_size(&self, id: &FileId, to: Option<&str>) -> Result<usize, FileError> {
+        Ok(self.load(id)?.rollback_target(to)?.size)
     }
 
     /// Deletes a file and keeps its history.

@@ -36,7 +36,7 @@ impl SyntaxError {
 
 /// The variables of a .env file. It may have comments, `export`, and quoted values that span lines. `$NAME` is not expanded.
 pub fn parse_env(content: &[u8]) -> Result<Vec<(String, String)>, SyntaxError> {
-    let text = utf8(content)?.replace("\r\n", "\n");
+    let text = utf8(content)?.replace("\r\n", "\n").replace('\r', "\n");
     let error =
         |rest: &str, message| SyntaxError::at(text.as_bytes(), text.len() - rest.len(), message);
     let line_end = |rest: &str| rest.find('\n').unwrap_or(rest.len());
