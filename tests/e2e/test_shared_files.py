@@ -91,7 +91,8 @@ def test_roles_and_quotas_apply(agents):
     request(node.api, BASE + "a?reveal=true", headers=writer).expect(200)
     request(node.api, "/v1/config/agent/a", "x", writer, "PUT").expect(403)
     request(node.api, "/v1/tenants/small", {"bytes_max": 100}, method="PUT").expect(200)
-    put(node, "a", "x" * 200, token("tenant", "--role=write", "--tenant=small")).expect(507)
+    refused = put(node, "a", "x" * 200, token("tenant", "--role=write", "--tenant=small"))
+    assert "quota-exceeded" in refused.expect(403).text
 
 
 def test_history_listeners_and_concurrent_edits(agents):
