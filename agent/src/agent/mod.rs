@@ -207,6 +207,8 @@ impl Agent {
             self.requests_cut.store(true, Ordering::Relaxed);
             sleep(CUT_NOTICE).await;
         }
+        // First, or the planned stop of the app would be reported as a failure.
+        self.probe.stop().await;
         self.apps
             .stop_local(limit.saturating_sub(drain_began.elapsed()))
             .await;
@@ -219,7 +221,6 @@ impl Agent {
                 "this node's last writes are not yet durable on its peers; they replicate when it returns"
             );
         }
-        self.probe.stop().await;
         match timeout(LEAVE_MAX, self.cluster.leave()).await {
             Ok(Ok(report)) if !report.unconfirmed.is_empty() => {
                 warn!(unconfirmed = ?report.unconfirmed, "not every member acknowledged that this node is leaving");

@@ -156,6 +156,7 @@ impl Dev {
             format!("peer.seeds=127.0.0.1:{}", self.base_port),
             format!("api.listen=127.0.0.1:{api}"),
             format!("proxy.listen=127.0.0.1:{proxy}"),
+            "log.level=warn,basic_agent::agent=info".to_owned(),
             "proxy.shutdown_timeout=5s".to_owned(),
             format!("app.url=http://127.0.0.1:{app}"),
             self.health
