@@ -45,6 +45,10 @@ probe_headers = []
 probe_statuses = ["2xx", 401]
 probes_up = 3
 probes_down = 4
+command = ["./server", "a,b"]
+environment = "agent/app.env"
+stop_timeout = "3s"
+restarts_max = 2
 [database]
 url = "postgres://agent@db/app"
 install_url = "postgres://owner@db/app"
@@ -58,6 +62,11 @@ id_stride = false
 [api]
 listen = "127.0.0.1:6"
 watches_max = 5
+auth = "always"
+tls_cert = "api.pem"
+tls_key = "api.key"
+hosts = ["agent.test"]
+probe_listen = "127.0.0.1:8"
 [proxy]
 app_idle_timeout = "3s"
 shutdown_timeout = "9s"
@@ -104,6 +113,28 @@ hooks_on = "every-node"
 [log]
 level = "warn,basic_sync=trace"
 format = "json"
+files = ["app.log"]
+store_max = "64MiB"
+redact = "[0-9]{11}"
+[alerts]
+interval = "2s"
+for = "20s"
+resolve_after = "30s"
+[traces]
+endpoint = "http://127.0.0.1:9/"
+sample = 0.5
+context_wait = "10ms"
+[backup]
+dir = "backups"
+interval = "1h"
+keep = 3
+key_file = "backup.key"
+[scaling]
+concurrency = 4
+latency = "1s"
+nodes_min = 3
+nodes_max = 5
+window = "30s"
 "#;
 
 #[test]
@@ -203,7 +234,7 @@ fn the_default_file_with_its_examples_loads_too() {
     let examples = default_file()
         .replace("# id =", "id =")
         .replace("# advertise =", "advertise =");
-    let examples = examples.replace("# secret_file =", "secret_file =");
+    let examples = examples.replacen("# secret_file =", "secret_file =", 1);
     let config = Given::nothing().file(examples).config();
     assert_eq!(config.peer.advertise.unwrap().to_string(), "10.0.0.1:9400");
     assert_eq!(config.app.advertise.unwrap().to_string(), "10.0.0.1:8080");
