@@ -242,7 +242,7 @@ def test_a_target_is_down_while_the_feed_overflows_and_tombstones_expire(start, 
     put(node, 4)
     receiver.wait_keys([2, 3, 4])
     head = node.get("/v1/sync/stats").json()["feed"]["head"]
-    for _ in range(1100):
+    for _ in range(1060):
         put_many(node, range(250), "noise")
     assert node.get("/v1/sync/stats").json()["feed"]["floor"] > head
     wait(lambda: node.get("/v1/data/users/1/history").expect(404))
@@ -293,3 +293,14 @@ def test_verify_and_repair(start, agents, receiver):
     assert "repaired: 3" in node.cli("sync repair --target user-service --apply")
     node.cli("sync verify --target user-service")
     assert "sink-repair" in node.get("/v1/audit").text
+
+
+def test_too_many_dead_letters_stop_the_sink_and_lose_nothing(start, receiver):
+    node = start(fields={"name": "name"})
+    for first in range(0, 10_000, 250):
+        put_many(node, range(first, first + 250))
+    wait_sink(node, dead_letters=10_000)
+    put(node, "good", name="ann")
+    assert "dead letters" in wait_sink(node, state="blocked")["error"]
+    node.cli("sync dead-letters drop --all")
+    receiver.wait_keys(["good"])

@@ -21,6 +21,7 @@ pub(super) fn start(
         records: context.core.records.clone(),
         audit: context.audit.clone(),
         database: context.database.cloned(),
+        tracer: context.traces.clone().map(|traces| traces as _),
     })
     .map_err(RunError::feature("sinks"))?;
     tasks.spawn("sinks", sinks.clone().run());

@@ -91,10 +91,7 @@ impl<'a> Dispatcher<'a> {
 
     /// Sends changes, which have different keys.
     pub(super) async fn send(&mut self, deliveries: Vec<Delivery>) -> Result<()> {
-        self.reload()?;
-        if !deliveries.is_empty() && self.is_full() {
-            return Err(SinkError::Full(DEAD_LETTERS_MAX, "dead letters"));
-        }
+        self.check_capacity()?;
         self.dispatch(deliveries).await
     }
 
@@ -133,14 +130,13 @@ impl<'a> Dispatcher<'a> {
         self.dispatch(deliveries).await
     }
 
-    fn is_full(&self) -> bool {
-        self.jobs.len() >= DEAD_LETTERS_MAX
-            && self
-                .jobs
-                .values()
-                .filter(|job| job.letter.is_some())
-                .count()
-                >= DEAD_LETTERS_MAX
+    pub(super) fn check_capacity(&mut self) -> Result<()> {
+        self.reload()?;
+        let letters = self.jobs.values().filter(|job| job.letter.is_some());
+        if self.jobs.len() >= DEAD_LETTERS_MAX && letters.count() >= DEAD_LETTERS_MAX {
+            return Err(SinkError::Full(DEAD_LETTERS_MAX, "dead letters"));
+        }
+        Ok(())
     }
 
     fn reload(&mut self) -> Result<()> {

@@ -1,6 +1,7 @@
 //! Turns a change and its key's ledger entry into an event: filter, secrets, field and role maps. No IO.
 
 use basic_agent_config::sink::SinkMapping;
+use basic_agent_control::spans;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -29,6 +30,8 @@ pub(super) struct Event {
     /// The service that submitted it.
     #[serde(skip)]
     pub(super) sender: Option<String>,
+    #[serde(skip)]
+    pub(super) cause: Option<spans::Change>,
     /// Why it cannot be sent.
     #[serde(skip)]
     pub(super) error: Option<String>,
@@ -88,6 +91,7 @@ impl Entry {
             revision: self.version[0].to_string(),
             version: [self.version[0], DELETED],
             time: now(),
+            cause: None,
             row: Ok(None),
         }
     }
@@ -190,6 +194,7 @@ impl Sink {
             changes,
             old_status: old_status.unwrap_or_default(),
             sender: None,
+            cause: change.cause,
             error,
         };
         let after = Entry {

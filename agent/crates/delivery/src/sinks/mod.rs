@@ -30,6 +30,7 @@ use basic_agent_config::Config;
 use basic_agent_config::sink::SinkSettings;
 use basic_agent_control::operations::AuditLog;
 use basic_agent_control::records::{RecordError, Records};
+use basic_agent_control::spans::DeliveryTracer;
 use basic_membership::Cluster;
 use basic_sql::Database;
 use basic_sync::net::Handle;
@@ -58,6 +59,8 @@ pub struct Parts {
     pub audit: AuditLog,
     /// The app's database.
     pub database: Option<Database>,
+    /// Creates the spans of deliveries, if tracing is on.
+    pub tracer: Option<Arc<dyn DeliveryTracer>>,
 }
 
 /// All sinks of this agent. Clones share them.
@@ -141,7 +144,8 @@ impl Sinks {
             target: Target::new(
                 settings.clone(),
                 renderer.base.clone(),
-                store.progress.clone(),
+                &store,
+                self.parts.tracer.clone(),
             )
             .map_err(unusable)?,
             renderer,

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basic_agent_config::sink::{SinkFormat, SinkSettings};
+use basic_agent_control::spans;
 use basic_agent_http::{Url, escape};
 use bytes::Bytes;
 use http::Method;
-use minijinja::value::Serde;
+use minijinja::value::{Serde, ValueKind};
 use minijinja::{Environment, ErrorKind, UndefinedBehavior};
 use percent_encoding::{CONTROLS, utf8_percent_encode};
 use serde::de::IgnoredAny;
@@ -26,6 +27,7 @@ pub(super) struct Request {
     pub(super) url: Url,
     pub(super) headers: BTreeMap<String, String>,
     pub(super) body: Bytes,
+    pub(super) causes: Vec<spans::Change>,
 }
 
 pub(super) struct Renderer {
@@ -40,13 +42,14 @@ impl Renderer {
         let mut templates = Environment::new();
         templates.set_undefined_behavior(UndefinedBehavior::Strict);
         templates.set_fuel(Some(FUEL));
+        templates.add_filter("tojson", |value: &minijinja::Value| {
+            to_json(value).map(minijinja::Value::from_safe_string)
+        });
         templates.set_formatter(|output, state, value| {
             let text = match state.name() {
                 "path" | "read_back" => escape(&value.to_string()),
                 // `tojson` marks its result as safe.
-                "body" if !value.is_safe() => {
-                    serde_json::to_string(value).map_err(|_| ErrorKind::BadSerialization)?
-                }
+                "body" if !value.is_safe() => to_json(value)?,
                 _ => value.to_string(),
             };
             Ok(output.write_str(&text)?)
@@ -102,6 +105,7 @@ impl Renderer {
             }
             _ => self.payload(event).to_string().into(),
         };
+        request.causes.extend(event.cause);
         request.header("x-sync-event-type", &event.event_type());
         if let Some(version) = &event.version {
             request.header("x-sync-version", version);
@@ -133,6 +137,7 @@ impl Renderer {
             body = Value::from_iter([("tasks", body), ("timestamp", rfc3339(now()).into())]);
         }
         request.body = body.to_string().into();
+        request.causes = events.iter().filter_map(|event| event.cause).collect();
         Ok(self.labelled(request, events[0], "application/cloudevents-batch+json"))
     }
 
@@ -229,6 +234,7 @@ impl Renderer {
             url: self.url(path, context)?,
             headers: BTreeMap::new(),
             body: Bytes::new(),
+            causes: Vec::new(),
         };
         for name in self.settings.headers.keys() {
             request.header(name, &self.render(&format!("header {name}"), context)?);
@@ -315,4 +321,20 @@ fn context(event: &Event) -> Result<minijinja::Value, String> {
             minijinja::context! { event_type => event.event_type(), ..minijinja::Value::from(Serde(event)) },
         ),
     }
+}
+
+/// The library would write a missing field as `null`, which blanks it at the receiver.
+fn to_json(value: &minijinja::Value) -> Result<String, minijinja::Error> {
+    let mut unchecked = vec![value.clone()];
+    while let Some(value) = unchecked.pop() {
+        match value.kind() {
+            ValueKind::Undefined => return Err(ErrorKind::UndefinedError.into()),
+            ValueKind::Seq => unchecked.extend(value.try_iter()?),
+            ValueKind::Map => {
+                unchecked.extend(value.try_iter()?.flat_map(|key| value.get_item(&key)))
+            }
+            _ => {}
+        }
+    }
+    serde_json::to_string(value).map_err(|_| ErrorKind::BadSerialization.into())
 }

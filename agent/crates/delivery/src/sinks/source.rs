@@ -1,9 +1,10 @@
 //! A table or a collection, read as the latest state of each changed key.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use basic_agent_config::sink::{SinkSettings, SinkSource};
+use basic_agent_control::spans;
 use basic_sql::{RowChange, RowChanges, TableCursor, TableReader};
 use basic_sync::model::{self, Collection, Epoch, Key, Origin, ReplicaId, SeqRange, VersionVector};
 use basic_sync::net::{Changes, Handle};
@@ -25,6 +26,7 @@ pub(super) struct Change {
     pub(super) revision: String,
     pub(super) version: [u64; 2],
     pub(super) time: u64,
+    pub(super) cause: Option<spans::Change>,
     pub(super) row: Result<Option<Fields>, String>,
 }
 
@@ -175,6 +177,10 @@ impl Source {
             revision: change.revision,
             version: [change.inserted, updated],
             time,
+            cause: change
+                .row
+                .as_ref()
+                .map(|_| spans::Change::Row(UNIX_EPOCH + Duration::from_micros(time))),
             row: Ok(change.row),
         }
     }
@@ -194,6 +200,7 @@ fn document(model::Change { key, entry }: model::Change) -> Change {
         revision: entry.revision.to_string(),
         version: [clock.0, if row.is_some() { 0 } else { DELETED }],
         time: clock.millis() * 1000,
+        cause: Some(spans::Change::Document(entry.revision.version)),
         row: row.transpose(),
     }
 }

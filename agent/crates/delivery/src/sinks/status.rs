@@ -13,6 +13,9 @@ use super::target::FAILURE_THRESHOLD;
 use super::{Result, Sinks, now};
 use crate::sync_tasks::Statistics;
 
+/// A long `Retry-After` stalls a sink without opening its circuit.
+const STALLED_SECONDS: f64 = 30.0;
+
 impl Sinks {
     /// Every sink that is configured on this node.
     pub fn statuses(&self) -> Result<Vec<SinkStatus>> {
@@ -152,7 +155,9 @@ fn series<T>(
 }
 
 fn is_failing(sink: &SinkStatus) -> bool {
-    matches!(sink.state, SinkState::Blocked | SinkState::CircuitOpen) || sink.healthy == Some(false)
+    matches!(sink.state, SinkState::Blocked | SinkState::CircuitOpen)
+        || (sink.state == SinkState::Retrying && sink.lag_seconds > STALLED_SECONDS)
+        || sink.healthy == Some(false)
 }
 
 fn findings(sink: &SinkStatus) -> impl Iterator<Item = Finding> {
@@ -211,4 +216,5 @@ fn findings(sink: &SinkStatus) -> impl Iterator<Item = Finding> {
     [failing, dead, differing, inconsistent]
         .into_iter()
         .flatten()
+        .map(move |finding| finding.subject(name))
 }

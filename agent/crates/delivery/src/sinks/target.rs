@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use basic_agent_config::sink::SinkSettings;
+use basic_agent_control::spans::DeliveryTracer;
 use basic_agent_http::retry::{Failure, RetryPolicy};
 use basic_agent_http::{Client, Error, RequestBuilder, Url};
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::request::Request;
-use super::store::Progress;
+use super::store::{Progress, Store};
 use super::{lock, now};
 
 /// Consecutive failures that open the circuit.
@@ -26,6 +27,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
 const READ_BACK_BYTES_MAX: usize = 4 << 20;
 
 pub(super) struct Target {
+    name: String,
+    tracer: Option<Arc<dyn DeliveryTracer>>,
     settings: Arc<SinkSettings>,
     client: Client,
     base: Url,
@@ -49,7 +52,8 @@ impl Target {
     pub(super) fn new(
         settings: Arc<SinkSettings>,
         base: Url,
-        progress: watch::Sender<Progress>,
+        store: &Store,
+        tracer: Option<Arc<dyn DeliveryTracer>>,
     ) -> Result<Self, String> {
         settings.token_file.as_deref().map(read).transpose()?;
         settings
@@ -65,7 +69,9 @@ impl Target {
             recovered: Notify::new(),
             settings,
             base,
-            progress,
+            progress: store.progress.clone(),
+            name: store.name.clone(),
+            tracer,
         })
     }
 
@@ -173,7 +179,20 @@ impl Target {
     }
 
     async fn send(&self, request: &Request) -> Result<(), Error> {
-        match self.client.send(self.admit(request).await?).await {
+        let (mut builder, mut end_span) = (self.admit(request).await?, None);
+        if let Some(tracer) = &self.tracer
+            && let Some(span) = tracer.begin(&self.name, &request.causes).await
+        {
+            (builder, end_span) = (
+                builder.header("traceparent", span.traceparent),
+                Some(span.end),
+            );
+        }
+        let result = self.client.send(builder).await;
+        if let Some(end) = end_span {
+            end(result.as_ref().err().map(Error::to_string));
+        }
+        match result {
             Ok(mut response) => {
                 let _ = timeout(DRAIN_TIMEOUT, async {
                     while let Ok(Some(_)) = response.chunk().await {}

@@ -120,6 +120,12 @@ impl Sink {
         );
         if saved.source != source {
             (saved.cursor, saved.cursor_time) = (Value::Null, 0);
+            // These name rows of the former source.
+            for (id, job) in self.store.jobs()? {
+                if matches!(job.work, Work::Key { .. } | Work::Rewind(_)) {
+                    self.store.delete(JOBS, &id);
+                }
+            }
         } else if saved.mapping != mapping {
             self.store
                 .put(JOBS, "remap", &Job::new(Work::Rewind(Value::Null)));
@@ -241,6 +247,7 @@ impl Worker<'_> {
                 (progress.cursor, progress.cursor_time) = (cursor.clone(), began)
             })
         };
+        self.dispatcher.check_capacity()?;
         let mut pass = sink.source.pass(&self.cursor).await?;
         let purpose = self.purpose;
         if purpose == Purpose::Skip {
@@ -277,6 +284,7 @@ impl Worker<'_> {
     /// Returns whether the pass had any change.
     async fn scan(&mut self, pass: &mut Pass, purpose: Purpose) -> Result<bool> {
         let (sink, mut found) = (self.sink, false);
+        let may_regress = pass.rebuilt || matches!(purpose, Purpose::Backfill(_));
         while let Some(page) = sink.source.page(pass).await? {
             let mut deliveries = Vec::new();
             found |= !page.is_empty();
@@ -284,7 +292,7 @@ impl Worker<'_> {
                 let mut change = sink.plan(change)?;
                 let may_be_known =
                     purpose == Purpose::TakeOver && change.after.version[1] == DELETED;
-                if (sink.excludes(&change) && !may_be_known) || (change.is_stale() && !pass.rebuilt)
+                if (sink.excludes(&change) && !may_be_known) || (change.is_stale() && !may_regress)
                 {
                     continue;
                 }
