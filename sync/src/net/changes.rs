@@ -51,15 +51,22 @@ impl Changes {
     }
 
     /// The next documents and tombstones, or `None` at the end. A page may be empty. No key is listed twice.
+    /// After an error, begin a new pass.
     pub fn page(&mut self) -> Result<Option<Vec<Change>>, ReadError> {
-        let Some(&(origin, range)) = self.ranges.front() else {
+        if self.ranges.is_empty() {
             return Ok(None);
-        };
-        let (page, rest) =
-            storage::read(&*self.storage, |reader| self.read(reader, origin, range))?;
-        self.ranges.pop_front();
-        if let Some(rest) = rest {
-            self.ranges.push_front((origin, rest));
+        }
+        // A page spans origins, so that writes on different nodes can share a batch.
+        let mut page = Vec::new();
+        while let Some((origin, range)) = self.ranges.pop_front() {
+            let (found, rest) = storage::read(&*self.storage, |reader| {
+                self.read(reader, origin, range, &page)
+            })?;
+            page.extend(found);
+            if let Some(rest) = rest {
+                self.ranges.push_front((origin, rest));
+                break;
+            }
         }
         Ok(Some(page))
     }
@@ -71,22 +78,27 @@ impl Changes {
             && dots.filter(|dot| !self.base.contains(*dot)).min() == Some(dot)
     }
 
+    /// The documents that still fit in the page, and the rest of the range.
     fn read(
         &self,
         reader: &dyn Reader,
         origin: Origin,
         range: SeqRange,
+        page: &[Change],
     ) -> Result<(Vec<Change>, Option<SeqRange>), StoreError> {
-        let (mut page, mut rest, mut bytes, mut writes) = (Vec::new(), None, 0, 0);
+        let (mut found, mut rest, mut writes) = (Vec::new(), None, 0);
+        let mut bytes: usize = page.iter().map(Change::weight).sum();
         let [from, to] = [row_of(range.first), row_of(range.last) + 1]
             .map(|row| records::encode_dots_row(origin, row));
         state::each(reader, Table::Dots, &from, Some(&to), |row, chunk| {
             for item in Chunk::new(Table::Dots, records::decode_dots_row(row)?.1, chunk) {
                 let (seq, key) = item?;
                 writes += 1;
-                if page.len() >= DOCUMENTS_MAX || bytes >= state::PAGE_BYTES || writes > WRITES_MAX
+                if page.len() + found.len() >= DOCUMENTS_MAX
+                    || bytes >= state::PAGE_BYTES
+                    || writes > WRITES_MAX
                 {
-                    rest = SeqRange::checked(seq, range.last);
+                    rest = SeqRange::checked(seq.max(range.first), range.last);
                     return Ok(ControlFlow::Break(()));
                 }
                 if !(range.first..=range.last).contains(&seq) || !key.starts_with(&self.prefix) {
@@ -98,11 +110,11 @@ impl Changes {
                     && let Some(entry) = Entry::of(&record.document, wall_ms())
                 {
                     bytes += record.document.weight();
-                    page.push(Change { key, entry });
+                    found.push(Change { key, entry });
                 }
             }
             Ok(ControlFlow::Continue(()))
         })?;
-        Ok((page, rest))
+        Ok((found, rest))
     }
 }
