@@ -24,11 +24,11 @@ def append(path, data):
         file.write(data if isinstance(data, bytes) else data.encode())
 
 
-def search(node, **query):
+def search(node, /, **query):
     return node.get("/v1/logs?" + urlencode({"source": "app"} | query))
 
 
-def texts(node, **query):
+def texts(node, /, **query):
     return [line["text"] for line in search(node, **query).json()["lines"]]
 
 
@@ -65,7 +65,7 @@ def test_search_and_follow_across_the_cluster(agents, directory):
     assert "no result from n3" in output and lines[5] in output
 
 
-@pytest.mark.parametrize("suffix", ["", "*"])
+@pytest.mark.parametrize("suffix", ["", "*"], ids=["name", "wildcard"])
 def test_rotation_and_restart_neither_lose_nor_repeat_lines(agents, suffix):
     node, expected = agents[0], []
     node.settings["log"]["files"] = [f"{node.file}{suffix}"]

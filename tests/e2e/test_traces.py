@@ -84,10 +84,12 @@ def test_a_document_from_write_to_delivery(agents, collector):
     agents.configure("sinks.batched", **sink, format="cloudevents", mode="batch", interval="2s")
     agents.start()
     collector.after(put, agents[0], 0)
-    traces = dict(traced() for _ in agents)
-    for node, headers in zip(agents, traces.values(), strict=True):
-        request(node.api, f"/v1/data/users/{node.api}", {}, headers, "PUT").expect(200)
-    for node, trace in zip(agents, traces, strict=True):
+    traces = {}
+    for key, node in enumerate(agents * 3, 1):
+        trace, headers = traced()
+        traces[trace] = node
+        request(node.api, f"/v1/data/users/{key}", {}, headers, "PUT").expect(200)
+    for trace, node in traces.items():
         write = wait_span(collector, trace, "write", node.name)
         for other in set(agents) - {node}:
             assert (
@@ -100,9 +102,8 @@ def test_a_document_from_write_to_delivery(agents, collector):
 
     def linked():
         batches = [span for _, span in spans(collector) if span.name == "deliver batched"]
-        assert {each.trace_id.hex() for span in batches for each in span.links or [span]} == set(
-            traces
-        )
+        causes = {each.trace_id.hex() for span in batches for each in span.links or [span]}
+        assert causes == set(traces)
         assert any(span.links for span in batches)
 
     wait(linked)
