@@ -14,6 +14,18 @@ use super::ALERTS_MAX;
 /// The most bytes of each text of an alert, so that one alert fits into any receiver's message.
 const TEXT_BYTES_MAX: usize = 400;
 
+/// Findings that name no node because they concern all of them.
+const CLUSTER_WIDE: [Code; 8] = [
+    Code::ConfigAborted,
+    Code::ConfigConflict,
+    Code::CopiesTooMany,
+    Code::DataDiffers,
+    Code::DeletionsKept,
+    Code::KeysDiffer,
+    Code::StartsTooMany,
+    Code::TooFewNodes,
+];
+
 /// Remembers since when each condition has held, by alert id.
 #[derive(Default)]
 pub(super) struct Evaluator(BTreeMap<String, (Instant, String)>);
@@ -86,11 +98,7 @@ pub(super) fn alert(name: String, finding: Finding, reporter: &str) -> Alert {
 
 /// Makes a finding meaningful away from its reporter: one that names nothing else is about that node.
 pub(super) fn locate(mut finding: Finding, reporter: &str) -> Finding {
-    use Code::{CopiesTooMany, DataDiffers, DeletionsKept, KeysDiffer, StartsTooMany};
-    let cluster_wide = matches!(
-        finding.code,
-        CopiesTooMany | DataDiffers | DeletionsKept | KeysDiffer | StartsTooMany
-    );
+    let cluster_wide = CLUSTER_WIDE.contains(&finding.code);
     if finding.node.is_none() && finding.subject.is_none() && !cluster_wide {
         finding.node = Some(reporter.to_owned());
     }
