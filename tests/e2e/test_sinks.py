@@ -210,6 +210,8 @@ def test_both_sides_of_a_partition_deliver_and_the_winner_is_sent_last(start, ag
         second.settings["peer"]["seeds"] = [one.address]
         start(nodes=2)
         receiver.after(put, first, 0)
+        for node in (first, second):
+            wait_sink(node, success=1)
         one.cut = two.cut = True
         for node in (first, second):
             wait_sink(node, owner=node.name)
@@ -217,11 +219,11 @@ def test_both_sides_of_a_partition_deliver_and_the_winner_is_sent_last(start, ag
         # The older write arrives after the newer one.
         receiver.script = lambda call: 503 if b"older" in call.body else 200
         put(first, 0, note="older")
-        before = wait_sink(first, state="circuit-open")["success"]
+        wait_sink(first, state="circuit-open", success=2)
         receiver.after(put, second, 0, note="newer")
-        wait(lambda: wait_sink(second)["success"] >= 2 and wait_sink(second, lag_seconds=0))
+        wait_sink(second, success=3)
         receiver.script = lambda call: 200
-        wait_sink(first, success=before + 1)
+        wait_sink(first, success=3)
         one.cut = two.cut = False
         wait(lambda: b"newer" in [c.body for c in receiver.calls if c.json["user_id"] == 0][-1])
         assert len(receiver.tasks) == 5
