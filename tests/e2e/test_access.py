@@ -7,6 +7,7 @@ import re
 import sqlite3
 import ssl
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field, replace
 
@@ -87,6 +88,7 @@ def certificate(directory, address):
 
 def test_every_route_enforces_its_role_and_tenant(agents):
     nobody = start(agents[0], auth="always")
+    nobody("GET /")
     root = nobody.using(nobody.create("root", "admin"))
     callers = {
         (role, tenant): nobody.using(root.create(f"{role}-{tenant}", role, tenant=tenant))
@@ -257,6 +259,30 @@ def test_limits_apply_to_one_tenant_on_every_node(agents):
     admin("PUT /v1/data/notes/a", "x" * 2000)
     wait(acme, "PUT /v1/data/notes/d", {})
     assert 'tenant_refused_total{tenant="acme",limit="quota"} 3' in admin("GET /metrics").text
+
+
+def test_shared_files_follow_tenants_roles_and_quotas(agents):
+    admin = start(agents[0])
+    acme, default = (
+        admin.using(admin.create(name, "admin", tenant=name)).header("Content-Type", "text/plain")
+        for name in ("acme", "default")
+    )
+    acme("PUT /v1/config/web/motd?secret=true", "x" * 600, 201)
+    acme.header("Origin", "https://other.test")("PUT /v1/config/web/motd", "", 403)
+    default("GET /v1/config/web/motd", status=404)
+    assert default("GET /v1/config").json()["files"] == []
+    default("PUT /v1/config/%61gent/settings.toml", "", 403)
+    admin("PUT /v1/tenants/acme", {"bytes_max": 1000})
+    assert "quota-exceeded" in acme("PUT /v1/config/web/more", "x" * 600, 403).text
+
+    reader = admin.using(admin.create("reader", "read", tenant="acme"))
+    reader("GET /v1/config/web/motd?reveal=true", status=403)
+    poll = reader.header("If-None-Match", reader("GET /v1/config/web/motd").headers["ETag"])
+    with ThreadPoolExecutor() as pool:
+        status = pool.submit(poll.status, "GET /v1/config/web/motd?wait=60s&listener=poller")
+        wait(lambda: "poller" in acme("GET /v1/config/web/motd/listeners").text)
+        admin("DELETE /v1/access/tokens/reader")
+        assert status.result() == 401
 
 
 def test_tls_host_names_and_the_probe_listener(agents, directory):
