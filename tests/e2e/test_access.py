@@ -181,8 +181,8 @@ def test_commands_bootstrap_use_and_audit_tokens(agents, directory):
 
 def test_tenants_see_only_their_own_documents(agents, directory):
     node = agents[0]
-    for prefix in ("", "agent.t.acme.", "agent.t.acme-2."):
-        node.settings[f'collections."{prefix}notes"'] = {"history": 3}
+    node.settings["collections.notes"] = {"history": 3}
+    node.settings['collections."agent.t.acme-2.notes"'] = {"history": 5}
     admin = start(node)
     tenants = {
         name: admin.using(node.cli("access create --role write --tenant", name, name).strip())
@@ -195,8 +195,9 @@ def test_tenants_see_only_their_own_documents(agents, directory):
     for name, client in tenants.items():
         assert [each["name"] for each in client("GET /v1/data").json()["items"]] == ["notes"]
         assert [each["value"] for each in client("GET /v1/data/notes").json()["items"]] == [name]
-        history = client("GET /v1/data/notes/a/history").json()["versions"]
-        assert [each["value"] for each in history] == [name, "old"]
+        history = client("GET /v1/data/notes/a/history").json()
+        assert history["keeps"] == (5 if name == "acme-2" else 3)
+        assert [each["value"] for each in history["versions"]] == [name, "old"]
         for origin, values in {"first": ["old", name], "snapshot": [name, None]}.items():
             with client.open(f"GET /v1/watch?from={origin}") as stream:
                 seen = [next(events(stream)) for _ in values]

@@ -37,7 +37,7 @@ impl Default for Policy {
 /// The policies of all collections.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Policies {
-    /// Those that have one of their own, by name.
+    /// Those that have one of their own, by name. One `*` in a name matches any text without a dot; exact names win.
     pub named: BTreeMap<String, Policy>,
     /// That of all others.
     pub other: Policy,
@@ -46,7 +46,18 @@ pub struct Policies {
 impl Policies {
     /// The policy of a collection.
     pub fn of(&self, collection: &Collection) -> &Policy {
-        self.named.get(collection.as_str()).unwrap_or(&self.other)
+        let name = collection.as_str();
+        let wildcard = || {
+            self.named.iter().find_map(|(pattern, policy)| {
+                let (before, after) = pattern.split_once('*')?;
+                let matched = name.strip_prefix(before)?.strip_suffix(after)?;
+                (!matched.contains('.')).then_some(policy)
+            })
+        };
+        self.named
+            .get(name)
+            .or_else(wildcard)
+            .unwrap_or(&self.other)
     }
 }
 

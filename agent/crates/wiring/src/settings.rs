@@ -5,6 +5,7 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use basic_agent_api_types::access::TENANT_PREFIX;
 use basic_balancer::probe::ProbeConfig;
 use basic_balancer::{AffinityKeys, RouteConfig, Target, Way};
 use basic_membership::{Identity, Metadata};
@@ -78,7 +79,9 @@ pub fn replication(config: &Config, node: &str) -> basic_sync::net::Options {
     options.ring_bytes_max = bytes(config.replication.push_buffer);
     let named = config.collections.iter();
     options.protocol.policies.named = named
-        .map(|(name, settings)| (name.clone(), policy(settings)))
+        .flat_map(|(name, settings)| {
+            [name.clone(), format!("{TENANT_PREFIX}*.{name}")].map(|name| (name, policy(settings)))
+        })
         .collect();
     options
 }
