@@ -217,7 +217,7 @@ def test_tenants_see_only_their_own_documents(agents, directory):
     admin.tenant("acme")("GET /v1/backup", status=400)
     admin.tenant("acme")(f"PUT /v1/data/{'c' * 52}/a", {}, 400)
 
-    node.cli("backup", directory / "backup")
+    node.cli("backup -o", directory / "backup")
     tenants["acme"]("DELETE /v1/data/notes/a")
     node.cli("restore --as-new", directory / "backup")
     for name in tenants:
