@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-pytest.register_assert_rewrite("engines", "nodes", "support")
+pytest.register_assert_rewrite("dashboard", "engines", "nodes", "support")
 
 import engines  # noqa: E402
 from nodes import Cluster  # noqa: E402

@@ -14,26 +14,30 @@ use flate2::{Compression, Crc};
 
 /// No inline code, no other origin, no framing, and no string may be parsed as markup.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
-    img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
+    img-src 'self'; font-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
     frame-ancestors 'none'; require-trusted-types-for 'script'";
 
 macro_rules! asset {
-    ($path:literal, $file:literal, $content_type:literal) => {
+    ($file:literal, $content_type:literal) => {
+        asset!(concat!("/assets/", $file), $file, $content_type)
+    };
+    ($path:expr, $file:literal, $content_type:literal) => {
         Asset {
             path: $path,
-            content_type: concat!($content_type, "; charset=utf-8"),
+            content_type: $content_type,
             content: include_bytes!(concat!("../assets/", $file)),
             gzip: OnceLock::new(),
         }
     };
 }
 
-static ASSETS: [Asset; 5] = [
-    asset!("/", "index.html", "text/html"),
-    asset!("/assets/main.js", "main.js", "text/javascript"),
-    asset!("/assets/main.css", "main.css", "text/css"),
-    asset!("/assets/icon.svg", "icon.svg", "image/svg+xml"),
-    asset!("/assets/licenses.txt", "licenses.txt", "text/plain"),
+static ASSETS: [Asset; 6] = [
+    asset!("/", "index.html", "text/html; charset=utf-8"),
+    asset!("main.js", "text/javascript; charset=utf-8"),
+    asset!("main.css", "text/css; charset=utf-8"),
+    asset!("icon.svg", "image/svg+xml"),
+    asset!("licenses.txt", "text/plain; charset=utf-8"),
+    asset!("inter-latin-wght-normal.woff2", "font/woff2"),
 ];
 
 pub(super) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {

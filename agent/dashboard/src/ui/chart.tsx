@@ -29,7 +29,7 @@ export function Chart({ times, lines, format, height }: Props) {
     const element = container.current;
     if (!element) return undefined;
     const color = (name: string) => getComputedStyle(element).getPropertyValue(`--${name}`).trim();
-    const axis = { stroke: color("muted"), ticks: { show: false }, font: "11px system-ui, sans-serif" };
+    const axis = { stroke: color("muted"), ticks: { show: false }, font: "11px Inter, sans-serif" };
     const size = () => ({ width: element.clientWidth, height });
     const chart = new uPlot(
       {
