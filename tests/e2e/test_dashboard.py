@@ -3,8 +3,7 @@
 import json
 import re
 import shutil
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from contextlib import ExitStack
 from urllib.parse import quote
 
 import pytest
@@ -12,6 +11,7 @@ from playwright.sync_api import expect, sync_playwright
 
 from dashboard import Dashboard, target
 from nodes import ITEMS
+from receivers import Receiver, put_many, wait_sink
 from support import SCRIPTS, request, run, wait
 
 MARKUP = "<b id=injected>粗</b>"
@@ -36,22 +36,10 @@ def ui(browser):
 
 
 @pytest.fixture
-def service():
-    """A sink's receiver, which rejects everything until its `status` is changed."""
-
-    class Handler(BaseHTTPRequestHandler):
-        def do_POST(self):
-            body = self.rfile.read(int(self.headers["Content-Length"]))
-            if (status := server.status) == 200:
-                server.accepted.append(body.decode())
-            self.send_response(status)
-            self.end_headers()
-
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        server.status, server.accepted = 422, []
-        threading.Thread(target=server.serve_forever).start()
-        yield server
-        server.shutdown()
+def serve():
+    """Starts servers that are stopped after the test."""
+    with ExitStack() as stack:
+        yield lambda: stack.enter_context(Receiver())
 
 
 def put(node, path, body):
@@ -62,6 +50,13 @@ def put(node, path, body):
 def start_one(agents):
     agents.start(nodes=1)
     return agents[0]
+
+
+def start_with_rejecting_sink(agents, service):
+    service.script = lambda call: 422
+    agents.configure("sinks.search", url=f"{service.url}/changes", source="collection:users")
+    agents.start(nodes=2)
+    wait_sink(agents[0], "search", state="active")
 
 
 def test_the_bundle_is_small_cached_and_self_contained(agents, ui):
@@ -129,9 +124,11 @@ def test_signing_in_follows_roles_tenants_and_revocation(agents, ui):
     ui.accept_errors("status of 401")
 
 
-def test_draining_a_killed_node_and_a_lost_connection(agents, ui):
+def test_draining_a_killed_node_and_a_lost_connection(agents, serve, ui):
     first, second, third = agents
-    del first.settings["gossip"]
+    del first.settings["gossip"]  # Measure the default failure detector.
+    webhook = serve()
+    agents.configure("alert_receivers.on-call", url=webhook.url)
     agents.start()
     ui.open(first, "nodes")
     drain = ui.button("Drain", ui.row("n2"))
@@ -160,6 +157,10 @@ def test_draining_a_killed_node_and_a_lost_connection(agents, ui):
     ui.inspect("silenced")
     ui.act("End silence")
     ui.sees("No silences")
+    ui.act("Send a test")
+    assert webhook.calls
+    ui.link("Rules").click()
+    ui.sees("disk-full")
     ui.link("Logs").click()
     ui.sees("no response from n3")
 
@@ -172,15 +173,12 @@ def test_draining_a_killed_node_and_a_lost_connection(agents, ui):
     ui.accept_errors("net::ERR_")
 
 
-def test_every_view_shows_markup_as_text_and_a_dead_letter_is_retried(agents, service, ui):
+def test_markup_stays_text_in_both_languages_themes_and_sizes(agents, serve, ui):
     node, log = agents[0], agents.directory / "server.log"
     log.touch()
     agents[1].settings["log"] = {"files": [str(log)]}
     node.settings["node"]["labels"] = {"note": MARKUP}
-    url = f"http://127.0.0.1:{service.server_port}/changes"
-    agents.configure("sinks.search", url=url, source="collection:users")
-    agents.start(nodes=2)
-    wait(lambda: node.get("/v1/sync/targets").json()["items"][0]["state"] == "active")
+    start_with_rejecting_sink(agents, serve())
     key = quote(MARKUP, safe="")
     put(node, f"/v1/data/users/{key}", {"name": MARKUP, "id": 1})
     put(node, f"{FILE}?message={key}", f"title: {MARKUP}\n".encode())
@@ -219,11 +217,26 @@ def test_every_view_shows_markup_as_text_and_a_dead_letter_is_retried(agents, se
 
     ui.button("菜单").click()
     ui.button("English").click()
-    ui.link("Sinks").click()
-    service.status = 200
-    ui.act("Retry", MARKUP)
+    ui.link("Logs").click()
+    ui.page.get_by_label("Node").select_option("n2")
+    ui.page.get_by_role("searchbox").fill("REVERSE[D]")
+    expect(ui.page.locator("samp")).to_have_text([re.compile("reversed")])
+
+
+def test_dead_letters_are_retried_or_discarded(agents, serve, ui):
+    service = serve()
+    start_with_rejecting_sink(agents, service)
+    put_many(agents[0], ["apple", "pear", "plum"])
+    wait_sink(agents[0], "search", dead_letters=3)
+    service.script, service.calls = lambda call: 200, []
+    ui.open(agents[0], "sinks")
+    ui.act("Retry", "apple")
+    wait(lambda: b"apple" in service.calls[0].body)
+    ui.act("Discard", "pear")
+    ui.act("Retry all")
     ui.sees("No dead letters")
-    wait(lambda: "injected" in service.accepted[0])
+    wait(lambda: any(b"plum" in call.body for call in service.calls))
+    assert not any(b"pear" in call.body for call in service.calls)
 
 
 def test_editing_a_document_keeps_digits_and_concurrent_changes(agents, ui):
@@ -361,10 +374,10 @@ def test_conflicts_are_resolved_and_the_writer_is_moved(cluster, ui):
     ui.sees(f"Writer{replica.name}")
 
 
-def test_a_hundred_nodes_stay_usable(agents, ui):
+def test_a_hundred_nodes_stay_usable(agents, serve, ui):
     node = start_one(agents)
     for number in range(2, 101):
-        server = {"id": f"n{number}", "address": f"127.0.0.1:{node.app_port}"}
+        server = {"id": f"n{number}", "address": f"127.0.0.1:{serve().server_port}"}
         request(node.api, "/v1/members", server).expect(201)
     with target("the overview of 100 nodes loads", 1):
         ui.open(node)

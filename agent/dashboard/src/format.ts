@@ -47,11 +47,13 @@ export function localTime(time: string | number) {
 export const visible = (text: string) =>
   text.replace(/(?![\n\t])[\p{Cc}\p{Bidi_Control}]/gu, (control) => `\\u{${control.charCodeAt(0).toString(16)}}`);
 
-/** Indents valid JSON without parsing it, so that numbers keep every digit. */
+/** Indents valid JSON token by token, so that numbers keep every digit. */
 export function indentJson(text: string) {
   let depth = 0;
   const newline = () => `\n${"  ".repeat(depth)}`;
   return text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\}|\[\]|[{}[\],:]|\s+/g, (token) => {
+    // Many encoders escape all Chinese text.
+    if (token.startsWith('"')) return JSON.stringify(JSON.parse(token));
     if (token === "{" || token === "[") depth++;
     else if (token === "}" || token === "]") {
       depth--;

@@ -1,7 +1,7 @@
 // A time-series chart. The cursors of all charts move together.
 import { useLayoutEffect, useRef } from "preact/hooks";
 import uPlot from "uplot";
-import { localTime, NONE } from "../format";
+import { localTime } from "../format";
 import { t } from "../i18n";
 import { theme } from "../store";
 
@@ -53,13 +53,16 @@ export function Chart({ times, lines, format, height }: Props) {
           },
         ],
         series: [
-          { label: t("Time"), value: (_chart, time) => (time ? localTime(time * 1000).slice(11) : NONE) },
+          {
+            label: t("Time"),
+            value: (chart, time) => localTime((time || (latest(chart.data[0]) ?? 0)) * 1000).slice(11),
+          },
           ...lines.map((line): uPlot.Series => ({
             label: line.label,
             stroke: color(line.color),
             fill: `${color(line.color)}14`,
             width: 1.75,
-            points: { size: 3 },
+            points: { size: 4, fill: color(line.color) },
             value: (chart, value, series, index) => format(index === null ? latest(chart.data[series]) : value),
           })),
         ],

@@ -55,6 +55,7 @@ export function Dialog({ label, subject, look = "primary", disabled, run, childr
   async function submit(form: HTMLFormElement) {
     if (busy || !run) return;
     setBusy(true);
+    toast("");
     try {
       await run(Object.fromEntries([...new FormData(form)].filter(([, value]) => value)) as Values);
       dialog.current?.close();

@@ -5,6 +5,11 @@ import { visible } from "../format";
 import { term } from "../i18n";
 import { Facts, Icon, Time, tone, type Parent } from "./basics";
 
+const markCommands = (text: string) =>
+  text
+    .split(/(`[^`]+`|(?<=^|: )basic-agent [^,;(]+)/)
+    .map((part, index) => (index % 2 ? <code>{part.replaceAll("`", "")}</code> : part));
+
 export const FindingItem = ({ finding, open, children }: Parent & { finding: Finding; open: boolean }) => (
   <div class="finding">
     <details open={open}>
@@ -15,6 +20,7 @@ export const FindingItem = ({ finding, open, children }: Parent & { finding: Fin
             <span class={`badge ${tone(finding.severity)}`}>
               {term(finding.severity)} · {term(finding.code)}
             </span>
+            {finding.node && <strong>{finding.node}</strong>}
             {finding.since && <Time at={finding.since} />}
           </span>
           {visible(finding.fact)}
@@ -24,7 +30,7 @@ export const FindingItem = ({ finding, open, children }: Parent & { finding: Fin
         items={[
           ["Cause", visible(finding.cause)],
           ["Evidence", visible(finding.evidence ?? "")],
-          ["Next step", finding.next && <code>{visible(finding.next)}</code>],
+          ["Next step", finding.next && markCommands(visible(finding.next))],
         ]}
       />
     </details>

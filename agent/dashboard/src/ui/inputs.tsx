@@ -13,9 +13,11 @@ export const Field = ({ label, children }: Parent & { label: Message }) => (
   </label>
 );
 
-export const Reason = () => (
-  <Field label="Reason (optional)">
-    <input name="why" maxLength={200} />
+/** `by` and `why` for the audit log. With a token, the agent records the token's name instead of `by`. */
+export const Reason = ({ label = "Reason (optional)", name = "why" }: { label?: Message; name?: string }) => (
+  <Field label={label}>
+    <input name={name} maxLength={200} />
+    <input type="hidden" name="by" value="dashboard" />
   </Field>
 );
 

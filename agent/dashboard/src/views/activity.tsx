@@ -77,7 +77,7 @@ function Audit({ filter }: { filter: string }) {
           columns={[
             ["Time", timeCell],
             ["Action", ({ action }) => <Tags items={[action]} />],
-            ["Node", ({ node }) => node],
+            ["Target", ({ node }) => node],
             [
               "Author",
               ({ by, from, on }) => (

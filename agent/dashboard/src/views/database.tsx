@@ -79,7 +79,7 @@ export function DatabaseView({ cluster: { database } }: ClusterProps) {
               <Action
                 label="Make writer"
                 subject={node}
-                run={({ why }) => request("PUT", "database/writer", { body: { node, why } })}
+                run={(reason) => request("PUT", "database/writer", { body: { node, ...reason } })}
               >
                 <p>{t("Every proxy sends write requests to this node.")}</p>
                 <Reason />
@@ -141,7 +141,7 @@ function Conflicts() {
                   label="Discard"
                   look="danger"
                   subject={`${table} ${JSON.stringify(key)}`}
-                  run={({ why }) => post(path`database/conflicts/${id}`, { action: "discard", why })}
+                  run={(reason) => post(path`database/conflicts/${id}`, { action: "discard", ...reason })}
                 >
                   <p>{t("The withheld row is deleted on every node. This cannot be undone.")}</p>
                   <Reason />

@@ -12,6 +12,8 @@ import { Filter, Search } from "../ui/inputs";
 import { Empty, Loaded, Unreachable } from "../ui/states";
 
 const LINES_MAX = 500;
+/** The level and Rust module that begin the agent's own lines. */
+const AGENT_PREFIX = /^[A-Z]+ basic_[\w:]+: /;
 
 interface Line {
   time: string;
@@ -83,7 +85,7 @@ function Lines({ lines, more }: Page) {
           <span>
             {line.node} {visible(line.source)}
           </span>
-          <samp>{visible(line.text)}</samp>
+          <samp title={AGENT_PREFIX.exec(line.text)?.[0]}>{visible(line.text.replace(AGENT_PREFIX, ""))}</samp>
         </div>
       )),
     [lines],

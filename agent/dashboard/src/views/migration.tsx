@@ -1,7 +1,7 @@
 // The traffic split between two groups of servers: gradual migration and blue-green switch.
 import { Split } from "lucide";
 import { post } from "../api";
-import { fanOutInterval, type ClusterProps } from "../cluster";
+import { fanOutInterval, type Cluster, type ClusterProps } from "../cluster";
 import { duration, number, pairs, percent, visible } from "../format";
 import { t } from "../i18n";
 import { useApi } from "../resource";
@@ -30,8 +30,17 @@ interface Status {
   to: Group;
 }
 
+const useMigration = (cluster: Cluster) => useApi<{ migration: Status | null }>("migration", fanOutInterval(cluster));
+
+/** The servers to which the split sends no requests. */
+export function useIdleServers(cluster: Cluster) {
+  const split = useMigration(cluster).data?.migration;
+  if (split?.percent === 0) return split.to.servers;
+  return split?.percent === 100 ? split.from.servers : [];
+}
+
 export function Migration({ cluster }: ClusterProps) {
-  const status = useApi<{ migration: Status | null }>("migration", fanOutInterval(cluster));
+  const status = useMigration(cluster);
   return (
     <Loaded from={status}>
       {({ migration }) =>
@@ -180,7 +189,11 @@ function Start({ cluster }: ClusterProps) {
 
 const Steer = () => (
   <>
-    <Action label="Promote" look="primary" run={({ full, why }) => post("migration/promote", { full: !!full, why })}>
+    <Action
+      label="Promote"
+      look="primary"
+      run={({ full, ...reason }) => post("migration/promote", { full: !!full, ...reason })}
+    >
       <p>{t("The next step begins now, without waiting for the comparison.")}</p>
       <label class="row">
         <input type="checkbox" name="full" />
@@ -197,7 +210,7 @@ const Steer = () => (
 
 const Finish = () => (
   <>
-    <Action label="Switch back" run={({ why }) => post("migration/switch", { back: true, why })}>
+    <Action label="Switch back" run={(reason) => post("migration/switch", { back: true, ...reason })}>
       <p>{t("All traffic returns to the previous group.")}</p>
       <Reason />
     </Action>

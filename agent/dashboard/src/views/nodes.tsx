@@ -83,8 +83,8 @@ function NodeActions({ node: { id, agent, weight, decision } }: { node: ClusterN
       <Action
         label="Set weight"
         subject={id}
-        run={({ weight, why }) =>
-          request("PUT", `${member}/weight`, { body: { weight: weight ? Number(weight) : null, why } })
+        run={({ weight, ...reason }) =>
+          request("PUT", `${member}/weight`, { body: { weight: weight ? Number(weight) : null, ...reason } })
         }
       >
         <p>{t("The node's relative share of requests. Leave it empty to use the configured weight.")}</p>

@@ -10,10 +10,13 @@ import { latest } from "../ui/chart";
 import { FindingItem } from "../ui/finding";
 import { Empty, Loaded, Unreachable } from "../ui/states";
 import { SeriesCharts, useSeries } from "./charts";
+import { useIdleServers } from "./migration";
 import { Topology } from "./topology";
 
 export function Overview({ cluster }: ClusterProps) {
   const series = useSeries("1h");
+  const idle = useIdleServers(cluster);
+  const nodes = cluster.nodes.map((node) => ({ ...node, serving: node.serving && !idle.includes(node.id) }));
   const total = series.data?.total;
   const requests = latest(total?.requests);
   const lag = latest(total?.lag_seconds);
@@ -21,7 +24,7 @@ export function Overview({ cluster }: ClusterProps) {
     <>
       <div class="stats">
         <Stat label="Nodes serving">
-          {cluster.nodes.filter((node) => node.serving).length} <small>/ {cluster.nodes.length}</small>
+          {nodes.filter((node) => node.serving).length} <small>/ {nodes.length}</small>
         </Stat>
         <Stat label="Requests per second">{number(requests)}</Stat>
         <Stat label="Error rate">{percent(requests ? (latest(total?.errors) ?? 0) / requests : null)}</Stat>
@@ -29,7 +32,7 @@ export function Overview({ cluster }: ClusterProps) {
         <Stat label="Replication lag">{duration(lag && lag * 1000)}</Stat>
       </div>
       <div class="columns">
-        <Topology cluster={cluster} flowing={!!requests} />
+        <Topology cluster={{ ...cluster, nodes }} flowing={!!requests} />
         <Findings cluster={cluster} />
       </div>
       <Loaded from={series}>{(data) => <SeriesCharts series={data} brief />}</Loaded>

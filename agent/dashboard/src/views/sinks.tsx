@@ -139,7 +139,7 @@ function DeadLetters({ sinks }: { sinks: string[] }) {
                   label="Discard"
                   look="danger"
                   subject={key}
-                  run={({ why }) => post("sync/dead-letters:drop", { id, why })}
+                  run={(reason) => post("sync/dead-letters:drop", { id, ...reason })}
                 >
                   <p>{t("The service will not receive this change.")}</p>
                   <Reason />

@@ -24,7 +24,7 @@ export function Topology({ cluster, flowing }: Props) {
         <div class="tiles">
           {cluster.nodes.map((node) => (
             <a key={node.id} {...nodeLink(node)}>
-              {node.id}
+              {node.id} <span class="sr-only">{term(node.condition)}</span>
             </a>
           ))}
         </div>
@@ -35,29 +35,34 @@ export function Topology({ cluster, flowing }: Props) {
 
 function nodeLink({ id, condition }: ClusterNode) {
   const title = `${id} ${term(condition)}`;
-  return { class: tone(condition), href: link("nodes", { q: id }), title, "aria-label": title };
+  return { class: tone(condition), href: link("nodes", { q: id }), title };
 }
 
 function Ring({ cluster: { nodes, self, database }, flowing }: Props) {
   // Positions are percentages. Up to three nodes sit on a triangle, whose centre is below the middle.
   const [centre, radius] = nodes.length <= 3 ? [60, 47] : [50, 38];
+  const point = (angle: number, reach = 1) => ({
+    x: 50 + 34 * reach * Math.sin(angle),
+    y: centre - radius * reach * Math.cos(angle),
+  });
   const placed = nodes.map((node, index) => {
     const angle = nodes.length === 2 ? (index - 0.5) * 1.8 : (2 * Math.PI * index) / nodes.length;
-    return { node, x: 50 + 34 * Math.sin(angle), y: centre - radius * Math.cos(angle) };
+    return { node, angle, ...point(angle) };
   });
   const own = placed.find(({ node }) => node.id === self);
+  /** A curve that passes the hub on the shorter side. */
+  const arc = (from: number, to: number) => {
+    const middle = (from + to) / 2 + (Math.abs(from - to) > Math.PI ? Math.PI : 0);
+    const [start, control, end] = [point(from), point(middle, nodes.length <= 3 ? 1.15 : 0.75), point(to)];
+    return `M${start.x} ${start.y}Q${control.x} ${control.y} ${end.x} ${end.y}`;
+  };
   return (
     <>
       <div class="ring">
         <svg viewBox="0 0 100 100" preserveAspectRatio="none" aria-hidden="true">
-          {placed.map(({ node, x, y }) => (
+          {placed.map(({ node, angle, x, y }) => (
             <g key={node.id}>
-              {own && node.peer?.connected && (
-                <path
-                  class="replication"
-                  d={`M${own.x} ${own.y}Q${Math.abs(x - own.x) < 1 ? x + 22 : x} ${own.y} ${x} ${y}`}
-                />
-              )}
+              {own && node.peer?.connected && <path class="replication" d={arc(own.angle, angle)} />}
               {node.serving && <path class={flowing ? "requests flowing" : "requests"} d={`M50 ${centre}L${x} ${y}`} />}
             </g>
           ))}

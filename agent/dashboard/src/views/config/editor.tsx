@@ -10,7 +10,7 @@ import { Store, useStore } from "../../store";
 import { Card } from "../../ui/basics";
 import { Editor } from "../../ui/code";
 import { Action, Dialog, Opener, type Values } from "../../ui/dialog";
-import { Field } from "../../ui/inputs";
+import { Reason } from "../../ui/inputs";
 import { Empty, Loaded, Notice } from "../../ui/states";
 import { Changes } from "./changes";
 import { fileTarget, fileTitle, type Comparison, type FileProps } from "./model";
@@ -116,9 +116,7 @@ function Publish({ file, draft, done }: FileProps & { draft: Draft; done: () => 
       <Changes of={comparison} />
       {comparison.data && (
         <>
-          <Field label="Message">
-            <input name="message" maxLength={200} />
-          </Field>
+          <Reason label="Message" name="message" />
           {replaced ? (
             <Audience allowAll />
           ) : (

@@ -75,7 +75,12 @@ export const FileBadges = ({ file: { current, gray, conflict } }: FileProps) => 
     {current && <Tags items={[current.version]} />}
     {current?.secret && <Badge state="secret" />}
     {!current && !gray && <Badge state="deleted" />}
-    {gray && <Badge state="gray" />}
+    {gray && (
+      <>
+        → <Tags items={[gray.version]} />
+        <Badge state="gray" />
+      </>
+    )}
     {conflict && <Badge state="conflict" />}
   </span>
 );

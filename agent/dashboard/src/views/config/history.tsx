@@ -5,7 +5,7 @@ import { t } from "../../i18n";
 import { useApi } from "../../resource";
 import { Badge, Card, Tags, Time } from "../../ui/basics";
 import { Dialog, Opener, type Values } from "../../ui/dialog";
-import { Field } from "../../ui/inputs";
+import { Reason } from "../../ui/inputs";
 import { Table } from "../../ui/table";
 import { Changes } from "./changes";
 import { fileTarget, type Comparison, type FileProps, type Version } from "./model";
@@ -75,9 +75,7 @@ function Rollback({ target, version }: { target: string; version: string }) {
     <Dialog label="Roll back" subject={version} disabled={!comparison.data} run={rollBack}>
       <p>{t("These changes are published to all nodes.")}</p>
       <Changes of={comparison} />
-      <Field label="Message">
-        <input name="message" maxLength={200} />
-      </Field>
+      <Reason label="Message" name="message" />
     </Dialog>
   );
 }
