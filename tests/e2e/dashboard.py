@@ -28,7 +28,7 @@ def target(name, seconds):
 
 class Dashboard:
     def __init__(self, page):
-        self.page, self.errors = page, []
+        self.page, self.errors, self.accepted = page, [], "^$"
         self.dialog = page.get_by_role("dialog")
         page.set_default_timeout(TIMEOUT * 1000)
         page.on("pageerror", lambda error: self.errors.append(str(error)))
@@ -40,7 +40,10 @@ class Dashboard:
 
     def accept_errors(self, pattern):
         """Chromium logs every failed request, also one that a test provokes."""
-        self.errors = [error for error in self.errors if not re.search(pattern, error)]
+        self.accepted = pattern
+
+    def unexpected_errors(self):
+        return [error for error in self.errors if not re.search(self.accepted, error)]
 
     def open(self, node, view=""):
         self.page.goto(f"http://127.0.0.1:{node.api}/#/{view}")

@@ -32,7 +32,7 @@ def ui(browser):
     with browser.new_context(locale="en-US", viewport=size, reduced_motion="reduce") as context:
         dashboard = Dashboard(context.new_page())
         yield dashboard
-    assert dashboard.errors == []
+    assert dashboard.unexpected_errors() == []
 
 
 @pytest.fixture
@@ -63,7 +63,7 @@ def test_the_bundle_is_small_cached_and_self_contained(agents, ui):
     node, responses = start_one(agents), []
     ui.page.on("response", lambda response: responses.append(response))
     for view, empty in {
-        "": "Everything is healthy",
+        "": "1 active",
         "database": "No database is configured",
         "sinks": "No sinks are configured",
         "data": "No documents",

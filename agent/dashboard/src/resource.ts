@@ -1,5 +1,5 @@
 // Loads and polls data for a component.
-import { useEffect, useState } from "preact/hooks";
+import { useLayoutEffect, useState } from "preact/hooks";
 import { ApiError, json } from "./api";
 import { Store } from "./store";
 
@@ -23,7 +23,8 @@ document.addEventListener("visibilitychange", () => {
  */
 export function useResource<T>(key: string | null, load: (previous?: T) => Promise<T>, interval = 0): Resource<T> {
   const [state, setState] = useState<Resource<T> & { key?: string }>({});
-  useEffect(() => {
+  // A layout effect is cleaned up at once, so a closed view never polls what was just deleted.
+  useLayoutEffect(() => {
     if (key === null) return undefined;
     let current: Resource<T> = state.key === key ? state : {};
     let timer: number | undefined;
