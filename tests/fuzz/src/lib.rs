@@ -1,7 +1,7 @@
 //! What the fuzz targets have in common.
 //!
 //! Each target calls a property that is defined beside the decoders (`sync/src/fuzzing.rs`,
-//! `agent/src/sessions.rs`), where ordinary tests call it too, with the inputs in `corpus/` and
+//! `agent/crates/control/src/sessions.rs`), where ordinary tests call it too, with the inputs in `corpus/` and
 //! with random ones. Run a target by `scripts/soak fuzz`, or by
 //! `cargo +nightly fuzz run --fuzz-dir tests/fuzz -s none NAME`.
 #![forbid(unsafe_code)]
