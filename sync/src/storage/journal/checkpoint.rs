@@ -227,8 +227,6 @@ impl Shared {
         let mut checkpoints = lock(&self.checkpoints);
         checkpoints.failed = None;
         loop {
-            checkpoints.wanted = true;
-            self.changed.notify_all();
             let brought = super::super::read(&*self.base, super::applied)?;
             if brought.is_some_and(|applied| applied.seq >= goal) {
                 return Ok(());
@@ -236,6 +234,8 @@ impl Shared {
             if let Some(failure) = checkpoints.failed {
                 return Err(failure.error());
             }
+            checkpoints.wanted = true;
+            self.changed.notify_all();
             let waited = self.changed.wait_timeout(checkpoints, LOOK_INTERVAL);
             (checkpoints, _) = waited.unwrap_or_else(std::sync::PoisonError::into_inner);
         }
