@@ -12,6 +12,7 @@
 //! - [`verify`]: compares stores by digests, then keys, then parts, and plans a repair for each
 //!   key. Requests and responses are plain data.
 //! - [`backup`]: online backups of a replica, validated when read. Sans-IO.
+//! - [`link`]: what another cluster lacks of chosen collections. Sans-IO.
 //! - [`codec`]: the wire format; the only module that uses bincode.
 //! - [`net`]: the only module that uses tokio. One thread owns the replica and the store;
 //!   connections and callers send it inputs.
@@ -30,6 +31,7 @@ pub mod backup;
 pub mod codec;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
+pub mod link;
 pub mod model;
 pub mod net;
 pub mod protocol;

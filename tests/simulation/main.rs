@@ -6,6 +6,7 @@
 //! - [`history`]: what clients did and saw, and the invariants it must satisfy.
 //! - [`harm`]: mutation tests for the invariant checks.
 //! - [`large`]: clusters too large for a full mesh, with figures instead of faults.
+//! - [`links`]: linked clusters, in a world of their own.
 //! - [`runs`]: the tests: many seeds, repeatability, and named scenarios; those about wrong
 //!   clocks are in [`clocks`], those about single messages of a pull in [`pulls`].
 //!
@@ -25,6 +26,7 @@ mod clocks;
 mod harm;
 mod history;
 mod large;
+mod links;
 mod options;
 mod pulls;
 mod runs;

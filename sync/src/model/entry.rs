@@ -40,11 +40,20 @@ pub struct Entry {
 impl Entry {
     /// What a reader sees of a document at `now_ms`; `None` where nothing was ever written.
     pub fn of(document: &Document, now_ms: u64) -> Option<Self> {
-        Some(Self {
-            revision: document.revision()?,
+        Some(Self::new(document.revision()?, document, now_ms))
+    }
+
+    /// The same, with the original versions of writes that came through a link.
+    pub(crate) fn at(key: &Key, document: &Document, now_ms: u64) -> Option<Self> {
+        Some(Self::new(document.revision_at(key)?, document, now_ms))
+    }
+
+    fn new(revision: Revision, document: &Document, now_ms: u64) -> Self {
+        Self {
+            revision,
             value: document.value(now_ms),
             expires_at: document.expires_at(),
-        })
+        }
     }
 
     /// Whether there is no document.

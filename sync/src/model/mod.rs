@@ -1,5 +1,6 @@
 //! Pure data: identities, clocks, versions, entries and the rule that merges them.
 
+mod alias;
 mod clock;
 pub mod document;
 mod entry;
@@ -9,6 +10,7 @@ mod key;
 #[cfg(test)]
 pub(crate) mod numbered;
 mod vector;
+mod vector_json;
 mod version;
 
 pub use clock::{HybridClock, Timestamp};

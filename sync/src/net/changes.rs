@@ -10,8 +10,8 @@ use std::sync::Arc;
 use super::{ReadError, wall_ms};
 use crate::model::document::Document;
 use crate::model::{Change, Collection, Dot, Entry, Origin, SeqRange, VersionVector};
-use crate::storage::chunks::{Chunk, row_of};
-use crate::storage::{self, Reader, Storage, StoreError, Table, records, state};
+use crate::storage::chunks::each_write;
+use crate::storage::{self, Reader, Storage, StoreError, records, state};
 
 /// A page ends after this many documents, or this many writes to any collection.
 const DOCUMENTS_MAX: usize = 1000;
@@ -86,28 +86,21 @@ impl Changes {
         range: SeqRange,
         page: &[Change],
     ) -> Result<(Vec<Change>, Option<SeqRange>), StoreError> {
-        let (mut found, mut rest, mut writes) = (Vec::new(), None, 0);
+        let (mut found, mut writes) = (Vec::new(), 0);
         let mut bytes: usize = page.iter().map(Change::weight).sum();
-        let [from, to] = [row_of(range.first), row_of(range.last) + 1]
-            .map(|row| records::encode_dots_row(origin, row));
-        state::each(reader, Table::Dots, &from, Some(&to), |row, chunk| {
-            for item in Chunk::new(Table::Dots, records::decode_dots_row(row)?.1, chunk) {
-                let (seq, key) = item?;
-                writes += 1;
-                if page.len() + found.len() >= DOCUMENTS_MAX
-                    || bytes >= state::PAGE_BYTES
-                    || writes > WRITES_MAX
-                {
-                    rest = SeqRange::checked(seq.max(range.first), range.last);
-                    return Ok(ControlFlow::Break(()));
-                }
-                if !(range.first..=range.last).contains(&seq) || !key.starts_with(&self.prefix) {
-                    continue;
-                }
+        let stopped = each_write(reader, origin, range, |seq, key| {
+            writes += 1;
+            if page.len() + found.len() >= DOCUMENTS_MAX
+                || bytes >= state::PAGE_BYTES
+                || writes > WRITES_MAX
+            {
+                return Ok(ControlFlow::Break(()));
+            }
+            if key.starts_with(&self.prefix) {
                 let key = records::decode_key(key)?;
                 if let Some(record) = state::entry(reader, &key)?
                     && self.lists_at(&record.document, Dot { origin, seq })
-                    && let Some(entry) = Entry::of(&record.document, wall_ms())
+                    && let Some(entry) = Entry::at(&key, &record.document, wall_ms())
                 {
                     bytes += record.document.weight();
                     found.push(Change { key, entry });
@@ -115,6 +108,6 @@ impl Changes {
             }
             Ok(ControlFlow::Continue(()))
         })?;
-        Ok((found, rest))
+        Ok((found, stopped.map(|first| SeqRange { first, ..range })))
     }
 }

@@ -16,6 +16,7 @@ use super::driver::{Command, Driver, Reply};
 use super::hub::{EndHub, Hub};
 use super::incoming::{Arrivals, Greeting, Incoming};
 use super::lag::{OriginLacks, OriginLag, PeerLag};
+use super::linking::ReadOnly;
 use super::links::{LinkStatus, Links, Peer};
 use super::readers::Readers;
 use super::ring::Ring;
@@ -228,13 +229,14 @@ pub fn start(
         disk,
         sealed: Arc::new(AtomicBool::new(false)),
         held_back: Arc::default(),
+        read_only: Arc::default(),
     })
 }
 
 /// A running replica. Clones share it.
 #[derive(Clone)]
 pub struct Handle {
-    storage: Arc<dyn Storage>,
+    pub(super) storage: Arc<dyn Storage>,
     commands: mpsc::Sender<Command>,
     pending_bytes: Arc<Semaphore>,
     pending_bytes_max: usize,
@@ -247,9 +249,9 @@ pub struct Handle {
     lacks: watch::Receiver<OriginLacks>,
     hub: Arc<Hub>,
     /// What is here without a gap.
-    reached: watch::Receiver<Frontier>,
+    pub(super) reached: watch::Receiver<Frontier>,
     /// How the documents of each collection are kept.
-    policies: Arc<Policies>,
+    pub(super) policies: Arc<Policies>,
     /// This node.
     name: PeerId,
     mesh: Mesh,
@@ -259,6 +261,7 @@ pub struct Handle {
     sealed: Arc<AtomicBool>,
     /// Why no writes are taken for the time being, by who said so.
     held_back: Arc<RwLock<BTreeMap<&'static str, Arc<str>>>>,
+    pub(super) read_only: Arc<RwLock<ReadOnly>>,
 }
 
 impl fmt::Debug for Handle {
@@ -287,6 +290,9 @@ impl Handle {
             return Err(WriteError::Stopped);
         }
         if let Some(reason) = self.writes_refused() {
+            return Err(WriteError::HeldBack(reason));
+        }
+        if let Some(reason) = self.read_only_reason(&operations) {
             return Err(WriteError::HeldBack(reason));
         }
         let bytes = operations.iter().map(Operation::weight).sum();
@@ -475,7 +481,7 @@ impl Handle {
         let record = storage::read(&*self.storage, |reader| state::entry(reader, key))?;
         Ok(record.and_then(|record| {
             record.document.note_writes(seen);
-            Entry::of(&record.document, wall_ms())
+            Entry::at(key, &record.document, wall_ms())
         }))
     }
 

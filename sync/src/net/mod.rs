@@ -39,6 +39,7 @@ mod handshake;
 mod hub;
 mod incoming;
 mod lag;
+mod linking;
 mod links;
 mod readers;
 mod ring;

@@ -328,7 +328,7 @@ impl Plan<'_> {
         if let Err(refused) = self.weigh(&delta, policy, &merging.document) {
             return Ok(Err(refused));
         }
-        let Some(revision) = merging.document.revision() else {
+        let Some(revision) = merging.document.revision_at(&delta.key) else {
             return Ok(Err(WriteRefused::Empty));
         };
         self.dot = version.dot;
@@ -445,7 +445,7 @@ fn check_condition(
         return Ok(());
     }
     let seen = !document.is_tombstone(now_ms);
-    let current = document.revision().filter(|_| seen);
+    let current = document.revision_at(&operation.key).filter(|_| seen);
     let holds = match operation.condition {
         Condition::Always => true,
         Condition::Is(revision) => current == Some(revision),

@@ -106,7 +106,8 @@ impl Replica {
         // What it has may be on its way here, from it or from the writers; it is asked
         // for when it has not come by the next time. A link that has just come up has
         // nothing on its way: what was written before is asked for at once.
-        if known.behind_in_a_row >= 2 || !known.caught_up {
+        if known.behind_in_a_row >= 2 || !known.caught_up || self.lacks_imports(&self.peers[&peer])
+        {
             self.begin_pull(now, &peer);
         }
     }

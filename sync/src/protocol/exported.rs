@@ -89,6 +89,7 @@ impl Replica {
     pub(super) fn is_doubtful(&self, change: &Delta) -> bool {
         let version = change.write.version;
         version.clock <= self.settled.floor
+            && !version.dot.origin.is_alias()
             && self.settled.was_fenced(version.dot.origin.replica)
             && !self.vector.contains(version.dot)
     }

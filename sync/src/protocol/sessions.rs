@@ -59,7 +59,10 @@ impl Replica {
         if self.trust(peer) != Trust::Full || !self.can_fill_from(peer) {
             return false;
         }
-        let theirs = self.peers.get(peer).and_then(|known| known.vector.clone());
+        // The ranges of imported writes also span the writes that their link left out.
+        let known = self.peers.get(peer);
+        let known = known.filter(|known| !known.caught_up || !self.lacks_imports(known));
+        let theirs = known.and_then(|known| known.vector.clone());
         let Some(theirs) = theirs else { return false };
         let lacking = self.vector.missing_count(&theirs);
         let most = lacking >= self.config.snapshot_from && lacking > theirs.count() / 2;
@@ -157,6 +160,14 @@ impl Replica {
         let before = self.counters;
         let mut taken = TakenIn::default();
         for change in part.changes {
+            if change.dot().origin.is_alias() {
+                // Imported writes are not pushed: the peers pull them, with their claims.
+                self.vector_due_now |= !self.tree.on;
+                if self.vector.contains(change.dot().twin(&change.key)) {
+                    self.counters.repeated += 1;
+                    continue;
+                }
+            }
             if self.is_doubtful(&change) {
                 match self.keep_aside(change, writer)? {
                     true => taken.exported += 1,
@@ -201,11 +212,24 @@ impl Replica {
             }
         }
         self.tell_vector(peer);
-        let lacks = |known: &Peer| known.linked && !known.caught_up && known.vector.is_some();
+        let lacks = |known: &Peer| {
+            known.linked
+                && known.vector.is_some()
+                && (!known.caught_up || self.lacks_imports(known))
+        };
         self.peers
             .iter()
             .find(|(_, known)| lacks(known))
             .map(|(peer, _)| peer.clone())
+    }
+
+    /// Whether a peer has announced writes from another cluster that are not here.
+    pub(super) fn lacks_imports(&self, known: &Peer) -> bool {
+        let mut lacks = known.lacks.iter().flat_map(VersionVector::iter);
+        lacks.any(|(origin, theirs)| {
+            let own = self.vector.of(origin);
+            origin.is_alias() && own.is_none_or(|own| !own.missing_from(theirs).is_empty())
+        })
     }
 
     pub(super) fn serve_pull(

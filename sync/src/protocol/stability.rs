@@ -23,6 +23,8 @@
 //! down fences no replica. A returning replica learns that it is fenced, takes a new identity and
 //! installs a snapshot.
 //!
+//! **Links** to other clusters delay collection further (`link/hold.rs`).
+//!
 //! **Beyond the full mesh** (`overlay.rs`), a replica receives only its neighbours' status. A
 //! census aggregates the rest (`tree/census.rs`), and counted replicas are considered present.
 //!
@@ -40,6 +42,7 @@ use std::time::Duration;
 use super::peers::Peer;
 use super::replica_status::Stood;
 use super::{Now, Replica, Trust};
+use crate::link::Holds;
 use crate::model::document::Document;
 use crate::model::{Dot, Key, PeerId, ReplicaId, Timestamp, VersionVector};
 use crate::storage::records::{self, EntryRecord};
@@ -385,8 +388,9 @@ impl Replica {
             last = Some(key);
             ControlFlow::Break(())
         })?;
+        let holds = Holds::read(writer);
         for (key, record) in found {
-            self.let_go(now, &sweep, key, record, writer)?;
+            self.let_go(now, &sweep, &holds, key, record, writer)?;
         }
         if last.is_none() {
             self.settled.swept = Some((sweep.upto, sweep.settled));
@@ -401,20 +405,22 @@ impl Replica {
         &mut self,
         now: Now,
         sweep: &Sweep,
+        holds: &Holds,
         key: Key,
         record: EntryRecord,
         writer: &mut dyn Writer,
     ) -> Result<(), StoreError> {
-        let burial = record.document.burial(sweep.upto.millis());
+        let (upto, is_released) = holds.limit(&key, sweep.upto);
+        let burial = record.document.burial(upto.millis());
         if let (Some((clock, parts)), Some(version)) = (burial, record.document.version()) {
-            if version.clock <= sweep.upto && self.buries(version.dot.origin.replica) {
+            if version.clock <= upto && self.buries(version.dot.origin.replica) {
                 self.bury(now, key, clock, parts, writer)?;
             }
             return Ok(());
         }
         let mut after = record.document.clone();
-        let settled = |dot: Dot| sweep.settled.contains(dot);
-        if after.collect(sweep.upto, &settled).changed {
+        let settled = |dot: Dot| sweep.settled.contains(dot) && is_released(dot);
+        if after.collect(upto, &settled).changed {
             self.counters.collected += 1;
             let placing = Placing {
                 tell: false,

@@ -7,7 +7,10 @@
 //! A row is a list, ascending by number, of: the number's place in its chunk (u8), the
 //! length of the text (u16), the text.
 
-use super::{StoreError, Table};
+use std::ops::ControlFlow;
+
+use super::{Reader, StoreError, Table, records, state};
+use crate::model::{Origin, Seq, SeqRange};
 
 /// Numbers to a row.
 pub(crate) const CHUNK: u64 = 32;
@@ -15,6 +18,29 @@ pub(crate) const CHUNK: u64 = 32;
 /// The row of a number.
 pub(crate) fn row_of(number: u64) -> u64 {
     number / CHUNK
+}
+
+/// Visits the live writes in a range with their encoded keys. Returns the number at which `visit` stopped.
+pub(crate) fn each_write(
+    reader: &dyn Reader,
+    origin: Origin,
+    range: SeqRange,
+    mut visit: impl FnMut(Seq, &[u8]) -> Result<ControlFlow<()>, StoreError>,
+) -> Result<Option<Seq>, StoreError> {
+    let mut stopped = None;
+    let [from, to] = [row_of(range.first), row_of(range.last) + 1]
+        .map(|row| records::encode_dots_row(origin, row));
+    state::each(reader, Table::Dots, &from, Some(&to), |row, chunk| {
+        for item in Chunk::new(Table::Dots, records::decode_dots_row(row)?.1, chunk) {
+            let (seq, key) = item?;
+            if (range.first..=range.last).contains(&seq) && visit(seq, key)?.is_break() {
+                stopped = Some(seq);
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(stopped)
 }
 
 /// The texts of one row.

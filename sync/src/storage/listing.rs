@@ -49,7 +49,7 @@ pub fn list_after(
         let key = records::decode_key(key)?;
         looked_at += 1;
         let document = match key.name().starts_with(prefix) {
-            true => Entry::of(&records::decode_entry(record)?.document, now_ms),
+            true => Entry::at(&key, &records::decode_entry(record)?.document, now_ms),
             false => None,
         };
         let ends = |taken: usize| looked_at >= STEP || taken >= bytes;

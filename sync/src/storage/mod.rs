@@ -295,9 +295,9 @@ pub fn read<T>(
     }
 }
 
-fn read_once<T>(
+pub(crate) fn read_once<T>(
     storage: &dyn Storage,
-    work: &impl Fn(&dyn Reader) -> Result<T, StoreError>,
+    mut work: impl FnMut(&dyn Reader) -> Result<T, StoreError>,
 ) -> Result<T, StoreError> {
     let mut result = None;
     storage.read(&mut |reader| {

@@ -95,7 +95,12 @@ impl EntryRecord {
     /// What watchers are told at its position. It does not depend on when they read it, so
     /// that each sees a document first and then its end.
     pub fn entry(&self) -> Option<Entry> {
-        Entry::of(&self.document, if self.expired { u64::MAX } else { 0 })
+        Entry::of(&self.document, self.seen_at())
+    }
+
+    /// A time at which the document looks as it does at its feed position.
+    pub(crate) fn seen_at(&self) -> u64 {
+        if self.expired { u64::MAX } else { 0 }
     }
 
     /// When the document expires, in milliseconds since 1970, if it is not seen as expired

@@ -407,7 +407,7 @@ pub struct FeedItem {
 impl FeedItem {
     /// What a record is told as; `None` where nothing was ever written.
     pub fn of(key: Key, record: &EntryRecord) -> Option<Self> {
-        let entry = record.entry()?;
+        let entry = Entry::at(&key, &record.document, record.seen_at())?;
         Some(Self {
             position: record.position,
             change: Change { key, entry },
@@ -562,7 +562,8 @@ pub fn documents(
             return Ok(ControlFlow::Break(()));
         }
         let document = records::decode_entry(record)?.document;
-        let entry = Entry::of(&document, now_ms).filter(|entry| !entry.is_tombstone());
+        let key = records::decode_key(key)?;
+        let entry = Entry::at(&key, &document, now_ms).filter(|entry| !entry.is_tombstone());
         let Some(entry) = entry else {
             document.note_writes(&mut page.seen);
             return Ok(ControlFlow::Continue(()));
@@ -571,10 +572,7 @@ pub fn documents(
             page.more = true;
             return Ok(ControlFlow::Break(()));
         }
-        let change = Change {
-            key: records::decode_key(key)?,
-            entry,
-        };
+        let change = Change { key, entry };
         bytes += change.weight();
         document.note_writes(&mut page.seen);
         page.documents.push(change);

@@ -149,9 +149,13 @@ impl PartWrite {
             }
             (Part::Root, Some(text)) => check_json(text, json::DEPTH_MAX),
             (Part::Field(_), Some(text)) => check_json(text, json::DEPTH_MAX - 1),
-            (Part::Element(tag), Some(_)) if tag.dot != version.dot => Err(InvalidWrite::Foreign),
+            (Part::Element(tag), Some(_))
+                if tag.dot.seq != version.dot.seq || !version.dot.is_by(tag.dot.origin) =>
+            {
+                Err(InvalidWrite::Foreign)
+            }
             (Part::Element(_), Some(text)) => check_json(text, json::DEPTH_MAX - 1),
-            (Part::Tally(origin), _) if *origin != version.dot.origin => Err(InvalidWrite::Foreign),
+            (Part::Tally(origin), _) if !version.dot.is_by(*origin) => Err(InvalidWrite::Foreign),
             (Part::Tally(_), value) => check_amount(value.as_ref(), version.dot.seq),
             (Part::Reset(_), value) => check_amount(value.as_ref(), SEQ_MAX),
             (Part::Set, Some(mark)) if !mark.is_empty() => Err(InvalidWrite::Length),

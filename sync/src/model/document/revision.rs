@@ -5,8 +5,8 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
-use super::{Document, Part};
-use crate::model::{Epoch, Origin, Version};
+use super::{Document, Part, Write};
+use crate::model::{Epoch, Key, Origin, Version};
 
 /// Which state of a document: two states of one key with the same revision are the
 /// same state.
@@ -70,6 +70,19 @@ impl Document {
             version: self.version()?,
             fingerprint: (!plain).then(|| self.fingerprint()),
         })
+    }
+
+    /// The revision that clients see. It is the same in linked clusters.
+    pub(crate) fn revision_at(&self, key: &Key) -> Option<Revision> {
+        let is_imported = |write: &Write| write.version.dot.origin.is_alias();
+        if !self.writes.iter().any(is_imported) {
+            return self.revision();
+        }
+        let mut writes = self.writes.clone();
+        for write in &mut writes {
+            write.version = write.version.original(key);
+        }
+        Self { writes }.revision()
     }
 
     /// Hashes all parts and their versions; values need not go in, since a version means

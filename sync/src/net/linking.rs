@@ -1,0 +1,48 @@
+//! The part of the handle that links between clusters use.
+
+use std::sync::{Arc, PoisonError};
+
+use tokio::sync::watch;
+
+use super::{Handle, ReadError};
+use crate::link::{Batch, Export, Filter};
+use crate::model::Frontier;
+use crate::protocol::{Operation, Policies};
+
+/// Scopes that refuse client writes, each with the reason.
+pub(super) type ReadOnly = Vec<(Filter, Arc<str>)>;
+
+impl Handle {
+    /// Reads [`Export::next`] from this replica. Blocks.
+    pub fn export(&self, export: &mut Export, bytes: usize) -> Result<Option<Batch>, ReadError> {
+        Ok(export.next(&*self.storage, bytes)?)
+    }
+
+    /// Changes with every commit that extends an origin's gapless range.
+    pub fn commits(&self) -> watch::Receiver<Frontier> {
+        self.reached.clone()
+    }
+
+    /// The collections' policies.
+    pub fn policies(&self) -> &Policies {
+        &self.policies
+    }
+
+    /// Replaces the set of scopes in which [`Handle::write`] is refused. Each comes with its reason.
+    pub fn set_read_only(&self, scopes: Vec<(Filter, Arc<str>)>) {
+        *self
+            .read_only
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = scopes;
+    }
+
+    pub(super) fn read_only_reason(&self, operations: &[Operation]) -> Option<Arc<str>> {
+        let scopes = self
+            .read_only
+            .read()
+            .unwrap_or_else(PoisonError::into_inner);
+        let touches = |filter: &Filter| operations.iter().any(|one| filter.covers(&one.key));
+        let (_, reason) = scopes.iter().find(|(filter, _)| touches(filter))?;
+        Some(reason.clone())
+    }
+}
