@@ -36,8 +36,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 pub use cluster::{
-    Connect, Database, Member, Membership, NodeReport, Permit, Remembered, Report, State, Stream,
-    TableReader, Topology, Verification,
+    Connect, Database, Joining, Link, Member, Membership, NodeReport, Permit, Position, Remembered,
+    Report, State, Stream, TableReader, Topology, Transfer, Verification,
 };
 pub use error::{Code, Error};
 pub use replica::{

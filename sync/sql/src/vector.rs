@@ -54,6 +54,12 @@ impl Vector {
         other.dots().for_each(|dot| self.insert(dot));
     }
 
+    pub(crate) fn meet(&mut self, other: &Self) {
+        for (origin, seq) in &mut self.0 {
+            *seq = other.of(*origin).min(*seq);
+        }
+    }
+
     pub(crate) fn total(&self) -> u64 {
         self.dots().fold(0, |sum, dot| sum.saturating_add(dot.seq))
     }

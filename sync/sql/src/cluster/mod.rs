@@ -3,6 +3,7 @@
 mod admin;
 mod bootstrap;
 mod hold;
+mod link;
 mod peers;
 mod report;
 mod table_reader;
@@ -29,6 +30,7 @@ use tokio::time::{sleep, timeout};
 
 pub use admin::Verification;
 pub use hold::Permit;
+pub use link::{Joining, Link, Position, Transfer};
 pub use report::{NodeReport, Report, Topology};
 pub use table_reader::TableReader;
 pub use view::{Member, Membership, Remembered, State};

@@ -195,9 +195,10 @@ impl View {
                 .push(Error::new(Code::MissingObjects, message));
         }
         if node == self.config.node {
+            let refusal = self.route_write().and_then(Result::err);
             report
                 .problems
-                .extend(self.route_write().and_then(Result::err));
+                .extend(refusal.filter(|_| !self.own.standby));
             if status.conflicts > 0 {
                 report.problems.push(Error::new(
                     Code::Conflicts,

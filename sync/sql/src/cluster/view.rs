@@ -97,6 +97,8 @@ pub(super) struct Status {
     /// It is the writer and has completed the handover.
     pub(super) open: bool,
     pub(super) needs_majority: bool,
+    /// It knows its cluster to be the standby of a link.
+    pub(super) standby: bool,
     /// SQLite only: its proxy has a write request in flight.
     pub(super) writing: bool,
     /// Former writers at which its proxy still has requests.
@@ -121,6 +123,7 @@ pub(super) struct Lag {
 pub(super) struct View {
     pub(super) config: Arc<Config>,
     pub(super) membership: Membership,
+    pub(super) link: Option<super::Link>,
     pub(super) own: Status,
     /// The connected peers.
     pub(super) peers: BTreeMap<String, Status>,
@@ -163,6 +166,7 @@ impl View {
         Self {
             config,
             membership,
+            link: None,
             own,
             peers,
             election,

@@ -14,7 +14,7 @@ use super::view::State;
 use super::{Database, lock};
 use crate::codec;
 use crate::error::{Code, Error, Result};
-use crate::replica::{Outcome, Replica};
+use crate::replica::{Delta, Outcome, Replica};
 use crate::value::hash;
 use crate::vector::Vector;
 
@@ -276,6 +276,19 @@ impl Worker {
         })
     }
 
+    /// Joins the lineage of another cluster, with a priority that makes the other nodes follow.
+    pub(super) fn join_link(&mut self, mut delta: Delta, adopt: bool) -> Result<()> {
+        let replica = self.member()?;
+        delta.outrank(replica.head.lineage);
+        // Rows that block the link must not take this node out of rotation.
+        if !adopt {
+            replica.check_join(&mut delta)?;
+        }
+        let joined = self.bootstrap(|replica| replica.join(delta.rewind()?, adopt));
+        self.blocked = None;
+        joined.map(drop)
+    }
+
     fn bootstrap(&mut self, work: impl FnOnce(&mut Replica) -> Result<Outcome>) -> Result<Outcome> {
         if self.state != State::Unavailable {
             self.enter(State::Copying);
@@ -481,11 +494,13 @@ impl Worker {
                 .map(|node| Some(view.peers.get(node)?.vector.clone()))
                 .collect()
         };
+        let link = self.database.view().link.clone();
+        let released = link.as_ref().map(|link| link.released.vector());
         let replica = self.replica()?;
         let result = replica
             .scan(SCAN_BUDGET)
             .and_then(|()| replica.avoid_withheld_ids())
-            .and_then(|()| replica.collect_garbage(others));
+            .and_then(|()| replica.collect_garbage(others, released));
         self.upkeep.finish(began);
         result
     }

@@ -119,8 +119,22 @@ impl View {
         }
     }
 
+    /// After a promotion the writer repeats its handover, which fetches the last imported rows and checks the ids.
+    pub(super) fn set_link(&mut self, link: Option<super::Link>) {
+        let standby = link.as_ref().is_some_and(|link| link.standby.is_some());
+        if std::mem::replace(&mut self.own.standby, standby) && !standby {
+            (self.own.open, self.election.handover) = (false, None);
+            self.election.after_failure = link.as_ref().is_none_or(|link| link.forced);
+        }
+        self.link = link;
+    }
+
     /// Where a write goes now: to one node, or to any. `None` means wait.
     pub(super) fn route_write(&self) -> Option<Result<Option<String>>> {
+        if let Some(reason) = self.link.as_ref().and_then(|link| link.standby.as_ref()) {
+            let next = "write to the primary, or run `basic-agent link promote`";
+            return Some(Err(Error::new(Code::NoWriter, reason).next(next)));
+        }
         let Some(claim) = &self.own.claim else {
             return Some(Ok(None));
         };
@@ -134,7 +148,8 @@ impl View {
             return Some(Ok(None));
         }
         let writer = self.status(&claim.node)?;
-        (writer.open && writer.claim.as_ref() == Some(claim)).then(|| Ok(Some(claim.node.clone())))
+        (writer.open && !writer.standby && writer.claim.as_ref() == Some(claim))
+            .then(|| Ok(Some(claim.node.clone())))
     }
 
     fn has_majority(&self) -> bool {

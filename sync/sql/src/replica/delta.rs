@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use tempfile::SpooledTempFile;
 
 use super::shadow::{prefix, range, table_of};
-use super::{Head, read_state};
+use super::{Head, Lineage, read_state};
 use crate::engine::{Dialect, Engine, Mode};
 use crate::error::{Code, Error, Result};
 use crate::record::Record;
@@ -153,8 +153,21 @@ impl Delta {
         Ok(Self { header, items })
     }
 
-    pub(super) fn rewind(self) -> Result<Self> {
-        Self::open(self.items.into_file(), self.header.engine)
+    pub(crate) fn rewind(self) -> Result<Self> {
+        let mut delta = Self::open(self.items.into_file(), self.header.engine)?;
+        delta.header = self.header;
+        Ok(delta)
+    }
+
+    pub(crate) fn lineage(&self) -> Option<Lineage> {
+        self.header.head.lineage
+    }
+
+    /// Raises the priority of the delta's lineage above that of `other`.
+    pub(crate) fn outrank(&mut self, other: Option<Lineage>) {
+        if let Some((own, other)) = self.header.head.lineage.as_mut().zip(other) {
+            own.priority = own.priority.max(other.priority.saturating_add(1));
+        }
     }
 
     /// The next records, each with its table id.

@@ -47,12 +47,8 @@ impl Replica {
     pub(crate) fn join(&mut self, mut delta: Delta, adopt: bool) -> Result<Outcome> {
         self.read_catalog()?;
         let tables = self.foreign_tables(&mut delta)?;
-        if let Some(label) = tables.first().filter(|_| !adopt) {
-            return Err(Error::new(
-                Code::DifferentRows,
-                "it has rows that differ from the cluster's, so the database was left untouched",
-            )
-            .table(label));
+        if !adopt {
+            refuse(&tables)?;
         }
         let saved = self.save_tables(&tables, true)?;
         self.install()?;
@@ -74,6 +70,12 @@ impl Replica {
         self.origin += 1;
         self.merge_delta(delta.rewind()?)?;
         Ok(Outcome { tables, saved })
+    }
+
+    /// Fails where [`Replica::join`] would need `adopt`.
+    pub(crate) fn check_join(&mut self, delta: &mut Delta) -> Result<()> {
+        self.inspect()?;
+        refuse(&self.foreign_tables(delta)?)
     }
 
     /// The tables that have a row which the delta does not have.
@@ -132,5 +134,13 @@ impl Replica {
                 .map(|(table, _)| table.label()),
         );
         Ok(foreign)
+    }
+}
+
+fn refuse(foreign: &BTreeSet<String>) -> Result<()> {
+    let message = "it has rows that differ from the cluster's, so the database was left untouched";
+    match foreign.first() {
+        Some(label) => Err(Error::new(Code::DifferentRows, message).table(label)),
+        None => Ok(()),
     }
 }

@@ -137,8 +137,12 @@ impl Replica {
     }
 
     /// Deletes the tombstones that are old enough and causally stable. `others` has the vector of
-    /// every other node, or is `None` if one is unknown.
-    pub(crate) fn collect_garbage(&mut self, others: Option<Vec<Vector>>) -> Result<()> {
+    /// every other node, or is `None` if one is unknown. `released` is what a linked cluster has.
+    pub(crate) fn collect_garbage(
+        &mut self,
+        others: Option<Vec<Vector>>,
+        released: Option<&Vector>,
+    ) -> Result<()> {
         if self.dialect == Dialect::Postgres && self.drained >= VACUUM_AFTER {
             // Truncation takes a lock that blocks the application, so it is kept for large backlogs.
             let truncate = std::mem::take(&mut self.drained) > 10 * VACUUM_AFTER;
@@ -147,7 +151,8 @@ impl Replica {
                 self.dialect.own("outbox")
             ))?;
         }
-        let (since, checkpoint) = self.head.checkpoint.clone();
+        let (since, mut checkpoint) = self.head.checkpoint.clone();
+        released.inspect(|released| checkpoint.meet(released));
         let stable = |other: &Vector| other.covers(&checkpoint) && self.head.vector.covers(other);
         let old =
             u128::from(now_micros().saturating_sub(since)) >= self.config.tombstone_age.as_micros();
@@ -169,7 +174,7 @@ impl Replica {
                 this.db.execute(sql.push(" AND seq <= ").bind(dot.seq))?;
             }
             this.head.low_watermark.join(&checkpoint);
-            this.head.collected = checkpoint;
+            this.head.collected.join(&checkpoint);
             this.head.checkpoint = (now_micros(), this.head.vector.clone());
             Ok(())
         })

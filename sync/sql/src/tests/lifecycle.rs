@@ -116,7 +116,10 @@ pub(super) fn collected_tombstones_block_an_outdated_replica(server: &Server) {
     converge(&mut nodes[..2]);
     for (peer, records) in [(2, "4"), (2, "4"), (1, "2")] {
         let others = vec![nodes[peer].replica.head.vector.clone()];
-        nodes[0].replica.collect_garbage(Some(others)).unwrap();
+        nodes[0]
+            .replica
+            .collect_garbage(Some(others), None)
+            .unwrap();
         assert_eq!(
             nodes[0].query(&format!(
                 "SELECT COUNT(*) FROM {}",
