@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use basic_agent_autopilot::apps::Apps;
 use basic_agent_autopilot::supervisor::Supervisor;
+use basic_agent_links::Links;
 use basic_agent_observe::series::Series;
 use basic_agent_rollout::files::Files;
 use basic_agent_rollout::splits::{self, Splits};
@@ -15,7 +16,7 @@ use tokio::sync::watch;
 use tracing::info;
 
 use crate::api::{self, Api};
-use crate::config::{Config, Loaded};
+use crate::config::{Config, Loaded, Topology};
 use crate::error::RunError;
 use crate::operations::{self, ConflictLatch, Operations, Strategies};
 use crate::peer_port::{Protocol, Routes};
@@ -73,6 +74,7 @@ impl Agent {
                 routes.serve(Protocol::Database, INCOMING_APP_WAITING),
             )
         });
+        let (accepted, incoming_links) = routes.serve_links();
         let core = Core::start(
             &config,
             node,
@@ -135,6 +137,23 @@ impl Agent {
             audit: audit.clone(),
             database: database.clone(),
         });
+        let keys = keys.run(cluster.clone(), records.clone(), audit.clone());
+        tasks.spawn("keys", keys.clone().follow());
+        let links = Links::open(basic_agent_links::Parts {
+            config: config.clone(),
+            cluster: cluster.clone(),
+            replica: replica.clone(),
+            records: records.clone(),
+            rpc: core.rpc.clone(),
+            keys: keys.clone(),
+            audit: audit.clone(),
+            database: database
+                .clone()
+                .filter(|_| config.database.topology == Topology::PerNode),
+            accepted,
+        })
+        .map_err(RunError::feature("links"))?;
+        tasks.spawn("links", links.clone().run(incoming_links));
         let traces = features::observe::traces(&config, &core, &mut tasks)?;
         let proxy = proxy.with_tracer(traces.clone().map(|traces| traces as _));
         let proxy = database::gate(proxy, database.as_ref(), &config)
@@ -144,8 +163,6 @@ impl Agent {
         let routes = proxy.routes().clone();
         let strategies = Strategies::new(records.clone(), balancer.clone(), routes, audit.clone());
         tasks.spawn("proxy strategy", strategies.clone().keep_applying());
-        let keys = keys.run(cluster.clone(), records.clone(), audit.clone());
-        tasks.spawn("keys", keys.clone().follow());
         let (sync_tasks, carrying_out) =
             SyncTasks::open(&config, cluster.clone(), replica.clone(), records.clone())?;
         tasks.spawn("sync tasks", carrying_out);
@@ -212,13 +229,10 @@ impl Agent {
             settings: current,
             reloader: &reloader,
             splits: &splits,
+            links: &links,
             balancer: &balancer,
             proxy_metrics: proxy.metrics(),
-            app_health: probe.watch(),
-            keys: &keys,
             files: &files,
-            operations: &operations,
-            registry: &registry,
         };
         let features = features::start(&context, &mut tasks).await?;
         let api_state = Api::with_features(parts, monitor, features);

@@ -2,6 +2,7 @@
 
 mod autopilot;
 mod files;
+mod links;
 pub(crate) mod observe;
 mod reload;
 mod sinks;
@@ -10,6 +11,7 @@ mod splits;
 use std::sync::Arc;
 
 use basic_agent_autopilot::apps::Apps;
+use basic_agent_links::Links;
 use basic_agent_observe::monitor::Monitor;
 use basic_agent_observe::series::Series;
 use basic_agent_observe::traces::Traces;
@@ -17,7 +19,6 @@ use basic_agent_rollout::files::Files;
 use basic_agent_rollout::splits::Splits;
 use basic_balancer::Balancer;
 use basic_balancer::metrics::ProxyMetrics;
-use basic_balancer::probe::AppHealth;
 use basic_sql::Database;
 use tokio::sync::watch;
 
@@ -25,9 +26,7 @@ use crate::agent::core::Core;
 use crate::api::Features;
 use crate::config::Config;
 use crate::error::RunError;
-use crate::keys::Keys;
-use crate::operations::{AuditLog, Operations};
-use crate::servers::Registry;
+use crate::operations::AuditLog;
 use crate::tasks::Tasks;
 use crate::wiring::reload::Reloader;
 
@@ -39,6 +38,7 @@ pub(crate) struct Context<'a> {
     pub(crate) settings: watch::Receiver<Arc<Config>>,
     pub(crate) reloader: &'a Arc<Reloader>,
     pub(crate) splits: &'a Arc<Splits>,
+    pub(crate) links: &'a Arc<Links>,
     pub(crate) apps: &'a Arc<Apps>,
     pub(crate) core: &'a Core,
     pub(crate) monitor: &'a Monitor,
@@ -48,11 +48,7 @@ pub(crate) struct Context<'a> {
     pub(crate) database: Option<&'a Database>,
     pub(crate) balancer: &'a Balancer,
     pub(crate) proxy_metrics: &'a Arc<ProxyMetrics>,
-    pub(crate) app_health: watch::Receiver<AppHealth>,
-    pub(crate) keys: &'a Keys,
     pub(crate) files: &'a Files,
-    pub(crate) operations: &'a Operations,
-    pub(crate) registry: &'a Registry,
 }
 
 pub(crate) async fn start(context: &Context<'_>, tasks: &mut Tasks) -> Result<Features, RunError> {
@@ -63,6 +59,7 @@ pub(crate) async fn start(context: &Context<'_>, tasks: &mut Tasks) -> Result<Fe
     };
     reload::start(context, tasks, &mut features).await;
     sinks::start(context, tasks, &mut features)?;
+    links::start(context, &mut features);
     splits::start(context, tasks, &mut features);
     observe::start(context, tasks, &mut features)?;
     autopilot::start(context, tasks, &mut features);

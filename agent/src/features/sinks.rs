@@ -21,6 +21,7 @@ pub(super) fn start(
         records: context.core.records.clone(),
         audit: context.audit.clone(),
         database: context.database.cloned(),
+        links: context.links.clone(),
         tracer: context.traces.clone().map(|traces| traces as _),
     })
     .map_err(RunError::feature("sinks"))?;

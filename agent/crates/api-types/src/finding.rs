@@ -134,6 +134,12 @@ pub enum Code {
     SinkInconsistent,
     /// Nodes have different settings for a sink.
     SinkSettingsDiffer,
+    /// A link to another cluster has no connection.
+    LinkDown,
+    /// A link transfers nothing, because of an operator or a fault.
+    LinkPaused,
+    /// A linked cluster is far behind.
+    LinkLagging,
     /// A code that only a newer agent knows.
     #[serde(other)]
     Unknown,

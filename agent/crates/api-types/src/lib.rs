@@ -20,6 +20,7 @@ pub mod files;
 pub mod finding;
 pub mod jobfirst;
 pub mod keys;
+pub mod links;
 pub mod logs;
 pub mod members;
 pub mod migration;

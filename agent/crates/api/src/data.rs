@@ -416,11 +416,11 @@ pub(super) async fn carry_out(
             // What was found instead is told, so that it is known from now on.
             if let WriteError::Refused(refused) = &error
                 && let WriteRefused::ConditionFailed {
-                    current: Some(current),
-                    ..
+                    key,
+                    current: Some(_),
                 } = refused.reason()
             {
-                session.told(current);
+                store.replica.entry_noting(key, session.seen())?;
             }
             Err(failed(error))
         }

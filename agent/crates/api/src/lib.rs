@@ -25,6 +25,7 @@ mod guard;
 mod history;
 mod keys;
 mod limits;
+pub mod links;
 mod listeners;
 pub mod logs;
 mod members;

@@ -97,7 +97,7 @@ pub(super) struct ChangeArgs {
     pub(super) format: FormatArgs,
     /// The reason, for the audit log.
     #[arg(long, value_name = "TEXT")]
-    why: Option<String>,
+    pub(super) why: Option<String>,
     /// The operator's name, for the audit log [default: $USER or $LOGNAME]
     #[arg(long, value_name = "NAME")]
     by: Option<String>,

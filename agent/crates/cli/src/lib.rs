@@ -33,6 +33,7 @@ mod join;
 mod keys;
 mod launch;
 mod leave;
+mod link;
 mod logs;
 mod members;
 mod migrate;
@@ -174,6 +175,9 @@ enum Command {
     /// Move traffic between groups of servers, gradually or at once.
     #[command(subcommand)]
     Migrate(migrate::Migrate),
+    /// Link clusters, and promote a standby.
+    #[command(subcommand)]
+    Link(link::Link),
     /// Apply the agent's changed configuration file without a restart, as SIGHUP does.
     Reload(reload::Reload),
     /// Register a server that has no agent.
@@ -279,6 +283,7 @@ impl Cli {
                 block_on(strategy.execute(&client, output))
             }
             Command::Migrate(migrate) => block_on(migrate.execute(&environment, output)),
+            Command::Link(link) => block_on(link.execute(&environment, output)),
             Command::Reload(reload) => block_on(reload.execute(&environment, output)),
             Command::Register(register) => {
                 let client = Client::new(register.client.api(&environment)?);

@@ -45,6 +45,9 @@ pub(super) struct Verify {
     /// Compare the receiver of this sink with its source, instead of the nodes.
     #[arg(long, value_name = "NAME", conflicts_with = "deep")]
     target: Option<String>,
+    /// Compare the linked data of this link's two clusters, instead of the nodes.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["deep", "target"])]
+    link: Option<String>,
     /// Time limit; an incomplete comparison is reported.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = basic_agent_config::durations::parse_duration)]
     timeout: Duration,
@@ -86,6 +89,9 @@ impl Verify {
         client: &Client,
         output: &mut Output,
     ) -> Result<(), CliError> {
+        if let Some(name) = &self.link {
+            return super::link::verify(name, self.timeout, self.format, client, output).await;
+        }
         if let Some(name) = &self.target {
             let request = SinkRepair::default();
             return sinks::verify(name, request, self.timeout, self.format, client, output).await;

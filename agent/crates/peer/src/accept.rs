@@ -17,11 +17,12 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 
 use super::bind::Listener;
 use super::credentials::Credentials;
 use super::handshake::Refusal;
+use super::link::{LinkKeys, LinkStream};
 use super::name::PeerName;
 use super::notices::Notices;
 use super::protocol::Protocol;
@@ -73,6 +74,7 @@ impl Default for Limits {
 #[derive(Debug, Default)]
 pub struct Routes {
     queues: Vec<(Protocol, mpsc::Sender<Incoming>)>,
+    links: Option<LinkKeys>,
 }
 
 impl Routes {
@@ -89,6 +91,13 @@ impl Routes {
         self.queues.retain(|(served, _)| *served != protocol);
         self.queues.push((protocol, sender));
         receiver
+    }
+
+    /// Serves links to other clusters: returns the keys to accept, none at first, and the queue of connections.
+    pub fn serve_links(&mut self) -> (LinkKeys, mpsc::Receiver<LinkStream>) {
+        let (keys, accepted) = LinkKeys::new();
+        self.links = Some(keys.clone());
+        (keys, accepted)
     }
 
     fn protocols(&self) -> Vec<Protocol> {
@@ -190,9 +199,16 @@ impl Reception {
     async fn admit(&self, tcp: TcpStream, address: SocketAddr) -> Result<(), Refusal> {
         // Which protocol it is for is not known yet.
         stream::configure(&tcp, Protocol::Sync.unheard_max()).map_err(Refusal::of)?;
+        let start = LazyConfigAcceptor::new(Default::default(), tcp).await;
+        let start = start.map_err(Refusal::of)?;
+        if let Some(links) = &self.routes.links
+            && let Some(key) = links.find(&start.client_hello())
+        {
+            return links.admit(key, start).await;
+        }
         let current = self.credentials.current();
         let config = current.server_config(&self.protocols);
-        let accepted = TlsAcceptor::from(config).accept(tcp).await;
+        let accepted = start.into_stream(config).await;
         let tls = accepted.map_err(Refusal::of)?;
         let session = tls.get_ref().1;
         let peer = self.credentials.peer_name(session.peer_certificates())?;

@@ -22,6 +22,7 @@ mod credentials;
 mod generation;
 mod handshake;
 pub mod large_frames;
+pub mod link;
 mod name;
 mod notices;
 mod protocol;

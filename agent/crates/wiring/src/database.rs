@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use basic_balancer::{EndpointId, GateFuture, Proxy, WriteGate, WritePermit};
 use basic_membership::{Cluster, MemberState};
-use basic_sql::{Database, ID_STRIDE, Member, Membership, Permit, Stream};
+use basic_sql::{Database, Member, Membership, Permit, Stream};
 use basic_sync::net::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -99,7 +99,7 @@ async fn serve(database: &Database, mut incoming: mpsc::Receiver<Incoming>) {
 async fn follow_members(database: &Database, cluster: &Cluster, records: &Records) {
     let (mut members, mut stored) = (cluster.watch(), records.changes(System::Database));
     loop {
-        database.set_membership(membership(cluster, records));
+        database.set_membership(membership(database, cluster, records));
         tokio::select! {
             Ok(()) = members.changed() => {}
             () = stored.changed() => {}
@@ -117,7 +117,7 @@ async fn keep_records(database: &Database, cluster: &Cluster, replica: &Handle, 
         let stored = async {
             if let Some(offset) = database.id_offset()
                 && holder(records, offset).as_ref() != Some(&own)
-                && membership(cluster, records).id_offset == Some(offset)
+                && membership(database, cluster, records).id_offset == Some(offset)
             {
                 records
                     .put(System::Database, &offset_key(offset), &own)
@@ -138,7 +138,7 @@ async fn keep_records(database: &Database, cluster: &Cluster, replica: &Handle, 
     }
 }
 
-fn membership(cluster: &Cluster, records: &Records) -> Membership {
+fn membership(database: &Database, cluster: &Cluster, records: &Records) -> Membership {
     let (members, own) = (cluster.members(), cluster.identity().id.as_str());
     // The roster also has the members that gossip has forgotten.
     let mut known: BTreeMap<_, _> = cluster
@@ -168,11 +168,12 @@ fn membership(cluster: &Cluster, records: &Records) -> Membership {
         .collect();
     // Nodes that start together begin their search at different offsets. If two still take the
     // same one, the store keeps one record and the other node moves on.
-    let mut offsets: Vec<_> = (1..=ID_STRIDE)
+    let mut offsets: Vec<_> = database
+        .id_offsets()
         .map(|offset| (offset, holder(records, offset)))
         .collect();
-    offsets
-        .rotate_left(others.keys().filter(|node| node.as_str() < own).count() % ID_STRIDE as usize);
+    let first = others.keys().filter(|node| node.as_str() < own).count() % offsets.len();
+    offsets.rotate_left(first);
     offsets.retain(|(_, holder)| {
         holder
             .as_ref()

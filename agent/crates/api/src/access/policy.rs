@@ -52,6 +52,8 @@ const CLUSTER_READS: &[&str] = &[
     "events",
     "findings",
     "keys",
+    "links",
+    "links/*",
     "logs",
     "members",
     "members/*",

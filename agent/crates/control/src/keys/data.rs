@@ -4,6 +4,8 @@
 //! `DATA-KEY/CLUSTER-KEY`, sealed under each installed cluster key. A rotation therefore rewrites no data, a retired
 //! key cannot decrypt later data, and a backup can be read by any cluster with a key that was installed at the time.
 
+use std::collections::BTreeMap;
+
 use basic_agent_config::PeerSecret;
 use basic_membership::KeyId;
 use serde::{Deserialize, Serialize};
@@ -18,7 +20,7 @@ pub const DATA_KEYS: Table = Table::new("agent.data-keys");
 const PURPOSE: &str = "basic-agent peer secret v1: data key";
 
 /// Encrypted bytes.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Encrypted {
     key: KeyId,
     sealed: String,
@@ -70,6 +72,34 @@ impl Encrypted {
             .and_then(|key| sealed::decrypt(&key, &self.sealed, context.as_bytes()))
             .ok_or(DataKeyError::Missing)
     }
+}
+
+/// The data keys that any of `documents` name, for a linked cluster that must decrypt them.
+pub fn export(
+    documents: &[&[u8]],
+    ring: &KeyRing,
+    records: &Records,
+) -> Result<Vec<String>, RecordError> {
+    let mut keys = BTreeMap::new();
+    for (name, _) in records.all::<SealedSecret>(DATA_KEYS)? {
+        let id = name.split('/').next().unwrap_or_default();
+        // Within a JSON string, these quotes would be escaped.
+        let field = format!("{{\"key\":\"{id}\"");
+        let names =
+            |json: &&[u8]| std::str::from_utf8(json).is_ok_and(|json| json.contains(&field));
+        if documents.iter().any(names)
+            && let Ok(id) = id.parse()
+            && let Some(key) = open(id, ring, records)?
+        {
+            keys.insert(id, key.secret.expose().to_owned());
+        }
+    }
+    Ok(keys.into_values().collect())
+}
+
+/// Stores a data key that a linked cluster has exported.
+pub async fn import(key: PeerSecret, ring: &KeyRing, records: &Records) -> Result<(), RecordError> {
+    store(&InstalledKey::new(key, 0), ring, records).await
 }
 
 /// Seals the data keys under newly installed keys, then deletes their copies under retired ones.

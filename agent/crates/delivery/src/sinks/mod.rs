@@ -31,6 +31,7 @@ use basic_agent_config::sink::SinkSettings;
 use basic_agent_control::operations::AuditLog;
 use basic_agent_control::records::{RecordError, Records};
 use basic_agent_control::spans::DeliveryTracer;
+use basic_agent_links::Links;
 use basic_membership::Cluster;
 use basic_sql::Database;
 use basic_sync::net::Handle;
@@ -59,6 +60,8 @@ pub struct Parts {
     pub audit: AuditLog,
     /// The app's database.
     pub database: Option<Database>,
+    /// The links to other clusters. A standby delivers nothing of the linked data.
+    pub links: Arc<Links>,
     /// Creates the spans of deliveries, if tracing is on.
     pub tracer: Option<Arc<dyn DeliveryTracer>>,
 }
@@ -67,7 +70,6 @@ pub struct Parts {
 #[derive(Clone, Debug)]
 pub struct Sinks {
     parts: Arc<Parts>,
-    paused: watch::Sender<bool>,
 }
 
 /// Why an operation on a sink failed.
@@ -107,17 +109,11 @@ impl Sinks {
     pub fn new(parts: Parts) -> Result<Self> {
         let sinks = Self {
             parts: Arc::new(parts),
-            paused: watch::Sender::new(false),
         };
         for name in sinks.config().sinks.keys() {
             sinks.open(name)?;
         }
         Ok(sinks)
-    }
-
-    /// Stops or resumes this node's deliveries, health checks and scheduled verifications. No change is lost.
-    pub fn set_paused(&self, paused: bool) {
-        self.paused.send_replace(paused);
     }
 
     fn config(&self) -> Arc<Config> {

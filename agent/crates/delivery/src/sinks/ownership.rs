@@ -18,6 +18,8 @@ use tracing::{debug, info};
 use super::{Result, Sinks, digest, worker};
 
 const NODES: Table = Table::new("agent.state.sink-nodes");
+/// The one obstacle that is no fault.
+pub(super) const STANDBY: &str = "the cluster is a standby";
 const TICK: Duration = Duration::from_millis(250);
 
 /// Offers by node and sink.
@@ -135,8 +137,13 @@ impl Sinks {
     }
 
     fn obstacle(&self, name: &str, slot: &mut Slot) -> Option<String> {
-        if *self.paused.borrow() {
-            return Some("delivery is paused".to_owned());
+        let is_standby = match &slot.settings.source {
+            SinkSource::Collection(name) => self.parts.links.is_standby(Some(name)),
+            SinkSource::Table(_) => self.parts.links.is_standby(None),
+            SinkSource::None => false,
+        };
+        if is_standby {
+            return Some(STANDBY.to_owned());
         }
         if !slot.usable
             && let Err(error) = self.open(name)

@@ -7,7 +7,7 @@ use basic_agent_api_types::sinks::{SinkState, SinkStatus};
 use basic_agent_config::sink::SinkSettings;
 use basic_agent_control::monitor::{Encoder, Monitored};
 
-use super::ownership::Offers;
+use super::ownership::{Offers, STANDBY};
 use super::store::{PROGRESS, Progress, STATUS, VERIFICATION};
 use super::target::FAILURE_THRESHOLD;
 use super::{Result, Sinks, now};
@@ -56,7 +56,7 @@ impl Sinks {
             obstacle
         };
         let state = match progress.failures {
-            _ if owner.is_none() && *self.paused.borrow() => SinkState::Paused,
+            _ if owner.is_none() && blocked.as_deref() == Some(STANDBY) => SinkState::Paused,
             _ if blocked.is_some() => SinkState::Blocked,
             _ if owner.as_ref() != Some(&progress.node) => SinkState::Starting,
             1..FAILURE_THRESHOLD if progress.busy_since.is_some() => SinkState::Retrying,

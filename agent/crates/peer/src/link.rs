@@ -1,0 +1,130 @@
+//! Connections from and to other clusters.
+//!
+//! They use the peer port, but a link's own secret in place of the cluster's. A client names the link's key in the
+//! server name. The listener then offers only the link protocol, and trusts only that key: a link's secret opens
+//! nothing else, and the cluster's secret opens no link.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use basic_membership::KeyId;
+use rustls::server::ClientHello;
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+use tokio_rustls::{StartHandshake, TlsConnector};
+
+use super::credentials::{Credentials, CredentialsError};
+use super::handshake::Refusal;
+use super::secret::PeerKeys;
+use super::stream::{self, PeerStream};
+
+const ALPN: &[u8] = b"basic-link/1";
+/// Takes the place of the cluster's name in a link's certificates, which name a cluster instead of a node.
+const REALM: &str = "link";
+const UNHEARD_MAX: Duration = Duration::from_secs(60);
+const WAITING_MAX: usize = 16;
+
+/// One secret of a link.
+#[derive(Clone, Debug)]
+pub struct LinkKey {
+    id: KeyId,
+    credentials: Credentials,
+}
+
+/// An authenticated connection to another cluster.
+#[derive(Debug)]
+pub struct LinkStream {
+    /// The bytes to and from it.
+    pub stream: PeerStream,
+    /// The key that it proved to have.
+    pub key: KeyId,
+    /// The name that it gave.
+    pub cluster: String,
+}
+
+/// The keys that the peer port accepts links with. Clones share them.
+#[derive(Clone, Debug)]
+pub struct LinkKeys {
+    keys: Arc<ArcSwap<Vec<LinkKey>>>,
+    queue: mpsc::Sender<LinkStream>,
+}
+
+impl LinkKey {
+    /// The key of `secret`, for the local `cluster`.
+    pub fn new(secret: &str, cluster: &str) -> Result<Self, CredentialsError> {
+        let keys = PeerKeys::derive(secret.as_bytes());
+        Ok(Self {
+            id: keys.id(),
+            credentials: Credentials::from_keys(&[keys], REALM, cluster)?,
+        })
+    }
+
+    /// Its public name.
+    pub fn id(&self) -> KeyId {
+        self.id
+    }
+
+    /// Connects without a timeout. `PermissionDenied` means that an agent responded and does not know the key.
+    pub async fn connect(&self, address: SocketAddr) -> io::Result<LinkStream> {
+        let tcp = TcpStream::connect(address).await?;
+        stream::configure(&tcp, UNHEARD_MAX)?;
+        let current = self.credentials.current();
+        let mut config = Arc::unwrap_or_clone(current.client_config(super::Protocol::Sync));
+        config.alpn_protocols = vec![ALPN.to_vec()];
+        let connecting = TlsConnector::from(Arc::new(config)).connect(current.server_name(), tcp);
+        let opened = connecting.await.map_err(Refusal::of);
+        opened
+            .and_then(|tls| self.opened(tls.into()))
+            .map_err(|refusal| match refusal {
+                Refusal::OtherSecret | Refusal::NoCommonProtocol => {
+                    io::ErrorKind::PermissionDenied.into()
+                }
+                other => io::Error::other(other),
+            })
+    }
+
+    fn opened(&self, tls: tokio_rustls::TlsStream<TcpStream>) -> Result<LinkStream, Refusal> {
+        let cluster = (self.credentials).peer_name(tls.get_ref().1.peer_certificates())?;
+        Ok(LinkStream {
+            stream: PeerStream::new(tls, self.credentials.current().generation(), None),
+            key: self.id,
+            cluster: cluster.into_string(),
+        })
+    }
+}
+
+impl LinkKeys {
+    pub(super) fn new() -> (Self, mpsc::Receiver<LinkStream>) {
+        let (queue, accepted) = mpsc::channel(WAITING_MAX);
+        let keys = Arc::default();
+        (Self { keys, queue }, accepted)
+    }
+
+    /// Replaces the keys, for new connections.
+    pub fn set(&self, keys: Vec<LinkKey>) {
+        self.keys.store(Arc::new(keys));
+    }
+
+    pub(super) fn find(&self, hello: &ClientHello<'_>) -> Option<LinkKey> {
+        hello.alpn()?.find(|name| *name == ALPN)?;
+        let id: KeyId = hello.server_name()?.split('.').next()?.parse().ok()?;
+        self.keys.load().iter().find(|key| key.id == id).cloned()
+    }
+
+    pub(super) async fn admit(
+        &self,
+        key: LinkKey,
+        start: StartHandshake<TcpStream>,
+    ) -> Result<(), Refusal> {
+        let mut config = Arc::unwrap_or_clone(key.credentials.current().server_config(&[]));
+        config.alpn_protocols = vec![ALPN.to_vec()];
+        let tls = start.into_stream(Arc::new(config)).await;
+        let tls = tls.map_err(Refusal::of)?;
+        stream::configure(tls.get_ref().0, UNHEARD_MAX).map_err(Refusal::of)?;
+        let queued = self.queue.try_send(key.opened(tls.into())?);
+        queued.map_err(|_| Refusal::Full(WAITING_MAX))
+    }
+}

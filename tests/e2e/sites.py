@@ -1,0 +1,126 @@
+"""Clusters in network namespaces of their own, and the slow network between them."""
+
+import ctypes
+import os
+import queue
+import socket
+import threading
+import time
+from contextlib import suppress
+
+from nodes import Cluster
+from support import free_ports, run
+
+CLONE_NEWNET = 0x40000000
+LIBC = ctypes.CDLL(None, use_errno=True)
+
+
+def _namespace():
+    return os.open("/proc/thread-self/ns/net", os.O_RDONLY)
+
+
+def _enter(namespace):
+    assert LIBC.setns(namespace, CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
+
+
+class Site(Cluster):
+    """A named cluster. Within `with site:`, this thread and its children use the site's network."""
+
+    def __init__(self, name, directory, databases, isolated=False):
+        directory.mkdir()
+        super().__init__(directory, databases)
+        self.configure("node", cluster=name)
+        self.outer, self.namespace = threading.local(), None
+        if isolated:
+            before = _namespace()
+            assert LIBC.unshare(CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
+            self.namespace = _namespace()
+            run("ip", "link", "set", "lo", "up")
+            _enter(before)
+            os.close(before)
+
+    def __enter__(self):
+        if self.namespace:
+            self.outer.namespace = _namespace()
+            _enter(self.namespace)
+        return self
+
+    def __exit__(self, *_):
+        if self.namespace:
+            _enter(self.outer.namespace)
+            os.close(self.outer.namespace)
+
+    def close(self):
+        for node in self:
+            node.kill()
+            if node.db and node.db.process:
+                node.db.kill()
+        if self.namespace:
+            os.close(self.namespace)
+
+
+class Wan:
+    """Lets `source` reach the peer ports of `target`, with a delay in each direction."""
+
+    def __init__(self, source, target, delay):
+        self.target, self.delay, self.is_cut = target, delay, False
+        self.sockets, self.listeners = [], []
+        with source:
+            for node in target:
+                listener = socket.create_server(("127.0.0.1", free_ports()))
+                self.listeners.append(listener)
+                _spawn(self._accept, listener, node.peer)
+        self.addresses = ",".join(f"127.0.0.1:{each.getsockname()[1]}" for each in self.listeners)
+
+    def cut(self):
+        """Drops all bytes silently."""
+        self.is_cut = True
+
+    def heal(self):
+        _close(self.sockets)
+        self.is_cut = False
+
+    def close(self):
+        _close(self.listeners)
+        _close(self.sockets)
+
+    def _accept(self, listener, port):
+        with suppress(OSError):
+            while near := listener.accept()[0]:
+                try:
+                    with self.target:
+                        far = socket.create_connection(("127.0.0.1", port))
+                except OSError:
+                    near.close()
+                    continue
+                self.sockets += [near, far]
+                for source, sink in ((near, far), (far, near)):
+                    sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                    in_flight = queue.Queue(1000)
+                    _spawn(self._read, source, in_flight)
+                    _spawn(self._write, sink, in_flight)
+
+    def _read(self, source, in_flight):
+        with suppress(OSError):
+            while data := source.recv(65536):
+                in_flight.put((time.monotonic() + self.delay, data))
+        in_flight.put(None)
+
+    def _write(self, sink, in_flight):
+        for due, data in iter(in_flight.get, None):
+            time.sleep(max(0, due - time.monotonic()))
+            with suppress(OSError):
+                if not self.is_cut:
+                    sink.sendall(data)
+        if not self.is_cut:
+            _close([sink])
+
+
+def _spawn(function, *arguments):
+    threading.Thread(target=function, args=arguments, daemon=True).start()
+
+
+def _close(sockets):
+    while sockets:
+        with suppress(OSError), sockets.pop() as each:
+            each.shutdown(socket.SHUT_RDWR)
