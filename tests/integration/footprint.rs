@@ -11,9 +11,8 @@ use basic_tests::harness::process::{ProcessId, Usage};
 
 use crate::support::agent;
 
-/// Resident bytes of an agent at rest, at most: the 30 MiB of a release build, and 16 MiB for the larger
-/// code of a build that is hardly optimised.
-const RESIDENT_MAX: u64 = 46 << 20;
+/// The limit on an idle agent's heap and stacks. Its code is left out, as that is several times larger in a debug build.
+const ANONYMOUS_MAX: u64 = 24 << 20;
 /// How long agents are watched at rest.
 const WATCHED: Duration = Duration::from_secs(10);
 
@@ -41,7 +40,7 @@ async fn three_nodes_are_soon_ready_and_small_at_rest() {
             busy * 100.0,
             now.open_files
         );
-        assert!(now.resident <= RESIDENT_MAX, "{now:?}");
+        assert!(now.anonymous <= ANONYMOUS_MAX, "{now:?}");
         // Twice what is promised: this build is not optimised throughout.
         assert!(busy <= 0.04, "{:.1} % of a core at rest", busy * 100.0);
     }

@@ -473,11 +473,7 @@ async fn what_makes_no_sense_is_refused_with_its_reason_and_nothing_is_done() {
             400,
             "unknown node \"n11\"; did you mean \"n1\"?",
         ),
-        (
-            user("t", 0, &[""]).to_string(),
-            400,
-            "no node is called \"\"",
-        ),
+        (user("t", 0, &[""]).to_string(), 400, "unknown node \"\""),
         (user("t", 0, &["../n1"]).to_string(), 400, "unknown node"),
     ] {
         let answer = world

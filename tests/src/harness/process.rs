@@ -37,6 +37,8 @@ pub enum Activity {
 pub struct Usage {
     /// Bytes of memory that are resident.
     pub resident: u64,
+    /// Of those, the bytes that no file backs: heap and stacks.
+    pub anonymous: u64,
     /// Processor time of all its threads since its start.
     pub processor: Duration,
     /// File descriptors.
@@ -94,8 +96,11 @@ impl ProcessId {
         let resident = stat.resident_pages * rustix::param::page_size() as u64;
         let processor = Duration::from_millis(stat.ticks * 1000 / ticks_per_second.max(1));
         let open_files = fs::read_dir(format!("/proc/{}/fd", self.pid)).ok()?.count();
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid)).ok()?;
+        let kibibytes = status.split_once("RssAnon:")?.1.split_whitespace().next()?;
         Some(Usage {
             resident,
+            anonymous: kibibytes.parse::<u64>().ok()? << 10,
             processor,
             open_files,
         })
