@@ -117,9 +117,6 @@ impl Agent {
         );
         // Before there is anybody to send requests to, clients wait in the kernel's queue.
         readiness::discover(&config, core.advertised, &cluster, &replica).await;
-        if let Some(replicating) = replicating {
-            tasks.spawn("database", replicating);
-        }
         let operations = Operations::new(
             cluster.clone(),
             replica.clone(),
@@ -154,6 +151,10 @@ impl Agent {
         })
         .map_err(RunError::feature("links"))?;
         tasks.spawn("links", links.clone().run(incoming_links));
+        // A link decides which id offsets the database may use.
+        if let Some(replicating) = replicating {
+            tasks.spawn("database", replicating);
+        }
         let traces = features::observe::traces(&config, &core, &mut tasks)?;
         let proxy = proxy.with_tracer(traces.clone().map(|traces| traces as _));
         let proxy = database::gate(proxy, database.as_ref(), &config)

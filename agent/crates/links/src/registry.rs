@@ -91,7 +91,7 @@ impl Links {
                 Some(stream) = accepted.recv() => if tasks.len() < TASKS_MAX {
                     tasks.spawn(self.clone().accept(stream));
                 },
-                Some(Err(error)) = tasks.join_next() => if error.is_panic() {
+                Some(ended) = tasks.join_next() => if let Err(error) = ended && error.is_panic() {
                     std::panic::resume_unwind(error.into_panic());
                 },
             }
