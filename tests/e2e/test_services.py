@@ -28,6 +28,13 @@ def services(directory):
     process.kill()
 
 
+def start(cluster, topology):
+    if topology == "shared":
+        cluster[1].db = cluster[2].db = cluster[0].db
+        cluster.configure("database", url=cluster[0].db.url)
+    cluster.start(USERS, topology=topology)
+
+
 def wait_applied(port, **counts):
     def applied():
         found = [service["applied"] for service in request(port, "/").json().values()]
@@ -42,10 +49,7 @@ def test_every_service_applies_each_change_once(cluster, services, topology):
     first, second, third = cluster
     for name in wait(request, services, "/").json():
         cluster.configure(f"sinks.{name}", url=f"http://127.0.0.1:{services}/{name}")
-    if topology == "shared":
-        second.db = third.db = first.db
-        cluster.configure("database", url=first.db.url)
-    cluster.start(USERS, topology=topology)
+    start(cluster, topology)
     second.register("ann").expect(200)
     wait_applied(services, created=1)
     assert "password" not in request(services, "/").text
@@ -59,6 +63,43 @@ def test_every_service_applies_each_change_once(cluster, services, topology):
     wait_applied(services, created=1, updated=1, status_changed=1)
     third.db.sql("UPDATE users SET deleted_at = '2030-01-01'")
     wait_applied(services, created=1, updated=1, status_changed=1, deleted=1)
+
+
+@pytest.mark.engines("mariadb")
+@pytest.mark.parametrize("topology", ["per-node", "shared"])
+def test_the_owner_of_a_table_is_killed_mid_queue(cluster, topology):
+    with Receiver() as slow, Receiver() as other:
+        slow.script = lambda call: 503 if len(slow.tasks) >= 20 else 200
+        cluster.configure("sinks.user-service", url=slow.url, retry_interval="20ms")
+        cluster.configure("sinks.job-service", url=other.url)
+        start(cluster, topology)
+        values = ", ".join(f"('u{number}')" for number in range(100))
+        cluster[0].db.sql(f"INSERT INTO users (username) VALUES {values}")
+        ids = cluster[0].db.column("SELECT id FROM users ORDER BY id")
+        other.wait_keys(ids)
+        name = wait_sink(cluster[0], state="circuit-open")["owner"]
+        owner, survivor, _ = sorted(cluster, key=lambda node: node.name != name)
+        wait(lambda: len(survivor.db.column("SELECT id FROM users")) == 100)
+        owner.kill()
+        delivered = int(next(iter(slow.rows)))
+        survivor.db.sql(f"DELETE FROM users WHERE id = {delivered}")
+        slow.script = lambda call: 200
+        for receiver in (slow, other):
+            receiver.wait_keys(set(ids) - {delivered})
+            assert len(receiver.tasks) == 101
+
+
+@pytest.mark.one_engine
+def test_a_cluster_wide_sink_reads_a_table(cluster):
+    node = cluster[0]
+    cluster.start("CREATE TABLE user_quotas (id AUTO_ID, user_id INT, total_quota INT)", nodes=1)
+    with Receiver() as receiver:
+        sink = f"[sinks.ai-service-quotas]\nurl = '{receiver.url}'\nsource = 'table:user_quotas'"
+        request(node.api, "/v1/config/agent/settings.toml", sink, method="PUT").expect(201)
+        insert = "INSERT INTO user_quotas (user_id, total_quota) VALUES (7, 100)"
+        task = receiver.after(node.db.sql, insert)
+        assert (task["event_type"], task["user_id"]) == ("quota.created", 7)
+        assert task["data"]["quota"]["total_quota"] == 100
 
 
 def test_rows_keep_their_types_and_a_rebuilt_table_loses_no_deletion(cluster):

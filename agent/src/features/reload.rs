@@ -4,7 +4,7 @@ use basic_agent_rollout::files::{FileId, Follower};
 
 use super::Context;
 use crate::api::{self, Features};
-use crate::config::{SHARED_SETTINGS, check_shared};
+use crate::config::SHARED_SETTINGS;
 use crate::tasks::Tasks;
 use crate::wiring::reload::Reloader;
 
@@ -17,8 +17,11 @@ pub(super) async fn start(context: &Context<'_>, tasks: &mut Tasks, features: &m
     features.monitored.push(reloader.clone());
 
     let id: FileId = SHARED_SETTINGS.parse().expect("a valid file name");
-    context.files.veto(id.clone(), |content| {
-        check_shared(content).map_err(|errors| errors.one_line())
+    let checker = reloader.clone();
+    context.files.veto(id.clone(), move |content| {
+        checker
+            .check_shared(content)
+            .map_err(|errors| errors.one_line())
     });
     let mut follower = context.files.follow(id, "agent settings");
     if let Some(released) = follower.next().await {

@@ -1,13 +1,12 @@
-//! Configuration: one file, the environment and the flags become one checked [`Config`].
+//! Turns a file, the environment and flags into one validated [`Config`].
 //!
-//! Owns the schema of every key (`schema/`), from which parsing, flags, `config show` and `config default` follow, and
-//! the one place where [secrets](PeerSecret) are resolved. In go the [`Sources`]: at most one TOML file, the variables
-//! `BASIC_AGENT_*` and the flags, each overriding the one before. Out comes [`Loaded`]: typed settings that need no
-//! second look, each with its [`Origin`].
+//! `schema/` describes every key. Parsing, flags, `config show` and `config default` are derived from it, and
+//! [secrets](PeerSecret) are resolved in one place. The [`Sources`] are at most one TOML file, the `BASIC_AGENT_*`
+//! variables and the flags, each overriding the one before. The result is [`Loaded`]: typed settings, each with its
+//! [`Origin`].
 //!
-//! Everything that is wrong is found in one pass, before anything is opened or bound, and told together in
-//! [`ConfigErrors`]: place, key, what is wrong and what would be right. Values that a later source overrides are held
-//! to the same rules, because a wrong line is a wrong line even while it has no effect.
+//! All errors are found in one pass, before anything is opened or bound, and reported together in [`ConfigErrors`].
+//! Overridden values are validated too.
 
 mod access;
 mod address;
@@ -69,7 +68,7 @@ pub use origin::{Origin, Origins};
 pub use printable::Printable;
 pub use probe::{ProbeHeader, ProbeHost, ProbeMode, StatusRange};
 pub use problem::{ConfigErrors, Fault, Problem};
-pub use reload::{LiveConfig, SHARED_SETTINGS, check_shared};
+pub use reload::{LiveConfig, SHARED_SETTINGS};
 pub use render::{default_file, reference};
 pub use route::check_path;
 pub use schema::files::{FileSettings, ReloadSignal};

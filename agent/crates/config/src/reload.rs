@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::layer::Layer;
 use crate::origin::Origin;
-use crate::{Config, ConfigErrors, Fault, Loaded, Origins, Problem, Sources, family, file};
+use crate::{Config, ConfigErrors, Fault, Loaded, Origins, Problem, family, file};
 
 /// The shared file that holds the cluster-wide settings.
 pub const SHARED_SETTINGS: &str = "agent/settings.toml";
@@ -73,6 +73,14 @@ impl LiveConfig {
         self.with(parse_shared(content), self.local.clone())
     }
 
+    /// Validates cluster-wide settings beside those that this node reads only at startup, such as its database. Its
+    /// other settings are ignored, because they could override a value that is wrong.
+    pub fn check_shared(&self, content: &[u8]) -> Result<(), ConfigErrors> {
+        let Origins { sources, layer, .. } = &self.running.origins;
+        let fixed = only(layer, |scope| scope == Scope::Startup);
+        Config::resolve(sources, fixed.then(parse_shared(content))).map(drop)
+    }
+
     /// The keys whose values in force differ from those of `earlier`.
     pub fn changed_since(&self, earlier: &Self) -> Vec<String> {
         differences(&earlier.running.origins, &self.running.origins)
@@ -115,11 +123,6 @@ impl LiveConfig {
             shared,
         })
     }
-}
-
-/// Validates cluster-wide settings without regard to any node's own.
-pub fn check_shared(content: &[u8]) -> Result<(), ConfigErrors> {
-    Config::resolve(&Sources::default(), parse_shared(content)).map(drop)
 }
 
 /// Keys that only a node may set are reported and removed, so that validation never opens a file that they name.

@@ -59,6 +59,7 @@ pub struct Parts {
 #[derive(Debug)]
 pub struct Reloader {
     parts: Parts,
+    startup: LiveConfig,
     live: Mutex<LiveConfig>,
     history: watch::Sender<History>,
 }
@@ -81,9 +82,11 @@ enum Source {
 impl Reloader {
     /// For an agent that was started with `loaded`.
     pub fn new(loaded: Loaded, parts: Parts) -> Arc<Self> {
+        let startup = LiveConfig::new(loaded);
         Arc::new(Self {
             parts,
-            live: Mutex::new(LiveConfig::new(loaded)),
+            live: Mutex::new(startup.clone()),
+            startup,
             history: watch::Sender::default(),
         })
     }
@@ -109,6 +112,11 @@ impl Reloader {
             Ok(status)
         })
         .await?
+    }
+
+    /// Validates cluster-wide settings before they are stored. This blocks.
+    pub fn check_shared(&self, content: &[u8]) -> Result<(), ConfigErrors> {
+        self.startup.check_shared(content)
     }
 
     /// Replaces the cluster-wide settings.

@@ -2,7 +2,7 @@
 
 use super::Given;
 use crate::family::FAMILIES;
-use crate::{Fault, KEYS, LiveConfig, check_shared};
+use crate::{Fault, KEYS, LiveConfig};
 
 #[test]
 fn a_key_that_needs_a_restart_keeps_its_value_and_is_listed_until_reverted() {
@@ -44,6 +44,7 @@ fn local_settings_override_shared_ones_and_are_not_read_again_for_them() {
 
 #[test]
 fn no_file_or_command_can_be_set_cluster_wide() {
+    let live = LiveConfig::new(Given::nothing().load().unwrap());
     let plain = KEYS
         .iter()
         .map(|key| (format!("[{}]", key.id().table), key));
@@ -59,8 +60,9 @@ fn no_file_or_command_can_be_set_cluster_wide() {
             .iter()
             .any(|word| name.contains(word))
         {
-            let errors =
-                check_shared(format!("{header}\n{name} = 'x'").as_bytes()).expect_err(name);
+            let errors = live
+                .check_shared(format!("{header}\n{name} = 'x'").as_bytes())
+                .expect_err(name);
             assert!(
                 errors
                     .problems()
