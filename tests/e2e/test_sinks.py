@@ -5,6 +5,7 @@ import json
 import secrets
 import signal
 import threading
+import time
 from contextlib import closing
 from urllib.parse import unquote
 
@@ -32,6 +33,9 @@ def start(agents, receiver):
         sink = {"url": receiver.url, "source": "collection:users"} | FAST | settings
         agents.configure(f"sinks.{name}", **sink)
         agents.start(nodes=nodes)
+        # A handover while the nodes join would repeat deliveries.
+        for node in agents[:nodes]:
+            wait_sink(node, name, state="active", differing_nodes=[])
         return agents[0]
 
     return start
@@ -55,14 +59,16 @@ def test_events_filter_roles_and_secrets(start, receiver):
     node = start(filter="role != 'guest'", roles={"admin": "system_admin"}, secret_fields=["ssn"])
     user = {"username": "ann", "role": "admin", "status": "active", "PasswordHash": "hidden"}
     user |= {"list": [{"ssn": "hidden"}], "text": '{"api_key": "hidden"}'}
+    user |= {"secret_key": "hidden", "reset_token_hash": "hidden"}
+    put(node, 8, role="guest")
     put(node, 9, role="guest")
+    delete(node, 9)
     created = receiver.after(put, node, 1, **user)
     assert (created["event_type"], created["user_id"]) == ("user.created", 1)
     assert created["data"]["user"]["role"] == "system_admin"
     assert receiver.calls[0].headers["x-sync-task-id"] == created["task_id"]
     preview = node.cli("sync targets test user-service")
     assert f"POST {receiver.url}/api/v1/users/sync" in preview and created["task_id"] in preview
-    delete(node, 9)
     assert receiver.after(put, node, 1, **user, phone="5")["data"]["changes"] == {"phone": "5"}
 
     wait_sink(node, success=2)
@@ -147,6 +153,15 @@ def test_retries_respect_retry_after_and_the_rate_limit(start, receiver):
     # Lower bounds, which a slow machine cannot break.
     times = [call.time - receiver.calls[1].time for call in receiver.calls]
     assert times[2] >= 1 and times[-1] >= 1.5
+
+
+def test_near_realtime_sends_the_latest_state_once_per_interval(start, receiver):
+    node = start(mode="near-realtime", interval="1s")
+    began = time.monotonic()
+    for count in range(50):
+        put(node, 1, count=count)
+    wait(lambda: receiver.rows["1"]["count"] == 49)
+    assert len(receiver.calls) <= 2 + time.monotonic() - began
 
 
 def test_receivers_that_hang_stream_or_redirect(start, receiver):
@@ -264,6 +279,10 @@ def test_a_sink_added_on_one_node_is_served_there_and_reported(agents, receiver)
     wait_finding(node, "sink-settings-differ")
     put(agents[0], 2)
     receiver.wait_keys([2])
+    sink["roles"] = {"*": "guest"}
+    assert receiver.after(reload, node)["data"]["changes"] == {"role": "guest"}
+    sink["roles"] = {}
+    assert receiver.after(reload, node)["data"]["changes"] == {"role": "admin"}
     sink["roles"] = {"*": "guest"}
     assert receiver.after(reload, node)["data"]["changes"] == {"role": "guest"}
     receiver.rows.clear()

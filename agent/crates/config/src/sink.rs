@@ -142,14 +142,18 @@ pub(crate) fn variables(template: &str) -> Result<HashSet<String>, String> {
 impl SinkMapping {
     /// Whether a field of this name must not leave the cluster.
     pub fn is_secret(&self, name: &str) -> bool {
-        const ENDINGS: [&str; 9] = [
+        const ENDINGS: [&str; 13] = [
             "pwd",
             "pwdhash",
             "pwhash",
             "passhash",
             "salt",
             "secret",
+            "secrethash",
+            "secretkey",
             "token",
+            "tokenhash",
+            "accesskey",
             "apikey",
             "privatekey",
         ];

@@ -179,7 +179,7 @@ impl<'a> Dispatcher<'a> {
                 job,
                 entries: None,
             }),
-            Work::Rewind(_) | Work::Backfill(_) => None,
+            Work::Rewind(_) | Work::Remap(_) | Work::Backfill(_) => None,
         })
     }
 

@@ -109,8 +109,13 @@ impl Transition {
     }
 
     /// Gives the event a new task id, so that a receiver does not discard it as a repeat.
-    pub(super) fn resend(&mut self, nonce: u64, missing: bool) {
+    pub(super) fn renew(&mut self, nonce: u64) {
         self.event.task_id.push_str(&format!("_{nonce}"));
+    }
+
+    /// Makes the event replace whatever the receiver has.
+    pub(super) fn resend(&mut self, nonce: u64, missing: bool) {
+        self.renew(nonce);
         if self.after.live && missing {
             self.event.kind = Kind::Created;
         }

@@ -88,6 +88,8 @@ pub(super) enum Work {
     Task(String),
     /// Send what differs from the ledger after this cursor.
     Rewind(Value),
+    /// Send the rows that a new mapping changes, with this nonce.
+    Remap(u64),
     /// Send every row again, with this nonce.
     Backfill(u64),
 }

@@ -43,6 +43,8 @@ enum Purpose {
     TakeOver,
     /// Record the existing rows without sending them.
     Skip,
+    /// A mapping that is changed back would repeat the task ids that it had before.
+    Remap(u64),
     Backfill(u64),
 }
 
@@ -127,8 +129,7 @@ impl Sink {
                 }
             }
         } else if saved.mapping != mapping {
-            self.store
-                .put(JOBS, "remap", &Job::new(Work::Rewind(Value::Null)));
+            self.store.put(JOBS, "remap", &Job::new(Work::Remap(now())));
         }
         self.store.progress.send_replace(Progress {
             node: node.to_owned(),
@@ -303,6 +304,10 @@ impl Worker<'_> {
                         deliveries.push(Delivery::of_change(sink, change));
                     }
                     _ if change.is_handled() => {}
+                    Purpose::Remap(nonce) => {
+                        change.renew(nonce);
+                        deliveries.push(Delivery::of_change(sink, change));
+                    }
                     _ => deliveries.push(Delivery::of_change(sink, change)),
                 }
             }
@@ -355,6 +360,7 @@ impl Worker<'_> {
             .iter()
             .find_map(|(id, job)| match &job.work {
                 Work::Rewind(cursor) => Some((id.clone(), cursor.clone(), Purpose::Deliver)),
+                Work::Remap(nonce) => Some((id.clone(), Value::Null, Purpose::Remap(*nonce))),
                 Work::Backfill(nonce) => Some((id.clone(), Value::Null, Purpose::Backfill(*nonce))),
                 _ => None,
             });
