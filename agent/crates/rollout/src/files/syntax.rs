@@ -216,10 +216,12 @@ fn yaml<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, SyntaxError> {
 fn properties(content: &[u8]) -> Result<Value, SyntaxError> {
     static SURROGATE: LazyLock<Regex> =
         LazyLock::new(|| Regex::new(r"\\u[dD][89a-fA-F][[:xdigit:]]{2}").expect("a valid pattern"));
-    let text = utf8(content).map_or_else(
-        |_| content.iter().copied().map(char::from).collect(),
-        str::to_owned,
-    );
+    let text = match (utf8(content), content) {
+        (Ok(text), _) => text.to_owned(),
+        // The byte order marks of UTF-16.
+        (Err(error), [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) => return Err(error),
+        (Err(_), _) => content.iter().copied().map(char::from).collect(),
+    };
     // The library rejects the surrogate pairs that Java writes for emoji, and takes a BOM to mean UTF-8.
     let text = format!("\u{feff}{}", SURROGATE.replace_all(&text, r"\uFFFD"));
     let pairs = java_properties::read(text.as_bytes()).map_err(|error| {
@@ -304,6 +306,13 @@ mod tests {
             let parsed = parse(format, &[BOM, text.as_bytes()].concat(), true);
             assert_eq!(parsed.unwrap(), [json!({"名": "a//北京"})], "{format:?}");
         }
+    }
+
+    #[test]
+    fn properties_may_be_latin_1_but_not_utf_16() {
+        assert_eq!(properties(b"a=Zo\xeb").unwrap(), json!({"a": "Zoë"}));
+        let error = properties(b"\xff\xfea\0=\0b\0").unwrap_err();
+        assert!(error.to_string().contains("not UTF-8"), "{error}");
     }
 
     #[test]
