@@ -92,6 +92,12 @@ def test_gray_release_is_promoted_or_aborted(nginx):
     nginx.configure(TABLE, drain=False, observe="100ms")
     nginx.configure("app", probe_interval="200ms")
     nginx.start()
+    # The cluster has no earlier version, so the node returns to its own file.
+    publish(n1, site("first"), "--nodes n2")
+    wait_served(nginx, "v0", "first", "v0")
+    n1.cli("config release web/site.conf --abort")
+    wait_served(nginx, "v0", "v0", "v0")
+
     publish(n1, site("v1"))
     assert "n9" in publish(n1, site("v2"), "--nodes n9", code=None)
     publish(n1, site("v2"), "--labels tier=canary")
@@ -118,6 +124,19 @@ def test_gray_release_is_promoted_or_aborted(nginx):
     n2.app.kill()
     wait(lambda: "unhealthy" in newest(n1)["reason"])
     wait(lambda: n2.config.with_name("site.conf").read_text() == site("v2"))
+
+
+def test_a_node_that_cannot_start_does_not_hold_up_a_release(nginx):
+    n1, n2, _ = nginx
+    nginx.configure(TABLE, timeout="1m", observe="100ms")
+    nginx.start(nodes=2)
+    publish(n2, site("v1"))
+    n1.agent.kill()
+    n1.settings[TABLE]["path"] = str(nginx.directory / "absent" / "site.conf")
+    n1.start()
+    wait(lambda: "cannot write" in n2.cli("config listeners web/site.conf"))
+    publish(n2, site("v2"), "--wait 0s")
+    wait_served([n2], "v2")
 
 
 def test_failed_delivery_keeps_the_old_version(nginx):

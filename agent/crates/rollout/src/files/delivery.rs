@@ -71,11 +71,29 @@ impl Delivery {
             loop {
                 match follower.next().await {
                     Some(released) => self.deliver(released, &mut follower).await,
-                    // The app keeps its copy of a deleted file.
-                    None => follower.acknowledge(),
+                    None => {
+                        if let Err(error) = self.withdraw().await {
+                            warn!(file = %self.id, %error, "cannot return to the app's own file");
+                        }
+                        follower.acknowledge();
+                    }
                 }
             }
         }
+    }
+
+    /// Undoes an aborted first version. The app keeps its copy of a deleted file.
+    async fn withdraw(&self) -> Result<(), Cause> {
+        let history = self.files.load(&self.id)?;
+        if !history.has_aborted() {
+            return Ok(self.on_disk(Swap::discard_original).await?);
+        }
+        let _applying = self.files.0.applying.lock().await;
+        if self.on_disk(Swap::revert).await? {
+            info!(file = %self.id, "restored the app's own file");
+            self.reload(history.is_secret()).await?;
+        }
+        Ok(())
     }
 
     async fn deliver(&self, released: Arc<Released>, follower: &mut Follower) {
@@ -224,6 +242,12 @@ impl Delivery {
             return Err(failure);
         }
         info!(file = %self.id, version = released.version, "applied a shared file");
+        let history = self.files.load(&self.id);
+        self.on_disk(match history {
+            Ok(history) if !history.is_first(&released.version) => Swap::discard_original,
+            _ => Swap::keep_original,
+        })
+        .await?;
         self.on_disk(Swap::commit).await.map(|()| deferred)
     }
 

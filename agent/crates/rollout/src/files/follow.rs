@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basic_agent_api_types::files::{FileListener, FileListeners, ListenerKind, ListenerState};
+use basic_membership::MemberState;
 use basic_sync::model::Collection;
 use slab::Slab;
 use tokio::sync::watch;
@@ -232,7 +233,8 @@ impl Files {
         all
     }
 
-    /// The listeners on other nodes that test what they apply. A delivery to an app that is down tests nothing.
+    /// The listeners on other nodes that test what they apply. A delivery to an app that is down tests nothing,
+    /// and a node that is starting never aborts a version.
     pub(super) async fn witnesses(&self, id: &FileId, kind: ListenerKind) -> Vec<FileListener> {
         let mut listeners = self.listeners(id).await.listeners;
         let members = self.0.cluster.members();
@@ -241,6 +243,7 @@ impl Files {
                 && members.iter().any(|member| {
                     let on_trial = listener.state == ListenerState::Pending;
                     !member.is_self
+                        && !matches!(member.state, MemberState::Joining | MemberState::CatchingUp)
                         && member.id.as_str() == listener.node
                         && (member.metadata.app.healthy || on_trial)
                 })

@@ -81,6 +81,21 @@ impl History {
             .filter(|version| version.state == ReleaseState::Aborted)
     }
 
+    /// Whether aborting `version` would leave the file without a current version.
+    pub(super) fn is_first(&self, version: &str) -> bool {
+        self.releases()
+            .find(|other| other.version != version)
+            .is_none_or(|other| other.deleted)
+    }
+
+    /// Whether a version has been aborted since the file was created or last deleted.
+    pub(super) fn has_aborted(&self) -> bool {
+        self.0
+            .iter()
+            .take_while(|version| !version.deleted)
+            .any(|version| version.state == ReleaseState::Aborted)
+    }
+
     pub(super) fn released_to(&self, node: &str) -> Option<&FileVersion> {
         self.gray()
             .filter(|gray| gray.nodes.iter().any(|id| id == node))

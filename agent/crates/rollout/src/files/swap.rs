@@ -1,7 +1,9 @@
 //! Replaces an app's file so that the change can be undone, also after a crash.
 //!
 //! The old file stays beside it as `.NAME.previous` until the change is committed. The leading dot keeps it out of
-//! patterns such as `conf.d/*`.
+//! patterns such as `conf.d/*`. A file's first version can be aborted later still, and the cluster then has no version
+//! to return to, so the file that it replaced is kept as `.NAME.original`. The empty files `.NAME.absent` and
+//! `.NAME.created` stand for these two if there was no file.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
@@ -39,9 +41,36 @@ impl Swap {
         optional(fs::remove_file(self.sibling("absent"))).map(drop)
     }
 
+    /// Keeps the old file of the unfinished change for [`Swap::revert`], unless an older one is kept.
+    pub(super) fn keep_original(&self) -> io::Result<()> {
+        if !self.sibling("original").exists() && !self.sibling("created").exists() {
+            self.rename([("previous", "original"), ("absent", "created")])?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn discard_original(&self) -> io::Result<()> {
+        optional(fs::remove_file(self.sibling("original")))?;
+        optional(fs::remove_file(self.sibling("created"))).map(drop)
+    }
+
+    /// Returns to the file from before the first version. Returns whether there was anything to undo.
+    pub(super) fn revert(&self) -> io::Result<bool> {
+        if self.is_unfinished() {
+            self.keep_original()?;
+            self.commit()?;
+        }
+        self.rename([("original", "previous"), ("created", "absent")])?;
+        let changed = self.is_unfinished();
+        if changed {
+            self.undo()?;
+        }
+        Ok(changed)
+    }
+
     pub(super) fn undo(&self) -> io::Result<()> {
         if self.sibling("absent").exists() {
-            fs::remove_file(&self.0)?;
+            optional(fs::remove_file(&self.0))?;
         } else {
             fs::rename(self.sibling("previous"), &self.0)?;
         }
@@ -50,6 +79,12 @@ impl Swap {
 
     fn is_unfinished(&self) -> bool {
         self.sibling("previous").exists() || self.sibling("absent").exists()
+    }
+
+    fn rename(&self, siblings: [(&str, &str); 2]) -> io::Result<()> {
+        siblings.into_iter().try_for_each(|(from, to)| {
+            optional(fs::rename(self.sibling(from), self.sibling(to))).map(drop)
+        })
     }
 
     fn sibling(&self, suffix: &str) -> PathBuf {
@@ -109,5 +144,29 @@ mod tests {
         assert!(swap.holds(b"old"));
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o640);
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn reverting_returns_to_the_state_before_the_first_version() {
+        for original in [None, Some("local")] {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("app.conf");
+            if let Some(text) = original {
+                fs::write(&path, text).unwrap();
+            }
+            let swap = Swap::new(&path).unwrap();
+            for content in [b"one", b"two"] {
+                swap.begin(content, false).unwrap();
+                swap.keep_original().unwrap();
+                swap.commit().unwrap();
+            }
+            swap.begin(b"interrupted", false).unwrap();
+
+            assert!(swap.revert().unwrap());
+            assert!(!swap.revert().unwrap());
+            assert_eq!(fs::read_to_string(&path).ok().as_deref(), original);
+            let files = fs::read_dir(directory.path()).unwrap().count();
+            assert_eq!(files, usize::from(original.is_some()));
+        }
     }
 }
