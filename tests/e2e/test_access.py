@@ -332,6 +332,18 @@ def test_clients_on_other_hosts(agents, directory, request):
     token = local.create("ops", "admin")
     for line in ("GET /v1/database/conflicts", "GET /v1/backup"):
         assert (remote.status(line), remote.using(token).status(line)) == (403, 200)
+    for action in ("test", "verify", "repair"):
+        line = f"POST /v1/sync/targets/absent/{action}"
+        assert (remote.status(line, {}), remote.using(token).status(line, {})) == (403, 404)
+
+    documents, shared = directory / "documents.backup", directory / "shared.backup"
+    local.header("Content-Type", "text/plain")("PUT /v1/config/web/motd", "hello", 201)
+    node.cli("backup --collection notes -o", documents)
+    node.cli("backup --collection agent.config -o", shared)
+    api = f"--api=http://{remote.host}:{node.api}"
+    node.cli("restore", api, documents)
+    assert "needs an admin token" in node.cli("restore", api, shared, code=1)
+    node.cli("restore --token", token, api, shared)
 
     node.kill()
     node.settings["peer"]["insecure"] = False

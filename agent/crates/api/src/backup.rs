@@ -14,7 +14,8 @@ use basic_agent_api_types::restore::{Restored, RollbackNote, RollbackStage};
 use basic_agent_api_types::{Attribution, BACKUP_TYPE, millis};
 use basic_agent_control::maintenance::{BadUpload, Maintenance, RestoreError};
 use basic_agent_control::operations::AuditLog;
-use basic_agent_control::records::System;
+use basic_agent_control::records::{System, Table};
+use basic_agent_rollout::files;
 use basic_membership::Cluster;
 use basic_sync::backup::{About, Backup, BackupFailed};
 use basic_sync::model::Collection;
@@ -171,12 +172,19 @@ async fn restore(
         let detail = format!("send the backup with `content-type: {BACKUP_TYPE}`");
         return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
     }
+    // Shared files include the agents' settings and the app's environment, which `--insecure` does not open.
+    let forbidden: &[Table] = match caller.require_verified_admin("restoring shared files") {
+        Ok(()) => &[],
+        Err(_) => &[files::VERSIONS, files::CONTENTS],
+    };
     let actor = caller.actor(query.by, query.why)?;
     let permit = transfer(&transfers)?;
     // It comes to its end, and is recorded, also when the client is gone.
     let restoring = tokio::spawn(async move {
         let _permit = permit;
-        maintenance.restore(actor, body.into_data_stream()).await
+        maintenance
+            .restore(actor, forbidden, body.into_data_stream())
+            .await
     });
     Ok(Json(restoring.await??))
 }
@@ -203,6 +211,7 @@ impl From<RestoreError> for Problem {
             RestoreError::Upload(kind, detail) => match kind {
                 BadUpload::TimedOut => Self::new(StatusCode::REQUEST_TIMEOUT, detail),
                 BadUpload::Corrupt => Self::bad_request(detail).with_code("corrupt-backup"),
+                BadUpload::Forbidden => Self::new(StatusCode::FORBIDDEN, detail),
                 BadUpload::TooLarge => Self::new(StatusCode::PAYLOAD_TOO_LARGE, detail),
             },
             RestoreError::Record(error) => error.into(),

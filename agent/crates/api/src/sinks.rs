@@ -19,6 +19,9 @@ use crate::extract::{JsonBody, Named, Params};
 use crate::problem::{Problem, Reply};
 use crate::verify::limit;
 
+/// A preview and a report contain the values of database rows.
+const READING_ROWS: &str = "reading a sink's rows";
+
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
@@ -70,8 +73,10 @@ async fn forget(
 async fn preview(
     State(sinks): State<Sinks>,
     Named(name): Named<String>,
+    caller: Caller,
     JsonBody(test): JsonBody<SinkTest>,
 ) -> Reply<SinkPreview> {
+    caller.require_verified_admin(READING_ROWS)?;
     Ok(Json(sinks.preview(&name, test.key.as_deref()).await?))
 }
 
@@ -82,7 +87,9 @@ async fn verify(
     State(sinks): State<Sinks>,
     Named(name): Named<String>,
     Params(query): Params<TimeLimit>,
+    caller: Caller,
 ) -> Reply<SinkReport> {
+    caller.require_verified_admin(READING_ROWS)?;
     Ok(Json(
         sinks
             .verify(&name, limit(query.timeout.as_deref())?)
@@ -100,6 +107,7 @@ async fn repair(
     caller: Caller,
     JsonBody(SinkRepair { apply, by, why }): JsonBody<SinkRepair>,
 ) -> Reply<SinkReport> {
+    caller.require_verified_admin(READING_ROWS)?;
     let limit = limit(query.timeout.as_deref())?;
     Ok(Json(match apply {
         true => sinks.repair(&name, limit, &caller.actor(by, why)?).await?,

@@ -23,7 +23,7 @@ use tracing::{info, warn};
 
 use super::Maintenance;
 use crate::operations::Actor;
-use crate::records::{self, RecordError};
+use crate::records::{self, RecordError, Table};
 
 /// How long the next bytes of an upload may take.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -53,12 +53,15 @@ pub enum BadUpload {
     Corrupt,
     /// It has too many node records.
     TooLarge,
+    /// It has records that the caller may not write.
+    Forbidden,
 }
 
 /// A restore under way.
 struct Restore {
     maintenance: Maintenance,
     actor: Actor,
+    forbidden: &'static [Table],
     reader: Reader,
     restored: Restored,
     left_out: VersionVector,
@@ -67,15 +70,17 @@ struct Restore {
 }
 
 impl Maintenance {
-    /// Merges the backup that `body` yields.
+    /// Merges the backup that `body` yields. Stops before the first write to a `forbidden` table.
     pub async fn restore<E>(
         self,
         actor: Actor,
+        forbidden: &'static [Table],
         body: impl Stream<Item = Result<Bytes, E>> + Unpin,
     ) -> Result<Restored, RestoreError> {
         let mut restore = Restore {
             maintenance: self.clone(),
             actor,
+            forbidden,
             reader: Reader::new(None),
             restored: Restored::default(),
             left_out: VersionVector::default(),
@@ -169,6 +174,14 @@ impl Restore {
                 Ok(())
             }
             Item::Writes(writes) => {
+                let mut names = writes.iter().map(|delta| delta.key.collection().as_str());
+                if let Some(name) =
+                    names.find(|name| self.forbidden.iter().any(|table| table.name() == *name))
+                {
+                    let what =
+                        format!("restoring {name} needs an admin token or a loopback client");
+                    return Err(self.bad(BadUpload::Forbidden, what));
+                }
                 self.restored.writes += writes.len() as u64;
                 let (bound, restorable) = writes.into_iter().partition(is_bound);
                 self.leave_out(bound)?;
