@@ -67,6 +67,7 @@ def test_scaling_advice_reaches_metrics_and_hooks(agents, directory):
         wait(lambda: "basic_agent_scaling_recommended_nodes 4" in node.get("/metrics").text)
         wait(lambda: json.loads(events.read_text())["evidence"]["recommended_nodes"] == 4)
     assert "requests are in flight" in node.cli("scaling")
+    assert node.cli("backup list", code=1) == "error: [backup] dir is not set on this node\n"
 
 
 def test_discovery_follows_membership(agents, directory):

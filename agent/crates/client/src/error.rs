@@ -188,7 +188,7 @@ impl Refusal {
         }
         let step = match self.status.as_u16() {
             401 | 403 => "ask an administrator of the cluster for a token that allows it",
-            409 | 412 => "read the document again, and base the write on its current version",
+            412 => "read the document again, and base the write on its current version",
             410 => {
                 "restart the watch with --from snapshot, and discard documents that are not in the snapshot"
             }
