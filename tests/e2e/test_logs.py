@@ -118,6 +118,7 @@ def test_secrets_escapes_and_broken_lines(agents):
     assert "absent.log" in wait_finding(node, "logs-lost")["fact"]
     for query in ({"grep": "("}, {"grep": "(a{999}){999}"}, {"after": "x"}, {"since": "x"}):
         search(node, **query).expect(400)
+    assert node.cli("logs --grep (", code=None) == "error: invalid grep pattern: unclosed group\n"
 
 
 def test_a_flood_and_a_costly_pattern_are_bounded(agents):

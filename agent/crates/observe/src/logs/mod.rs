@@ -56,7 +56,8 @@ pub struct Logs {
 #[derive(Debug, thiserror::Error)]
 pub enum QueryError {
     /// The pattern is malformed or too large.
-    #[error("invalid grep pattern: {0}")]
+    // The library's earlier lines draw the pattern.
+    #[error("invalid grep pattern: {}", .0.to_string().lines().last().unwrap_or_default().trim_start_matches("error: "))]
     Pattern(#[from] regex::Error),
     /// The cluster has no such node.
     #[error("the cluster has no node {0:?}")]
