@@ -47,6 +47,10 @@ def put(node, path, body):
     assert response.status in (200, 201), response.text
 
 
+def authors(node):
+    return {entry["by"] for entry in node.get("/v1/audit").json()["items"]}
+
+
 def start_one(agents):
     agents.start(nodes=1)
     return agents[0]
@@ -157,6 +161,7 @@ def test_draining_a_killed_node_and_a_lost_connection(agents, serve, ui):
     ui.inspect("silenced")
     ui.act("End silence")
     ui.sees("No silences")
+    assert authors(first) == {"dashboard"}
     ui.act("Send a test")
     assert webhook.calls
     ui.link("Rules").click()
@@ -237,6 +242,7 @@ def test_dead_letters_are_retried_or_discarded(agents, serve, ui):
     ui.sees("No dead letters")
     wait(lambda: any(b"plum" in call.body for call in service.calls))
     assert not any(b"pear" in call.body for call in service.calls)
+    assert authors(agents[0]) == {"dashboard"}
 
 
 def test_editing_a_document_keeps_digits_and_concurrent_changes(agents, ui):
@@ -366,12 +372,14 @@ def test_conflicts_are_resolved_and_the_writer_is_moved(cluster, ui):
     wait(lambda: len(writer.conflicts()) == 2)
     ui.open(writer, "database")
     ui.sees("Tablesitems")
+    expect(ui.row("withheld").locator("code").first).to_contain_text("database conflicts")
     ui.inspect("database")
     ui.act("Discard", "201")
     ui.act("Restore", "202", name="prune")
     cluster.wait_items([writer, replica], fig=1, plum=1, prune=2)
     ui.act("Make writer", replica.name)
     ui.sees(f"Writer{replica.name}")
+    assert authors(writer) == {"dashboard"}
 
 
 def test_a_hundred_nodes_stay_usable(agents, serve, ui):

@@ -9,6 +9,9 @@ export const unauthorized = new Store(false);
 
 const TIMEOUT_MS = 30_000;
 
+/** The author in the audit log. With a token, the agent records the token's name instead. */
+export const by = "dashboard";
+
 export type Query = Record<string, string | number | boolean | null | undefined>;
 
 /** A failed request. The status is 0 if there was no response. */

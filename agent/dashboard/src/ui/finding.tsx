@@ -5,7 +5,7 @@ import { visible } from "../format";
 import { term } from "../i18n";
 import { Facts, Icon, Time, tone, type Parent } from "./basics";
 
-const markCommands = (text: string) =>
+export const markCommands = (text: string) =>
   text
     .split(/(`[^`]+`|(?<=^|: )basic-agent [^,;(]+)/)
     .map((part, index) => (index % 2 ? <code>{part.replaceAll("`", "")}</code> : part));

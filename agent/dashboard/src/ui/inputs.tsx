@@ -1,5 +1,6 @@
 // Form fields, and filters that are bound to a parameter of the view.
 import { useEffect, useState } from "preact/hooks";
+import { by } from "../api";
 import { t, type Message } from "../i18n";
 import { route, setParams } from "../router";
 import type { Parent } from "./basics";
@@ -13,11 +14,11 @@ export const Field = ({ label, children }: Parent & { label: Message }) => (
   </label>
 );
 
-/** `by` and `why` for the audit log. With a token, the agent records the token's name instead of `by`. */
+/** `by` and `why` for the audit log. */
 export const Reason = ({ label = "Reason (optional)", name = "why" }: { label?: Message; name?: string }) => (
   <Field label={label}>
     <input name={name} maxLength={200} />
-    <input type="hidden" name="by" value="dashboard" />
+    <input type="hidden" name="by" value={by} />
   </Field>
 );
 

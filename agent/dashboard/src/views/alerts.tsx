@@ -1,6 +1,6 @@
 // Alerts, silences, receivers and rules.
 import { CircleCheck } from "lucide";
-import { path, post, request } from "../api";
+import { by, path, post, request } from "../api";
 import { fanOutInterval, type ClusterProps, type FanOut, type Finding } from "../cluster";
 import { t, term } from "../i18n";
 import { useApi } from "../resource";
@@ -80,7 +80,7 @@ function AlertItem({ alert, open }: { alert: Alert; open: boolean }) {
             label="Silence"
             needs="write"
             subject={`${term(name)} ${node ?? ""}`}
-            run={({ duration, why }) => post("alerts/silences", { name, node, duration, reason: why })}
+            run={({ duration, why }) => post("alerts/silences", { name, node, duration, reason: why, by })}
           >
             <p>{t("Matching alerts stay visible, but nobody is notified.")}</p>
             <Field label="Duration, such as 30m, 2h or 1d">
@@ -118,7 +118,7 @@ const Silences = ({ silences }: Report) => (
           label="End silence"
           needs="write"
           subject={name}
-          run={() => request("DELETE", path`alerts/silences/${id}`)}
+          run={() => request("DELETE", path`alerts/silences/${id}`, { body: { by } })}
         />
       )}
     />

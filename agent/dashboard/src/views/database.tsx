@@ -1,6 +1,6 @@
 // The application's database: writer, replicas, tables and conflicts.
 import { Database } from "lucide";
-import { path, post, query, request } from "../api";
+import { by, path, post, query, request } from "../api";
 import { useRole, type ClusterProps } from "../cluster";
 import { NONE, number, visible } from "../format";
 import { t, term } from "../i18n";
@@ -8,6 +8,7 @@ import { useApi } from "../resource";
 import { route } from "../router";
 import { Badge, Card, Snippet, Stat, Tags } from "../ui/basics";
 import { Action, Dialog, Opener, type Values } from "../ui/dialog";
+import { markCommands } from "../ui/finding";
 import { Reason } from "../ui/inputs";
 import { Empty, Loaded } from "../ui/states";
 import { Pager, Table } from "../ui/table";
@@ -66,7 +67,7 @@ export function DatabaseView({ cluster: { database } }: ClusterProps) {
                   ? problems.map(({ message, next }) => (
                       <p>
                         {visible(message)}
-                        <small>{next}</small>
+                        <small>{markCommands(visible(next))}</small>
                       </p>
                     ))
                   : null,
@@ -159,7 +160,7 @@ function Conflicts() {
 function Restore({ id, table }: Pick<Conflict, "id" | "table">) {
   const target = path`database/conflicts/${id}`;
   const conflict = useApi<{ row: object }>(target, 0);
-  const restore = (set: Values) => post(target, { action: "restore", set });
+  const restore = (set: Values) => post(target, { action: "restore", set, by });
   return (
     <Dialog label="Restore" subject={table} disabled={!conflict.data} run={restore}>
       <p>{t("The row is inserted again. Enter new values for the columns that conflict; the others keep theirs.")}</p>

@@ -28,7 +28,7 @@ export function Overview({ cluster }: ClusterProps) {
         </Stat>
         <Stat label="Requests per second">{number(requests)}</Stat>
         <Stat label="Error rate">{percent(requests ? (latest(total?.errors) ?? 0) / requests : null)}</Stat>
-        <Stat label="Latency, p99">{duration(latest(total?.latency_p99_ms))}</Stat>
+        <Stat label="Latency, p99">{duration(requests ? latest(total?.latency_p99_ms) : null)}</Stat>
         <Stat label="Replication lag">{duration(lag && lag * 1000)}</Stat>
       </div>
       <div class="columns">

@@ -1,6 +1,6 @@
 // Deliveries to other services, and their dead letters.
 import { Send } from "lucide";
-import { post, query } from "../api";
+import { by, post, query } from "../api";
 import { fanOutInterval, type ClusterProps } from "../cluster";
 import { duration, number, visible } from "../format";
 import { t, term } from "../i18n";
@@ -110,7 +110,7 @@ function DeadLetters({ sinks }: { sinks: string[] }) {
             label="Retry all"
             subject={target}
             disabled={!letters.data?.items.length}
-            run={() => post("sync/dead-letters:retry", { target })}
+            run={() => post("sync/dead-letters:retry", { target, by })}
           >
             {retried}
           </Action>
@@ -132,7 +132,7 @@ function DeadLetters({ sinks }: { sinks: string[] }) {
             ]}
             actions={({ id, key }) => (
               <>
-                <Action label="Retry" subject={key} run={() => post("sync/dead-letters:retry", { id })}>
+                <Action label="Retry" subject={key} run={() => post("sync/dead-letters:retry", { id, by })}>
                   {retried}
                 </Action>
                 <Action

@@ -1,7 +1,7 @@
 // Edits a shared file. The agent validates the draft and returns a diff before anything is published.
 import { Lock } from "lucide";
 import { useState } from "preact/hooks";
-import { ifCurrent, json, query, readText, request, tenant } from "../../api";
+import { by, ifCurrent, json, query, readText, request, tenant } from "../../api";
 import { useRole } from "../../cluster";
 import { t } from "../../i18n";
 import { useResource } from "../../resource";
@@ -68,7 +68,7 @@ export function FileEditor({ file, draftId }: FileProps & { draftId: string }) {
               needs="write"
               look="danger"
               subject={fileTitle(file)}
-              run={() => request("DELETE", fileTarget(file), { headers: ifCurrent(version) })}
+              run={() => request("DELETE", fileTarget(file) + query({ by }), { headers: ifCurrent(version) })}
             >
               <p>{t("The history is kept, so you can roll this back.")}</p>
             </Action>

@@ -1,6 +1,6 @@
 // A gray release in progress, and who runs which version.
 import { useState } from "preact/hooks";
-import { post, query } from "../../api";
+import { by, post, query } from "../../api";
 import type { FanOut } from "../../cluster";
 import { visible } from "../../format";
 import { t, term } from "../../i18n";
@@ -23,7 +23,7 @@ interface Listener {
 }
 
 export function GrayRelease({ file, gray }: FileProps & { gray: Version }) {
-  const target = `${fileTarget(file)}/release${query({ base: gray.version })}`;
+  const target = `${fileTarget(file)}/release${query({ base: gray.version, by })}`;
   const comparison = useApi<Comparison>(`${fileTarget(file)}/diff${query({ to: gray.version })}`, 0);
   const common = { needs: "write", subject: gray.version } as const;
   const widen = ({ nodes, labels, percent }: Values) =>
