@@ -41,6 +41,15 @@ def pytest_generate_tests(metafunc):
     metafunc.parametrize("engine", names[:1] if marker("one_engine") else names)
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items):
+    """In a parallel run, each engine's servers and each module's fixtures start in one worker."""
+    for item in items:
+        engine = item.callspec.params.get("engine") if hasattr(item, "callspec") else None
+        group = engine if engine in engines.SERVERS else item.path.stem
+        item.add_marker(pytest.mark.xdist_group(group))
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item, call):
     report = yield

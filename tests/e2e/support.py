@@ -18,8 +18,10 @@ SCRIPTS = Path(__file__).resolve().parents[2] / "scripts"
 BINARIES = Path(os.environ["BASIC_CLUSTER_BINARIES"])
 TIMEOUT = float(os.environ.get("DATABASE_TIMEOUT", 60))
 
-# Below the ports of the Rust suites and the kernel's ephemeral range.
-PORTS = range(10_000, 12_000)
+# Below the ports of the Rust suites and the kernel's ephemeral range. Each worker has its share.
+_SHARE = 2000 // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", 1))
+_FIRST = 10_000 + _SHARE * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+PORTS = range(_FIRST, _FIRST + _SHARE)
 _cursor = itertools.count(os.getpid() * 97)
 
 
