@@ -19,11 +19,12 @@ pub const NODES_MAX: u16 = 100;
 /// run on the processors of one machine.
 const EASE: u16 = 20;
 /// Ports that one node may use.
-const PORTS_PER_NODE: u16 = 10;
+pub const PORTS_PER_NODE: u16 = 10;
 
 /// A cluster on this machine: its directory, its ports, its size.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
+    cluster: &'static str,
     directory: PathBuf,
     base_port: u16,
     nodes: u16,
@@ -72,12 +73,19 @@ impl Layout {
             return Err(LayoutError::Ports { base_port, nodes });
         }
         Ok(Self {
+            cluster: "jobfirst-cluster-1",
             directory,
             base_port,
             nodes,
             hosts: Hosts::Shared(IpAddr::V4(Ipv4Addr::LOCALHOST)),
             hidden_app: None,
         })
+    }
+
+    /// The same cluster with another `[node] cluster`.
+    #[must_use]
+    pub fn named(self, cluster: &'static str) -> Self {
+        Self { cluster, ..self }
     }
 
     /// The same cluster on other addresses.
@@ -116,6 +124,7 @@ impl Layout {
     /// Node `number`, counted from 1; `None` beyond the last.
     pub fn node(&self, number: u16) -> Option<NodeLayout> {
         (1..=self.nodes).contains(&number).then(|| NodeLayout {
+            cluster: self.cluster,
             number,
             directory: self.directory.join(format!("node-{number}")),
             host: self.hosts.of(number),
@@ -184,6 +193,7 @@ impl Hosts {
 /// One node of a local cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeLayout {
+    cluster: &'static str,
     number: u16,
     directory: PathBuf,
     host: IpAddr,
@@ -287,7 +297,7 @@ impl NodeLayout {
         };
         let seeds: Vec<_> = seeds.iter().map(quoted).collect();
         format!(
-            "[node]\ncluster = \"jobfirst-cluster-1\"\nid = {id}\ndata_dir = {data}\n\n\
+            "[node]\ncluster = {cluster}\nid = {id}\ndata_dir = {data}\n\n\
              [peer]\nlisten = {peer}\nadvertise = {peer}\nseeds = [{seeds}]\n\
              secret_file = {secret}\n{open}\n\
              [app]\nurl = {app}\n\n[api]\nlisten = {api}\n\n[proxy]\nlisten = {proxy}\n\n\
@@ -295,6 +305,7 @@ impl NodeLayout {
              [collections.profiles]\nmerge = \"fields\"\n\n\
              [collections.counters]\nmerge = \"counter\"\n\n\
              [collections.sets]\nmerge = \"set\"\n",
+            cluster = quoted(self.cluster),
             id = quoted(self.id()),
             data = quoted(self.data_directory().to_string_lossy()),
             peer = quoted(self.peer().to_string()),

@@ -6,6 +6,7 @@
 //! user would, [`network`] creates and partitions virtual hosts, [`disk`] makes disks that get
 //! full, fail, or kill the writing process. [`http`] is the client, [`load`] the constant stream of
 //! requests, [`wait`] the only way to wait: for a condition, up to a limit, with a last reason.
+//! [`link`] links two clusters.
 //!
 //! It knows the product by its files, ports, commands and HTTP responses alone, and links none of
 //! our crates. Everything fails with an error that says what was attempted; nothing here panics on
@@ -17,6 +18,7 @@ pub mod database;
 pub mod disk;
 pub mod http;
 pub mod layout;
+pub mod link;
 pub mod load;
 pub mod network;
 pub mod node;

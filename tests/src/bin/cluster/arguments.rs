@@ -8,6 +8,7 @@ use basic_tests::harness::database::Engine;
 use clap::{Args, Parser, Subcommand};
 
 use crate::failure::Failure;
+use crate::state;
 
 /// Names the directory of the cluster; the script sets it to `target/cluster`.
 const DIRECTORY_VARIABLE: &str = "BASIC_CLUSTER_DIR";
@@ -18,12 +19,18 @@ const DIRECTORY_VARIABLE: &str = "BASIC_CLUSTER_DIR";
 /// peer port, then API, proxy and the server itself. So node 1 has 9410 to 9413.
 /// A database server takes the fifth port.
 /// Its logs and data are in target/cluster/node-N/.
+///
+/// With `up --clusters 2`, a linked standby cluster takes the next ports, and
+/// target/cluster/standby/. `status`, `env` and `down` cover both clusters.
 #[derive(Parser)]
 #[command(name = "scripts/cluster", bin_name = "scripts/cluster", version, verbatim_doc_comment, after_help = EXAMPLES)]
 pub(crate) struct Arguments {
     /// Directory of logs, data and state [default: $BASIC_CLUSTER_DIR, else target/cluster]
     #[arg(long, global = true, value_name = "DIR")]
     dir: Option<PathBuf>,
+    /// Act on the second cluster of `up --clusters 2`, even after its promotion
+    #[arg(long, global = true)]
+    pub(crate) standby: bool,
     #[command(subcommand)]
     pub(crate) task: Task,
 }
@@ -37,6 +44,8 @@ Examples:
   scripts/cluster kill 2                 kill node 2's agent and server
   scripts/cluster restart 2              start them again
   scripts/cluster down
+  scripts/cluster up --clusters 2        a primary and a standby: $STANDBY_API_1 …
+  scripts/cluster logs 1 --standby       also kill, restart, stop, cont, leave
 
 BASIC_CLUSTER_BINARIES=DIR runs the executables in DIR and builds nothing.
 Exit codes: 0 success, 1 failure, 2 usage error, 3 not running.";
@@ -100,6 +109,9 @@ pub(crate) struct UpOptions {
     /// Number of nodes
     #[arg(short, long, value_name = "N", default_value_t = 3)]
     pub(crate) nodes: u16,
+    /// Number of clusters; the second is a standby, linked to the first
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=2))]
+    pub(crate) clusters: u8,
     /// Base port from which all node ports are derived
     #[arg(long, value_name = "PORT", default_value_t = 9400)]
     pub(crate) base_port: u16,
@@ -142,7 +154,10 @@ impl Arguments {
         let directory = self.dir.clone().unwrap_or_else(usual_directory);
         let absolute = std::path::absolute(&directory)
             .with_context(|| format!("{} cannot be used as --dir", directory.display()))?;
-        Ok(absolute)
+        Ok(match self.standby {
+            true => state::standby_directory(&absolute),
+            false => absolute,
+        })
     }
 }
 

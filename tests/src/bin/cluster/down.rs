@@ -18,8 +18,15 @@ const APP_GRACE: Duration = Duration::from_secs(8);
 const DATABASE_GRACE: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Stops everything and forgets the cluster; logs and data stay.
+/// Stops the cluster and its standby, and forgets them; logs and data stay.
 pub(crate) async fn down(directory: &Path, kill: bool) -> Result<(), Failure> {
+    if let Some(standby) = State::find_standby(directory)? {
+        down_one(standby.layout.directory(), kill).await?;
+    }
+    down_one(directory, kill).await
+}
+
+async fn down_one(directory: &Path, kill: bool) -> Result<(), Failure> {
     // Without a cluster there is nothing to lock, and no directory to make.
     State::load(directory)?;
     let _lock = state::lock(directory)?;

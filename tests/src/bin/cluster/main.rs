@@ -3,7 +3,7 @@
 //! Starts, stops and disrupts a local cluster, and stores its state in one directory (`state`), so
 //! that each call is a process of its own and the cluster outlives it. Ports and files are those of
 //! [`basic_tests::harness::layout`]. A signal goes only to a process that this command started,
-//! even if pids are reused.
+//! even if pids are reused. A linked standby is a second such cluster, in a subdirectory.
 //!
 //! Exit codes: 0 success, 1 failure, 2 usage error, 3 not running.
 
@@ -43,6 +43,9 @@ async fn main() -> ExitCode {
 async fn run(arguments: Arguments) -> Result<(), Failure> {
     let directory = arguments.directory()?;
     match arguments.task {
+        Task::Up(_) if arguments.standby => Err(Failure::Usage(
+            "`up --clusters 2` starts the standby; omit --standby".to_owned(),
+        )),
         Task::Up(options) => up::up(directory, &options).await,
         Task::Down { kill } => down::down(&directory, kill).await,
         Task::Restart { node } => start::restart(&directory, node).await,

@@ -103,6 +103,11 @@ impl State {
         })
     }
 
+    /// The standby of the cluster in this directory, if one was started and not taken down.
+    pub(crate) fn find_standby(directory: &Path) -> Result<Option<Self>, Failure> {
+        Self::find(&standby_directory(directory))
+    }
+
     fn parse(directory: &Path, text: &[u8]) -> anyhow::Result<Self> {
         let document: Document = serde_json::from_slice(text)?;
         anyhow::ensure!(
@@ -179,6 +184,11 @@ impl State {
             .iter()
             .any(|processes| processes.alive().next().is_some())
     }
+}
+
+/// Where the standby of the cluster in `directory` is.
+pub(crate) fn standby_directory(directory: &Path) -> PathBuf {
+    directory.join("standby")
 }
 
 /// Keeps other commands from changing this cluster until it is dropped.

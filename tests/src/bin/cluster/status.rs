@@ -8,6 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context, anyhow};
 use basic_tests::harness::layout::{Layout, NodeLayout};
+use basic_tests::harness::link::{self, End};
 use basic_tests::harness::process::{Activity, ProcessId};
 use serde_json::{Value, json};
 
@@ -68,19 +69,54 @@ impl NodeStatus {
 
 /// `status`: exit code 0 if every node is up, 1 if one is not.
 pub(crate) async fn status(directory: &Path, as_json: bool) -> Result<(), Failure> {
-    let state = State::load(directory)?;
-    let nodes = observe(&state).await;
-    match as_json {
-        true => {
-            let nodes: Vec<Value> = nodes.iter().map(NodeStatus::json).collect();
-            let report = json!({ "directory": directory, "nodes": nodes });
-            output::line(serde_json::to_string_pretty(&report)?);
-        }
-        false => output::line(table(&nodes).trim_end()),
-    }
-    match nodes.iter().find(|node| !node.is_up()) {
+    let report = Report::with_standby(directory).await?;
+    output::line(match as_json {
+        true => serde_json::to_string_pretty(&report.json)?,
+        false => report.text,
+    });
+    match report.down {
         None => Ok(()),
-        Some(node) => Err(Failure::Failed(anyhow!("node {} is not up", node.number()))),
+        Some(node) => Err(Failure::Failed(anyhow!("{node} is not up"))),
+    }
+}
+
+/// The status of a cluster, in both formats.
+pub(crate) struct Report {
+    pub(crate) text: String,
+    json: Value,
+    /// The first node that is not up.
+    down: Option<String>,
+}
+
+impl Report {
+    /// The cluster in `directory`, followed by its standby if it has one.
+    pub(crate) async fn with_standby(directory: &Path) -> Result<Self, Failure> {
+        let mut report = Self::of(&State::load(directory)?).await;
+        if let Some(standby) = State::find_standby(directory)? {
+            let standby = Self::of(&standby).await;
+            report.text += &format!("\n\nSecond cluster (--standby):\n{}", standby.text);
+            report.json["standby"] = standby.json;
+            let down = standby.down.map(|node| format!("{node} of the standby"));
+            report.down = report.down.or(down);
+        }
+        Ok(report)
+    }
+
+    async fn of(state: &State) -> Self {
+        let nodes = observe(state).await;
+        let mut text = table(&nodes).trim_end().to_owned();
+        let all: Vec<Value> = nodes.iter().map(NodeStatus::json).collect();
+        let mut json = json!({ "directory": state.layout.directory(), "nodes": all });
+        if let Some(node) = nodes.iter().find(|node| node.view.is_ok())
+            && let Ok(Some(link)) = End::direct(node.layout.api()).status().await
+        {
+            let [state, role] = ["state", "role"].map(|key| link[key].as_str().unwrap_or_default());
+            text += &format!("\nLink {}: {state}, role {role}", link::NAME);
+            json["link"] = link;
+        }
+        let down = nodes.iter().find(|node| !node.is_up());
+        let down = down.map(|node| format!("node {}", node.number()));
+        Self { text, json, down }
     }
 }
 
@@ -137,34 +173,42 @@ pub(crate) fn environment(directory: &Path) -> Result<(), Failure> {
         "BASIC_AGENT={}",
         shell_word(&state.binaries.agent())
     ));
+    variables(&state, "");
+    if let Some(standby) = State::find_standby(directory)? {
+        variables(&standby, "STANDBY_");
+    }
+    Ok(())
+}
+
+fn variables(state: &State, prefix: &str) {
+    let line = |assignment: String| output::line(format!("{prefix}{assignment}"));
     for node in state.layout.iter() {
         let number = node.number();
         let processes = state.processes(&node);
         let pid = |process| alive(process).map_or(String::new(), |process| process.pid.to_string());
-        output::line(format!("API_{number}=http://{}", node.api()));
-        output::line(format!("PROXY_{number}=http://{}", node.proxy()));
-        output::line(format!("APP_{number}=http://{}", node.app()));
-        output::line(format!("PEER_{number}={}", node.peer()));
-        output::line(format!(
+        line(format!("API_{number}=http://{}", node.api()));
+        line(format!("PROXY_{number}=http://{}", node.proxy()));
+        line(format!("APP_{number}=http://{}", node.app()));
+        line(format!("PEER_{number}={}", node.peer()));
+        line(format!(
             "DATA_{number}={}",
             shell_word(&node.data_directory())
         ));
         if let Some(url) = state.engine.url(&node) {
-            output::line(format!("DATABASE_{number}={}", shell_word(Path::new(&url))));
+            line(format!("DATABASE_{number}={}", shell_word(Path::new(&url))));
         }
         if processes.services.is_some() {
-            output::line(format!(
+            line(format!(
                 "SERVICES=http://{}",
                 crate::services::address(&node)
             ));
         }
         if processes.database.is_some() {
-            output::line(format!("DATABASE_PID_{number}={}", pid(processes.database)));
+            line(format!("DATABASE_PID_{number}={}", pid(processes.database)));
         }
-        output::line(format!("PID_{number}={}", pid(processes.agent)));
-        output::line(format!("APP_PID_{number}={}", pid(processes.app)));
+        line(format!("PID_{number}={}", pid(processes.agent)));
+        line(format!("APP_PID_{number}={}", pid(processes.app)));
     }
-    Ok(())
 }
 
 /// `logs N`: also of a cluster that was taken down.

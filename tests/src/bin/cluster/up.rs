@@ -1,4 +1,4 @@
-//! `up`: starts a cluster and waits until it is ready, or rolls back on failure.
+//! `up`: starts a cluster or a linked pair and waits until it is ready, or rolls back on failure.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use basic_tests::harness::database::Engine;
-use basic_tests::harness::layout::{Layout, NodeLayout};
+use basic_tests::harness::layout::{Layout, LayoutError, NodeLayout, PORTS_PER_NODE};
+use basic_tests::harness::link::{self, End, STANDBY_CLUSTER};
 use basic_tests::harness::ports;
 
 use crate::arguments::{UpOptions, usual_directory};
@@ -20,18 +21,59 @@ const ENGINE_FILE: &str = "node-1/engine.json";
 
 /// Starts all nodes and waits until each is ready, sees all, and forwards.
 pub(crate) async fn up(directory: PathBuf, options: &UpOptions) -> Result<(), Failure> {
-    let layout = Layout::new(directory.clone(), options.base_port, options.nodes)
-        .map_err(|error| Failure::Usage(error.to_string()))?;
-    let _lock = state::lock(&directory)?;
-    if let Some(running) = State::find(&directory)?.filter(State::is_running) {
-        check_engine(&directory, options.database)?;
-        if options.services && running.node(1)?.1.services.is_none() {
-            return Err(Failure::Failed(anyhow!(
-                "the cluster runs without services; run `scripts/cluster down` first"
-            )));
+    let layouts =
+        layouts(&directory, options).map_err(|error| Failure::Usage(error.to_string()))?;
+    let (mut locks, mut new) = (Vec::new(), Vec::new());
+    for layout in &layouts {
+        locks.push(state::lock(layout.directory())?);
+        match State::find(layout.directory())?.filter(State::is_running) {
+            Some(running) => already_running(&running, layout, options).await?,
+            None => new.push(prepare(layout.clone(), options)?),
         }
-        return already_running(&running, &layout).await;
     }
+    if new.is_empty() {
+        return Ok(());
+    }
+
+    // Saved before the first process runs: whatever happens, `down` knows all.
+    new.iter().try_for_each(State::save)?;
+    let started = Instant::now();
+    let start_all = async {
+        for state in &mut new {
+            bring_up(state, options).await?;
+        }
+        link(&layouts, options.database).await
+    };
+    let outcome = tokio::select! {
+        biased;
+        _ = tokio::signal::ctrl_c() => Err(Failure::Failed(anyhow!("interrupted"))),
+        outcome = start_all => outcome,
+    };
+    if let Err(failure) = outcome {
+        for state in &new {
+            down::stop_all(state).await;
+            state.delete()?;
+        }
+        return Err(failure);
+    }
+    announce(&directory, started.elapsed()).await
+}
+
+/// The first cluster, and the standby if there is one. Its ports follow the first's.
+fn layouts(directory: &Path, options: &UpOptions) -> Result<Vec<Layout>, LayoutError> {
+    let (base_port, nodes) = (options.base_port, options.nodes);
+    let mut layouts = vec![Layout::new(directory.to_owned(), base_port, nodes)?];
+    if options.clusters == 2 {
+        let directory = state::standby_directory(directory);
+        let standby = Layout::new(directory, base_port + PORTS_PER_NODE * nodes, nodes)?;
+        layouts.push(standby.named(STANDBY_CLUSTER));
+    }
+    Ok(layouts)
+}
+
+/// Writes the files of a cluster that is not running.
+fn prepare(layout: Layout, options: &UpOptions) -> Result<State, Failure> {
+    let directory = layout.directory();
     let binaries = options.binaries()?;
     ports::check(&layout).map_err(|taken| {
         Failure::Failed(anyhow!(
@@ -39,9 +81,9 @@ pub(crate) async fn up(directory: PathBuf, options: &UpOptions) -> Result<(), Fa
         ))
     })?;
     if options.fresh {
-        delete_nodes(&directory)?;
+        delete_nodes(directory)?;
     }
-    check_engine(&directory, options.database)?;
+    check_engine(directory, options.database)?;
     layout
         .write()
         .with_context(|| format!("cannot write to {}", directory.display()))?;
@@ -52,27 +94,25 @@ pub(crate) async fn up(directory: PathBuf, options: &UpOptions) -> Result<(), Fa
     for node in layout.iter() {
         options.database.configure(&node)?;
     }
+    Ok(State::new(layout, binaries, options.database))
+}
 
-    let started = Instant::now();
-    let mut state = State::new(layout, binaries, options.database);
-    let outcome = tokio::select! {
-        biased;
-        _ = tokio::signal::ctrl_c() => Err(Failure::Failed(anyhow!("interrupted"))),
-        outcome = bring_up(&mut state, options) => outcome,
-    };
-    if let Err(failure) = outcome {
-        down::stop_all(&state).await;
-        state.delete()?;
-        return Err(failure);
+/// Links a pair of clusters. A link from an earlier run keeps its roles, and reconnects by itself.
+async fn link(layouts: &[Layout], engine: Engine) -> Result<(), Failure> {
+    let firsts = layouts.iter().filter_map(|layout| layout.node(1));
+    let ends: Vec<End> = firsts.map(|node| End::direct(node.api())).collect();
+    if let [primary, standby] = ends.as_slice()
+        && standby.status().await?.is_none()
+    {
+        let linked = primary.link(standby, engine != Engine::None).await;
+        linked.context("cannot link the clusters")?;
     }
-    announce(&state, started.elapsed()).await
+    Ok(())
 }
 
 /// Starts every process and waits until all nodes are ready.
 async fn bring_up(state: &mut State, options: &UpOptions) -> Result<(), Failure> {
     let nodes: Vec<NodeLayout> = state.layout.iter().collect();
-    // Saved before the first process runs: whatever happens, `down` knows all.
-    state.save()?;
     if options.services {
         services::start(state)?;
     }
@@ -102,8 +142,18 @@ fn check_engine(directory: &Path, wanted: Engine) -> Result<(), Failure> {
     }
 }
 
-async fn already_running(running: &State, wanted: &Layout) -> Result<(), Failure> {
-    if running.layout != *wanted {
+async fn already_running(
+    running: &State,
+    wanted: &Layout,
+    options: &UpOptions,
+) -> Result<(), Failure> {
+    check_engine(wanted.directory(), options.database)?;
+    if options.services && running.node(1)?.1.services.is_none() {
+        return Err(Failure::Failed(anyhow!(
+            "the cluster runs without services; run `scripts/cluster down` first"
+        )));
+    }
+    if (running.layout.len(), running.layout.base_port()) != (wanted.len(), wanted.base_port()) {
         return Err(Failure::Failed(anyhow!(
             "a cluster of {} nodes at base port {} is already running; run `scripts/cluster down` \
              first, or give the new one another --dir",
@@ -120,21 +170,24 @@ async fn already_running(running: &State, wanted: &Layout) -> Result<(), Failure
         }
         Some(node) => Err(Failure::Failed(anyhow!(
             "the cluster is already running, but node {number} is not: run `scripts/cluster \
-             restart {number}` or `cont {number}`, or `down` and then `up`",
+             restart {number}{flag}` or `cont {number}{flag}`, or `down` and then `up`",
+            flag = if wanted.base_port() == options.base_port {
+                ""
+            } else {
+                " --standby"
+            },
             number = node.number()
         ))),
     }
 }
 
-async fn announce(state: &State, took: Duration) -> Result<(), Failure> {
-    let nodes = status::observe(state).await;
-    output::line(status::table(&nodes).trim_end());
-    let Some(first) = state.layout.node(1) else {
-        return Ok(());
-    };
+async fn announce(directory: &Path, took: Duration) -> Result<(), Failure> {
+    let (state, standby) = (State::load(directory)?, State::find_standby(directory)?);
+    output::line(status::Report::with_standby(directory).await?.text);
+    let first = state.node(1)?.0;
     output::line(format!(
         "\n{} nodes ready in {:.1} s.",
-        nodes.len(),
+        state.layout.len() + standby.as_ref().map_or(0, |standby| standby.layout.len()),
         took.as_secs_f64()
     ));
     output::line(format!("Dashboard: http://{}/", first.api()));
@@ -143,7 +196,6 @@ async fn announce(state: &State, took: Duration) -> Result<(), Failure> {
         "Logs and data: {}",
         state.layout.directory().display()
     ));
-    let directory = state.layout.directory();
     let is_usual = std::path::absolute(usual_directory()).is_ok_and(|usual| usual == directory);
     let dir = match is_usual {
         true => String::new(),
@@ -167,11 +219,29 @@ async fn announce(state: &State, took: Duration) -> Result<(), Failure> {
     }
     output::line(format!("  curl http://{}/whoami", first.proxy()));
     output::line(format!("  scripts/cluster kill 2{dir}"));
+    if standby.is_some() {
+        let name = link::NAME;
+        output::line(format!(
+            "\nTry a promotion:\n  \
+             eval \"$(scripts/cluster env{dir})\"\n  \
+             $BASIC_AGENT link status --api $STANDBY_API_1\n  \
+             $BASIC_AGENT link promote {name} --api $STANDBY_API_1   # switch over; add --force if the primary is down\n  \
+             $BASIC_AGENT link promote {name} --api $API_1           # fail back"
+        ));
+    }
     Ok(())
 }
 
-/// Deletes the directories of all nodes, also of a larger cluster before.
+/// Deletes the directories of all nodes, also of a larger cluster before, and of its standby.
 fn delete_nodes(directory: &Path) -> Result<(), Failure> {
+    let standby = state::standby_directory(directory);
+    if State::find(&standby)?.is_some_and(|standby| standby.is_running()) {
+        return Err(Failure::Failed(anyhow!(
+            "the standby is still running; run `scripts/cluster down` first"
+        )));
+    } else if standby.exists() {
+        delete_nodes(&standby)?;
+    }
     for entry in fs::read_dir(directory).context("cannot list the old cluster")? {
         let path = entry.context("cannot list the old cluster")?.path();
         let name = path
