@@ -34,7 +34,7 @@ const READY_MAX: Duration = Duration::from_secs(60);
 const LEAVE_LOAD: u32 = 2000;
 /// How long the load goes on before and after.
 const LEAVE_MARGIN: Duration = Duration::from_secs(1);
-const COLLECTION: &str = "bench";
+pub(crate) const COLLECTION: &str = "bench";
 
 /// A cluster of agents that is ready.
 pub(crate) struct Agents {
@@ -53,6 +53,8 @@ pub(crate) struct Agents {
 /// What agents are told beyond where they and the others are.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Settings<'a> {
+    /// The cluster's name, if not the default.
+    pub(crate) cluster: Option<&'static str>,
     /// Lines at the end of the configuration.
     pub(crate) lines: &'a str,
     /// Threads of each proxy, if not one per core.
@@ -77,7 +79,10 @@ impl Agents {
         settings: Settings<'_>,
     ) -> anyhow::Result<Agents> {
         let binaries = Binaries::locate()?;
-        let layout = workspace.layout(name, nodes)?;
+        let mut layout = workspace.layout(name, nodes)?;
+        if let Some(cluster) = settings.cluster {
+            layout = layout.named(cluster);
+        }
         layout
             .write()
             .context("cannot write the agents' configuration")?;
@@ -131,6 +136,11 @@ impl Agents {
     /// Where the apps listen.
     pub(crate) fn apps(&self) -> Vec<SocketAddr> {
         self.layout.iter().map(|node| node.app()).collect()
+    }
+
+    /// The peer ports.
+    pub(crate) fn peers(&self) -> Vec<SocketAddr> {
+        self.layout.iter().map(|node| node.peer()).collect()
     }
 
     /// Processor time of the first agent.

@@ -75,6 +75,8 @@ pub(crate) enum Bench {
     Services,
     /// An idle agent's memory, and searches of a million log lines on each node
     Logs,
+    /// Lag, throughput and cost of a link to a cluster with a round trip of 100 ms
+    Links,
     /// A killed node, a leaving one, a cold start and idleness, beside serf
     Detection,
     /// Requests through the proxy, beside nginx and HAProxy
@@ -119,7 +121,9 @@ impl Arguments {
             | Bench::Storage
             | Bench::Services
             | Bench::Database => self.nodes.get(..1).unwrap_or_default(),
-            Bench::Replication | Bench::Logs | Bench::Config | Bench::Detection => &self.nodes,
+            Bench::Replication | Bench::Logs | Bench::Links | Bench::Config | Bench::Detection => {
+                &self.nodes
+            }
         }
     }
 
@@ -169,6 +173,7 @@ impl Bench {
             Bench::Storage => "storage",
             Bench::Services => "services",
             Bench::Logs => "logs",
+            Bench::Links => "links",
             Bench::Detection => "detection",
             Bench::Proxy => "proxy",
             Bench::Failover => "failover",
@@ -206,8 +211,12 @@ mod tests {
             names(&["bench"]),
             [
                 "replication",
+                "config",
                 "bootstrap",
                 "storage",
+                "services",
+                "logs",
+                "links",
                 "detection",
                 "proxy",
                 "failover",

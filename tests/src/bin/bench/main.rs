@@ -26,12 +26,14 @@ mod failover;
 mod goals;
 mod instructions;
 mod lines;
+mod links;
 mod load;
 mod logs;
 mod peers;
 #[cfg_attr(not(target_os = "linux"), path = "processors_shared.rs")]
 mod processors;
 mod proxy;
+mod relay;
 mod replication;
 mod results;
 mod service;
@@ -108,6 +110,7 @@ async fn measure(
         Bench::Services => services::run(arguments, workspace).await?,
         Bench::Storage => storage::run(arguments, workspace).await?,
         Bench::Logs => logs::run(arguments, nodes, workspace).await?,
+        Bench::Links => links::run(arguments, nodes, workspace).await?,
         Bench::Proxy if arguments.instructions => {
             let instructions = instructions::run(arguments, workspace).await?;
             results.add_instructions(&instructions)?;

@@ -24,7 +24,7 @@ use crate::sightings::{Sightings, Watch};
 use crate::table::{Column, Figures, OURS, Summary, Table, Unit, microseconds, milliseconds};
 use crate::workspace::Workspace;
 
-const VALUE_BYTES: usize = 512;
+pub(crate) const VALUE_BYTES: usize = 512;
 const WRITERS: u64 = 64;
 /// Writes of the 64 writers at most, whatever the time.
 const WRITES_MAX: u64 = 200_000;
@@ -281,7 +281,7 @@ async fn write_one_by_one(
 
 /// Writes with many writers until the time is up. Returns how many documents
 /// were acknowledged: keys 0 to that number, each once.
-async fn write_at_once(
+pub(crate) async fn write_at_once(
     store: &Arc<impl Store>,
     prefix: &'static str,
     nodes: u64,
