@@ -2,6 +2,7 @@
 import {
   Bell,
   Braces,
+  Cable,
   ChartLine,
   Database,
   FileCog,
@@ -35,6 +36,7 @@ import { Charts } from "./views/charts";
 import { Configuration } from "./views/config/list";
 import { Data } from "./views/data";
 import { DatabaseView } from "./views/database";
+import { Links } from "./views/links";
 import { Logs } from "./views/logs";
 import { Migration } from "./views/migration";
 import { Nodes } from "./views/nodes";
@@ -52,6 +54,7 @@ const VIEWS: View[] = [
   { id: "overview", title: "Overview", icon: LayoutDashboard, OfCluster: Overview, section: "Cluster" },
   { id: "nodes", title: "Nodes", icon: Server, OfCluster: Nodes },
   { id: "migration", title: "Traffic split", icon: Split, OfCluster: Migration },
+  { id: "links", title: "Links", icon: Cable, OfCluster: Links },
   { id: "data", title: "Documents", icon: Braces, OfTenant: Data, section: "Data" },
   { id: "config", title: "Configuration", icon: FileCog, OfTenant: Configuration },
   { id: "database", title: "Database", icon: Database, OfCluster: DatabaseView },
