@@ -117,7 +117,7 @@ const PauseOrResume = ({ name, state }: Link) =>
 /** The two labels differ, so an open dialog closes instead of turning into a forced promotion. */
 function Promote({ name, state, role, grant, recovery_point, lag_ms }: Link) {
   const force = state !== "connected";
-  if (grant.no_promote || !(role === "standby" || (role === "switching" && force))) return null;
+  if (grant.no_promote || !["standby", "switching"].includes(role)) return null;
   return (
     <Action
       label={force ? "Force promotion" : "Make primary"}
