@@ -214,7 +214,8 @@ def test_bad_group_is_rolled_back(agents, apps):
             vars(apps[2]).update(fault)
             began = time.monotonic()
             assert reason in second.cli("migrate status --wait", code=1)
-            print(f"{reason}: rolled back after {time.monotonic() - began:.1f} s")
+            # A failed health check first has to reach `probes_down`.
+            assert time.monotonic() - began < 10 or "health" in fault
         wait(lambda: migration(second, state="aborted", percent=0, unconfirmed=[]))
         assert all("n3" not in node.rotation("/") for node in agents)
         assert reason in findings(first, "migration")
