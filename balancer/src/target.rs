@@ -47,11 +47,11 @@ impl Target {
         })
     }
 
-    /// The `:scheme` of HTTP/2 requests to it: `https` for a [`Way`] whose name is an `https://` URL.
+    /// The `:scheme` of HTTP/2 requests to it.
     pub fn scheme(&self) -> Scheme {
         match self {
-            Target::Via(way) if way.name.starts_with("https://") => Scheme::HTTPS,
-            _ => Scheme::HTTP,
+            Target::Via(way) => way.connect.scheme(),
+            Target::Tcp(_) | Target::Unix(_) => Scheme::HTTP,
         }
     }
 
@@ -138,6 +138,11 @@ pub trait Connect: Send + Sync + 'static {
     /// `version` is what will be spoken, for servers that want to hear of it before the first byte, as those
     /// behind TLS do.
     fn connect(&self, version: HttpVersion) -> Connecting<'_>;
+
+    /// The `:scheme` of HTTP/2 requests to the server. It need be right only after a connection has succeeded.
+    fn scheme(&self) -> Scheme {
+        Scheme::HTTP
+    }
 }
 
 /// A version of HTTP that is spoken with endpoints.

@@ -8,6 +8,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use basic_balancer::{Connect, Connecting, HttpVersion, Stream, Target, Way};
@@ -15,11 +16,12 @@ use basic_membership::{Member, NodeId};
 use bytes::Bytes;
 use h2::client::SendRequest;
 use http::StatusCode;
+use http::uri::Scheme;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
 use super::peers::connect_to;
-use super::relay::REASON;
+use super::relay::{APP_TLS, REASON};
 use super::tunnel::{self, STREAMS, Tunnel};
 use basic_agent_peer::{Connector, Protocol};
 
@@ -51,6 +53,7 @@ impl Ways {
                 node: member.id.clone(),
                 peer: member.peer,
                 links: Mutex::default(),
+                is_tls: AtomicBool::default(),
             });
             self.known.retain(|_, known| known.strong_count() > 0);
             self.known.insert(name.clone(), Arc::downgrade(&way));
@@ -67,6 +70,8 @@ struct AppBehindAgent {
     node: NodeId,
     peer: SocketAddr,
     links: Mutex<Vec<Link>>,
+    /// Whether the app speaks TLS, as its agent last reported.
+    is_tls: AtomicBool,
 }
 
 /// A connection to the agent.
@@ -121,21 +126,29 @@ impl Connect for AppBehindAgent {
     fn connect(&self, version: HttpVersion) -> Connecting<'_> {
         Box::pin(async move {
             let (sender, place) = self.place().await?;
-            let tunnel = ask(version, sender, place).await.map_err(|error| {
+            let (tunnel, is_tls) = ask(version, sender, place).await.map_err(|error| {
                 io::Error::new(error.kind(), format!("the agent of {} {error}", self.node))
             })?;
+            self.is_tls.store(is_tls, Ordering::Relaxed);
             Ok(Box::new(tunnel) as Box<dyn Stream>)
         })
     }
+
+    fn scheme(&self) -> Scheme {
+        match self.is_tls.load(Ordering::Relaxed) {
+            true => Scheme::HTTPS,
+            false => Scheme::HTTP,
+        }
+    }
 }
 
-/// Asks for the app on a new stream. What is wrong is told for people, in characters that can be shown; where
-/// there is only no room for one more, the error is [`io::ErrorKind::ResourceBusy`].
+/// Opens a stream to the app, and returns it with whether the app speaks TLS. An error's text is printable.
+/// If the agent is at its connection limit, the error is [`io::ErrorKind::ResourceBusy`].
 pub(super) async fn ask(
     version: HttpVersion,
     mut sender: SendRequest<Bytes>,
     place: OwnedSemaphorePermit,
-) -> io::Result<Tunnel> {
+) -> io::Result<(Tunnel, bool)> {
     let refused = |text| io::Error::new(io::ErrorKind::ConnectionRefused, text);
     let asked = sender.send_request(tunnel::request(version), false);
     let (answer, send) = asked.map_err(|error| refused(error.to_string()))?;
@@ -153,7 +166,8 @@ pub(super) async fn ask(
         let text = format!("cannot connect to its app: {reason}");
         return Err(io::Error::new(kind, text));
     }
-    Ok(Tunnel::new(send, answer.into_body(), place))
+    let is_tls = answer.headers().contains_key(APP_TLS);
+    Ok((Tunnel::new(send, answer.into_body(), place), is_tls))
 }
 
 #[cfg(test)]

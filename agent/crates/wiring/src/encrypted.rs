@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basic_balancer::{Connect, Connecting, HttpVersion, Stream, Target, Way};
+use http::uri::Scheme;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{VerifierBuilderError, WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
@@ -144,6 +145,10 @@ fn listed(file: &Path, provider: &Arc<CryptoProvider>) -> Result<By, EncryptedAp
 }
 
 impl Connect for EncryptedApp {
+    fn scheme(&self) -> Scheme {
+        Scheme::HTTPS
+    }
+
     fn connect(&self, version: HttpVersion) -> Connecting<'_> {
         Box::pin(async move {
             let stream = self.addresses.open().await?;

@@ -19,6 +19,7 @@ use basic_balancer::{HttpVersion, Stream, Target};
 use bytes::Bytes;
 use h2::RecvStream;
 use h2::server::SendResponse;
+use http::uri::Scheme;
 use http::{HeaderValue, Request, Response, StatusCode};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -28,6 +29,8 @@ use tokio::time::{sleep, timeout};
 use super::tunnel::{self, Tunnel};
 use basic_agent_peer::Incoming;
 
+/// A response header that is present if the app speaks TLS.
+pub(super) const APP_TLS: &str = "app-tls";
 /// The field that says why there is no connection to the app.
 pub(super) const REASON: &str = "reason";
 /// Its length at most.
@@ -132,7 +135,11 @@ impl Relay {
                 return;
             }
         };
-        if let Ok(to_peer) = answer.send_response(Response::new(()), false) {
+        let mut response = Response::new(());
+        if self.app.scheme() == Scheme::HTTPS {
+            response.headers_mut().insert(APP_TLS, HeaderValue::from(1));
+        }
+        if let Ok(to_peer) = answer.send_response(response, false) {
             self.carry(Tunnel::new(to_peer, request.into_body(), place), app)
                 .await;
         }

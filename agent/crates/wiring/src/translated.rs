@@ -17,7 +17,7 @@ use std::time::Duration;
 use basic_balancer::{Connect, Connecting, HttpVersion, Stream, Target, Way};
 use h2::Reason;
 use http::header::HOST;
-use http::uri::{Authority, PathAndQuery};
+use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{Request, Response, Uri, Version};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{self, SendRequest};
@@ -47,6 +47,10 @@ pub(super) fn target(app: Target) -> Target {
 }
 
 impl Connect for Translated {
+    fn scheme(&self) -> Scheme {
+        self.0.scheme()
+    }
+
     fn connect(&self, version: HttpVersion) -> Connecting<'_> {
         Box::pin(async move {
             let stream = self.0.connect(HttpVersion::Http2).await?;

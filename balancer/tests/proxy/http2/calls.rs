@@ -394,16 +394,17 @@ async fn a_call_to_a_tls_app_has_the_scheme_https() {
         fn connect(&self, version: HttpVersion) -> Connecting<'_> {
             Box::pin(self.0.connect(version))
         }
+
+        fn scheme(&self) -> http::uri::Scheme {
+            http::uri::Scheme::HTTPS
+        }
     }
     let server =
         Http2Server::start(
             |request| async move { Response::new(whole(request.uri().to_string())) },
         )
         .await;
-    let way = Way::new(
-        "https://app",
-        std::sync::Arc::new(Direct(server.addr.into())),
-    );
+    let way = Way::new("app", std::sync::Arc::new(Direct(server.addr.into())));
     let proxy = TestProxy::to(&[Target::Via(way)], |_| {});
     let mut client = Http2Client::connect(proxy.addr()).await;
     let response = client.ask(call("/a/b", whole(""))).await;

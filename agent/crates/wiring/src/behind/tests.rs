@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::super::relay::Relay;
-use super::super::relay::tests::{app, soon};
+use super::super::relay::tests::{app, https, soon};
 use super::*;
 use basic_agent_peer::{Credentials, Limits, PeerKeys, PeerPort, Routes, Statistics};
 
@@ -23,6 +23,7 @@ fn way(secret: &str, of: &str, peer: SocketAddr) -> AppBehindAgent {
         node: of.parse().unwrap(),
         peer,
         links: Mutex::default(),
+        is_tls: AtomicBool::default(),
     }
 }
 
@@ -68,6 +69,19 @@ impl Agent {
 impl Drop for Agent {
     fn drop(&mut self) {
         self.tasks.iter().for_each(JoinHandle::abort);
+    }
+}
+
+#[tokio::test]
+async fn the_scheme_is_that_of_the_app_behind_the_agent() {
+    let (app, _, stop) = app().await;
+    let target = https(app.local_addr().unwrap());
+    let relay = Relay::new(target, Duration::from_secs(20), stop.subscribe());
+    let tls = Agent::listen((Ipv4Addr::LOCALHOST, 0).into(), app, relay, stop);
+    for (agent, scheme) in [(tls, Scheme::HTTPS), (Agent::start().await, Scheme::HTTP)] {
+        let way = way("one", "n2", agent.peer);
+        soon(way.connect(HttpVersion::Http2)).await.unwrap();
+        assert_eq!(way.scheme(), scheme);
     }
 }
 

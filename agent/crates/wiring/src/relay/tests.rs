@@ -1,5 +1,6 @@
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 
+use basic_balancer::{Connect, Connecting, Way};
 use tokio::io::duplex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -22,6 +23,21 @@ pub(crate) async fn app() -> (TcpListener, Arc<Relay>, watch::Sender<bool>) {
     (app, relay, stop)
 }
 
+/// A plain listener that stands for a TLS app.
+pub(crate) fn https(address: SocketAddr) -> Target {
+    struct Https(Target);
+    impl Connect for Https {
+        fn connect(&self, version: HttpVersion) -> Connecting<'_> {
+            Box::pin(self.0.connect(version))
+        }
+
+        fn scheme(&self) -> Scheme {
+            Scheme::HTTPS
+        }
+    }
+    Target::Via(Way::new("app", Arc::new(Https(address.into()))))
+}
+
 /// A peer's only stream, if the app accepts, and the task that serves the peer.
 async fn asked(relay: Arc<Relay>) -> (io::Result<Tunnel>, JoinHandle<()>) {
     let (near, far) = duplex(1024);
@@ -29,7 +45,8 @@ async fn asked(relay: Arc<Relay>) -> (io::Result<Tunnel>, JoinHandle<()>) {
     let (sender, connection) = soon(tunnel::open(near)).await.unwrap();
     tokio::spawn(connection);
     let place = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
-    (soon(ask(HttpVersion::Http1, sender, place)).await, task)
+    let asked = soon(ask(HttpVersion::Http1, sender, place)).await;
+    (asked.map(|(tunnel, _)| tunnel), task)
 }
 
 /// The same where the app accepts, with the app's end.

@@ -8,6 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
+use super::super::relay::tests::https;
 use super::*;
 
 /// Says what it was asked.
@@ -126,8 +127,7 @@ async fn posts_run_once_despite_goaway_and_refused_streams() {
 
 #[tokio::test]
 async fn the_scheme_is_https_for_a_tls_app() {
-    let way = Way::new("https://app", Arc::new(Translated(app(1).await.into())));
-    let mut stream = target(Target::Via(way))
+    let mut stream = target(https(app(1).await))
         .connect(HttpVersion::Http1)
         .await
         .unwrap();
