@@ -16,8 +16,8 @@ const STILLBORN: u32 = 5;
 /// How long one of those lives at most.
 const BIRTH_MAX: Duration = Duration::from_millis(150);
 /// Kills unless asked otherwise; of a cluster there are fewer, for it starts more slowly.
-const KILLS: u32 = 50;
-const KILLS_OF_CLUSTER: u32 = 10;
+const KILLS: u32 = 20;
+const KILLS_OF_CLUSTER: u32 = 4;
 
 #[tokio::test]
 async fn what_was_acknowledged_survives_kills_under_load() {

@@ -28,7 +28,7 @@ async fn a_kill_at_any_sync_of_a_first_life_loses_nothing() {
         return;
     }
     // `scripts/soak faults` tries every sync.
-    let stride = std::env::var("SYNC_STRIDE").map_or(3, |text| text.parse().unwrap());
+    let stride = std::env::var("SYNC_STRIDE").map_or(7, |text| text.parse().unwrap());
     let mut world = World::new("first-syncs", 1);
     let mut acknowledged = Vec::new();
     for nth in OF_NEW.step_by(stride).chain(OF_NEW_LATER) {

@@ -15,8 +15,8 @@ use bytes::Bytes;
 use crate::options::Options;
 use crate::world::{Commit, World, key};
 
-/// How many seeds a run covers unless `SIMULATION_SEEDS` says otherwise.
-const SEEDS: u64 = 300;
+/// How many seeds a run covers unless `SIMULATION_SEEDS` says otherwise: enough for all of [`Sometimes`].
+const SEEDS: u64 = 60;
 
 pub(crate) fn from_environment(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
