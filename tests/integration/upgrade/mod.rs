@@ -2,6 +2,8 @@
 
 mod fixtures;
 mod incompatible;
+#[rustfmt::skip]
+mod paths;
 mod rolling;
 
 use std::path::{Path, PathBuf};
