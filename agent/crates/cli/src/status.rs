@@ -283,3 +283,21 @@ fn agent(status: &Report) -> Option<String> {
 fn reported<T: Default + PartialEq>(section: &T) -> Option<&T> {
     (*section != T::default()).then_some(section)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_is_shown_with_its_5xx_count() {
+        let describe = |errors| {
+            describe_endpoint(&Endpoint {
+                requests: 9,
+                errors,
+                ..Endpoint::default()
+            })
+        };
+        assert!(describe(4).contains("9 requests (4 answered 5xx)"));
+        assert!(!describe(0).contains("5xx"));
+    }
+}
