@@ -1,10 +1,8 @@
-//! The HTTP API: one file of routes for each subject.
+//! The HTTP API, with one file of routes per subject.
 //!
-//! A handler takes what it needs out of the request, makes one call, and maps the
-//! result. Every error is a `problem::Problem` (RFC 9457) with a `detail` that a
-//! person can act on; what is behind a 500 goes to the log. Before any handler,
-//! `guard` turns away what a browser on some other page, or another name for this
-//! address, might send.
+//! A handler extracts its arguments, makes one call and maps the result. Every error is a `problem::Problem`
+//! (RFC 9457) with an actionable `detail`; the cause of a 500 goes only to the log. Before any handler runs, `guard`
+//! rejects cross-site and DNS-rebinding requests, and `access` authorizes the request.
 
 mod access;
 pub mod alerts;

@@ -1,10 +1,9 @@
-//! The command line: what is asked of the agent, and what is answered.
+//! The command line: commands, flags, exit codes and output.
 //!
-//! Owns the commands, their flags, the exit codes and everything that is printed. `run` reads the configuration and
-//! hands it to the agent; `init`, `join`, `token`, `config …` and `completions` need no agent; all others are clients
-//! of an agent's HTTP API. Data goes to standard output, everything about it to standard error. Exit codes: 0 done, 1
-//! failed, 2 usage (also a configuration or a document that is wrong), 3 not reachable. A reader that closes the pipe
-//! ends a command quietly.
+//! `run` loads the configuration and starts the agent. `init`, `join`, `token` and a few others work without one; the
+//! rest are clients of an agent's HTTP API. Data goes to standard output and messages to standard error. Exit codes:
+//! 0 success, 1 failure, 2 invalid usage, configuration or document, 3 agent unreachable. A closed pipe ends a command
+//! quietly.
 
 mod access;
 mod alerts;

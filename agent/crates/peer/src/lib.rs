@@ -1,16 +1,11 @@
-//! The peer port: the one address of an agent that other hosts need.
+//! The peer port: the only address of an agent that other hosts need.
 //!
-//! Owns the UDP socket and the TCP listener of `[peer] listen`, the certificates
-//! derived from the cluster's secrets or given as files, and every TLS handshake.
-//! In go the secrets, the cluster's and the node's name, and TCP connections;
-//! out come the bound UDP socket, authenticated [`PeerStream`]s sorted by
-//! [`Protocol`], and a [`Connector`] that opens such streams to others. What is
-//! said over a stream is the business of whoever asked for its protocol; the
-//! crates below the agent see streams and keys, never TLS.
+//! This crate owns the UDP socket and TCP listener of `[peer] listen`, the certificates (derived from the cluster
+//! secrets or read from files) and every TLS handshake. It provides the bound UDP socket, authenticated
+//! [`PeerStream`]s by [`Protocol`], and a [`Connector`] that opens such streams. Its users never handle TLS.
 //!
-//! What can fail: binding ([`BindError`]), making or reading certificates
-//! ([`CredentialsError`]), connecting ([`ConnectError`]). What a stranger sends
-//! can only end in a [`Refusal`], which is counted and, at a bounded rate, said.
+//! Binding ([`BindError`]), loading certificates ([`CredentialsError`]) and connecting ([`ConnectError`]) can fail.
+//! Input from an unauthenticated client can only cause a [`Refusal`], which is counted and logged at a limited rate.
 
 mod accept;
 mod bind;

@@ -1,23 +1,18 @@
-//! The seams between the crates: what one says, in the words of another.
+//! Adapters between the crates, and decisions that need facts from more than one of them.
 //!
-//! - [`peers`]: streams of the peer port for replication and for large gossip frames.
-//! - [`routing`]: members become endpoints of the balancer and peers of replication.
-//! - `servers`: servers without an agent become endpoints too.
-//! - [`targets`]: where requests for an app may go.
-//! - `behind`, [`relay`]: the way to apps that only their own host reaches, and its other end; `tunnel`:
-//!   how many connections go that way inside one.
-//! - [`clock`]: a node whose clock is ahead of the others' takes no writes.
-//! - `encrypted`: the way to an app that speaks TLS; `translated`: to one that speaks HTTP/2 alone.
+//! - [`peers`]: peer port streams for replication and large gossip frames.
+//! - [`routing`]: turns members into balancer endpoints and replication peers; `servers` does so for registered servers.
+//! - [`targets`]: the addresses to which an app's requests may go.
+//! - `behind`, [`relay`], `tunnel`: the client, server and multiplexing of connections to apps on other nodes.
+//! - `encrypted`, `translated`: connections to TLS apps and HTTP/2-only apps.
+//! - [`clock`]: refuses writes while this node's clock is ahead.
 //! - `database`: members, streams and the proxy's write gate for database replication.
-//! - [`health`]: what the probe of the app finds becomes metadata.
-//! - [`namesake`]: whether the id by which a node is to join is that of another that lives.
-//! - [`readiness`]: when a node that starts has caught up with the others.
-//! - [`reload`], [`probes`]: changed settings reach the running parts.
-//! - [`scrub`]: the data of all nodes is compared from time to time.
-//! - [`settings`]: the configuration, crate by crate.
-//!
-//! Each is a function that runs until the agent stops, or a small type. What they decide
-//! is what no crate can decide alone, because it takes facts of two of them.
+//! - [`health`]: announces probe results as gossip metadata.
+//! - [`namesake`]: checks whether a joining node's id is in use.
+//! - [`readiness`]: decides when a starting node has caught up.
+//! - [`reload`], [`probes`]: apply changed settings to the running parts.
+//! - [`scrub`]: compares all nodes' data periodically.
+//! - [`settings`]: converts the settings to each crate's configuration.
 
 mod behind;
 pub mod database;

@@ -55,7 +55,7 @@ pub enum Status {
     Retrying,
     /// Every target has it on disk.
     Completed,
-    /// It was given up.
+    /// Its retries are exhausted.
     Failed,
 }
 
@@ -124,7 +124,7 @@ impl Target {
     }
 }
 
-/// What a record tells everybody.
+/// The replicated state of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = TaskDetails)]
 pub struct Told {
@@ -135,7 +135,7 @@ pub struct Told {
     /// ... or one that took it over from this other, which was removed from the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub taken_over_from: Option<String>,
-    /// From whom it comes, as it says.
+    /// The sender, as submitted.
     pub source_node: Option<String>,
     /// The nodes that it names.
     pub target_nodes: Vec<String>,
@@ -143,7 +143,7 @@ pub struct Told {
     pub data_type: String,
     /// The higher, the sooner.
     pub priority: i64,
-    /// When it was made, as it says.
+    /// The creation time, as submitted.
     pub timestamp: Option<String>,
     /// The collection and ...
     pub collection: String,
@@ -170,7 +170,7 @@ pub struct Told {
 pub struct TaskView {
     /// Its id.
     pub task_id: String,
-    /// All that is told of it.
+    /// Its state.
     #[serde(flatten)]
     pub told: Told,
     /// When it is tried again; known on the node that carries it out.
@@ -187,6 +187,6 @@ pub struct Counts {
     pub running: usize,
     /// Tasks that wait for a retry.
     pub retrying: usize,
-    /// Requests that were answered with 429 since the start.
+    /// Requests that were rejected with 429 since the start.
     pub refused: u64,
 }
