@@ -6,6 +6,7 @@ use std::process::Command;
 use basic_sync::storage::JournaledStorage;
 use basic_tests::harness::cluster::Cluster;
 use basic_tests::harness::http::Client;
+use basic_tests::harness::node::{Service, agent_command};
 use basic_tests::harness::wait::wait_until;
 use serde_json::json;
 
@@ -71,10 +72,38 @@ async fn corrupt_documents_are_withheld_and_replaced_from_a_peer() {
     fs::write(path, bytes).unwrap();
     put(&client, &url(1, "changed"), &json!("newer")).await;
 
-    cluster.command(&["restart", "2"]).await.unwrap();
+    cluster.command(&["kill", "1", "--agent"]).await.unwrap();
+    let _agent = Service::start(
+        &mut agent_command(cluster.binaries(), &cluster.node(2)),
+        cluster.node(2).agent_log(),
+    )
+    .unwrap();
+    let is_reported = |expected: bool| {
+        let cluster = &cluster;
+        let (client, url) = (&client, &url);
+        move || async move {
+            let _ = client.get(&url(2, "kept")).await;
+            let status = client.get(&cluster.api(2, "/v1/status")).await;
+            let status = status
+                .map_err(|error| error.to_string())?
+                .json()
+                .to_string();
+            (status.contains("store-corrupt") == expected)
+                .then_some(())
+                .ok_or(status)
+        }
+    };
+    wait_until("the finding", LIMIT, is_reported(true))
+        .await
+        .unwrap();
+
+    cluster.command(&["restart", "1"]).await.unwrap();
     for (key, value) in [("kept", "needle"), ("changed", "newer")] {
         assert_eq!(wait_for_document(&client, &url(2, key)).await.json(), value);
     }
     let verify = || async { cli(&cluster, &["sync", "verify", "--deep"]) };
     wait_until("equal stores", LIMIT, verify).await.unwrap();
+    wait_until("no finding", LIMIT, is_reported(false))
+        .await
+        .unwrap();
 }

@@ -20,7 +20,9 @@ use super::linking::ReadOnly;
 use super::links::{LinkStatus, Links, Peer};
 use super::readers::Readers;
 use super::ring::Ring;
-use super::verify::{Report, Responder, Verifier, VerifyError, VerifyOptions, VerifyProgress};
+use super::verify::{
+    Corruption, Report, Responder, Verifier, VerifyError, VerifyOptions, VerifyProgress,
+};
 use super::watch::{Cursor, Snapshot, Watch, WatchError};
 use super::{Changes, Connector, Stream, wall_ms};
 use crate::backup::{About, Backup, BackupFailed};
@@ -668,6 +670,11 @@ impl Handle {
     /// How the disk of the store does.
     pub fn disk(&self) -> DiskStatus {
         self.disk.status()
+    }
+
+    /// The corruption in the store that is known and not repaired yet.
+    pub fn corruption(&self) -> Corruption {
+        *self.verifier.corruption.borrow()
     }
 
     /// How the connections to the peers stand.

@@ -61,8 +61,8 @@ pub use hub::Seen;
 pub use lag::{OriginLag, PeerLag};
 pub use links::{LinkStatus, Peer, Queued};
 pub use verify::{
-    FINDINGS_MAX, Finding, NodeReport, Outcome, Remedy, Repair, Report, VerifyError, VerifyOptions,
-    VerifyProgress,
+    Corruption, FINDINGS_MAX, Finding, NodeReport, Outcome, Remedy, Repair, Report, VerifyError,
+    VerifyOptions, VerifyProgress,
 };
 pub use watch::{Cursor, ParseCursorError, Snapshot, Watch, WatchError};
 

@@ -266,6 +266,11 @@ pub trait Storage: Send + Sync {
     fn take_corrupt_keys(&self) -> Vec<Vec<u8>> {
         Vec::new()
     }
+
+    /// A table in which, since the store was opened, a read found corruption that replacing a document cannot repair.
+    fn corrupt_table(&self) -> Option<Table> {
+        None
+    }
 }
 
 /// How a transaction ends.

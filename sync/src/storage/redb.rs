@@ -358,8 +358,16 @@ impl Storage for RedbStorage {
     }
 
     fn take_corrupt_keys(&self) -> Vec<Vec<u8>> {
-        let mut corrupt = self.corrupt.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut corrupt = self
+            .corrupt
+            .keys
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         std::mem::take(&mut *corrupt).into_iter().collect()
+    }
+
+    fn corrupt_table(&self) -> Option<Table> {
+        self.corrupt.table.get().copied()
     }
 
     fn set_filling(&self, fills: bool) {

@@ -24,12 +24,14 @@ pub enum Severity {
 pub enum Code {
     /// Two processes have one node id.
     IdentityConflict,
-    /// The disk under the data directory does not answer.
+    /// The disk under the data directory does not respond.
     DiskStuck,
-    /// The last write was refused for want of room.
+    /// The last write failed for lack of space.
     DiskFull,
     /// The last write failed on the disk.
     DiskFailed,
+    /// Data in this node's store failed its checksum.
+    StoreCorrupt,
     /// The disk under the data directory is full, or nearly.
     DiskNearlyFull,
     /// An agent with another secret, or of another cluster, speaks to this one.
@@ -42,7 +44,7 @@ pub enum Code {
     AppNotRunning,
     /// An app is not healthy.
     AppUnhealthy,
-    /// What answers in the place of an app is another service.
+    /// Another service responds at an app's address.
     AppMistaken,
     /// A member's app cannot be reached from here.
     AppUnreachable,
@@ -64,19 +66,19 @@ pub enum Code {
     DataDiffers,
     /// A member's data belongs to a cluster with a history of its own.
     ReplicaForeign,
-    /// A member lacks deletions that were let go of.
+    /// A member has missed garbage-collected deletions.
     ReplicaStale,
-    /// A member was away for too long, and was given up.
+    /// A member was absent for too long and is fenced.
     ReplicaFenced,
-    /// This node takes over a snapshot.
+    /// This node is installing a snapshot.
     Filling,
-    /// Writes were kept aside, and wait for a decision.
+    /// Quarantined writes await a decision.
     WritesExported,
-    /// What nodes tell each other to have grows too long for a message.
+    /// The version vector is nearing its size limit.
     StartsTooMany,
-    /// So many copies of the data are remembered that no new one is taken in, or soon none.
+    /// The list of replicas is full or nearly full.
     CopiesTooMany,
-    /// Deletions are kept for members who are away, and nobody may decide to wait no longer.
+    /// Absent members prevent the collection of tombstones.
     DeletionsKept,
     /// A clock is off.
     ClockOff,
@@ -86,15 +88,15 @@ pub enum Code {
     NotReached,
     /// No other member was found.
     Alone,
-    /// A seed does not answer, or its name does not resolve.
+    /// A seed does not respond, or its name does not resolve.
     SeedSilent,
-    /// This agent gets too little of the machine.
+    /// This agent gets too little CPU time.
     Stalled,
     /// The limit of open files is nearly reached, or too low.
     FileLimit,
     /// This node is still catching up.
     CatchingUp,
-    /// A member is in doubt.
+    /// A member's heartbeats are late.
     MemberSuspect,
     /// A member was removed and still runs.
     RemovedStillRuns,
@@ -114,7 +116,7 @@ pub enum Code {
     TokenExpiring,
     /// A tenant's write exceeded its quota.
     TenantQuota,
-    /// What is known of members cannot be kept.
+    /// The list of members cannot be saved.
     RosterLost,
     /// Events are not kept on disk.
     JournalLost,
@@ -124,7 +126,7 @@ pub enum Code {
     TracesLost,
     /// A receiver does not accept alert notifications.
     AlertReceiverFails,
-    /// A hook is not told of events.
+    /// An event hook fails.
     HookFails,
     /// A sink cannot deliver.
     SinkFailing,

@@ -15,8 +15,8 @@ use super::{Repair, Run, Verifier, VerifyOptions};
 use crate::model::VersionVector;
 use crate::net::Peer;
 use crate::net::links::Links;
-use crate::storage::Storage;
 use crate::storage::repair::Mend;
+use crate::storage::{Storage, Table};
 use crate::verify::message::Content;
 use crate::verify::{Reason, plan};
 
@@ -26,6 +26,16 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 const IN_FLIGHT: Duration = Duration::from_millis(250);
 /// Keys that wait for a copy. Others are reported again when they are next read.
 const PENDING_MAX: usize = 1024;
+
+/// Corruption that reads have found in this node's store, and that is not repaired yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Corruption {
+    /// Documents that wait for a peer's copy, counted up to 1,024.
+    pub documents: usize,
+    /// A table that cannot be repaired automatically.
+    pub table: Option<Table>,
+}
 
 impl Verifier {
     /// Runs for as long as the replica's runtime does.
@@ -41,6 +51,10 @@ impl Verifier {
                 let attempt = self.clone().heal_keys(links.peers(), pending.clone());
                 pending = tokio::spawn(attempt).await.unwrap_or(pending);
             }
+            self.corruption.send_replace(Corruption {
+                documents: pending.len(),
+                table: storage.corrupt_table(),
+            });
             pause = match pending.first() {
                 None => PAUSE_MIN,
                 Some(key) => {

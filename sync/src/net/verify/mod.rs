@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::task::JoinSet;
 
 use super::incoming::Greeting;
@@ -38,6 +38,7 @@ use crate::verify::{Answer, Request};
 use client::Way;
 pub(super) use responder::Responder;
 
+pub use heal::Corruption;
 pub use report::{
     FINDINGS_MAX, Finding, NodeReport, Outcome, Remedy, Repair, Report, VerifyError, VerifyOptions,
 };
@@ -49,6 +50,7 @@ pub(super) struct Verifier {
     pub(super) connector: Arc<dyn Connector>,
     pub(super) greeting: Greeting,
     pub(super) under_way: Arc<Semaphore>,
+    pub(super) corruption: watch::Sender<Corruption>,
     progress: Arc<Progress>,
 }
 
@@ -79,6 +81,7 @@ impl Verifier {
             connector,
             greeting,
             under_way: Arc::new(Semaphore::new(1)),
+            corruption: watch::Sender::default(),
             progress: Arc::default(),
         }
     }

@@ -238,6 +238,10 @@ impl Storage for JournaledStorage {
         self.shared.base.take_corrupt_keys()
     }
 
+    fn corrupt_table(&self) -> Option<Table> {
+        self.shared.base.corrupt_table()
+    }
+
     fn set_filling(&self, fills: bool) {
         self.shared.filling.store(fills, Ordering::Relaxed);
         self.shared.base.set_filling(fills);

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableError};
 
@@ -21,8 +21,16 @@ pub(super) const CHECKSUMS: Definition = TableDefinition::new("checksums");
 /// Corrupt keys that are remembered. Others are noted when they are next read.
 const CORRUPT_MAX: usize = 1024;
 
-/// Keys of `entries` that failed their checksum.
-pub(super) type Corrupt = Arc<Mutex<BTreeSet<Vec<u8>>>>;
+pub(super) type Corrupt = Arc<Mismatches>;
+
+/// What has failed its checksum.
+#[derive(Debug, Default)]
+pub(super) struct Mismatches {
+    /// Keys of `entries`.
+    pub(super) keys: Mutex<BTreeSet<Vec<u8>>>,
+    /// The first table with a corrupt key or corrupt replication state.
+    pub(super) table: OnceLock<Table>,
+}
 
 fn is_covered(table: Table) -> bool {
     !matches!(table, Table::Dots | Table::Feed | Table::Expiries)
@@ -107,7 +115,11 @@ impl<T> Checked<T> {
     fn withhold(&self, table: Table, key: &[u8], value: &[u8]) -> Result<Vec<u8>, StoreError> {
         let header = match table {
             Table::Entries => {
-                let mut corrupt = self.corrupt.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut corrupt = self
+                    .corrupt
+                    .keys
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner);
                 if corrupt.len() < CORRUPT_MAX {
                     corrupt.insert(key.to_vec());
                 }
@@ -119,14 +131,16 @@ impl<T> Checked<T> {
             // The time by which history is trimmed.
             Table::History => 8,
             Table::Past => 0,
-            _ => {
-                let detail = "its checksum is wrong";
-                return Err(StoreError::Damaged { table, detail });
-            }
+            _ => return Err(self.unrepairable(table, "its checksum is wrong")),
         };
         let mut record = value[..header.min(value.len())].to_vec();
         record.resize(value.len(), 0xff);
         Ok(record)
+    }
+
+    fn unrepairable(&self, table: Table, detail: &'static str) -> StoreError {
+        self.corrupt.table.get_or_init(|| table);
+        StoreError::Damaged { table, detail }
     }
 }
 
@@ -178,10 +192,7 @@ impl<T: ReadableTable<&'static [u8], &'static [u8]>> Reader for Checked<T> {
                     }
                 }
                 // With a wrong key, the order of the tree cannot be trusted either.
-                _ => {
-                    let detail = "a key is corrupt or missing";
-                    return Err(StoreError::Damaged { table, detail });
-                }
+                _ => return Err(self.unrepairable(table, "a key is corrupt or missing")),
             };
             if flow.is_break() {
                 return Ok(());

@@ -363,7 +363,28 @@ fn a_corrupt_value_key_or_past_version_is_never_read() {
         let feed = state::feed_after(&*reader, 0, 10, 1000);
         assert!(matches!(feed, Err(StoreError::Damaged { .. })), "{text}");
         assert_eq!(storage.take_corrupt_keys().len(), usize::from(in_entries));
+        assert_eq!(storage.corrupt_table(), None, "{text}");
     }
+}
+
+#[test]
+fn a_key_without_its_checksum_marks_the_table_as_corrupt() {
+    let directory = tempfile::tempdir().unwrap();
+    let storage = RedbStorage::open(directory.path(), CACHE).unwrap();
+    put(&storage, 1, "needle", "1");
+    let mut sum_key = vec![Table::Entries.index_u8()];
+    let scanned = storage.read(&mut |reader| {
+        reader.scan(Table::Entries, &[], None, &mut |key, _| {
+            sum_key.extend(key);
+            ControlFlow::Break(())
+        })
+    });
+    scanned.unwrap();
+    drop(storage);
+    corrupt(directory.path(), &sum_key);
+    let storage = RedbStorage::open(directory.path(), CACHE).unwrap();
+    assert!(state::dump(&*storage.snapshot().unwrap()).is_err());
+    assert_eq!(storage.corrupt_table(), Some(Table::Entries));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Findings about the data disk: stalls, write failures and free space.
+//! Findings about the data disk: stalls, write failures, free space and corruption.
 
 use basic_sync::net::DiskFailure;
 
@@ -11,7 +11,31 @@ pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     let found = stuck(facts)
         .or_else(|| failed(facts))
         .or_else(|| room(facts));
-    found.into_iter()
+    found.into_iter().chain(corrupt(facts))
+}
+
+fn corrupt(facts: &Facts<'_>) -> Option<Finding> {
+    let place = facts.config.node.data_dir.display();
+    let (evidence, next) = match (facts.corruption.table, facts.corruption.documents) {
+        (None, 0) => return None,
+        (None, count) => (
+            format!("documents that failed their checksum and are withheld: {count}"),
+            "start a peer that has all of this node's writes, and the documents are replaced automatically; if there is none, restore a backup into an empty data directory",
+        ),
+        (Some(table), _) => (
+            format!("a key or the replication state in table {table:?} failed its checksum"),
+            "stop this agent, move the data directory away and start it again to bootstrap from its peers; writes that only this node had are lost",
+        ),
+    };
+    Some(
+        Finding::error(
+            Code::StoreCorrupt,
+            format!("the store in {place} is corrupt"),
+        )
+        .cause("the disk or the memory is failing, or another program changed the file")
+        .evidence(evidence)
+        .next(next),
+    )
 }
 
 fn stuck(facts: &Facts<'_>) -> Option<Finding> {
@@ -112,6 +136,15 @@ mod tests {
             ..Scene::healthy()
         };
         assert_eq!(unknown.findings(), []);
+    }
+
+    #[test]
+    fn corruption_that_no_peer_can_repair_has_another_next_step() {
+        let mut scene = Scene::healthy();
+        scene.corruption.documents = 2;
+        assert!(scene.only(Code::StoreCorrupt).next.contains("start a peer"));
+        scene.corruption.table = Some(basic_sync::storage::Table::Meta);
+        assert!(scene.only(Code::StoreCorrupt).next.contains("bootstrap"));
     }
 
     /// A store whose last write failed two seconds ago.

@@ -29,7 +29,7 @@ use basic_balancer::EndpointSnapshot;
 use basic_balancer::probe::AppHealth;
 use basic_membership::{AnnouncedState, Diagnostics, Member, NodeId, RosterEntry};
 use basic_sync::model::VersionVector;
-use basic_sync::net::{DiskStatus, LinkStatus};
+use basic_sync::net::{Corruption, DiskStatus, LinkStatus};
 use basic_sync::protocol::PeerStatus;
 use basic_sync::storage::{DatedAhead, RosterLine};
 
@@ -85,6 +85,7 @@ pub(super) struct Facts<'a> {
     pub(super) orders: &'a BTreeMap<String, Order>,
     /// How the disk does under the store.
     pub(super) store: &'a DiskStatus,
+    pub(super) corruption: Corruption,
     /// `None` where it cannot be told.
     pub(super) disk: Option<DiskSpace>,
     pub(super) files: OpenFiles,

@@ -11,7 +11,7 @@ use basic_membership::{
     Metadata, NodeId, RosterEntry,
 };
 use basic_sync::model::VersionVector;
-use basic_sync::net::{DiskStatus, LinkStatus};
+use basic_sync::net::{Corruption, DiskStatus, LinkStatus};
 use basic_sync::protocol::PeerStatus;
 use basic_sync::storage::{DatedAhead, RosterLine};
 
@@ -48,6 +48,7 @@ pub(super) struct Scene {
     pub(super) scrubbed: Option<Scrubbed>,
     pub(super) orders: BTreeMap<String, Order>,
     pub(super) store: DiskStatus,
+    pub(super) corruption: Corruption,
     pub(super) disk: Option<DiskSpace>,
     pub(super) files: OpenFiles,
     pub(super) journal: JournalStatus,
@@ -89,6 +90,7 @@ impl Scene {
             scrubbed: None,
             orders: BTreeMap::new(),
             store: DiskStatus::default(),
+            corruption: Corruption::default(),
             disk: Some(DiskSpace {
                 free: 50 << 30,
                 total: 100 << 30,
@@ -146,6 +148,7 @@ impl Scene {
             conflict: self.conflict.as_ref(),
             orders: &self.orders,
             store: &self.store,
+            corruption: self.corruption,
             disk: self.disk,
             files: self.files,
             journal: &self.journal,

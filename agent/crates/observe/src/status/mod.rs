@@ -105,6 +105,7 @@ impl Monitor {
             conflict: conflict.as_ref(),
             orders: &orders(sources),
             store: &store,
+            corruption: sources.replica.corruption(),
             disk,
             files,
             journal: &journal,
