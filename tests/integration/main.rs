@@ -26,6 +26,7 @@ mod ipv6;
 mod keys;
 mod lag;
 mod leaving;
+mod linked_clusters;
 mod local_cluster;
 mod metrics;
 mod operations;
