@@ -167,11 +167,14 @@ def test_a_ring_counts_once_and_keeps_deletions_through_an_outage(site):
         )
     assert "two-way" in a.cli("link promote ab", code=1)
     write(a, "hits/home", {"add": 5}, "PATCH")
+    a.get("/v1/data/users/gone/history").expect(200)
     c.start()
     wait_value(nodes, "hits/home", 35)
     for node, name in zip(nodes, ("ab", "bc", "ca"), strict=True):
         wait(lambda node=node: node.get("/v1/data/users/gone").expect(404))
         wait(node.cli, f"sync verify --link {name}")
+    # The tombstone is released now.
+    wait(lambda: a.get("/v1/data/users/gone/history").expect(404))
 
 
 def test_bad_invitations_are_refused_with_their_cause(site):

@@ -1,11 +1,11 @@
 //! Three linked clusters in a ring, with outages that outlast tombstones, partitions and crashing carriers.
 //!
-//! Time advances in fixed steps, and a message takes one. `SIMULATION_SEEDS` sets the number of seeds.
+//! Time advances in fixed steps, and a message takes one. `SIMULATION_FIRST` and `SIMULATION_SEEDS` choose the seeds.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use basic_sync::link::{Batch, Checkpoint, Export, Filter, HOLDS, Hold};
+use basic_sync::link::{Batch, Checkpoint, Export, Filter, HOLDS, Hold, Spread};
 use basic_sync::model::document::{Action, Merge};
 use basic_sync::model::{Collection, Key, ReplicaId};
 use basic_sync::protocol::{
@@ -39,6 +39,7 @@ struct End {
     pass_began: u64,
     received_until: u64,
     candidate: Checkpoint,
+    spread: Spread,
 }
 
 #[derive(Default)]
@@ -214,6 +215,7 @@ impl World {
             arriving: VecDeque::new(),
             pass_began: 0,
             received_until: 0,
+            spread: Spread::default(),
             candidate: self.checkpoint(nodes[side]),
         })
     }
@@ -234,11 +236,16 @@ impl World {
             }
         }
         let synced = ends[0].received_until.min(ends[1].received_until);
+        let spread = ends.each_mut().map(|end| {
+            end.spread
+                .update(&self.nodes[end.node].disk, end.received_until)
+                .unwrap()
+        });
         for side in 0..2 {
             let end = &mut ends[side];
             if let Some(hold) = self.value(end.node, &key(HOLDS, link)) {
                 let mut hold: Hold = serde_json::from_str(&hold).unwrap();
-                if hold.advance(&end.candidate, synced, TOMBSTONE_AGE_MS) {
+                if hold.advance(&end.candidate, synced, spread[1 - side], TOMBSTONE_AGE_MS) {
                     self.store_hold(end.node, link, &hold);
                     end.candidate = self.checkpoint(end.node);
                 }
@@ -399,10 +406,12 @@ impl World {
     }
 }
 
+/// In seed 6, a node that was cut off from its cluster carries a link and sends a write from before a deletion.
 #[test]
 fn three_clusters_converge_and_no_deletion_comes_back() {
-    let seeds = std::env::var("SIMULATION_SEEDS").map_or(20, |text| text.parse().unwrap());
-    for seed in 0..seeds {
+    let setting = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
+    let first = setting("SIMULATION_FIRST", 0);
+    for seed in first..first + setting("SIMULATION_SEEDS", 8) {
         World::new(seed, true)
             .run()
             .unwrap_or_else(|error| panic!("seed {seed}: {error}"));

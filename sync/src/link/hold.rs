@@ -1,14 +1,15 @@
 //! Delays the garbage collection of linked scopes.
 //!
-//! A tombstone must reach the other cluster, and outlive every older write that may still come from there. So it is
-//! kept until the link has been in sync twice, a tombstone age apart, since it was stored. Holds are documents:
-//! they are durable and known to every replica before it first collects.
+//! A tombstone must reach the other cluster, and outlive every older write that may still come from there, also from
+//! a node that is cut off from its peers. So it is kept until every replica of the other cluster has it, and the link
+//! is in sync again a tombstone age later. Holds are documents: they are durable and known to every replica before
+//! it first collects.
 
 use serde::{Deserialize, Serialize};
 
 use super::Filter;
 use crate::model::{Collection, Dot, Key, Timestamp, VersionVector};
-use crate::storage::{Reader, StoreError, state};
+use crate::storage::{self, Reader, Storage, StoreError, state};
 
 /// The collection of [`Hold`]s. The agent deletes a link's hold with the link.
 pub const HOLDS: &str = "agent.state.link-holds";
@@ -43,15 +44,44 @@ impl Hold {
         }
     }
 
-    /// Advances the hold, given that the clusters have exchanged all that they had at `synced_ms`. Returns whether
-    /// it changed; the caller then takes a new `candidate`.
-    pub fn advance(&mut self, candidate: &Checkpoint, synced_ms: u64, age_ms: u64) -> bool {
-        let due = synced_ms >= candidate.at_ms.max(self.pending.1.saturating_add(age_ms));
+    /// Advances the hold, given that the carriers have exchanged all that they had at `synced_ms`, and that the other
+    /// cluster's [`Spread`] has reached `spread_ms`. Returns whether it changed; the caller then takes a new `candidate`.
+    pub fn advance(
+        &mut self,
+        candidate: &Checkpoint,
+        synced_ms: u64,
+        spread_ms: u64,
+        age_ms: u64,
+    ) -> bool {
+        let due = synced_ms.min(spread_ms) >= candidate.at_ms
+            && synced_ms >= self.pending.1.saturating_add(age_ms);
         if due {
             (self.released, _) =
                 std::mem::replace(&mut self.pending, (candidate.clone(), synced_ms));
         }
         due
+    }
+}
+
+/// Tracks the time up to which every replica of this cluster has what its carrier had.
+#[derive(Debug, Default)]
+pub struct Spread {
+    awaited: Option<Checkpoint>,
+    until_ms: u64,
+}
+
+impl Spread {
+    /// Returns that time, given that this replica has received everything up to `received_ms`.
+    pub fn update(&mut self, storage: &dyn Storage, received_ms: u64) -> Result<u64, StoreError> {
+        let (horizon, vector) = storage::read(storage, |reader| {
+            Ok((storage::settlement(reader)?.horizon, state::vector(reader)?))
+        })?;
+        if let Some(reached) = self.awaited.take_if(|one| horizon.covers(&one.vector)) {
+            self.until_ms = self.until_ms.max(reached.at_ms);
+        }
+        let at_ms = received_ms;
+        self.awaited.get_or_insert(Checkpoint { vector, at_ms });
+        Ok(self.until_ms)
     }
 }
 

@@ -13,7 +13,7 @@ use thiserror::Error;
 
 pub use export::Export;
 pub(crate) use hold::Holds;
-pub use hold::{Checkpoint, HOLDS, Hold};
+pub use hold::{Checkpoint, HOLDS, Hold, Spread};
 
 use crate::model::{Delta, Key, VersionVector};
 

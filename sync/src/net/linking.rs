@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError};
 use tokio::sync::watch;
 
 use super::{Handle, ReadError};
-use crate::link::{Batch, Export, Filter};
+use crate::link::{Batch, Export, Filter, Spread};
 use crate::model::Frontier;
 use crate::protocol::{Operation, Policies};
 
@@ -16,6 +16,11 @@ impl Handle {
     /// Reads [`Export::next`] from this replica. Blocks.
     pub fn export(&self, export: &mut Export, bytes: usize) -> Result<Option<Batch>, ReadError> {
         Ok(export.next(&*self.storage, bytes)?)
+    }
+
+    /// Runs [`Spread::update`] on this replica.
+    pub fn spread(&self, spread: &mut Spread, received_ms: u64) -> Result<u64, ReadError> {
+        Ok(spread.update(&*self.storage, received_ms)?)
     }
 
     /// Changes with every commit that extends an origin's gapless range.

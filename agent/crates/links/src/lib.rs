@@ -5,13 +5,14 @@
 //! - `grant`, `token`, `record`, `wire`: what a link may carry, its invitation, its replicated state and its frames.
 //! - `registry`: follows the records, and makes a standby refuse writes.
 //! - `carrier`: which node connects, and the handshake.
-//! - `session`: one connection. `documents`, `rows`, `switchover` and `verify` run on it.
+//! - `session`: one connection. `documents`, `rows`, `hold`, `switchover` and `verify` run on it.
 //! - `admin`, `status`: what the API calls.
 
 mod admin;
 mod carrier;
 mod documents;
 mod grant;
+mod hold;
 mod record;
 mod registry;
 mod rows;

@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::warn;
 
+use super::hold::Holding;
 use super::record::{Control, HOLDS, LINKS, Link, NODES, NodeState, StoredHold, Stream};
 use super::verify::Question;
 use super::{LinkError, Links, Parts, Result, grant, lock, unavailable};
@@ -28,6 +29,7 @@ pub(super) struct Carrier {
     pub(super) control: watch::Sender<Control>,
     pub(super) removed: watch::Sender<bool>,
     pub(super) state: Mutex<NodeState>,
+    pub(super) holding: Mutex<Holding>,
     saving: tokio::sync::Mutex<()>,
     /// Held by this node's one session.
     pub(super) questions: tokio::sync::Mutex<mpsc::Receiver<Question>>,
@@ -227,6 +229,7 @@ impl Links {
                 session: None,
                 ..state
             }),
+            holding: Mutex::default(),
             saving: Default::default(),
             questions: questions.into(),
             ask,

@@ -10,19 +10,16 @@ use basic_agent_api_types::duration_ms;
 use basic_agent_api_types::links::LinkHealth;
 use basic_agent_config::Printable;
 use basic_agent_control::operations::Actor;
-use basic_agent_control::records::Batch;
 use basic_agent_peer::PeerStream;
 use basic_membership::MemberState;
-use basic_sync::link::Checkpoint;
 use basic_sync::model::{Collection, VersionVector};
-use basic_sync::protocol::Condition;
 use serde_json::json;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use super::documents::Arrival;
-use super::record::{HOLDS, Link, Role, StoredHold, Stream};
+use super::record::{Link, Role, Stream};
 use super::registry::Carrier;
 use super::verify::Question;
 use super::wire::{Frame, Hello, Message, Reader, Status, Writer, malformed};
@@ -108,6 +105,7 @@ impl Links {
             rules: rules.collect(),
             position: database.and_then(basic_sql::Database::position),
             received_until: None,
+            spread_until: lock(&carrier.holding).spread_until,
         }
     }
 
@@ -354,7 +352,7 @@ impl<'a> Session<'a> {
     /// Stores the state and advances the hold. Ends the session if another node should carry the link.
     async fn keep_state(&self) -> Result<()> {
         let (links, carrier) = (self.links, self.carrier);
-        let (mut candidate, mut saved, mut saved_at) = (self.checkpoint(), None, 0);
+        let (mut saved, mut saved_at) = (None, 0);
         let mut fit_at = now();
         loop {
             let remote = self.remote.borrow().clone();
@@ -375,24 +373,7 @@ impl<'a> Session<'a> {
             if summary != saved || now().abs_diff(saved_at) >= duration_ms(SAVE_INTERVAL) {
                 (saved, saved_at) = (summary, now());
                 links.save(carrier).await?;
-                let hold = links.parts.records.get(HOLDS, &carrier.id)?;
-                let mut hold: StoredHold =
-                    hold.ok_or_else(|| unavailable("the link's hold is missing"))?;
-                let age = duration_ms(links.parts.config.replication.tombstone_age);
-                let advanced =
-                    synced.is_some_and(|synced| hold.documents.advance(&candidate, synced, age));
-                if advanced {
-                    let own = links.heartbeat(carrier).position;
-                    let theirs = remote
-                        .position
-                        .filter(|theirs| own.is_some_and(|own| own.shares_lineage(theirs)));
-                    hold.released_rows =
-                        std::mem::replace(&mut hold.pending_rows, theirs.unwrap_or_default());
-                    candidate = self.checkpoint();
-                    let batch =
-                        Batch::default().put_if(HOLDS, &carrier.id, &hold, Condition::Exists)?;
-                    links.parts.records.write(batch).await?;
-                }
+                self.advance_hold(synced).await?;
                 let errors = links.count_errors.get().map_or(0, |count| count());
                 lock(&self.local).errors = errors;
                 let states = links.states(&carrier.id)?;
@@ -417,13 +398,6 @@ impl<'a> Session<'a> {
                 ));
             }
             sleep(HEARTBEAT).await;
-        }
-    }
-
-    fn checkpoint(&self) -> Checkpoint {
-        Checkpoint {
-            vector: self.links.parts.replica.status().borrow().vector.clone(),
-            at_ms: now(),
         }
     }
 }

@@ -79,6 +79,8 @@ pub(super) struct Status {
     pub(super) position: Option<Position>,
     /// The earliest of the latest marks.
     pub(super) received_until: Option<u64>,
+    /// The same for all of the sender's nodes. It lags by up to a round of garbage collection.
+    pub(super) spread_until: u64,
 }
 
 pub(super) struct Writer<W> {
