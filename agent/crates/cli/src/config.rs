@@ -18,6 +18,7 @@ pub(super) struct ConfigCommand {
 }
 
 #[derive(Debug, Subcommand)]
+#[allow(clippy::large_enum_variant, reason = "parsed once")]
 enum Action {
     /// Validate the file, environment and flags as `run` would, without starting the agent.
     Check {

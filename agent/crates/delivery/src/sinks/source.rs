@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use basic_agent_config::sink::{SinkSettings, SinkSource};
 use basic_agent_control::spans;
 use basic_sql::{RowChange, RowChanges, TableCursor, TableReader};
-use basic_sync::model::{self, Collection, Epoch, Key, Origin, ReplicaId, SeqRange, VersionVector};
+use basic_sync::model::{self, Collection, Key, VersionVector};
 use basic_sync::net::{Changes, Handle};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -98,12 +98,12 @@ impl Source {
     pub(super) async fn pass(&self, cursor: &Value) -> Result<Pass> {
         let (cursor, rebuilt, pages) = match &self.reader {
             Reader::Collection(replica, collection) => {
-                let mut vector = decode(cursor).unwrap_or_default();
+                let mut vector = VersionVector::deserialize(cursor).unwrap_or_default();
                 let changes = replica.changes(collection, &vector).map_err(unreadable)?;
                 let changes =
                     changes.ok_or_else(|| unreadable("this node is installing a snapshot"))?;
                 vector.merge(changes.vector());
-                (encode(&vector), false, Pages::Documents(changes))
+                (json!(vector), false, Pages::Documents(changes))
             }
             Reader::Table(table) => {
                 let cursor = TableCursor::deserialize(cursor).unwrap_or_default();
@@ -203,38 +203,6 @@ fn document(model::Change { key, entry }: model::Change) -> Change {
         cause: Some(spans::Change::Document(entry.revision.version)),
         row: row.transpose(),
     }
-}
-
-/// A vector as a list of `[replica, epoch, first, last]`.
-fn encode(vector: &VersionVector) -> Value {
-    let ranges = vector
-        .iter()
-        .flat_map(|(origin, set)| set.ranges().map(move |range| (origin, range)));
-    ranges
-        .map(|(origin, range)| {
-            json!([
-                origin.replica.to_string(),
-                origin.epoch.0,
-                range.first,
-                range.last
-            ])
-        })
-        .collect()
-}
-
-fn decode(cursor: &Value) -> Option<VersionVector> {
-    let mut vector = VersionVector::default();
-    for (replica, epoch, first, last) in Vec::<(&str, u64, u64, u64)>::deserialize(cursor).ok()? {
-        let replica = ReplicaId(u128::from_str_radix(replica, 16).ok()?.to_be_bytes());
-        vector.insert_range(
-            Origin {
-                replica,
-                epoch: Epoch(epoch),
-            },
-            SeqRange::checked(first, last)?,
-        );
-    }
-    Some(vector)
 }
 
 fn unreadable(cause: impl ToString) -> SinkError {

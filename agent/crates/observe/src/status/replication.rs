@@ -78,7 +78,6 @@ impl Monitor {
 pub(crate) fn counters(counters: Counters) -> BTreeMap<String, u64> {
     counters
         .list()
-        .into_iter()
         .map(|(name, _, count)| (name.to_owned(), count))
         .collect()
 }

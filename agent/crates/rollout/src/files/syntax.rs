@@ -125,10 +125,9 @@ pub(super) fn check_schema(schema: Value, documents: &[Value]) -> Result<(), Str
     let (mut compiler, mut schemas) = (boon::Compiler::new(), boon::Schemas::new());
     // The default loader would let `$ref` read this node's files.
     compiler.use_loader(Box::new(boon::SchemeUrlLoader::new()));
-    let compiled = compiler
-        .add_resource(URL, schema)
-        .and_then(|()| compiler.compile(URL, &mut schemas));
-    let index = compiled.map_err(|error| format!("not a self-contained JSON Schema: {error:#}"))?;
+    let invalid = |error| format!("not a self-contained JSON Schema: {error:#}");
+    compiler.add_resource(URL, schema).map_err(invalid)?;
+    let index = compiler.compile(URL, &mut schemas).map_err(invalid)?;
     documents.iter().try_for_each(|document| {
         schemas.validate(document, index).map_err(|error| {
             error
