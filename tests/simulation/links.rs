@@ -289,7 +289,7 @@ impl World {
             }
             3 => {
                 self.hits +=
-                    i64::from(self.write(node, key("hits", 0), patch(r#"{"add":1}"#.into())))
+                    i64::from(self.write(node, key("hits", 0), patch(r#"{"add":1}"#.into())));
             }
             4 => {
                 let verb = ["add", "remove"][node % 2];

@@ -81,7 +81,7 @@ impl Supervisor {
         });
         (Arc::clone(&this), async move {
             this.serve(queue).await;
-            pending().await
+            pending::<()>().await;
         })
     }
 
@@ -223,7 +223,7 @@ impl Supervisor {
         *slot = None;
         let shorten = |line: &String| logs::redact(line).chars().take(LINE_CHARS_MAX).collect();
         self.status.send_modify(|status| {
-            status.last_lines = last_lines.borrow().iter().map(shorten).collect()
+            status.last_lines = last_lines.borrow().iter().map(shorten).collect();
         });
         Ok((format!("{} exited with code {code}", words[0]), stable))
     }

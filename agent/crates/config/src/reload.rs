@@ -134,7 +134,7 @@ fn parse_shared(content: &[u8]) -> Layer {
             origin,
             subject: Some(subject),
             fault: Fault::LocalOnly,
-        })
+        });
     };
     for local in layer.assignments.extract_if(.., |given| {
         scope(given.key.id().table, given.key.id().name) != Scope::Shared

@@ -188,13 +188,13 @@ impl<'a> Session<'a> {
                                     delta.try_send((rows, base)).map_err(|_| unexpected())?;
                                 }
                                 Message::Applied(outcome) => {
-                                    applied.try_send(outcome).map_err(|_| unexpected())?
+                                    applied.try_send(outcome).map_err(|_| unexpected())?;
                                 }
                                 Message::Query(buckets) => {
-                                    query.try_send(buckets).map_err(|_| unexpected())?
+                                    query.try_send(buckets).map_err(|_| unexpected())?;
                                 }
                                 Message::Survey(found) => {
-                                    survey.try_send(found).map_err(|_| unexpected())?
+                                    survey.try_send(found).map_err(|_| unexpected())?;
                                 }
                                 Message::Refused(cause) => {
                                     return Err(LinkError::Refused(printable(&cause)));
@@ -287,7 +287,7 @@ impl<'a> Session<'a> {
         let links = self.links;
         links
             .decide(self.carrier, |control| {
-                control.role = control.role.max(role)
+                control.role = control.role.max(role);
             })
             .await?;
         let actor = Actor::new(self.link.remote.as_deref(), None, None).map_err(unavailable)?;

@@ -159,7 +159,7 @@ impl Session<'_> {
                         settled: true,
                         ..role
                     })
-                    .await?
+                    .await?;
                 }
                 Ok(Err(error)) => {
                     tracing::warn!(link = self.link.name, %error, "the switchover is waiting for a node");

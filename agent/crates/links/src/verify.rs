@@ -214,7 +214,7 @@ fn documents(
                         survey.buckets[number] = (
                             survey.buckets[number].0 ^ hash,
                             survey.buckets[number].1 + 1,
-                        )
+                        );
                     }
                     Some(wanted)
                         if wanted.contains(&number)

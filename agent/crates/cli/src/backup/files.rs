@@ -56,7 +56,7 @@ pub(super) async fn restore(
         match send(file).await {
             Ok(_) => restored += 1,
             Err(error) if is_about_documents(&error) => {
-                refused.push(format!("shared file {id}: {error}"))
+                refused.push(format!("shared file {id}: {error}"));
             }
             Err(error) => return Err(error.into()),
         }

@@ -190,7 +190,7 @@ impl<'a> Dispatcher<'a> {
             return Ok(());
         }
         sink.store.progress.send_modify(|progress| {
-            (progress.busy_since, progress.blocked) = (progress.busy_since.or(Some(now())), None)
+            (progress.busy_since, progress.blocked) = (progress.busy_since.or(Some(now())), None);
         });
         let (batched, single): (Vec<_>, Vec<_>) = deliveries
             .iter()

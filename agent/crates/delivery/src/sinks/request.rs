@@ -331,7 +331,7 @@ fn to_json(value: &minijinja::Value) -> Result<String, minijinja::Error> {
             ValueKind::Undefined => return Err(ErrorKind::UndefinedError.into()),
             ValueKind::Seq => unchecked.extend(value.try_iter()?),
             ValueKind::Map => {
-                unchecked.extend(value.try_iter()?.flat_map(|key| value.get_item(&key)))
+                unchecked.extend(value.try_iter()?.flat_map(|key| value.get_item(&key)));
             }
             _ => {}
         }

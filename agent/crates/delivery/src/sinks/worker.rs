@@ -160,7 +160,7 @@ impl Sink {
             if recount && let Ok(jobs) = self.store.jobs() {
                 let dead = jobs.values().filter(|job| job.letter.is_some()).count() as u64;
                 self.store.progress.send_modify(|progress| {
-                    (progress.dead_letters, progress.queued) = (dead, jobs.len() as u64 - dead)
+                    (progress.dead_letters, progress.queued) = (dead, jobs.len() as u64 - dead);
                 });
             }
             // The store reports its own failures, and a full buffer stops delivery.
@@ -245,8 +245,8 @@ impl Worker<'_> {
         let sink = self.sink;
         let save = |cursor: &Value| {
             sink.store.progress.send_modify(|progress| {
-                (progress.cursor, progress.cursor_time) = (cursor.clone(), began)
-            })
+                (progress.cursor, progress.cursor_time) = (cursor.clone(), began);
+            });
         };
         self.dispatcher.check_capacity()?;
         let mut pass = sink.source.pass(&self.cursor).await?;

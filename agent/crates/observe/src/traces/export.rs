@@ -122,7 +122,7 @@ async fn run(exporter: SpanExporter, mut receiver: mpsc::Receiver<Queued>, statu
         for item in queued.drain(..) {
             match item {
                 Queued::Request(request) => {
-                    batch.extend(Span::of_request(request).map(SpanData::from))
+                    batch.extend(Span::of_request(request).map(SpanData::from));
                 }
                 Queued::Span(span) => batch.push(span.into()),
             }

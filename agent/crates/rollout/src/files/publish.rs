@@ -309,7 +309,7 @@ impl Edit<'_> {
             {
                 // Another node has just pruned the same version.
                 Err(RecordError::Write(WriteError::Refused(WriteRefused::NotFound(_)))) => {
-                    tokio::task::yield_now().await
+                    tokio::task::yield_now().await;
                 }
                 saved => break saved?,
             }

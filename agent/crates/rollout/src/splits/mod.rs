@@ -152,7 +152,7 @@ impl Splits {
                         .set_split(applied.as_ref().map(|applied| applied.split.clone()));
                 }
                 Err(error) => {
-                    warn!(%error, "cannot read the traffic split; the previous one stays in force")
+                    warn!(%error, "cannot read the traffic split; the previous one stays in force");
                 }
             });
     }
