@@ -9,6 +9,7 @@ pub(crate) mod core;
 mod open;
 mod signals;
 mod start;
+mod traffic;
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -21,9 +21,14 @@ const STORE_CACHE_BYTES: usize = 32 * 1024 * 1024;
 
 /// Everything that is opened and bound before anything runs.
 pub(super) struct Opened {
-    pub(super) node: Node,
     pub(super) api: TcpListener,
     pub(super) api_listeners: Listeners,
+    pub(super) traffic: OpenedTraffic,
+}
+
+/// The part that serves peers and clients.
+pub(super) struct OpenedTraffic {
+    pub(super) node: Node,
     pub(super) balancer: Balancer,
     pub(super) proxy: Proxy,
     /// What clients see that speak TLS.
@@ -79,7 +84,7 @@ impl Opened {
         let (udp, peers) = PeerPort::bind(config.peer.listen)?.into_parts();
 
         let app = settings::app(config).await?;
-        Ok(Self {
+        let traffic = OpenedTraffic {
             node: Node {
                 store,
                 identity,
@@ -87,13 +92,16 @@ impl Opened {
                 peers,
                 api_address: api.local_addr().unwrap_or(address),
             },
-            api,
-            api_listeners,
             balancer,
             proxy,
             client_tls,
             keys,
             app,
+        };
+        Ok(Self {
+            api,
+            api_listeners,
+            traffic,
         })
     }
 }

@@ -1,0 +1,284 @@
+//! Starts everything that must run before the proxy accepts a request, and then the proxy.
+
+use std::sync::Arc;
+
+use basic_agent_autopilot::supervisor::Supervisor;
+use basic_agent_links::Links;
+use basic_agent_observe::traces::Traces;
+use basic_agent_peer::link::{LinkKeys, LinkStream};
+use basic_agent_rollout::splits::{self, Splits};
+use basic_balancer::probe::ProbeHandle;
+use basic_balancer::{Balancer, Proxy, RunningProxy, Target};
+use basic_sql::Database;
+use tokio::sync::{mpsc, watch};
+
+use crate::config::{Config, Topology};
+use crate::error::RunError;
+use crate::features;
+use crate::keys::Keys;
+use crate::operations::{self, AuditLog, ConflictLatch, Operations};
+use crate::peer_port::{Protocol, Routes};
+use crate::servers::Registry;
+use crate::tasks::Tasks;
+use crate::wiring::clock::ClockGuard;
+use crate::wiring::relay::Relay;
+use crate::wiring::scrub::Scrub;
+use crate::wiring::targets::Targets;
+use crate::wiring::{database, health, probes, readiness, routing};
+
+use super::RELAY_TASK;
+use super::core::Core;
+use super::open::OpenedTraffic;
+
+/// Queued peer connections for the app or the database; many arrive at once when a load begins.
+const INCOMING_APP_WAITING: usize = 256;
+
+pub(super) struct Traffic {
+    pub(super) core: Core,
+    pub(super) clock: ClockGuard,
+    pub(super) scrub: Scrub,
+    pub(super) database: Option<Database>,
+    pub(super) supervisor: Arc<Supervisor>,
+    pub(super) registry: Registry,
+    pub(super) probe: ProbeHandle,
+    pub(super) balancer: Balancer,
+    pub(super) operations: Operations,
+    pub(super) splits: Arc<Splits>,
+    pub(super) keys: Keys,
+    pub(super) links: Arc<Links>,
+    pub(super) traces: Option<Arc<Traces>>,
+    pub(super) proxy: RunningProxy,
+}
+
+impl Traffic {
+    pub(super) async fn start(
+        opened: OpenedTraffic,
+        settings: &watch::Receiver<Arc<Config>>,
+        draining: watch::Receiver<bool>,
+        closed: watch::Receiver<bool>,
+        tasks: &mut Tasks,
+    ) -> Result<Self, RunError> {
+        let OpenedTraffic {
+            node,
+            balancer,
+            proxy,
+            client_tls,
+            keys,
+            app,
+        } = opened;
+        let initial = settings.borrow().clone();
+        let config = &*initial;
+        let mut routes = Routes::new();
+        let relay = Relay::new(app.clone(), config.proxy.connect_timeout, draining);
+        let relaying = relay.serve(routes.serve(Protocol::App, INCOMING_APP_WAITING));
+        tasks.spawn(RELAY_TASK, relaying);
+        let database = database::settings(config, node.identity.id.as_str())
+            .map(|own| (own, routes.serve(Protocol::Database, INCOMING_APP_WAITING)));
+        let link_port = routes.serve_links();
+        let core = Core::start(config, node, &keys, &app, routes, closed, tasks).await?;
+        let Core {
+            cluster,
+            replica,
+            records,
+            ..
+        } = &core;
+        let (latch, clock, scrub) = start_guards(config, &core, tasks)?;
+        if let Some((files, tls)) = config.proxy.certificate().zip(client_tls) {
+            tasks.spawn("certificate for clients", files.watch(tls));
+        }
+
+        let open = |(own, incoming)| {
+            let (cluster, replica, records) = (cluster.clone(), replica.clone(), records.clone());
+            database::open(
+                own,
+                core.connector.clone(),
+                incoming,
+                cluster,
+                replica,
+                records,
+            )
+        };
+        let (database, replicating) = database.map(open).unzip();
+        let (supervisor, supervising) = Supervisor::new(
+            settings.clone(),
+            cluster.identity().id.as_str(),
+            app.clone(),
+        );
+        tasks.spawn("app supervision", supervising);
+        let (registry, probe) =
+            start_routing(settings, &core, &proxy, &balancer, app, &database, tasks);
+        // Before there is anybody to send requests to, clients wait in the kernel's queue.
+        readiness::discover(config, core.advertised, cluster, replica).await;
+        let operations = Operations::new(
+            cluster.clone(),
+            replica.clone(),
+            records.clone(),
+            balancer.clone(),
+            latch,
+        );
+        let audit = operations.audit();
+        let splits = Splits::open(splits::Parts {
+            cluster: cluster.clone(),
+            registry: registry.clone(),
+            records: records.clone(),
+            balancer: balancer.clone(),
+            rpc: core.rpc.clone(),
+            audit: audit.clone(),
+            database: database.clone(),
+        });
+        let keys = keys.run(cluster.clone(), records.clone(), audit.clone());
+        tasks.spawn("keys", keys.clone().follow());
+        let links = start_links(config, &core, &keys, audit, &database, link_port, tasks)?;
+        // A link decides which id offsets the database may use.
+        if let Some(replicating) = replicating {
+            tasks.spawn("database", replicating);
+        }
+        let traces = features::observe::traces(config, &core, tasks)?;
+        let proxy = proxy.with_tracer(traces.clone().map(|traces| traces as _));
+        let proxy = database::gate(proxy, database.as_ref(), config)
+            .await
+            .run()?;
+        Ok(Self {
+            core,
+            clock,
+            scrub,
+            database,
+            supervisor,
+            registry,
+            probe,
+            balancer,
+            operations,
+            splits,
+            keys,
+            links,
+            traces,
+            proxy,
+        })
+    }
+}
+
+fn start_links(
+    config: &Config,
+    core: &Core,
+    keys: &Keys,
+    audit: &AuditLog,
+    database: &Option<Database>,
+    (accepted, incoming): (LinkKeys, mpsc::Receiver<LinkStream>),
+    tasks: &mut Tasks,
+) -> Result<Arc<Links>, RunError> {
+    let is_per_node = config.database.topology == Topology::PerNode;
+    let links = Links::open(basic_agent_links::Parts {
+        config: config.clone(),
+        cluster: core.cluster.clone(),
+        replica: core.replica.clone(),
+        records: core.records.clone(),
+        rpc: core.rpc.clone(),
+        keys: keys.clone(),
+        audit: audit.clone(),
+        database: database.clone().filter(|_| is_per_node),
+        accepted,
+    })
+    .map_err(RunError::feature("links"))?;
+    tasks.spawn("links", links.clone().run(incoming));
+    Ok(links)
+}
+
+/// Applies operator decisions, and watches for a duplicate id, a wrong clock and diverging data.
+fn start_guards(
+    config: &Config,
+    core: &Core,
+    tasks: &mut Tasks,
+) -> Result<(ConflictLatch, ClockGuard, Scrub), RunError> {
+    let Core {
+        cluster,
+        replica,
+        records,
+        ..
+    } = core;
+    operations::apply::apply(cluster, records)?;
+    tasks.spawn(
+        "operator decisions",
+        operations::apply::keep_applying(cluster.clone(), records.clone()),
+    );
+    tasks.spawn(
+        "data of removed nodes",
+        operations::apply::keep_giving_up(cluster.clone(), records.clone(), replica.clone()),
+    );
+    let latch = ConflictLatch::new(cluster.clone(), replica.clone());
+    tasks.spawn(
+        "two nodes with one id",
+        latch.clone().watch(core.advertised),
+    );
+    let clock = ClockGuard::default();
+    tasks.spawn(
+        "clock",
+        clock.clone().watch(cluster.clone(), replica.clone()),
+    );
+    let scrub = Scrub::default();
+    tasks.spawn(
+        "data verification",
+        scrub.clone().run(
+            config.replication.verify_interval,
+            cluster.clone(),
+            replica.clone(),
+        ),
+    );
+    Ok((latch, clock, scrub))
+}
+
+/// Probes the apps and keeps the balancer's endpoints current.
+fn start_routing(
+    settings: &watch::Receiver<Arc<Config>>,
+    core: &Core,
+    proxy: &Proxy,
+    balancer: &Balancer,
+    app: Target,
+    database: &Option<Database>,
+    tasks: &mut Tasks,
+) -> (Registry, ProbeHandle) {
+    let Core {
+        cluster,
+        replica,
+        records,
+        ..
+    } = core;
+    let (registry, following) = Registry::new(records.clone(), proxy.local_addr());
+    tasks.spawn("servers without an agent", following);
+    tasks.spawn(
+        "probes of servers without an agent",
+        probes::servers(settings.clone(), registry.clone(), cluster.clone()),
+    );
+
+    tasks.spawn(
+        "endpoints",
+        routing::feed_serving(
+            cluster.clone(),
+            registry.clone(),
+            balancer.clone(),
+            replica.clone(),
+            Targets::new(
+                app.clone(),
+                settings.borrow().proxy.app_networks.clone(),
+                core.connector.clone(),
+                tokio::runtime::Handle::current(),
+            ),
+            database.clone(),
+        ),
+    );
+    tasks.spawn(
+        "replication peers",
+        routing::feed_replication(cluster.clone(), replica.clone()),
+    );
+
+    let (probe, following) = probes::app(settings.clone(), app);
+    tasks.spawn("probe settings", following);
+    tasks.spawn(
+        "write health",
+        health::announce_writes(cluster.clone(), replica.clone()),
+    );
+    tasks.spawn(
+        "app health",
+        health::announce(cluster.clone(), probe.watch()),
+    );
+    (registry, probe)
+}
