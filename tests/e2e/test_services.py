@@ -2,6 +2,7 @@
 
 import json
 import shlex
+from itertools import product
 from urllib.parse import urlsplit
 
 import pytest
@@ -54,10 +55,16 @@ def test_every_service_applies_each_change_once(cluster, services, topology):
     wait_applied(services, created=1)
     assert "password" not in request(services, "/").text
     assert "1 keys compared, 0 differ" in third.cli("sync verify --target unified-auth")
+
+    def wait_recorded(count):
+        """Until then, a new owner could not tell an update from a creation."""
+        for name, node in product(request(services, "/").json(), cluster):
+            wait(lambda name=name, node=node: wait_sink(node, name)["success"] >= count)
+
+    wait_recorded(1)
     third.db.sql("UPDATE users SET email = 'new@example.org'")
     wait_applied(services, created=1, updated=1)
-    for name in request(services, "/").json():
-        wait(lambda name=name: wait_sink(third, name)["success"] >= 2)
+    wait_recorded(2)
     first.kill()
     third.db.sql("UPDATE users SET status = 'suspended'")
     wait_applied(services, created=1, updated=1, status_changed=1)
