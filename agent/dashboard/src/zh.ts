@@ -304,6 +304,7 @@ export const terms: Record<string, string> = {
   disabled: "已停用",
   disconnected: "已断开",
   "disk-failed": "磁盘故障",
+  "store-corrupt": "存储数据损坏",
   "disk-full": "磁盘已满",
   "disk-nearly-full": "磁盘将满",
   "disk-stuck": "磁盘无响应",
