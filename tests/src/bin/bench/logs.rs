@@ -14,7 +14,7 @@ use crate::table::{Column, Figures, OURS, Summary, Table, Unit, milliseconds};
 use crate::workspace::Workspace;
 
 /// Long enough for the alert rules to be evaluated and the series to be sampled.
-const IDLE: Duration = Duration::from_secs(12);
+const IDLE: Duration = Duration::from_secs(25);
 const STORE_TIMEOUT: Duration = Duration::from_secs(300);
 
 const COLUMNS: &[Column] = &[
