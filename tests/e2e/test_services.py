@@ -2,6 +2,7 @@
 
 import json
 import shlex
+import time
 from itertools import product
 from urllib.parse import urlsplit
 
@@ -36,6 +37,21 @@ def start(cluster, topology):
     cluster.start(USERS, topology=topology)
 
 
+def wait_owners(cluster):
+    """Waits until sinks stop moving to new nodes. Overlapping owners overwrite their counters."""
+    seen = {}
+
+    def settled():
+        views = [node.get("/v1/sync/targets").json()["items"] for node in cluster]
+        sinks = [sink for view in views for sink in view]
+        assert all(sink["state"] == "active" and not sink["differing_nodes"] for sink in sinks)
+        owners = frozenset((sink["name"], sink["owner"]) for sink in sinks)
+        assert len(owners) == len(views[0])
+        return time.monotonic() - seen.setdefault(owners, time.monotonic()) > 2
+
+    wait(settled)
+
+
 def wait_applied(port, **counts):
     def applied():
         found = [service["applied"] for service in request(port, "/").json().values()]
@@ -51,6 +67,7 @@ def test_every_service_applies_each_change_once(cluster, services, topology):
     for name in wait(request, services, "/").json():
         cluster.configure(f"sinks.{name}", url=f"http://127.0.0.1:{services}/{name}")
     start(cluster, topology)
+    wait_owners(cluster)
     second.register("ann").expect(200)
     wait_applied(services, created=1)
     assert "password" not in request(services, "/").text
