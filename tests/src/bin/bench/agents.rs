@@ -46,6 +46,7 @@ pub(crate) struct Agents {
     layout: Layout,
     agents: Vec<Contestant>,
     proxy_workers: Option<u16>,
+    hides_apps: bool,
     cold_start: Duration,
     _backends: Vec<Backend>,
 }
@@ -59,6 +60,8 @@ pub(crate) struct Settings<'a> {
     pub(crate) lines: &'a str,
     /// Threads of each proxy, if not one per core.
     pub(crate) proxy_workers: Option<u16>,
+    /// Whether other nodes reach each app through its agent's peer port, as between real hosts.
+    pub(crate) hides_apps: bool,
 }
 
 impl Agents {
@@ -101,6 +104,7 @@ impl Agents {
             binaries,
             layout,
             proxy_workers: settings.proxy_workers,
+            hides_apps: settings.hides_apps,
             cold_start: Duration::ZERO,
             _backends: backends,
         };
@@ -149,6 +153,15 @@ impl Agents {
             .first()
             .context("there is no agent")?
             .processor_time()
+    }
+
+    /// How many members announce an app address to the first agent.
+    pub(crate) async fn announced_apps(&self) -> anyhow::Result<usize> {
+        let url = format!("http://{}/v1/members", self.api(0)?);
+        let response = self.client.get(&url).await?.json();
+        let members = response["members"].as_array().context("no members")?;
+        let addresses = members.iter().map(|member| &member["addresses"]["app"]);
+        Ok(addresses.filter(|address| address.is_string()).count())
     }
 
     /// Waits until every agent is ready and sees all as active.
@@ -218,6 +231,13 @@ impl Agents {
         let mut command = agent_command(&self.binaries, node);
         if let Some(workers) = self.proxy_workers {
             command.env("BASIC_AGENT_PROXY_WORKERS", workers.to_string());
+        }
+        if self.hides_apps {
+            // The IPv4-mapped form is the same socket, but the agent does not take it for an address
+            // that it shares with its peers, so it does not announce it.
+            let app = node.app();
+            let url = format!("http://[::ffff:{}]:{}", app.ip(), app.port());
+            command.env("BASIC_AGENT_APP_URL", url);
         }
         Contestant::start(&mut run_as(command), &node.agent_log())
     }

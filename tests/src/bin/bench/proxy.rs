@@ -3,6 +3,9 @@
 //! Each load has its own table. All contestants use the same backends and alternate in each round,
 //! so background noise affects them equally; comparisons are made within a round. The `direct` row
 //! sends the load straight to a backend and is the baseline.
+//!
+//! The environment variable `BENCH_ONLY` selects the tables whose description contains its value,
+//! for example `BENCH_ONLY='between hosts, 256 KB'`.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,14 +13,16 @@ use std::time::Duration;
 use anyhow::Context;
 use basic_tests::harness::http::Client;
 use basic_tests::harness::wait::wait_until;
+use tokio::net::TcpStream;
 
 use crate::agents::{Agents, Settings};
 use crate::arguments::Arguments;
 use crate::backend::Backend;
 use crate::goals::{Bound, Goal};
 use crate::load::{End, Load};
-use crate::peers::{Program, haproxy, nginx};
+use crate::peers::{Program, haproxy, nginx, tls};
 use crate::progress;
+use crate::replication::Store;
 use crate::results::Results;
 use crate::service::Contestant;
 use crate::table::{Column, Figures, OURS, Quartile, Summary, Table, Unit, microseconds};
@@ -28,7 +33,7 @@ const READY_MAX: Duration = Duration::from_secs(20);
 /// What each contestant gets of a load before the first round.
 const WARM_UP: Duration = Duration::from_millis(250);
 
-const LOADS: [Load; 7] = [
+const DIRECT_LOADS: [Load; 7] = [
     kept(64, 1 << 10),
     kept(256, 1 << 10),
     kept(64, 16 << 10),
@@ -101,7 +106,81 @@ const SERVING: &[Goal] = &[
 const EQUAL_LOAD: &[Goal] = &[Goal::beside(Program::Nginx, P99, Bound::AtMost(1.0))];
 const NEW_CONNECTIONS: &[Goal] = &[Goal::beside(Program::Nginx, PROCESSOR, Bound::AtMost(1.0))];
 
-fn goals(load: Load) -> &'static [Goal] {
+const CPU_SMALL_BODY: &[Goal] = &[Goal::beside(Program::Nginx, PROCESSOR, Bound::AtMost(0.8))];
+const CPU_LARGE_BODY: &[Goal] = &[Goal::beside(Program::Nginx, PROCESSOR, Bound::AtMost(0.9))];
+
+/// How the proxies are arranged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Setup {
+    /// One proxy per backend. The first reaches the other backends through their proxies, over TLS.
+    BetweenHosts,
+    /// One proxy that connects to every backend.
+    Direct,
+    /// The same, but nginx and HAProxy have one worker, which costs them the least CPU per request.
+    OneWorker,
+}
+
+impl Setup {
+    fn name(self) -> &'static str {
+        match self {
+            Setup::BetweenHosts => "between hosts",
+            Setup::Direct => "direct path",
+            Setup::OneWorker => "against one worker",
+        }
+    }
+
+    fn loads(self) -> Vec<(Load, &'static [Goal])> {
+        let small = (kept(64, 1 << 10), CPU_SMALL_BODY);
+        match self {
+            Setup::BetweenHosts => vec![small, (kept(16, 256 << 10), CPU_LARGE_BODY)],
+            Setup::Direct => DIRECT_LOADS.map(|load| (load, direct_goals(load))).to_vec(),
+            Setup::OneWorker => vec![small],
+        }
+    }
+
+    fn describe(self, load: Load, workers: Option<u16>) -> String {
+        let workers = match workers {
+            None => "as many workers as cores".to_owned(),
+            Some(1) => "1 worker".to_owned(),
+            Some(workers) => format!("{workers} workers"),
+        };
+        let proxies = match self {
+            Setup::BetweenHosts => "each backend's proxy, TLS between the proxies",
+            Setup::Direct => "each proxy",
+            Setup::OneWorker => "the agent, 1 in nginx and HAProxy",
+        };
+        let name = self.name();
+        format!("{name}, {load}; {BACKENDS} backends on loopback, {workers} in {proxies}")
+    }
+
+    /// Starts a peer's instances, and waits until they serve. The first takes the load.
+    async fn start_peer(
+        self,
+        program: Program,
+        workspace: &Workspace,
+        apps: &[SocketAddr],
+        workers: Option<u16>,
+    ) -> anyhow::Result<Vec<(Contestant, SocketAddr)>> {
+        let workers = (self == Setup::OneWorker).then_some(1).or(workers);
+        let instances = match (self, program) {
+            (Setup::BetweenHosts, _) => tls::start(program, workspace, apps, workers)?,
+            (_, Program::Nginx) => vec![nginx::start(workspace, apps, workers)?],
+            _ => vec![haproxy::start(workspace, apps, workers)?],
+        };
+        let ((front, target), remotes) = instances.split_first().context("no instance")?;
+        for (remote, address) in remotes {
+            let listens = || async {
+                remote.check_alive(program.name())?;
+                anyhow::Ok(TcpStream::connect(address).await?)
+            };
+            wait_until(format!("{address} to listen"), READY_MAX, listens).await?;
+        }
+        wait_ready(program, front, *target).await?;
+        Ok(instances)
+    }
+}
+
+fn direct_goals(load: Load) -> &'static [Goal] {
     match load {
         Load {
             rate: Some(_),
@@ -140,12 +219,30 @@ pub(crate) async fn run(
     workspace: &Workspace,
     results: &mut Results,
 ) -> anyhow::Result<()> {
+    for setup in [Setup::BetweenHosts, Setup::Direct, Setup::OneWorker] {
+        run_setup(setup, arguments, workspace, results).await?;
+    }
+    Ok(())
+}
+
+async fn run_setup(
+    setup: Setup,
+    arguments: &Arguments,
+    workspace: &Workspace,
+    results: &mut Results,
+) -> anyhow::Result<()> {
+    let only = std::env::var("BENCH_ONLY").unwrap_or_default();
+    let mut loads = setup.loads();
+    loads.retain(|(load, _)| setup.describe(*load, arguments.workers).contains(&only));
+    if loads.is_empty() {
+        return Ok(());
+    }
     let duration = match arguments.quick {
         true => Duration::from_millis(250),
         false => Duration::from_secs(2),
     };
     let rounds = arguments.rounds(9, 1);
-    let backends = Backends::start(arguments, workspace).await?;
+    let backends = Backends::start_for(setup, arguments, workspace).await?;
     let apps = &backends.addresses;
     let mut absent = Vec::new();
     let mut peers = Vec::new();
@@ -154,13 +251,8 @@ pub(crate) async fn run(
             _ if !arguments.wants_peer(program) => {}
             None => absent.push(program),
             Some(_) => {
-                let (peer, target) = match program {
-                    Program::Nginx => nginx::start(workspace, apps, arguments.workers)?,
-                    _ => haproxy::start(workspace, apps, arguments.workers)?,
-                };
-                // It must listen before the next one looks for a free port.
-                wait_ready(program, &peer, target).await?;
-                peers.push((program, peer, target));
+                let instances = setup.start_peer(program, workspace, apps, arguments.workers);
+                peers.push((program, instances.await?));
             }
         }
     }
@@ -171,15 +263,23 @@ pub(crate) async fn run(
             name: OURS,
             version: Agents::version()?,
             target: agents.proxy()?,
-            processor_time: Some(Box::new(|| agents.first_processor_time())),
+            processor_time: Some(Box::new(move || match setup {
+                Setup::BetweenHosts => agents.processor_time(),
+                Setup::Direct | Setup::OneWorker => agents.first_processor_time(),
+            })),
         });
     }
-    for (program, peer, target) in &peers {
+    for (program, instances) in &peers {
         lanes.push(Lane {
             name: program.name(),
             version: program.version(),
-            target: *target,
-            processor_time: Some(Box::new(|| peer.processor_time())),
+            target: instances[0].1,
+            processor_time: Some(Box::new(|| {
+                instances
+                    .iter()
+                    .map(|(peer, _)| peer.processor_time())
+                    .sum()
+            })),
         });
     }
     lanes.push(Lane {
@@ -189,25 +289,30 @@ pub(crate) async fn run(
         processor_time: None,
     });
 
-    let workers = match arguments.workers {
-        None => "as many workers as cores".to_owned(),
-        Some(1) => "1 worker".to_owned(),
-        Some(workers) => format!("{workers} workers"),
+    let measured = match setup {
+        Setup::BetweenHosts => "all proxies together",
+        Setup::Direct | Setup::OneWorker => "the proxy alone",
     };
-    for load in LOADS {
+    if setup == Setup::BetweenHosts {
+        // Fills every worker's connection pool, so that the rounds do not measure TLS handshakes.
+        for lane in &lanes {
+            let filled = kept(256, 1 << 10).run(lane.target, End::Requests(20));
+            filled.await.context(lane.name)?;
+        }
+    }
+    for (load, goals) in loads {
         results.add_table(&Table {
             bench: "proxy",
-            work: format!("{load}; {BACKENDS} backends on loopback, {workers} in each proxy"),
+            work: setup.describe(load, arguments.workers),
             nodes: BACKENDS,
             columns: COLUMNS,
             contestants: take_turns(&lanes, load, duration, rounds).await?,
             absent: absent.clone(),
-            goals: goals(load),
-            notes: vec![
-                "CPU/request is the processor time of the proxy alone; load and backends share \
-                 the machine with it. Ours is divided by a peer's round by round."
-                    .to_owned(),
-            ],
+            goals,
+            notes: vec![format!(
+                "CPU/request is the CPU time of {measured}; load and backends share the machine. \
+                 Ours is divided by a peer's round by round."
+            )],
         })?;
     }
     Ok(())
@@ -271,12 +376,30 @@ impl Backends {
         arguments: &Arguments,
         workspace: &Workspace,
     ) -> anyhow::Result<Backends> {
+        Backends::start_for(Setup::Direct, arguments, workspace).await
+    }
+
+    async fn start_for(
+        setup: Setup,
+        arguments: &Arguments,
+        workspace: &Workspace,
+    ) -> anyhow::Result<Backends> {
         if arguments.wants_ours() {
+            let hides_apps = setup == Setup::BetweenHosts;
             let settings = Settings {
+                hides_apps,
                 proxy_workers: arguments.workers,
                 ..Settings::default()
             };
-            let agents = Agents::start_with(workspace, "agents", BACKENDS, settings).await?;
+            let name = format!("agents-{}", setup.name().replace(' ', "-"));
+            let agents = Agents::start_with(workspace, &name, BACKENDS, settings).await?;
+            // An app without an announced address can be reached only through its agent.
+            let announced = agents.announced_apps().await?;
+            anyhow::ensure!(
+                announced == if hides_apps { 0 } else { BACKENDS.into() },
+                "{}: {announced} agents announce an app address, so requests take the wrong path",
+                setup.name()
+            );
             return Ok(Backends {
                 addresses: agents.apps(),
                 agents: Some(agents),

@@ -8,6 +8,7 @@ pub(crate) mod galera;
 pub(crate) mod haproxy;
 pub(crate) mod nginx;
 pub(crate) mod serf;
+pub(crate) mod tls;
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
