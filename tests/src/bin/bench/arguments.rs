@@ -9,7 +9,7 @@ use crate::peers::Program;
 #[derive(Parser)]
 #[command(name = "scripts/bench", version, after_help = EXAMPLES)]
 pub(crate) struct Arguments {
-    /// What to measure [default: all]
+    /// What to measure [default: all but acceptance]
     #[arg(value_enum)]
     benches: Vec<Bench>,
     /// Rounds of each bench; figures are medians over them
@@ -35,6 +35,9 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "N,...", value_delimiter = ',',
           value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     rows: Vec<u32>,
+    /// Length of the acceptance run [default: 5, or 1 with --quick]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=240))]
+    pub(crate) minutes: Option<u16>,
     /// End with 1 if ours has not kept to the goals that are printed with its figures
     #[arg(long)]
     pub(crate) check: bool,
@@ -57,6 +60,7 @@ Examples:
   scripts/bench proxy --workers 1 --only basic-agent --only nginx --json
   scripts/bench proxy --instructions --check
   scripts/bench database --parts latency,copy --rows 100000
+  scripts/bench acceptance --minutes 60 --check
 
 Exit codes: 0 done, 1 failed, 2 wrong usage.";
 
@@ -85,6 +89,8 @@ pub(crate) enum Bench {
     Failover,
     /// Replication of the app's MariaDB database on three nodes, beside Galera
     Database,
+    /// The whole product with 1,000 users and a node killed each minute; runs only when named
+    Acceptance,
 }
 
 /// Who can be measured.
@@ -108,7 +114,10 @@ impl Arguments {
     /// The benches asked for, each once, in a fixed order.
     pub(crate) fn benches(&self) -> impl Iterator<Item = Bench> {
         let all = Bench::value_variants().iter().copied();
-        all.filter(|bench| self.benches.is_empty() || self.benches.contains(bench))
+        all.filter(|bench| match self.benches.as_slice() {
+            [] => *bench != Bench::Acceptance,
+            named => named.contains(bench),
+        })
     }
 
     /// The sizes of the clusters that a bench measures. The proxy, bootstrap and storage benches
@@ -120,6 +129,7 @@ impl Arguments {
             | Bench::Bootstrap
             | Bench::Storage
             | Bench::Services
+            | Bench::Acceptance
             | Bench::Database => self.nodes.get(..1).unwrap_or_default(),
             Bench::Replication | Bench::Logs | Bench::Links | Bench::Config | Bench::Detection => {
                 &self.nodes
@@ -178,6 +188,7 @@ impl Bench {
             Bench::Proxy => "proxy",
             Bench::Failover => "failover",
             Bench::Database => "database",
+            Bench::Acceptance => "acceptance",
         }
     }
 }

@@ -12,6 +12,7 @@
 
 #![forbid(unsafe_code)]
 
+mod acceptance;
 mod agents;
 mod arguments;
 mod backend;
@@ -79,6 +80,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
             let measured = measure(bench, arguments, *nodes, &workspace, &mut results).await;
             if let Err(error) = measured {
                 let kept = workspace.keep();
+                results.finish()?;
                 return Err(error
                     .context(format!("the {} bench failed", bench.name()))
                     .context(format!("logs and data are kept in {}", kept.display())));
@@ -118,6 +120,7 @@ async fn measure(
         }
         Bench::Proxy => return proxy::run(arguments, workspace, results).await,
         Bench::Database => return database::run(arguments, workspace, results).await,
+        Bench::Acceptance => return acceptance::run(arguments, workspace, results).await,
         Bench::Failover => return failover::run(arguments, workspace, results).await,
     };
     results.add_table(&table)?;

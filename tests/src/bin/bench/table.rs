@@ -80,6 +80,8 @@ pub(crate) enum Unit {
     PerSecond,
     /// Hundredths: of one processor core, say.
     Percent,
+    /// Percent with three decimals, for figures such as 99.995 %.
+    PrecisePercent,
     /// Mebibytes.
     Mebibytes,
     /// Things counted.
@@ -313,6 +315,7 @@ impl Unit {
             Unit::Microseconds => format!("{figure:.decimals$} µs"),
             Unit::PerSecond => format!("{figure:.0} /s"),
             Unit::Percent => format!("{figure:.decimals$} %"),
+            Unit::PrecisePercent => format!("{figure:.3} %"),
             Unit::Mebibytes => format!("{figure:.1} MiB"),
             Unit::Count => format!("{figure:.0}"),
         }

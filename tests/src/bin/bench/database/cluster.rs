@@ -21,9 +21,11 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) const ITEM_COLUMNS: &str =
     "(id BIGINT PRIMARY KEY AUTO_INCREMENT, amount INT NOT NULL, note VARCHAR(100) NOT NULL)";
 
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     pub(super) galera: bool,
-    pub(super) nodes: Vec<NodeLayout>,
+    pub(crate) nodes: Vec<NodeLayout>,
+    /// TOML appended to the configuration of each agent that starts.
+    pub(crate) settings: String,
     pub(super) agents: Vec<Contestant>,
     apps: Vec<Contestant>,
     servers: Vec<Contestant>,
@@ -33,11 +35,12 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// Starts the databases and apps, and creates the table `items` on the first node.
-    pub(super) async fn start(layout: Layout, galera: bool) -> anyhow::Result<Self> {
+    pub(crate) async fn start(layout: Layout, galera: bool) -> anyhow::Result<Self> {
         layout.write()?;
         let mut cluster = Self {
             galera,
             nodes: layout.iter().collect(),
+            settings: String::new(),
             agents: Vec::new(),
             apps: Vec::new(),
             servers: Vec::new(),
@@ -47,13 +50,8 @@ impl Cluster {
         for node in cluster.layout.iter() {
             let server = cluster.start_server(&node).await?;
             cluster.servers.push(server);
-            let mut app = app_command(&Binaries::locate()?, &node);
-            app.arg("--database").args(Engine::Mariadb.url(&node));
-            cluster
-                .apps
-                .push(Contestant::start(&mut app, &node.app_log())?);
-            let health = format!("http://{}/health", node.app());
-            wait_until("the app", START_TIMEOUT, || cluster.client.get(&health)).await?;
+            let app = cluster.start_app(&node).await?;
+            cluster.apps.push(app);
         }
         let create = format!("CREATE TABLE items {ITEM_COLUMNS}");
         cluster.connect(0).await?.query(&create, &[]).await?;
@@ -78,13 +76,35 @@ impl Cluster {
         Ok(server)
     }
 
+    async fn start_app(&self, node: &NodeLayout) -> anyhow::Result<Contestant> {
+        let mut command = app_command(&Binaries::locate()?, node);
+        command.arg("--database").args(Engine::Mariadb.url(node));
+        let app = Contestant::start(&mut command, &node.app_log())?;
+        let health = format!("http://{}/health", node.app());
+        wait_until("the app", START_TIMEOUT, || self.client.get(&health)).await?;
+        Ok(app)
+    }
+
     /// Starts the next node's agent and waits until its database is caught up.
-    pub(super) async fn add_agent(&mut self) -> anyhow::Result<()> {
-        let node = &self.nodes[self.agents.len()];
+    pub(crate) async fn add_agent(&mut self) -> anyhow::Result<()> {
+        let agent = self.start_agent(&self.nodes[self.agents.len()]).await?;
+        self.agents.push(agent);
+        Ok(())
+    }
+
+    /// Starts all processes of a killed node and waits until its database is caught up.
+    pub(crate) async fn restart(&mut self, node: usize) -> anyhow::Result<()> {
+        self.servers[node] = self.start_server(&self.nodes[node]).await?;
+        self.apps[node] = self.start_app(&self.nodes[node]).await?;
+        self.agents[node] = self.start_agent(&self.nodes[node]).await?;
+        Ok(())
+    }
+
+    async fn start_agent(&self, node: &NodeLayout) -> anyhow::Result<Contestant> {
         let seeds = [self.nodes[0].peer().to_string()];
         fs::write(
             node.config_file(),
-            node.settings(&self.layout.secret_file(), &seeds),
+            node.settings(&self.layout.secret_file(), &seeds) + &self.settings,
         )?;
         Engine::Mariadb.configure(node)?;
         let mut command = agent_command(&Binaries::locate()?, node);
@@ -99,8 +119,7 @@ impl Cluster {
         };
         wait_until(&url, TIMEOUT, ready_or_dead).await?;
         agent.check_alive("basic-agent")?;
-        self.agents.push(agent);
-        Ok(())
+        Ok(agent)
     }
 
     pub(super) async fn connect(&self, node: usize) -> anyhow::Result<Connection> {
@@ -114,7 +133,7 @@ impl Cluster {
     }
 
     /// The node that takes writes.
-    pub(super) async fn writer(&self) -> anyhow::Result<usize> {
+    pub(crate) async fn writer(&self) -> anyhow::Result<usize> {
         if self.galera {
             return Ok(0);
         }
@@ -146,7 +165,7 @@ impl Cluster {
     }
 
     /// Kills all processes of a node.
-    pub(super) fn kill(&self, node: usize) -> anyhow::Result<()> {
+    pub(crate) fn kill(&self, node: usize) -> anyhow::Result<()> {
         for processes in [&self.agents, &self.apps, &self.servers] {
             processes.get(node).map(Contestant::kill).transpose()?;
         }

@@ -1,7 +1,7 @@
 //! Database replication: agents on three MariaDB servers, beside three-node Galera.
 
 mod bulk;
-mod cluster;
+pub(crate) mod cluster;
 mod writes;
 
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ use crate::results::Results;
 use crate::table::{Column, Figures, OURS, Summary, Table, Unit};
 use crate::workspace::Workspace;
 
-const NODES: u16 = 3;
+pub(crate) const NODES: u16 = 3;
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(900);
 
