@@ -39,6 +39,20 @@ install_servers() {
     return "$status"
 }
 
+# install_etcd DIR: a current etcd from conda-forge into DIR, or else Debian's, which may be older.
+install_etcd() {
+    [[ ! -x $1/bin/etcd ]] || return 0
+    if ! command -v micromamba >/dev/null; then
+        echo "micromamba is missing, so etcd comes from Debian and may be old" >&2
+    elif micromamba create --yes --quiet --prefix "$1" --override-channels --channel conda-forge 'etcd>=3.5' >&2; then
+        echo "installed etcd from conda-forge into $1" >&2
+        return
+    else
+        echo "cannot install etcd 3.5 or newer from conda-forge, so etcd comes from Debian and may be old" >&2
+    fi
+    install_servers etcd-server
+}
+
 # require_database ENGINE: the server that scripts/database-server runs. Only mariadb and postgres are installed.
 require_database() {
     case $1 in

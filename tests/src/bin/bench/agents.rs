@@ -47,6 +47,8 @@ pub(crate) struct Agents {
     agents: Vec<Contestant>,
     proxy_workers: Option<u16>,
     hides_apps: bool,
+    /// The query string of each write.
+    write_query: String,
     cold_start: Duration,
     _backends: Vec<Backend>,
 }
@@ -62,6 +64,8 @@ pub(crate) struct Settings<'a> {
     pub(crate) proxy_workers: Option<u16>,
     /// Whether other nodes reach each app through its agent's peer port, as between real hosts.
     pub(crate) hides_apps: bool,
+    /// How many peers must sync each of the bench's writes before it is acknowledged.
+    pub(crate) acks: Option<u16>,
 }
 
 impl Agents {
@@ -105,6 +109,9 @@ impl Agents {
             layout,
             proxy_workers: settings.proxy_workers,
             hides_apps: settings.hides_apps,
+            write_query: settings
+                .acks
+                .map_or_else(String::new, |acks| format!("?acks={acks}")),
             cold_start: Duration::ZERO,
             _backends: backends,
         };
@@ -273,7 +280,7 @@ impl Agents {
 impl Store for Agents {
     async fn put(&self, node: usize, key: &str, document: String) -> anyhow::Result<()> {
         let address = *self.apis.get(node).context("there is no such node")?;
-        let target = format!("/v1/data/{COLLECTION}/{key}");
+        let target = format!("/v1/data/{COLLECTION}/{key}{}", self.write_query);
         self.writes.send(address, "PUT", &target, &document).await
     }
 

@@ -36,7 +36,7 @@ struct Connection {
 }
 
 impl Connections {
-    /// Sends a request with a JSON body; fails unless the answer is a success.
+    /// Sends a request with a JSON body; fails unless the status is 2xx, other than 202.
     pub(crate) async fn send(
         &self,
         address: SocketAddr,
@@ -103,8 +103,9 @@ impl Connection {
         while self.buffer.len() < length {
             self.read().await?;
         }
+        // A write gets 202 if fewer peers have it than it asked for.
         anyhow::ensure!(
-            head.starts_with(b"HTTP/1.1 2"),
+            head.starts_with(b"HTTP/1.1 2") && !head.starts_with(b"HTTP/1.1 202"),
             "answered with {:?}",
             String::from_utf8_lossy(&[&head, &self.buffer[..length]].concat())
         );

@@ -1,14 +1,11 @@
-//! Reads a streaming response line by line.
-//!
-//! A watch responds in lines, whether server-sent events (ours) or a JSON document per line
-//! (etcd's).
+//! Splits a streaming response into lines (our server-sent events) or gRPC messages (etcd's).
 
 use std::io::BufRead;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context;
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
@@ -26,6 +23,7 @@ const LINE_BYTES_MAX: usize = 1 << 20;
 pub(crate) struct Lines {
     body: Incoming,
     buffer: BytesMut,
+    is_grpc: bool,
 }
 
 impl Lines {
@@ -60,11 +58,24 @@ impl Lines {
         Ok(Lines {
             body: answer.into_body(),
             buffer: BytesMut::new(),
+            is_grpc: false,
         })
+    }
+
+    /// Reads a gRPC response: each "line" is one message.
+    pub(crate) fn grpc(body: Incoming) -> Lines {
+        Lines {
+            body,
+            buffer: BytesMut::new(),
+            is_grpc: true,
+        }
     }
 
     /// The next line without its end; `None` when the answer has ended.
     pub(crate) async fn next(&mut self) -> anyhow::Result<Option<Bytes>> {
+        if self.is_grpc {
+            return self.next_message().await;
+        }
         let mut searched = 0;
         loop {
             // Faster than a look at each byte.
@@ -79,15 +90,37 @@ impl Lines {
                 searched <= LINE_BYTES_MAX,
                 "a line of more than {LINE_BYTES_MAX} bytes"
             );
-            match self.body.frame().await {
-                None => return Ok(None),
-                Some(frame) => {
-                    if let Ok(data) = frame?.into_data() {
-                        self.buffer.extend_from_slice(&data);
-                    }
-                }
+            if !self.read().await? {
+                return Ok(None);
             }
         }
+    }
+
+    async fn next_message(&mut self) -> anyhow::Result<Option<Bytes>> {
+        loop {
+            // A compression flag and the length precede each message.
+            if let Some((&[_, length @ ..], rest)) = self.buffer.split_first_chunk::<5>() {
+                let length = usize::try_from(u32::from_be_bytes(length))?;
+                if rest.len() >= length {
+                    self.buffer.advance(5);
+                    return Ok(Some(self.buffer.split_to(length).freeze()));
+                }
+            }
+            if !self.read().await? {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Appends a frame to the buffer. Returns false at the end of the response.
+    async fn read(&mut self) -> anyhow::Result<bool> {
+        let Some(frame) = self.body.frame().await else {
+            return Ok(false);
+        };
+        if let Ok(data) = frame?.into_data() {
+            self.buffer.extend_from_slice(&data);
+        }
+        Ok(true)
     }
 }
 

@@ -5,6 +5,9 @@
 //! writers write as fast as they can: how many writes a second, and what CPU time of the whole
 //! cluster does one cost? Then the same with the writers spread over all nodes. A round counts only
 //! if every acknowledged write was seen on every other node.
+//!
+//! The agent has two rows: with its default acknowledgement, and with the `acks` that make a
+//! majority, which is the durability of an etcd write.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +17,7 @@ use anyhow::Context;
 use basic_tests::harness::load::quantile;
 use tokio::task::JoinSet;
 
-use crate::agents::Agents;
+use crate::agents::{Agents, Settings};
 use crate::arguments::Arguments;
 use crate::goals::{Bound, Goal};
 use crate::peers::Program;
@@ -120,10 +123,12 @@ pub(crate) async fn run(
 ) -> anyhow::Result<Table> {
     let effort = Effort::of(arguments, nodes);
     let rounds = arguments.rounds(5, 1);
-    let mut ours = match arguments.wants_ours() {
-        true => Some(Figures::new(OURS, Agents::version()?)),
-        false => None,
-    };
+    let majority = format!("{OURS} acks={}", nodes / 2);
+    let mut ours = Vec::new();
+    if arguments.wants_ours() {
+        ours.push((None, Figures::new(OURS, Agents::version()?)));
+        ours.push((Some(nodes / 2), Figures::new(&majority, Agents::version()?)));
+    }
     let mut theirs = None;
     let mut absent = Vec::new();
     match Program::Etcd.find() {
@@ -132,10 +137,18 @@ pub(crate) async fn run(
         None => absent.push(Program::Etcd),
     }
     for round in 1..=rounds {
-        if let Some(figures) = &mut ours {
-            progress(format!("replication: round {round} of {rounds}: {OURS}"));
-            let cluster = Agents::start(workspace, &format!("agents-{round}"), nodes).await?;
-            let round = effort.spend(cluster).await.context(OURS)?;
+        for (acks, figures) in &mut ours {
+            progress(format!(
+                "replication: round {round} of {rounds}: {}",
+                figures.name
+            ));
+            let settings = Settings {
+                acks: *acks,
+                ..Settings::default()
+            };
+            let name = format!("agents-{round}-acks-{}", acks.unwrap_or(0));
+            let cluster = Agents::start_with(workspace, &name, nodes, settings).await?;
+            let round = effort.spend(cluster).await.context(figures.name.clone())?;
             figures.add_round(COLUMNS, &round);
         }
         if let Some(figures) = &mut theirs {
@@ -145,25 +158,40 @@ pub(crate) async fn run(
             figures.add_round(COLUMNS, &round);
         }
     }
-    Ok(Table {
+    let ours = ours.into_iter().map(|(_, figures)| figures);
+    let mut table = Table {
         bench: "replication",
         work: format!(
-            "{nodes} nodes on loopback, values of {VALUE_BYTES} bytes, written over HTTP and \
-             JSON on one node, and last on all, watched on all but the first"
+            "{nodes} nodes on loopback, values of {VALUE_BYTES} bytes, written over HTTP/1.1 \
+             (etcd: gRPC) on one node, and last on all, watched on all but the first"
         ),
         nodes,
         columns: COLUMNS,
-        contestants: ours.into_iter().chain(theirs).collect(),
+        contestants: ours.chain(theirs).collect(),
         absent,
         goals: GOALS,
         notes: vec![
-            "Acknowledged means on the disk of the node that answers (basic-agent) or of a \
-             majority (etcd)."
-                .to_owned(),
+            format!(
+                "Acknowledged means synced on the receiving node ({OURS}) or on a majority ({majority}, etcd)."
+            ),
             "CPU/write is the processor time of all nodes for a write of one of 64 writers."
                 .to_owned(),
         ],
-    })
+    };
+    table.notes.extend(like_for_like(&table));
+    Ok(table)
+}
+
+/// Our majority row divided by etcd's, if both were measured. The table divides only our first row.
+fn like_for_like(table: &Table) -> Option<String> {
+    let json = table.to_json();
+    let figure = |row: usize, key: &str| json["contestants"][row]["figures"][key].as_f64();
+    let ratios = COLUMNS.iter().map(|column| {
+        let ratio = figure(1, column.key)? / figure(2, column.key)?;
+        Some(format!("{} {ratio:.2}", column.heading))
+    });
+    let ratios = ratios.collect::<Option<Vec<_>>>()?.join(", ");
+    Some(format!("{} / etcd: {ratios}", table.contestants[1].name))
 }
 
 /// What many writers came to.

@@ -81,7 +81,7 @@ impl Seen {
                 Ok(None) => break "by its server".to_owned(),
                 Ok(Some(line)) => {
                     let now = Instant::now();
-                    match (watch.keys)(line.trim_ascii()) {
+                    match (watch.keys)(&line) {
                         Err(error) => break format!("{error:#}"),
                         Ok(keys) => {
                             let mut state = self.lock();

@@ -2,25 +2,22 @@
 //!
 //! A write is acknowledged when a majority has it on disk, and goes through the
 //! leader, so that node comes first here: the writes then take the shortest way
-//! that etcd has. It is spoken to in JSON over HTTP (its gRPC gateway), as ours
-//! is. All settings are its defaults.
+//! that etcd has. Writes and watches use its native gRPC interface; only the search
+//! for the leader uses the JSON gateway. All settings are its defaults.
 
 use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context;
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use basic_tests::harness::http::Client;
 use basic_tests::harness::wait::wait_until;
-use http::Method;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use futures_util::future::try_join_all;
+use prost::Message;
+use serde_json::json;
 
-use crate::exchange::Connections;
-use crate::lines::Lines;
 use crate::peers::Program;
+use crate::peers::grpc::Channel;
 use crate::replication::Store;
 use crate::service::Contestant;
 use crate::sightings::Watch;
@@ -30,11 +27,9 @@ const READY_MAX: Duration = Duration::from_secs(30);
 
 /// A cluster of etcd.
 pub(crate) struct Etcd {
-    client: Client,
-    writes: Connections,
     members: Vec<Contestant>,
     /// The leader's first.
-    addresses: Vec<SocketAddr>,
+    channels: Vec<Channel>,
 }
 
 impl Etcd {
@@ -68,26 +63,16 @@ impl Etcd {
             let log = layout.directory().join(format!("{}.log", node.id()));
             members.push(Contestant::start(&mut command, &log)?);
         }
-        let addresses = layout.iter().map(|node| node.api()).collect();
-        let mut etcd = Etcd {
-            client: Client::default(),
-            writes: Connections::default(),
-            members,
-            addresses,
-        };
-        etcd.leader_first().await?;
-        Ok(etcd)
-    }
-
-    async fn leader_first(&mut self) -> anyhow::Result<()> {
+        let mut addresses: Vec<_> = layout.iter().map(|node| node.api()).collect();
+        let client = Client::default();
         let leader = wait_until("etcd to elect a leader", READY_MAX, || async {
-            for member in &self.members {
+            for member in &members {
                 member.check_alive("etcd")?;
             }
             let mut leader = None;
-            for (index, address) in self.addresses.iter().enumerate() {
+            for (index, address) in addresses.iter().enumerate() {
                 let url = format!("http://{address}/v3/maintenance/status");
-                let status = self.client.post_json(&url, &json!({})).await?.json();
+                let status = client.post_json(&url, &json!({})).await?.json();
                 let elected = status["leader"].as_str().context("no leader yet")?;
                 if status["header"]["member_id"].as_str() == Some(elected) {
                     leader = Some(index);
@@ -96,36 +81,42 @@ impl Etcd {
             leader.context("no leader yet")
         });
         let leader = leader.await?;
-        self.addresses.swap(0, leader);
-        Ok(())
+        addresses.swap(0, leader);
+        let channels = try_join_all(addresses.into_iter().map(Channel::open)).await?;
+        Ok(Etcd { members, channels })
+    }
+
+    fn channel(&self, node: usize) -> anyhow::Result<&Channel> {
+        self.channels.get(node).context("there is no such node")
     }
 }
 
 impl Store for Etcd {
     async fn put(&self, node: usize, key: &str, document: String) -> anyhow::Result<()> {
-        let address = *self.addresses.get(node).context("there is no such node")?;
-        let put = format!(
-            r#"{{"key":"{}","value":"{}"}}"#,
-            BASE64_STANDARD.encode(key),
-            BASE64_STANDARD.encode(document),
-        );
-        self.writes.send(address, "POST", "/v3/kv/put", &put).await
+        let put = PutRequest {
+            key: key.to_owned(),
+            value: document,
+        };
+        self.channel(node)?.call("/etcdserverpb.KV/Put", &put).await
     }
 
     async fn watch(&self, node: usize) -> anyhow::Result<Watch> {
-        let address = *self
-            .addresses
-            .get(node)
-            .context("there is no such member")?;
         // Every key: from the zero byte on, without an end.
-        let all = BASE64_STANDARD.encode([0]);
-        let create = json!({"create_request": {"key": all, "range_end": all}});
-        let mut lines = Lines::open(address, Method::POST, "/v3/watch", create.to_string()).await?;
-        let created = lines.next().await?.context("etcd ended the watch")?;
-        let created: Value = serde_json::from_slice(&created)?;
+        let create_request = Some(WatchCreateRequest {
+            key: vec![0],
+            range_end: vec![0],
+        });
+        // A connection of its own, as each of our watches has.
+        let channel = Channel::open(self.channel(node)?.address).await?;
+        let (first, lines) = channel
+            .stream(
+                "/etcdserverpb.Watch/Watch",
+                &WatchRequest { create_request },
+            )
+            .await?;
         anyhow::ensure!(
-            created["result"]["created"] == true,
-            "etcd answered {created}"
+            WatchResponse::decode(first)?.created,
+            "etcd did not create the watch"
         );
         Ok(Watch { node, lines, keys })
     }
@@ -135,28 +126,54 @@ impl Store for Etcd {
     }
 }
 
-/// The keys in one line of a watch.
-fn keys(line: &[u8]) -> anyhow::Result<Vec<String>> {
-    #[derive(Deserialize)]
-    struct Line {
-        result: Answer,
-    }
-    #[derive(Deserialize)]
-    struct Answer {
-        #[serde(default)]
-        events: Vec<Event>,
-    }
-    #[derive(Deserialize)]
-    struct Event {
-        kv: Pair,
-    }
-    #[derive(Deserialize)]
-    struct Pair {
-        key: String,
-    }
-    let line: Line = serde_json::from_slice(line)?;
-    let key = |event: &Event| Ok(String::from_utf8(BASE64_STANDARD.decode(&event.kv.key)?)?);
-    line.result.events.iter().map(key).collect()
+/// The keys in one message of a watch.
+fn keys(message: &[u8]) -> anyhow::Result<Vec<String>> {
+    let events = WatchResponse::decode(message)?.events.into_iter();
+    Ok(events.filter_map(|event| Some(event.kv?.key)).collect())
+}
+
+// The fields of etcd's rpc.proto and kv.proto that the benches use.
+
+#[derive(Message)]
+struct PutRequest {
+    #[prost(string, tag = "1")]
+    key: String,
+    #[prost(string, tag = "2")]
+    value: String,
+}
+
+#[derive(Message)]
+struct WatchRequest {
+    #[prost(message, optional, tag = "1")]
+    create_request: Option<WatchCreateRequest>,
+}
+
+#[derive(Message)]
+struct WatchCreateRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    range_end: Vec<u8>,
+}
+
+#[derive(Message)]
+struct WatchResponse {
+    #[prost(bool, tag = "3")]
+    created: bool,
+    #[prost(message, repeated, tag = "11")]
+    events: Vec<Event>,
+}
+
+#[derive(Message)]
+struct Event {
+    #[prost(message, optional, tag = "2")]
+    kv: Option<KeyValue>,
+}
+
+#[derive(Message)]
+struct KeyValue {
+    #[prost(string, tag = "1")]
+    key: String,
 }
 
 #[cfg(test)]
@@ -164,10 +181,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_read_from_a_line_of_several_events() {
-        let line = br#"{"result":{"events":[{"kv":{"key":"azE="}},{"kv":{"key":"azI="}}]}}"#;
-        assert_eq!(keys(line).unwrap(), ["k1", "k2"]);
-        assert!(keys(br#"{"result":{"created":true}}"#).unwrap().is_empty());
-        assert!(keys(b"not JSON").is_err());
+    fn keys_are_read_from_a_message_with_several_events() {
+        let message = b"\x5a\x06\x12\x04\x0a\x02k1\x5a\x06\x12\x04\x0a\x02k2";
+        assert_eq!(keys(message).unwrap(), ["k1", "k2"]);
+        assert!(keys(b"\x18\x01").unwrap().is_empty());
+        assert!(keys(&message[..5]).is_err());
     }
 }

@@ -5,6 +5,7 @@
 
 pub(crate) mod etcd;
 pub(crate) mod galera;
+mod grpc;
 pub(crate) mod haproxy;
 pub(crate) mod nginx;
 pub(crate) mod serf;
@@ -13,6 +14,8 @@ pub(crate) mod tls;
 use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::process::Command;
+
+use basic_tests::harness::binaries::directory_of_this_build;
 
 /// Where a program may be, beyond the PATH of one who is not root.
 const SYSTEM_DIRECTORIES: &str = "/usr/sbin:/usr/bin:/usr/local/sbin:/usr/local/bin";
@@ -61,7 +64,12 @@ impl Program {
         }
         let path = std::env::var_os("PATH").unwrap_or_default();
         let system = OsStr::new(SYSTEM_DIRECTORIES);
-        let directories = std::env::split_paths(&path).chain(std::env::split_paths(system));
+        // `scripts/bench --install-peers` puts conda-forge's etcd here.
+        let tools = directory_of_this_build().map(|build| build.with_file_name("tools/etcd/bin"));
+        let directories = tools
+            .into_iter()
+            .chain(std::env::split_paths(&path))
+            .chain(std::env::split_paths(system));
         let candidates = directories.map(|directory| directory.join(self.name()));
         candidates.into_iter().find(|candidate| candidate.is_file())
     }
