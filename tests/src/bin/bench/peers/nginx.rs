@@ -1,8 +1,8 @@
 //! nginx as a reverse proxy, with one worker per core and upstream keep-alive.
 //!
 //! Non-default settings: the usual worker and keep-alive settings for a proxy, no access log, and
-//! no limit on requests per connection. Between hosts, a 256 KB response fits in the buffers, and
-//! temporary files are off.
+//! no limit on requests per connection. Between hosts, responses are streamed through a 64 KB
+//! buffer, so none goes to a temporary file.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -64,7 +64,7 @@ pub(super) fn start_tls(
         ),
     };
     let http = format!(
-        "proxy_buffer_size 16k; proxy_buffers 8 64k; proxy_max_temp_file_size 0;
+        "proxy_buffering off; proxy_buffer_size 64k; proxy_buffers 8 64k;
   {local}
   {server}"
     );
