@@ -1,5 +1,6 @@
 //! Starts everything that must run before the proxy accepts a request, and then the proxy.
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use basic_agent_autopilot::supervisor::Supervisor;
@@ -69,7 +70,8 @@ impl Traffic {
         let initial = settings.borrow().clone();
         let config = &*initial;
         let mut routes = Routes::new();
-        let relay = Relay::new(app.clone(), config.proxy.connect_timeout, draining);
+        let relay = Relay::new(app.clone(), config.proxy.connect_timeout, draining)
+            .with_threads(NonZeroUsize::new(config.proxy.workers.into()));
         let relaying = relay.serve(routes.serve(Protocol::App, INCOMING_APP_WAITING));
         tasks.spawn(RELAY_TASK, relaying);
         let database = database::settings(config, node.identity.id.as_str())

@@ -31,6 +31,7 @@ use crate::balancer::{FailureKind, Picked};
 use crate::metrics::{Gauge, ProxyMetrics};
 use crate::retry::{self, Failed};
 use crate::routes::{Route, RouteSlot};
+use crate::target::HttpVersion;
 
 /// What becomes of a client's connection.
 #[derive(Debug)]
@@ -189,7 +190,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
                 .map_err(AttemptError::Client)?;
             self.payload.sent(self.buffer);
         }
-        let (mut from_endpoint, mut to_endpoint) = upstream.stream.split();
+        let (mut from_endpoint, mut to_endpoint) = upstream.transport.split();
         let answer = ResponseRelay {
             worker,
             timers: self.timers,
@@ -203,7 +204,6 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             limit,
             time_left,
             write,
-            bridge: upstream.bridge.as_ref(),
         };
         let answered = if request.body_kept {
             answer.relay(&mut from_endpoint, &mut self.to_client).await
@@ -297,7 +297,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         let worker = self.worker;
         let timeouts = &worker.timeouts();
         let limit = time_left.map_or(timeouts.connect, |left| left.min(timeouts.connect));
-        match Upstream::connect(picked.target(), limit, timeouts).await {
+        match Upstream::connect(picked.target(), HttpVersion::Http1, limit, timeouts).await {
             Ok(upstream) => {
                 worker.metrics.upstream_connects.add_one();
                 Ok(upstream)
@@ -324,13 +324,8 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         let limit = self.worker.timeouts().response_head;
         let ready = self.payload.ready(self.buffer);
         let mut rest = ready;
-        let write = transfer::write(
-            self.timers,
-            Lane::Response,
-            limit,
-            &mut upstream.stream,
-            &mut rest,
-        );
+        let (_, mut endpoint) = upstream.transport.split();
+        let write = transfer::write(self.timers, Lane::Response, limit, &mut endpoint, &mut rest);
         let kind = match write.await {
             Ok(()) => return Ok(self.payload.is_whole()),
             Err(Trouble::Stopped) => return Err(AttemptError::Client(Failure::Stopped)),

@@ -4,7 +4,7 @@
 //! worker is a thread with its own runtime that accepts (`acceptor.rs`) and serves connections.
 //! Workers share only the balancer and the counters. A connection (`connection.rs`) reads requests
 //! sequentially (`request.rs`). Each is forwarded (`exchange.rs`) in one or more attempts
-//! (`attempts.rs`) over a pooled or new connection (`pool.rs`, `upstream.rs`, `bridge.rs`). The
+//! (`attempts.rs`) over a pooled or new connection (`pool.rs`, `upstream.rs`, `transport.rs`). The
 //! proxy streams the request body (`upload.rs`), then the response (`response.rs`) or an upgraded
 //! protocol (`tunnel.rs`). One task drives both sockets, which avoids handoffs. Header rewriting is
 //! in `headers.rs` and `trace.rs`, error responses in `problem.rs`, and logging in `access_log.rs`.
@@ -39,6 +39,7 @@ mod secure;
 mod timeouts;
 mod trace;
 mod transfer;
+mod transport;
 mod tunnel;
 mod upload;
 mod upstream;

@@ -59,9 +59,9 @@ impl Pool {
                 return None;
             }
             let is_fit = if must_be_quiet {
-                now < responded + self.config.reuse_timeout && upstream.is_quiet()
+                now < responded + self.config.reuse_timeout && upstream.transport.is_quiet()
             } else {
-                upstream.seems_open()
+                upstream.transport.seems_open()
             };
             if is_fit {
                 return Some(upstream);
@@ -105,7 +105,7 @@ impl Pool {
     /// endpoints without any. Counts what is left.
     pub(super) fn evict_idle(&self, now: Instant) {
         self.idle.borrow_mut().retain_mut(|(count, idle)| {
-            idle.retain(|idle| now <= idle.until && idle.upstream.seems_open());
+            idle.retain(|idle| now <= idle.until && idle.upstream.transport.seems_open());
             count.set(idle.len());
             !idle.is_empty()
         });

@@ -8,11 +8,8 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant, SystemTime};
 
-use tokio::net::tcp::ReadHalf;
-
 use super::Lifecycle;
 use super::access_log::Account;
-use super::bridge::Bridge;
 use super::buffer::Buffer;
 use super::headers::{self, Reply};
 use super::problem::Failure;
@@ -21,6 +18,7 @@ use super::request::Terms;
 use super::timeouts::{Lane, Timers};
 use super::trace::RequestId;
 use super::transfer::{self, Trouble, WayOut};
+use super::transport::ReadHalf;
 use super::worker::Worker;
 use super::writes::Write;
 use crate::balancer::{FailureKind, Outcome, Picked};
@@ -83,8 +81,6 @@ pub(super) struct ResponseRelay<'a> {
     pub(super) time_left: Option<Duration>,
     /// Set if the response must be held until it is replicated.
     pub(super) write: Option<&'a Write<'a>>,
-    /// What the response passes through that is no socket, if anything.
-    pub(super) bridge: Option<&'a Bridge>,
 }
 
 /// How a body goes on to the client.
@@ -363,7 +359,7 @@ impl ResponseRelay<'_> {
         while !head.body.is_done() {
             buffer.consume(buffer.len());
             match self.hear(limit, endpoint, client, None, &mut buffer).await {
-                Ok(0) if head.body.may_end() && !self.bridge.is_some_and(Bridge::is_broken) => {
+                Ok(0) if head.body.may_end() => {
                     if head.delivery.in_chunks {
                         self.write(client, b"0\r\n\r\n").await?;
                     }

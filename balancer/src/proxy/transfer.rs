@@ -11,12 +11,11 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio::net::tcp::ReadHalf;
 
 use super::buffer::Buffer;
 use super::recipient::Recipient;
 use super::timeouts::{Interrupt, LOOK, Lane, Timers};
+use super::transport::ReadHalf;
 use crate::balancer::Picked;
 use crate::retry::RetryBudget;
 
@@ -116,7 +115,7 @@ pub(super) async fn hear(
         Err(Interrupt::Overdue) if limit > LOOK => buffer.rest(),
         outcome => return Ok(outcome??),
     }
-    match await_either(timers, limit - LOOK, endpoint.as_ref(), client, way_out).await? {
+    match await_either(timers, limit - LOOK, endpoint, client, way_out).await? {
         Heard::Endpoint => read(timers, Lane::Response, limit, endpoint, buffer).await,
         Heard::LossOfClient => Err(Trouble::ClientLeft),
         Heard::LossOfHope => Err(Trouble::Forsaken),
@@ -135,7 +134,7 @@ pub(super) async fn hear(
 async fn await_either(
     timers: &Timers,
     limit: Duration,
-    endpoint: &TcpStream,
+    endpoint: &ReadHalf<'_>,
     mut client: Option<&mut impl Recipient>,
     way_out: Option<WayOut<'_>>,
 ) -> Result<Heard, Trouble> {

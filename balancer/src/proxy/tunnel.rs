@@ -31,7 +31,7 @@ pub(super) async fn tunnel(
     from_endpoint: Buffer,
 ) -> After {
     let moved = Cell::new(false);
-    let (mut endpoint_reads, mut endpoint_writes) = upstream.stream.split();
+    let (mut endpoint_reads, mut endpoint_writes) = upstream.transport.split();
     let buffers = &worker.buffers;
     let up = carry(
         buffers,
@@ -71,10 +71,12 @@ async fn carry(
     moved: &Cell<bool>,
 ) -> io::Result<()> {
     to.write_all(first.bytes()).await?;
+    to.flush().await?;
     drop(first);
     let mut buffer = buffers.large();
     while poll_fn(|cx| buffer.poll_read(cx, from)).await? > 0 {
         to.write_all(buffer.bytes()).await?;
+        to.flush().await?;
         moved.set(true);
         buffer.consume(buffer.len());
     }

@@ -6,13 +6,13 @@
 use std::rc::Rc;
 
 use tokio::io::AsyncRead;
-use tokio::net::tcp::WriteHalf;
 
 use super::buffer::{Buffer, Buffers};
 use super::problem::Failure;
 use super::request::Payload;
 use super::timeouts::{Lane, Timers};
 use super::transfer::{self, Trouble};
+use super::transport::WriteHalf;
 use crate::config::Timeouts;
 
 /// Why a body did not arrive whole.

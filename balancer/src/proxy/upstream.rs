@@ -4,15 +4,14 @@
 //! to the target can fail ([`ConnectError`]).
 
 use std::io;
-use std::mem::MaybeUninit;
 use std::net::SocketAddr;
-use std::task::{Context, Waker};
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
-use super::bridge::{self, Bridge};
+use super::bridge;
+use super::transport::Transport;
 use crate::balancer::FailureKind;
 use crate::config::Timeouts;
 use crate::target::{HttpVersion, Target, connect_unix};
@@ -47,11 +46,8 @@ impl ConnectError {
 }
 
 /// An open connection to an endpoint.
-#[derive(Debug)]
 pub(super) struct Upstream {
-    pub(super) stream: TcpStream,
-    /// What the bytes pass through that is no socket, if anything.
-    pub(super) bridge: Option<Bridge>,
+    pub(super) transport: Transport,
     /// Whether the endpoint may leave unread what it is sent, for longer than its host may be silent.
     is_patient: bool,
 }
@@ -60,23 +56,27 @@ impl Upstream {
     /// Connects to `target` in the time that is allowed for it.
     pub(super) async fn connect(
         target: &Target,
+        version: HttpVersion,
         limit: Duration,
         timeouts: &Timeouts,
     ) -> Result<Self, ConnectError> {
         let opening = async {
             match target {
-                Target::Tcp(address) => Ok((connect_tcp(*address, timeouts).await?, None)),
+                Target::Tcp(address) => {
+                    connect_tcp(*address, timeouts).await.map(Transport::Socket)
+                }
                 // Apart, so that connections to addresses need no room for it.
-                Target::Unix(_) | Target::Via(_) => Box::pin(connect_otherwise(target)).await,
+                Target::Unix(_) | Target::Via(_) => {
+                    Box::pin(connect_otherwise(target, version)).await
+                }
             }
         };
-        let (stream, bridge) = tokio::time::timeout(limit, opening)
+        let transport = tokio::time::timeout(limit, opening)
             .await
             .map_err(|_| ConnectError::TimedOut(limit))?
             .map_err(ConnectError::Refused)?;
         Ok(Self {
-            stream,
-            bridge,
+            transport,
             is_patient: false,
         })
     }
@@ -87,31 +87,20 @@ impl Upstream {
     /// room it counts the time since then, though every probe is acknowledged. What fits the receiver's room
     /// anyway need not care, but a long body must.
     pub(super) fn be_patient(&mut self, limit: Duration) {
-        self.is_patient = wait_for_acknowledgements(&self.stream, limit).is_ok();
+        self.is_patient = self.set_user_timeout(limit);
     }
 
     /// Before it serves another request.
     pub(super) fn be_strict_again(&mut self, timeouts: &Timeouts) {
         if std::mem::take(&mut self.is_patient) {
             // It was possible before.
-            let _ = wait_for_acknowledgements(&self.stream, timeouts.unheard);
+            self.set_user_timeout(timeouts.unheard);
         }
     }
 
-    /// Whether nothing has been heard on it since its last response. No system call, mostly; the
-    /// news that the endpoint has closed it may still be under way.
-    pub(super) fn seems_open(&self) -> bool {
-        let mut cx = Context::from_waker(Waker::noop());
-        // Ready may also be what the last read left behind.
-        self.stream.poll_read_ready(&mut cx).is_pending() || self.is_quiet()
-    }
-
-    /// Whether the endpoint has neither closed it nor sent anything on it, by asking the kernel: the
-    /// news may not have reached the event loop. One system call.
-    pub(super) fn is_quiet(&self) -> bool {
-        let mut byte = [MaybeUninit::uninit()];
-        let peeked = SockRef::from(&self.stream).peek(&mut byte);
-        peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    /// Returns whether the transport has such a timeout.
+    fn set_user_timeout(&self, limit: Duration) -> bool {
+        matches!(&self.transport, Transport::Socket(socket) if wait_for_acknowledgements(socket, limit).is_ok())
     }
 }
 
@@ -122,13 +111,12 @@ async fn connect_tcp(address: SocketAddr, timeouts: &Timeouts) -> io::Result<Tcp
     Ok(stream)
 }
 
-async fn connect_otherwise(target: &Target) -> io::Result<(TcpStream, Option<Bridge>)> {
+async fn connect_otherwise(target: &Target, version: HttpVersion) -> io::Result<Transport> {
     if let Target::Unix(path) = target {
         let stream = connect_unix(path).await?.into_std()?;
-        return Ok((bridge::as_tcp(stream)?, None));
+        return bridge::as_tcp(stream).map(Transport::Socket);
     }
-    let (stream, bridge) = bridge::open(target.connect(HttpVersion::Http1).await?)?;
-    Ok((stream, Some(bridge)))
+    target.connect(version).await.map(Transport::from_stream)
 }
 
 /// Lets the kernel end the connection when the other host acknowledges nothing for so long.

@@ -199,7 +199,7 @@ impl Reception {
     async fn admit(&self, tcp: TcpStream, address: SocketAddr) -> Result<(), Refusal> {
         // Which protocol it is for is not known yet.
         stream::configure(&tcp, Protocol::Sync.unheard_max()).map_err(Refusal::of)?;
-        let start = LazyConfigAcceptor::new(Default::default(), tcp).await;
+        let start = LazyConfigAcceptor::new(Default::default(), stream::buffered(tcp)).await;
         let start = start.map_err(Refusal::of)?;
         if let Some(links) = &self.routes.links
             && let Some(key) = links.find(&start.client_hello())

@@ -199,7 +199,7 @@ impl Shared {
         let current = self.credentials.current();
         let connector = TlsConnector::from(current.client_config(protocol));
         let tls = connector
-            .connect(current.server_name(), tcp)
+            .connect(current.server_name(), stream::buffered(tcp))
             .await
             .map_err(Refusal::of)?;
         let session = tls.get_ref().1;

@@ -74,7 +74,8 @@ impl LinkKey {
         let current = self.credentials.current();
         let mut config = Arc::unwrap_or_clone(current.client_config(super::Protocol::Sync));
         config.alpn_protocols = vec![ALPN.to_vec()];
-        let connecting = TlsConnector::from(Arc::new(config)).connect(current.server_name(), tcp);
+        let connecting = TlsConnector::from(Arc::new(config))
+            .connect(current.server_name(), stream::buffered(tcp));
         let opened = connecting.await.map_err(Refusal::of);
         opened
             .and_then(|tls| self.opened(tls.into()))
@@ -86,7 +87,7 @@ impl LinkKey {
             })
     }
 
-    fn opened(&self, tls: tokio_rustls::TlsStream<TcpStream>) -> Result<LinkStream, Refusal> {
+    fn opened(&self, tls: tokio_rustls::TlsStream<stream::Socket>) -> Result<LinkStream, Refusal> {
         let cluster = (self.credentials).peer_name(tls.get_ref().1.peer_certificates())?;
         Ok(LinkStream {
             stream: PeerStream::new(tls, self.credentials.current().generation(), None),
@@ -117,13 +118,13 @@ impl LinkKeys {
     pub(super) async fn admit(
         &self,
         key: LinkKey,
-        start: StartHandshake<TcpStream>,
+        start: StartHandshake<stream::Socket>,
     ) -> Result<(), Refusal> {
         let mut config = Arc::unwrap_or_clone(key.credentials.current().server_config(&[]));
         config.alpn_protocols = vec![ALPN.to_vec()];
         let tls = start.into_stream(Arc::new(config)).await;
         let tls = tls.map_err(Refusal::of)?;
-        stream::configure(tls.get_ref().0, UNHEARD_MAX).map_err(Refusal::of)?;
+        stream::configure(tls.get_ref().0.get_ref(), UNHEARD_MAX).map_err(Refusal::of)?;
         let queued = self.queue.try_send(key.opened(tls.into())?);
         queued.map_err(|_| Refusal::Full(WAITING_MAX))
     }

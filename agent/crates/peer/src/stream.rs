@@ -2,12 +2,13 @@
 
 use std::fmt;
 use std::io;
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_rustls::TlsStream;
@@ -17,11 +18,21 @@ use super::generation::{Ended, Generation};
 /// How often the kernel asks a silent peer whether it is still there, before it gives up.
 const KEEPALIVE_RETRIES: u32 = 3;
 
+/// Bytes read from a socket at once. Unbuffered, rustls makes a system call for every 4 KiB.
+const READ_BUFFER_BYTES: usize = 64 * 1024;
+
+/// The socket under TLS.
+pub(super) type Socket = BufReader<TcpStream>;
+
+pub(super) fn buffered(tcp: TcpStream) -> Socket {
+    BufReader::with_capacity(READ_BUFFER_BYTES, tcp)
+}
+
 /// A stream of bytes to a peer that has proved who it is. Dropping it closes
 /// the connection and gives back its place under the listener's cap. When a key
 /// is retired it ends with an error, so that the peer proves itself anew.
 pub struct PeerStream {
-    tls: TlsStream<TcpStream>,
+    tls: TlsStream<Socket>,
     /// Reading and writing may be two tasks, each of which has to be woken.
     ended_reading: Ended,
     ended_writing: Ended,
@@ -31,7 +42,7 @@ pub struct PeerStream {
 
 impl PeerStream {
     pub(super) fn new(
-        tls: impl Into<TlsStream<TcpStream>>,
+        tls: impl Into<TlsStream<Socket>>,
         generation: &Generation,
         place: Option<OwnedSemaphorePermit>,
     ) -> PeerStream {
@@ -41,6 +52,16 @@ impl PeerStream {
             ended_writing: generation.ended(),
             _place: place,
         }
+    }
+
+    /// Registers the socket with the current runtime, so that its events do not cross threads.
+    ///
+    /// # Errors
+    /// The process has no file descriptor to spare.
+    pub fn move_to_current_runtime(&mut self) -> io::Result<()> {
+        let tcp = self.tls.get_mut().0.get_mut();
+        *tcp = TcpStream::from_std(tcp.as_fd().try_clone_to_owned()?.into())?;
+        Ok(())
     }
 }
 

@@ -4,12 +4,15 @@
 //! ([`tunnel`]), because a TLS handshake costs more than most requests. Another connection is opened when all are
 //! at their stream limit, and closed when it has no streams; the first stays open. Callers wait for a connection
 //! that is being opened. If it fails, each of their requests goes to another endpoint.
+//!
+//! Each proxy worker has its own connections and drives them itself, so a request never crosses threads. Workers
+//! beyond [`LOCAL_POOLS`] share connections on the agent's runtime.
 
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use basic_balancer::{Connect, Connecting, HttpVersion, Stream, Target, Way};
 use basic_membership::{Member, NodeId};
@@ -17,7 +20,7 @@ use bytes::Bytes;
 use h2::client::SendRequest;
 use http::StatusCode;
 use http::uri::Scheme;
-use tokio::runtime::Handle;
+use tokio::runtime::{self, Handle};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
 use super::peers::connect_to;
@@ -25,10 +28,14 @@ use super::relay::{APP_TLS, REASON};
 use super::tunnel::{self, STREAMS, Tunnel};
 use basic_agent_peer::{Connector, Protocol};
 
+/// Workers with their own connections to a peer. With the shared pool, 100 nodes stay within a peer's limit of
+/// 1,024 connections.
+const LOCAL_POOLS: usize = 8;
+
 /// The ways to all apps that only their own hosts reach.
 pub(super) struct Ways {
     connector: Connector,
-    /// Drives the connections: those who ask may end before the others.
+    /// Drives the shared connections: those who ask may end before the others.
     runtime: Handle,
     known: HashMap<String, Weak<AppBehindAgent>>,
 }
@@ -52,7 +59,8 @@ impl Ways {
                 runtime: self.runtime.clone(),
                 node: member.id.clone(),
                 peer: member.peer,
-                links: Mutex::default(),
+                local: Default::default(),
+                shared: Mutex::default(),
                 is_tls: AtomicBool::default(),
             });
             self.known.retain(|_, known| known.strong_count() > 0);
@@ -69,7 +77,9 @@ struct AppBehindAgent {
     runtime: Handle,
     node: NodeId,
     peer: SocketAddr,
-    links: Mutex<Vec<Link>>,
+    /// Each pool belongs to the first runtime that claims it.
+    local: [(OnceLock<runtime::Id>, Mutex<Vec<Link>>); LOCAL_POOLS],
+    shared: Mutex<Vec<Link>>,
     /// Whether the app speaks TLS, as its agent last reported.
     is_tls: AtomicBool,
 }
@@ -89,7 +99,14 @@ impl Link {
 impl AppBehindAgent {
     /// A place for one more stream.
     async fn place(&self) -> io::Result<(SendRequest<Bytes>, OwnedSemaphorePermit)> {
-        let mut links = self.links.lock().await;
+        let current = Handle::current();
+        let mut pools = self.local.iter();
+        let own = pools.find(|(owner, _)| *owner.get_or_init(|| current.id()) == current.id());
+        let (links, runtime) = match own {
+            Some((_, links)) => (links, &current),
+            None => (&self.shared, &self.runtime),
+        };
+        let mut links = links.lock().await;
         let mut is_first = true;
         links.retain(|link| std::mem::take(&mut is_first) || !link.is_idle());
         loop {
@@ -99,7 +116,7 @@ impl AppBehindAgent {
                 Some((at, place))
             });
             let Some((at, place)) = place else {
-                links.push(self.open().await?);
+                links.push(self.open(runtime).await?);
                 continue;
             };
             match links[at].sender.clone().ready().await {
@@ -110,11 +127,15 @@ impl AppBehindAgent {
         }
     }
 
-    async fn open(&self) -> io::Result<Link> {
+    async fn open(&self, runtime: &Handle) -> io::Result<Link> {
         let node = self.node.as_str();
-        let stream = connect_to(&self.connector, node, self.peer, Protocol::App).await?;
+        let mut stream = connect_to(&self.connector, node, self.peer, Protocol::App).await?;
+        if runtime.id() != Handle::current().id() {
+            let _entered = runtime.enter();
+            stream.move_to_current_runtime()?;
+        }
         let (sender, connection) = tunnel::open(stream).await.map_err(io::Error::other)?;
-        self.runtime.spawn(connection);
+        runtime.spawn(connection);
         Ok(Link {
             sender,
             places: Arc::new(Semaphore::new(STREAMS as usize)),

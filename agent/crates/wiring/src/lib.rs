@@ -3,7 +3,7 @@
 //! - [`peers`]: peer port streams for replication and large gossip frames.
 //! - [`routing`]: turns members into balancer endpoints and replication peers; `servers` does so for registered servers.
 //! - [`targets`]: the addresses to which an app's requests may go.
-//! - `behind`, [`relay`], `tunnel`: the client, server and multiplexing of connections to apps on other nodes.
+//! - `behind`, [`relay`], `tunnel`, `batching`: the client, server and multiplexing of connections to apps on other nodes.
 //! - `encrypted`, `translated`: connections to TLS apps and HTTP/2-only apps.
 //! - [`clock`]: refuses writes while this node's clock is ahead.
 //! - `database`: members, streams and the proxy's write gate for database replication.
@@ -14,6 +14,7 @@
 //! - [`scrub`]: compares all nodes' data periodically.
 //! - [`settings`]: converts the settings to each crate's configuration.
 
+mod batching;
 mod behind;
 pub mod database;
 mod encrypted;

@@ -5,11 +5,16 @@
 //! bytes both ways ([`Relay`]). A half-close is forwarded, and an error is kept distinct from a clean close. A slow
 //! client does not block others.
 //!
+//! Each peer connection and all its streams run on one single-threaded runtime, so a request never crosses threads.
+//! These threads start when peers first connect.
+//!
 //! The peer port limits peer connections ([`Limits`](basic_agent_peer::Limits)). This module limits the total
 //! number of streams and their idle time. Memory is bounded by one buffer per direction and the stream windows.
 //! Failures are reported to the requesting proxy.
 
+use std::collections::VecDeque;
 use std::io;
+use std::num::NonZeroUsize;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,7 +27,8 @@ use h2::server::SendResponse;
 use http::uri::Scheme;
 use http::{HeaderValue, Request, Response, StatusCode};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::runtime::{self, Handle};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -37,8 +43,8 @@ pub(super) const REASON: &str = "reason";
 const REASON_BYTES_MAX: usize = 255;
 /// Connections to the app at once, for all peers.
 const CONNECTIONS_MAX: usize = 2048;
-/// What is carried at once in one direction: as much as a record of TLS holds.
-const CHUNK: usize = 16 * 1024;
+/// Bytes copied at once in one direction.
+const CHUNK: usize = tunnel::FRAME_BYTES_MAX as usize;
 /// How long nothing may move in either direction: longer than any proxy waits for anything.
 const IDLE_MAX: Duration = Duration::from_secs(2 * 3600);
 /// The same where the agent stops and the app owes no answer.
@@ -52,6 +58,34 @@ pub struct Relay {
     connect_max: Duration,
     places: Arc<Semaphore>,
     stopping: watch::Receiver<bool>,
+    threads_max: Option<NonZeroUsize>,
+}
+
+/// A single-threaded runtime on its own thread. Dropping it stops the thread.
+struct Thread {
+    runtime: Handle,
+    _stop: oneshot::Sender<()>,
+}
+
+impl Thread {
+    fn start() -> io::Result<Self> {
+        let (started, handle) = std::sync::mpsc::sync_channel(1);
+        let (stop, stopped) = oneshot::channel();
+        let run = move || match runtime::Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => {
+                let _ = started.send(Ok(runtime.handle().clone()));
+                let _ = runtime.block_on(stopped);
+            }
+            Err(error) => drop(started.send(Err(error))),
+        };
+        std::thread::Builder::new()
+            .name("relay".to_owned())
+            .spawn(run)?;
+        Ok(Self {
+            runtime: handle.recv().map_err(io::Error::other)??,
+            _stop: stop,
+        })
+    }
 }
 
 impl Relay {
@@ -63,12 +97,24 @@ impl Relay {
             connect_max,
             places: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             stopping,
+            threads_max: None,
         }
+    }
+
+    /// Limits the number of threads. The default is one per core.
+    #[must_use]
+    pub fn with_threads(mut self, threads_max: Option<NonZeroUsize>) -> Self {
+        self.threads_max = threads_max;
+        self
     }
 
     /// Serves the peers that ask for the app.
     pub async fn serve(self, mut incoming: mpsc::Receiver<Incoming>) {
         let mut stopping = self.stopping.clone();
+        let threads_max = self
+            .threads_max
+            .or(std::thread::available_parallelism().ok());
+        let mut threads = VecDeque::new();
         let relay = Arc::new(self);
         let mut peers = JoinSet::new();
         loop {
@@ -78,8 +124,15 @@ impl Relay {
             }
             tokio::select! {
                 accepted = incoming.recv() => {
-                    let Some(Incoming { stream, .. }) = accepted else { return };
-                    peers.spawn(Arc::clone(&relay).serve_peer(stream));
+                    let Some(Incoming { mut stream, .. }) = accepted else { return };
+                    let runtime = next_runtime(&mut threads, threads_max);
+                    let relay = Arc::clone(&relay);
+                    let serving = async move {
+                        // If this fails, the accepting runtime goes on delivering the socket's events.
+                        let _ = stream.move_to_current_runtime();
+                        relay.serve_peer(stream).await;
+                    };
+                    peers.spawn_on(serving, &runtime);
                 }
                 Some(_) = peers.join_next() => {}
                 Ok(()) = stopping.changed() => {}
@@ -185,6 +238,18 @@ impl Relay {
     }
 }
 
+/// Starts another thread or takes the next in turn. Without any, the current runtime serves.
+fn next_runtime(threads: &mut VecDeque<Thread>, threads_max: Option<NonZeroUsize>) -> Handle {
+    let may_grow = threads.len() < threads_max.map_or(1, NonZeroUsize::get);
+    let started = may_grow.then(Thread::start).and_then(Result::ok);
+    let Some(thread) = started.or_else(|| threads.pop_front()) else {
+        return Handle::current();
+    };
+    let runtime = thread.runtime.clone();
+    threads.push_back(thread);
+    runtime
+}
+
 /// What passes through one connection.
 #[derive(Default)]
 struct Traffic {
@@ -209,18 +274,18 @@ async fn carry_requests(
     mut app: impl AsyncWrite + Unpin,
     traffic: &Traffic,
 ) -> io::Result<()> {
-    let mut buffer = vec![0; CHUNK];
+    let mut buffer = Vec::with_capacity(CHUNK);
     let mut is_taken = true;
     loop {
-        let length = peer.read(&mut buffer).await?;
-        if length == 0 {
+        buffer.clear();
+        if peer.read_buf(&mut buffer).await? == 0 {
             // An app that has closed already needs no end.
             let _ = app.shutdown().await;
             return Ok(());
         }
         traffic.is_asked.store(true, Ordering::Relaxed);
         let passing = async {
-            app.write_all(&buffer[..length]).await?;
+            app.write_all(&buffer).await?;
             app.flush().await
         };
         is_taken = is_taken && passing.await.is_ok();
@@ -233,15 +298,15 @@ async fn carry_answers(
     mut peer: impl AsyncWrite + Unpin,
     traffic: &Traffic,
 ) -> io::Result<()> {
-    let mut buffer = vec![0; CHUNK];
+    let mut buffer = Vec::with_capacity(CHUNK);
     loop {
-        let length = app.read(&mut buffer).await?;
-        if length == 0 {
+        buffer.clear();
+        if app.read_buf(&mut buffer).await? == 0 {
             return peer.shutdown().await;
         }
         traffic.is_answering.store(true, Ordering::Relaxed);
         traffic.is_asked.store(false, Ordering::Relaxed);
-        peer.write_all(&buffer[..length]).await?;
+        peer.write_all(&buffer).await?;
         peer.flush().await?;
         traffic.is_answering.store(false, Ordering::Relaxed);
         traffic.has_moved.store(true, Ordering::Relaxed);

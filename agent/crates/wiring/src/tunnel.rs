@@ -18,6 +18,8 @@ use http::{HeaderValue, Method, Request, Uri};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::batching::Batching;
+
 /// Streams that one side opens on a connection.
 pub(super) const STREAMS: u32 = 100;
 /// Those that the other side takes: what has ended here may still be under way there.
@@ -26,6 +28,8 @@ const STREAMS_TAKEN: u32 = 2 * STREAMS;
 const WINDOW: u32 = 256 * 1024;
 /// Bytes of one stream that wait to be sent.
 const SENDING_MAX: usize = 64 * 1024;
+/// The largest payload of a frame. With its header, it fills four TLS records.
+pub(super) const FRAME_BYTES_MAX: u32 = 64 * 1024 - 9;
 /// All fields of a request or an answer, which are ours.
 const FIELDS_BYTES_MAX: u32 = 4 * 1024;
 
@@ -44,7 +48,8 @@ pub(super) async fn open(
         .initial_connection_window_size(WINDOW * STREAMS)
         .max_send_buffer_size(SENDING_MAX)
         .max_header_list_size(FIELDS_BYTES_MAX)
-        .handshake(connection);
+        .max_frame_size(FRAME_BYTES_MAX)
+        .handshake(Batching::new(connection));
     let (sender, connection) = handshake.await?;
     // Each stream learns of it by itself.
     Ok((sender, async { drop(connection.await) }))
@@ -53,14 +58,15 @@ pub(super) async fn open(
 /// The side that serves them.
 pub(super) async fn accept<C: AsyncRead + AsyncWrite + Unpin>(
     connection: C,
-) -> Result<server::Connection<C, Bytes>, h2::Error> {
+) -> Result<server::Connection<Batching<C>, Bytes>, h2::Error> {
     server::Builder::new()
         .max_concurrent_streams(STREAMS_TAKEN)
         .initial_window_size(WINDOW)
         .initial_connection_window_size(WINDOW * STREAMS_TAKEN)
         .max_send_buffer_size(SENDING_MAX)
         .max_header_list_size(FIELDS_BYTES_MAX)
-        .handshake(connection)
+        .max_frame_size(FRAME_BYTES_MAX)
+        .handshake(Batching::new(connection))
         .await
 }
 
@@ -152,7 +158,7 @@ impl AsyncWrite for Tunnel {
                 None => return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
             }
         }
-        let length = bytes.len().min(self.send.capacity());
+        let length = (bytes.len().min(self.send.capacity())).min(FRAME_BYTES_MAX as usize);
         let data = Bytes::copy_from_slice(&bytes[..length]);
         let sent = self.send.send_data(data, false);
         Poll::Ready(sent.map(|()| length).map_err(broken))

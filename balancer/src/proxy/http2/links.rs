@@ -138,17 +138,10 @@ async fn open(target: Target, idle: IdleCount, timeouts: Timeouts) -> Result<Rc<
     }))
 }
 
-/// hyper takes any stream, so that none needs a bridge.
 async fn connect(target: &Target, timeouts: &Timeouts) -> Result<Box<dyn Stream>, ConnectError> {
-    let Target::Via(way) = target else {
-        let upstream = Upstream::connect(target, timeouts.connect, timeouts).await?;
-        return Ok(Box::new(upstream.stream));
-    };
-    let limit = timeouts.connect;
-    match tokio::time::timeout(limit, way.connect(HttpVersion::Http2)).await {
-        Ok(connected) => connected.map_err(ConnectError::Refused),
-        Err(_) => Err(ConnectError::TimedOut(limit)),
-    }
+    let upstream =
+        Upstream::connect(target, HttpVersion::Http2, timeouts.connect, timeouts).await?;
+    Ok(upstream.transport.into_stream())
 }
 
 /// What hyper does beside the requests runs on the same worker.

@@ -22,7 +22,8 @@ fn way(secret: &str, of: &str, peer: SocketAddr) -> AppBehindAgent {
         runtime: Handle::current(),
         node: of.parse().unwrap(),
         peer,
-        links: Mutex::default(),
+        local: Default::default(),
+        shared: Mutex::default(),
         is_tls: AtomicBool::default(),
     }
 }
@@ -122,11 +123,17 @@ async fn many_connections_to_the_app_share_few_to_its_agent() {
     assert_eq!(agent.statistics.snapshot().admitted, 3);
     drop(streams);
     // What none of them needs any more is closed.
-    while way.links.lock().await.iter().any(|link| !link.is_idle()) {
+    while way.local[0]
+        .1
+        .lock()
+        .await
+        .iter()
+        .any(|link| !link.is_idle())
+    {
         soon(tokio::task::yield_now()).await;
     }
     let _one = soon(way.connect(HttpVersion::Http1)).await.unwrap();
-    assert_eq!(way.links.lock().await.len(), 1);
+    assert_eq!(way.local[0].1.lock().await.len(), 1);
 }
 
 #[tokio::test]
@@ -176,4 +183,21 @@ async fn an_agent_that_stops_and_comes_back_is_connected_to_anew() {
     stream.write_all(b"again").await.unwrap();
     let (mut accepted, _) = soon(back.app.accept()).await.unwrap();
     soon(accepted.read_exact(&mut [0; 5])).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn workers_beyond_the_local_pools_share_a_connection_that_outlives_them() {
+    let agent = Agent::start().await;
+    let way = Arc::new(way("one", "n2", agent.peer));
+    for _ in 0..LOCAL_POOLS + 3 {
+        let way = Arc::clone(&way);
+        let worker = tokio::task::spawn_blocking(move || {
+            let mut runtime = runtime::Builder::new_current_thread();
+            let runtime = runtime.enable_all().build().unwrap();
+            runtime.block_on(async { soon(way.connect(HttpVersion::Http1)).await.map(drop) })
+        });
+        worker.await.unwrap().unwrap();
+    }
+    let connections = agent.statistics.snapshot().admitted;
+    assert_eq!(connections, LOCAL_POOLS as u64 + 1);
 }
