@@ -1,20 +1,22 @@
 //! Signals that a collection of records has changed.
 //!
 //! All subscribers of a collection share one watch. A signal carries no data, so subscribers reread the records.
-//! Several changes may be coalesced into one signal.
+//! Several changes may be coalesced into one signal. For a collection that is too large to reread, [`Updates`]
+//! returns the written records themselves.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use basic_sync::model::Collection;
-use basic_sync::net::{Handle, WatchError};
+use basic_sync::net::{Handle, Watch, WatchError};
 use dashmap::DashMap;
 use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::{System, Table};
+use super::{RecordError, Records, System, Table};
 
 /// Pause before the feed is read again after the store has failed.
 const FAILED_PAUSE: Duration = Duration::from_secs(1);
@@ -31,6 +33,45 @@ impl Changes {
         if self.seen.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
+    }
+}
+
+/// The records that are written to a collection.
+pub struct Updates {
+    pub(super) records: Records,
+    pub(super) table: Table,
+    pub(super) watch: Option<Result<Watch, WatchError>>,
+}
+
+impl Updates {
+    /// Waits for records and returns them in key order: all of them at first and after a gap in the feed, otherwise
+    /// those written since the last call. Deletions are not reported. Cancel-safe.
+    ///
+    /// # Errors
+    /// The store cannot be read. The next call reads all records again.
+    pub async fn next<T: DeserializeOwned>(&mut self) -> Result<Vec<(String, T)>, RecordError> {
+        match &mut self.watch {
+            Some(Ok(watch)) => match watch.next_ready().await {
+                Ok(seen) => {
+                    let changes = seen.iter().map(|seen| &seen.item.change);
+                    let parsed = changes.filter_map(|change| self.records.parse(change));
+                    let mut written: Vec<_> = parsed.collect();
+                    written.sort_by(|(a, _), (b, _)| a.cmp(b));
+                    return Ok(written);
+                }
+                Err(WatchError::Gone) => {}
+                Err(WatchError::Store(_)) => sleep(FAILED_PAUSE).await,
+                Err(WatchError::Stopped) => std::future::pending().await,
+            },
+            Some(Err(_)) => sleep(FAILED_PAUSE).await,
+            None => {}
+        }
+        let collection = Collection::new(self.table.name())?;
+        let watch = self.records.replica.watch(Some(collection), "", None);
+        let all = self.records.all(self.table);
+        self.watch =
+            Some(watch.and_then(|watch| all.is_ok().then_some(watch).ok_or(WatchError::Gone)));
+        all
     }
 }
 

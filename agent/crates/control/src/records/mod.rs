@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basic_sync::model::document::Revision;
-use basic_sync::model::{Collection, InvalidName, Key, Version};
+use basic_sync::model::{Change, Collection, InvalidName, Key, Version};
 use basic_sync::net::{Handle, ReadError, WriteError};
 use basic_sync::protocol::{AckTarget, Operation, WriteRefused};
 use basic_sync::storage::state::Page;
@@ -28,7 +28,7 @@ use serde::de::DeserializeOwned;
 use tracing::warn;
 
 pub use batch::Batch;
-pub use changes::Changes;
+pub use changes::{Changes, Updates};
 
 use changes::Signals;
 
@@ -299,17 +299,8 @@ impl Records {
                 .replica
                 .documents(&collection, prefix, after.as_deref(), PAGE)?;
             after = documents.last().map(|last| last.key.name().to_owned());
-            for change in documents {
-                let Some(document) = change.entry.value else {
-                    continue;
-                };
-                let name = change.key.name();
-                match serde_json::from_slice::<T>(&document) {
-                    Ok(value) if is_wanted(&value) => found.push((name.to_owned(), value)),
-                    Ok(_) => {}
-                    Err(error) => self.mention(&change.key, change.entry.revision.version, &error),
-                }
-            }
+            let parsed = documents.iter().filter_map(|change| self.parse(change));
+            found.extend(parsed.filter(|(_, value)| is_wanted(value)));
             if !more || after.is_none() {
                 return Ok(found);
             }
@@ -376,6 +367,23 @@ impl Records {
     /// A signal for every change of a collection from now on, whichever node made it.
     pub fn changes(&self, table: impl Into<Table>) -> Changes {
         self.signals.of(table.into(), &self.replica)
+    }
+
+    /// Follows the records that are written to a collection, here or on another node.
+    pub fn updates(&self, table: impl Into<Table>) -> Updates {
+        Updates {
+            records: self.clone(),
+            table: table.into(),
+            watch: None,
+        }
+    }
+
+    /// `None` for a deletion or a record that cannot be parsed.
+    fn parse<T: DeserializeOwned>(&self, change: &Change) -> Option<(String, T)> {
+        let version = change.entry.revision.version;
+        let parsed = serde_json::from_slice(change.entry.value.as_ref()?);
+        let value = parsed.inspect_err(|error| self.mention(&change.key, version, error));
+        Some((change.key.name().to_owned(), value.ok()?))
     }
 
     fn mention(&self, key: &Key, version: Version, error: &serde_json::Error) {

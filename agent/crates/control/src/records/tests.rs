@@ -112,3 +112,18 @@ fn every_collection_is_reserved_and_found_by_its_name() {
     }
     assert_eq!(System::named("users"), None);
 }
+
+#[tokio::test]
+async fn updates_are_all_records_at_first_and_then_only_the_new_ones() {
+    let records = crate::testing::records();
+    records.put(System::Audit, "b", &1).await.unwrap();
+    let mut updates = records.updates(System::Audit);
+    assert_eq!(updates.next::<u8>().await.unwrap(), [("b".to_owned(), 1)]);
+    records.delete(System::Audit, "b").await.unwrap();
+    records.put(System::Audit, "a", &2).await.unwrap();
+    let mut written = Vec::new();
+    while written.is_empty() {
+        written = updates.next::<u8>().await.unwrap();
+    }
+    assert_eq!(written, [("a".to_owned(), 2)]);
+}

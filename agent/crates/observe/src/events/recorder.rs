@@ -13,7 +13,7 @@ use super::record::{Cause, CauseCode, Fact};
 use super::servers::Verdicts;
 use super::{Events, transition};
 use basic_agent_control::operations::AuditEntry;
-use basic_agent_control::records::{Records, System};
+use basic_agent_control::records::{RecordError, Records, System};
 use basic_agent_control::servers::Verdict;
 
 /// Where the run before left off.
@@ -49,11 +49,11 @@ async fn decisions_of(
     mut decisions: Decisions,
     mut transitions: EventStream,
 ) {
-    let mut changes = records.changes(System::Audit);
-    note_decisions(&events, &records, &mut decisions);
+    let mut updates = records.updates(System::Audit);
+    note_decisions(&events, updates.next().await, &mut decisions);
     loop {
         tokio::select! {
-            () = changes.changed() => note_decisions(&events, &records, &mut decisions),
+            audit = updates.next() => note_decisions(&events, audit, &mut decisions),
             // None once gossip has stopped.
             Some(next) = transitions.next() => {
                 let fact = match next {
@@ -62,7 +62,7 @@ async fn decisions_of(
                 };
                 let Some(fact) = fact else { continue };
                 if may_be_decided(&fact) {
-                    note_decisions(&events, &records, &mut decisions);
+                    note_decisions(&events, records.all(System::Audit), &mut decisions);
                 }
                 events.note(fact);
             }
@@ -76,8 +76,12 @@ fn may_be_decided(fact: &Fact) -> bool {
     goes || fact.cause.code == CauseCode::Operator
 }
 
-fn note_decisions(events: &Events, records: &Records, decisions: &mut Decisions) {
-    match records.all::<AuditEntry>(System::Audit) {
+fn note_decisions(
+    events: &Events,
+    audit: Result<Vec<(String, AuditEntry)>, RecordError>,
+    decisions: &mut Decisions,
+) {
+    match audit {
         Ok(audit) => {
             for fact in decisions.observe(audit) {
                 events.note(fact);
