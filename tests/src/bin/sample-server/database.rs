@@ -13,6 +13,7 @@ const CONNECTION_LIFETIME: Duration = Duration::from_secs(3);
 /// How long the server waits at start-up for its database.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
+#[derive(Clone)]
 pub(crate) struct Database {
     url: String,
     connection: Arc<Mutex<Option<Connection>>>,
@@ -29,7 +30,18 @@ impl Database {
         })
     }
 
+    /// Runs in its own task: a request that is cancelled would leave an unread result on the connection.
     pub(crate) async fn query(&self, sql: &str, parameters: &[&str]) -> anyhow::Result<Rows> {
+        let (this, sql) = (self.clone(), sql.to_owned());
+        let parameters: Vec<String> = parameters.iter().map(ToString::to_string).collect();
+        let query = async move {
+            let parameters: Vec<_> = parameters.iter().map(String::as_str).collect();
+            this.run(&sql, &parameters).await
+        };
+        tokio::spawn(query).await?
+    }
+
+    async fn run(&self, sql: &str, parameters: &[&str]) -> anyhow::Result<Rows> {
         let mut slot = self.connection.lock().await;
         // The probe detects a restarted database without running a write twice.
         if let Some(connection) = slot.as_mut()
