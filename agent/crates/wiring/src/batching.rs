@@ -16,6 +16,8 @@ const BATCH_BYTES: usize = 32 * 1024;
 pub(super) struct Batching<S> {
     stream: BufWriter<S>,
     needs_flush: bool,
+    /// A failed flush, reported once the input that has already arrived is read.
+    error: Option<io::ErrorKind>,
 }
 
 impl<S: AsyncWrite> Batching<S> {
@@ -23,6 +25,7 @@ impl<S: AsyncWrite> Batching<S> {
         Self {
             stream: BufWriter::with_capacity(BATCH_BYTES, stream),
             needs_flush: false,
+            error: None,
         }
     }
 }
@@ -35,9 +38,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Batching<S> {
     ) -> Poll<io::Result<()>> {
         if self.needs_flush {
             // Reading goes on meanwhile, or two peers with full sockets would wait for each other.
-            self.needs_flush = Pin::new(&mut self.stream).poll_flush(cx)?.is_pending();
+            if let Poll::Ready(flushed) = Pin::new(&mut self.stream).poll_flush(cx) {
+                self.needs_flush = false;
+                self.error = flushed.err().map(|error| error.kind());
+            }
         }
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
+        match (Pin::new(&mut self.stream).poll_read(cx, buffer), self.error) {
+            (Poll::Pending, Some(error)) => Poll::Ready(Err(error.into())),
+            (read, _) => read,
+        }
     }
 }
 
@@ -72,5 +81,39 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Batching<S> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex, join};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn small_writes_are_sent_together_by_the_next_read() {
+        let (near, mut far) = duplex(64);
+        let mut near = Batching::new(near);
+        for part in [b"one", b"two"] {
+            near.write_all(part).await.unwrap();
+            near.flush().await.unwrap();
+        }
+        let mut received = [0; 6];
+        assert!(far.read(&mut received).now_or_never().is_none());
+        assert!(near.read_u8().now_or_never().is_none());
+        far.read_exact(&mut received).await.unwrap();
+        assert_eq!(&received, b"onetwo");
+    }
+
+    #[tokio::test]
+    async fn a_failed_flush_is_reported_after_the_input_that_has_arrived() {
+        let ((input, mut far), (output, _)) = (duplex(64), duplex(64));
+        let mut near = Batching::new(join(input, output));
+        far.write_u8(7).await.unwrap();
+        near.write_u8(1).await.unwrap();
+        assert_eq!(near.read_u8().await.unwrap(), 7);
+        let error = near.read_u8().await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::BrokenPipe);
     }
 }

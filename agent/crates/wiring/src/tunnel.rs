@@ -26,10 +26,10 @@ pub(super) const STREAMS: u32 = 100;
 const STREAMS_TAKEN: u32 = 2 * STREAMS;
 /// Bytes of one stream that may come before any is taken: 5 MB/s where an answer takes 50 ms.
 const WINDOW: u32 = 256 * 1024;
-/// Bytes of one stream that wait to be sent.
-const SENDING_MAX: usize = 64 * 1024;
-/// The largest payload of a frame. With its header, it fills four TLS records.
-pub(super) const FRAME_BYTES_MAX: u32 = 64 * 1024 - 9;
+/// The largest payload of a frame. With its header and TLS, it fits one 64 KiB TCP segment.
+pub(super) const FRAME_BYTES_MAX: u32 = 63 * 1024;
+/// Bytes of one stream that wait to be sent. Any room beside a full frame would be filled with a short one.
+const SENDING_MAX: usize = FRAME_BYTES_MAX as usize;
 /// All fields of a request or an answer, which are ours.
 const FIELDS_BYTES_MAX: u32 = 4 * 1024;
 
@@ -158,7 +158,7 @@ impl AsyncWrite for Tunnel {
                 None => return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
             }
         }
-        let length = (bytes.len().min(self.send.capacity())).min(FRAME_BYTES_MAX as usize);
+        let length = bytes.len().min(self.send.capacity());
         let data = Bytes::copy_from_slice(&bytes[..length]);
         let sent = self.send.send_data(data, false);
         Poll::Ready(sent.map(|()| length).map_err(broken))
