@@ -47,7 +47,7 @@ pub(crate) struct Arguments {
     /// Measure only these
     #[arg(long, value_name = "NAME", value_enum)]
     only: Vec<Name>,
-    /// Install the peers that are missing first (done by the script, from Debian packages)
+    /// Install the peers that are missing first (done by the script, from Debian; etcd from conda-forge if possible)
     #[arg(long)]
     install_peers: bool,
 }

@@ -41,6 +41,8 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// When in each minute a node is killed.
 const KILL_OFFSET: Duration = Duration::from_secs(15);
 const DOWNTIME: Duration = Duration::from_secs(10);
+/// The proxies deliberately send a returning server less than its share for this long.
+const SLOW_START: Duration = Duration::from_secs(10);
 /// Longer than any goal, so that a miss still has a figure.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -137,6 +139,7 @@ async fn kill_nodes(
         let restarted = Instant::now();
         cluster.restart(victim).await?;
         let rejoin = restarted.elapsed();
+        traffic.lock().warm_at = Some(Instant::now() + SLOW_START);
         traffic.lock().down = None;
         report.add("rejoin_ms", milliseconds(rejoin));
         report.add("config_ms", publish(&cluster.nodes, minute).await?);

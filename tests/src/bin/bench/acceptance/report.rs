@@ -8,8 +8,8 @@ use crate::goals::Goal;
 use crate::table::Unit::{Count, Mebibytes, Milliseconds, Percent, PrecisePercent};
 use crate::table::{Column, Figures, OURS, Summary, Table, Unit};
 
-/// In a shorter run, the windows that are compared do not each span a whole kill cycle.
-const FLATNESS_MINUTES_MIN: u32 = 5;
+/// In a shorter run, the store's 32 MiB cache is still filling during the first window that is compared.
+const FLATNESS_MINUTES_MIN: u32 = 60;
 
 struct Section {
     title: &'static str,
@@ -41,7 +41,7 @@ const REQUESTS: Section = Section {
         "Users is the median number of established proxy connections. Each sends a request every 2.5 s; one in ten is a write.",
         "A request fails unless it gets a 200 within 10 s. That includes requests in flight on a killed node; none is resent.",
         "A connection refused by the killed node is not a failure: the user moves to another node until its own is ready again.",
-        "Spread is (max - min) / mean of the requests served per node while all are up, in the worst minute.",
+        "Spread is (max - min) / mean of the requests served per node while all are up and past their 10 s slow start, in the worst minute.",
         "Its goal applies to reads, because all writes go to the preferred writer by design.",
     ],
 };
@@ -119,7 +119,7 @@ const RESOURCES: Section = Section {
         Goal::ours("backlog_growth", AtMost(50.0)),
     ],
     notes: &[
-        "Figures are medians of the last fifth of the run, and growth is relative to the second fifth. Goals apply from 5 minutes.",
+        "Figures are medians of the last fifth of the run, and growth is relative to the second fifth. Goals apply from 60 minutes.",
         "Memory (anonymous RSS) and descriptors are those of the agent that is never killed.",
         "Outbox is the rows in the live nodes' outbox tables; sink backlog is the acknowledged writes not yet received.",
     ],

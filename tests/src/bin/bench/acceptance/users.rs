@@ -35,6 +35,8 @@ pub(super) struct Traffic {
 pub(super) struct State {
     /// The node that was killed and is not ready again yet.
     pub(super) down: Option<usize>,
+    /// When the slow start of the last restarted node ends.
+    pub(super) warm_at: Option<Instant>,
     pub(super) stopped: bool,
     /// The latest resource sample, for the progress line.
     pub(super) resources: String,
@@ -151,7 +153,7 @@ impl Traffic {
             let mut state = self.lock();
             state.responses.add(sent.elapsed());
             match result {
-                Ok(response) if state.down.is_none() => {
+                Ok(response) if state.down.is_none() && state.warm_at <= Some(sent) => {
                     let id = response.header("basic-node").unwrap_or_default();
                     if let Some(node) = self.nodes.iter().position(|node| node.id() == id) {
                         state.served[node][0] += u32::from(!write);
