@@ -151,7 +151,8 @@ def test_failed_delivery_keeps_the_old_version(nginx):
         "observe": "0s",
     }
     nginx.start(nodes=1)
-    publish(node, "good", "--secret", "app.conf")
+    diff = publish(node, "good", "--secret", "app.conf")
+    assert "+********" in diff and "-********" not in diff
     assert target.stat().st_mode & 0o777 == 0o600
     assert "POST /reload" in node.config.with_name("access.log").read_text()
     assert "did not exit within 2s" in publish(node, "hang", name="app.conf", code=1)

@@ -205,7 +205,7 @@ impl Links {
             let taken = &other.link.name;
             if taken == name {
                 return refuse(format!(
-                    "the link {name} already exists; an invitation can be used only once"
+                    "the link {name} already exists; to replace it, run `basic-agent link remove {name}` here first"
                 ));
             }
             if grant.database && other.link.grant.database {

@@ -130,7 +130,10 @@ impl Files {
         let from = from.map(|from| from.version.clone());
         let changed = old != new;
         let diff = if secret && changed {
-            format!("-{MASK}\n+{MASK}\n")
+            match from {
+                Some(_) => format!("-{MASK}\n+{MASK}\n"),
+                None => format!("+{MASK}\n"),
+            }
         } else {
             TextDiff::configure()
                 .timeout(DIFF_TIME_MAX)
