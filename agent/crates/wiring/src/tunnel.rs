@@ -5,7 +5,8 @@
 //! before both directions have closed resets it, which the peer sees as an error.
 //!
 //! A stalled stream does not block others, because the connection window covers all stream windows. Each stalled
-//! stream uses up to [`WINDOW`] plus [`SENDING_MAX`] of memory.
+//! stream uses up to [`WINDOW`] plus [`SENDING_MAX`] of memory. The exception is tiny frames: h2 bounds their overhead,
+//! and closes a connection once about 50,000 of them are unread.
 
 use std::io;
 use std::pin::Pin;
