@@ -38,6 +38,11 @@ pub(super) enum Colour {
     Faint,
 }
 
+/// A number with a noun whose plural ends in "s".
+pub(super) fn counted(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
 impl Output {
     /// Standard output and standard error. There is colour only if the output is a terminal that can show it and
     /// `NO_COLOR` (<https://no-color.org>) is unset or empty.

@@ -276,10 +276,7 @@ fn totals(sync: &SyncPeers) -> String {
         0 => String::new(),
         far => format!(", {far} reached through others"),
     };
-    let count = match peers.len() {
-        1 => "1 peer".to_owned(),
-        count => format!("{count} peers"),
-    };
+    let count = crate::output::counted(peers.len(), "peer");
     format!("{node}: {count}, {linked} linked{far}; {distance}\n")
 }
 

@@ -84,6 +84,7 @@ impl fmt::Display for Report {
             return self.mode.fmt(f);
         };
         match state {
+            State::Ready if self.tables == 1 => write!(f, "{}: {engine}, 1 table", self.mode)?,
             State::Ready => write!(f, "{}: {engine}, {} tables", self.mode, self.tables)?,
             _ => write!(
                 f,

@@ -3,7 +3,7 @@
 use basic_sql::{Conflict, Conflicts, Error, Outcome, Plan, Report, Verification};
 use serde::Serialize;
 
-use crate::output::Output;
+use crate::output::{Output, counted};
 use crate::table::{Cell, Table};
 use basic_agent_config::Printable;
 
@@ -36,9 +36,9 @@ impl Render for Plan {
             "not installed"
         };
         let mut text = line(format!(
-            "-- {}: {} tables, {state}",
+            "-- {}: {}, {state}",
             self.database,
-            self.tables.len()
+            counted(self.tables.len(), "table")
         ));
         text.extend(
             self.problems
@@ -131,8 +131,8 @@ impl Render for Verification {
         });
         let mut text = table(["NODE", "TABLE", "KEY", "DIFFERENCE"], rows, output);
         text += &line(format!(
-            "{} differences on {}",
-            self.differences.len(),
+            "{} on {}",
+            counted(self.differences.len(), "difference"),
             list(&self.nodes)
         ));
         text.extend(

@@ -27,9 +27,9 @@ pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
     match blocking(move || basic_sql::plan(settings.into(), running)).await {
         Ok(plan) => checks(
             format!(
-                "{mode} once the agent runs with it; {}, {} tables",
+                "{mode} once the agent runs with it; {}, {}",
                 plan.database,
-                plan.tables.len()
+                crate::output::counted(plan.tables.len(), "table")
             ),
             &plan.problems,
         ),
