@@ -40,7 +40,9 @@ impl Changes {
 pub struct Updates {
     pub(super) records: Records,
     pub(super) table: Table,
-    pub(super) watch: Option<Result<Watch, WatchError>>,
+    /// `None` while all records have to be read.
+    pub(super) watch: Option<Watch>,
+    pub(super) has_failed: bool,
 }
 
 impl Updates {
@@ -50,8 +52,8 @@ impl Updates {
     /// # Errors
     /// The store cannot be read. The next call reads all records again.
     pub async fn next<T: DeserializeOwned>(&mut self) -> Result<Vec<(String, T)>, RecordError> {
-        match &mut self.watch {
-            Some(Ok(watch)) => match watch.next_ready().await {
+        if let Some(watch) = &mut self.watch {
+            match watch.next_ready().await {
                 Ok(seen) => {
                     let changes = seen.iter().map(|seen| &seen.item.change);
                     let parsed = changes.filter_map(|change| self.records.parse(change));
@@ -60,17 +62,19 @@ impl Updates {
                     return Ok(written);
                 }
                 Err(WatchError::Gone) => {}
-                Err(WatchError::Store(_)) => sleep(FAILED_PAUSE).await,
+                Err(WatchError::Store(_)) => self.has_failed = true,
                 Err(WatchError::Stopped) => std::future::pending().await,
-            },
-            Some(Err(_)) => sleep(FAILED_PAUSE).await,
-            None => {}
+            }
+            self.watch = None;
+        }
+        if self.has_failed {
+            sleep(FAILED_PAUSE).await;
         }
         let collection = Collection::new(self.table.name())?;
         let watch = self.records.replica.watch(Some(collection), "", None);
         let all = self.records.all(self.table);
-        self.watch =
-            Some(watch.and_then(|watch| all.is_ok().then_some(watch).ok_or(WatchError::Gone)));
+        self.watch = watch.ok().filter(|_| all.is_ok());
+        self.has_failed = self.watch.is_none();
         all
     }
 }

@@ -375,6 +375,7 @@ impl Records {
             records: self.clone(),
             table: table.into(),
             watch: None,
+            has_failed: false,
         }
     }
 
