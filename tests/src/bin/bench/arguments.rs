@@ -28,6 +28,9 @@ pub(crate) struct Arguments {
     /// Of the proxies, count the instructions for a request instead, by valgrind (which is installed when missing)
     #[arg(long)]
     pub(crate) instructions: bool,
+    /// Of the proxy bench, only the tables with this text in their title
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) tables: Option<String>,
     /// Parts of the database bench [default: all]
     #[arg(long, value_name = "PART,...", value_enum, value_delimiter = ',')]
     pub(crate) parts: Vec<Part>,

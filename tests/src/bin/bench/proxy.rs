@@ -3,9 +3,6 @@
 //! Each load has its own table. All contestants use the same backends and alternate in each round,
 //! so background noise affects them equally; comparisons are made within a round. The `direct` row
 //! sends the load straight to a backend and is the baseline.
-//!
-//! The environment variable `BENCH_ONLY` selects the tables whose description contains its value,
-//! for example `BENCH_ONLY='between hosts, 256 KB'`.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -219,24 +216,27 @@ pub(crate) async fn run(
     workspace: &Workspace,
     results: &mut Results,
 ) -> anyhow::Result<()> {
+    let wanted = arguments.tables.as_deref().unwrap_or_default();
+    let mut found = false;
     for setup in [Setup::BetweenHosts, Setup::Direct, Setup::OneWorker] {
-        run_setup(setup, arguments, workspace, results).await?;
+        let mut loads = setup.loads();
+        loads.retain(|(load, _)| setup.describe(*load, arguments.workers).contains(wanted));
+        if !loads.is_empty() {
+            found = true;
+            run_setup(setup, loads, arguments, workspace, results).await?;
+        }
     }
+    anyhow::ensure!(found, "no table has {wanted:?} in its title");
     Ok(())
 }
 
 async fn run_setup(
     setup: Setup,
+    loads: Vec<(Load, &'static [Goal])>,
     arguments: &Arguments,
     workspace: &Workspace,
     results: &mut Results,
 ) -> anyhow::Result<()> {
-    let only = std::env::var("BENCH_ONLY").unwrap_or_default();
-    let mut loads = setup.loads();
-    loads.retain(|(load, _)| setup.describe(*load, arguments.workers).contains(&only));
-    if loads.is_empty() {
-        return Ok(());
-    }
     let duration = match arguments.quick {
         true => Duration::from_millis(250),
         false => Duration::from_secs(2),
