@@ -1,6 +1,7 @@
 """Scheduled backups, scaling advice and service discovery."""
 
 import json
+import shutil
 import signal
 from pathlib import Path
 
@@ -37,6 +38,26 @@ def test_scheduled_backups_rotate_and_restore(cluster, directory):
     node.cli("restore --as-new --key-file", key, kept[1])
     cluster.wait_items([node], apple=1, pear=2)
     assert all(file.name in node.cli("backup list") for file in kept)
+
+
+@pytest.mark.one_engine
+@pytest.mark.parametrize("lost", ["host", "database"])
+def test_an_empty_replacement_deletes_no_backup(cluster, directory, lost):
+    node = cluster[0]
+    cluster.configure("backup", dir=str(directory), interval="1s", keep=1)
+    cluster.start(*ITEMS, nodes=1)
+    wait(lambda: backups(node)[0])
+    node.agent.kill(signal.SIGTERM)
+    node.kill()
+    good = max(directory.glob("n1-2*.backup"))
+    node.db.wipe()
+    if lost == "host":
+        shutil.rmtree(node.data)
+    cluster.start(nodes=1)
+    empty = wait(lambda: min(name for name in backups(node) if name > good.name))
+    wait(lambda: not (directory / empty).exists())
+    node.cli("restore --as-new", good)
+    cluster.wait_items([node], apple=1, pear=2)
 
 
 def test_a_full_backup_disk_loses_no_backup(agents, directory):

@@ -1,7 +1,8 @@
 //! Scheduled backups with retention.
 //!
-//! Every node with `[backup] dir` backs up its own replica. The names of the files, `NODE-TIME.backup`, are the only
-//! state, so the schedule survives restarts. Old files are deleted only once a new one is durable.
+//! Every node with `[backup] dir` backs up its own replica. The schedule follows the names of the files,
+//! `NODE-TIME.backup`, so it survives restarts. Old files are deleted only once a new one is durable, and only
+//! those of the same data directory and database: an empty replacement must not delete the backups of the original.
 
 use std::fmt;
 use std::fs::{self, DirBuilder, File};
@@ -17,17 +18,21 @@ use basic_agent_api_types::millis;
 use basic_agent_config::{BackupConfig, Config, read_backup_key};
 use basic_agent_control::monitor::{Encoder, Monitored};
 use basic_agent_http::retry::RetryPolicy;
+use basic_membership::replace::replace;
 use basic_membership::{AnnouncedState, Cluster};
-use basic_sql::Database;
+use basic_sql::{Database, Position};
 use basic_sync::backup::{About, Reader, Sealer};
 use basic_sync::net::Handle;
 use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{error, info};
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+/// In the data directory.
+const SERIES_FILE: &str = "backups.json";
 const RETRY: RetryPolicy =
     RetryPolicy::unlimited(Duration::from_secs(10), Duration::from_secs(3600));
 
@@ -35,11 +40,21 @@ const RETRY: RetryPolicy =
 #[derive(Debug)]
 pub struct Backups {
     directory: PathBuf,
+    series: PathBuf,
     config: BackupConfig,
     about: About,
     replica: Handle,
     database: Option<Database>,
     status: watch::Sender<BackupSchedule>,
+}
+
+/// The backups that a new one supersedes.
+#[derive(Default, Serialize, Deserialize)]
+struct Series {
+    /// Identifies the history of their rows.
+    position: Position,
+    /// Newest first.
+    names: Vec<String>,
 }
 
 impl Backups {
@@ -52,6 +67,7 @@ impl Backups {
     ) -> Option<Arc<Self>> {
         Some(Arc::new(Self {
             directory: config.backup.dir.clone()?,
+            series: config.node.data_dir.join(SERIES_FILE),
             config: config.backup.clone(),
             about: About {
                 cluster: config.node.cluster.to_string(),
@@ -117,16 +133,18 @@ impl Backups {
             Some(database) => Some(database.backup().await.map_err(io::Error::other)?),
             None => None,
         };
-        let this = Arc::clone(self);
-        spawn_blocking(move || this.store(rows)).await?
+        let (this, position) = (
+            Arc::clone(self),
+            self.database.as_ref().and_then(Database::position),
+        );
+        spawn_blocking(move || this.store(rows, position.unwrap_or_default())).await?
     }
 
-    fn store(&self, rows: Option<impl Read>) -> io::Result<()> {
+    fn store(&self, rows: Option<impl Read>, position: Position) -> io::Result<()> {
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(&self.directory)?;
-        let older = self.files();
         let name = self.name(Timestamp::now());
         let draft = self
             .directory
@@ -138,9 +156,26 @@ impl Backups {
         fs::rename(draft, self.directory.join(&name))?;
         File::open(&self.directory)?.sync_all()?;
         info!(name, "scheduled backup completed");
-        let older = older.iter().filter(|file| file.name != name);
-        let mut expired = older.skip(usize::from(self.config.keep) - 1);
-        expired.try_for_each(|file| fs::remove_file(self.directory.join(&file.name)))
+        self.rotate(name, position)
+    }
+
+    fn rotate(&self, newest: String, position: Position) -> io::Result<()> {
+        let stored = fs::read(&self.series)
+            .ok()
+            .and_then(|json| serde_json::from_slice::<Series>(&json).ok());
+        let known = stored
+            .filter(|series| series.position.shares_lineage(&position))
+            .unwrap_or_default();
+        let older = self.files().into_iter().map(|file| file.name);
+        let mut names = vec![newest.clone()];
+        names.extend(older.filter(|name| *name != newest && known.names.contains(name)));
+        for expired in names.split_off(names.len().min(self.config.keep.into())) {
+            fs::remove_file(self.directory.join(expired))?;
+        }
+        replace(
+            &self.series,
+            &serde_json::to_vec(&Series { position, names })?,
+        )
     }
 
     fn write(&self, path: &Path, mut rows: Option<impl Read>) -> io::Result<()> {
