@@ -1,0 +1,229 @@
+//! Runs a [`Register`] on a thread of its own, because it waits for the disk.
+//!
+//! Each node connects to every other and reads the messages meant for it, so it is the reader that
+//! notices a silent connection. A message is a big-endian 32-bit length and that many bytes of JSON.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+use futures_util::future::BoxFuture;
+use futures_util::{SinkExt, StreamExt};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::{mpsc as channel, watch};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_util::codec::{Framed, LengthDelimitedCodec};
+
+use crate::log::json;
+use crate::record::Record;
+use crate::register::{Members, Message, Quorum, Register, SILENCE_MAX, TICK};
+
+/// Messages beyond these bounds are dropped. Every message is repeated in some form.
+const EVENTS_MAX: usize = 1024;
+const OUTGOING_MAX: usize = 64;
+const RECONNECT_DELAY: Duration = Duration::from_millis(200);
+
+/// A private, authenticated connection to another agent.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for T {}
+
+/// Connects to the named node, which passes the connection to [`Voter::serve`].
+pub type Connect =
+    Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> + Send + Sync>;
+
+/// Replaces the stored state, atomically and durably.
+pub type Save = Box<dyn FnMut(&[u8]) -> io::Result<()> + Send>;
+
+/// The handle of a running register. Clones share it.
+#[derive(Clone, Debug)]
+pub struct Voter {
+    events: mpsc::SyncSender<Event>,
+    inputs: watch::Sender<Inputs>,
+    quorum: watch::Receiver<Quorum>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Inputs {
+    members: Members,
+    proposal: Option<Record>,
+    leaving: bool,
+}
+
+enum Event {
+    InputsChanged,
+    Received(String, Message),
+    Disconnected(String),
+    Subscribed(String, channel::Sender<Message>),
+}
+
+impl Voter {
+    /// Returns the handle, and the task that runs the register until it is dropped.
+    pub fn new(
+        register: Register,
+        save: Save,
+        connect: Connect,
+    ) -> (Self, impl Future<Output = ()> + Send) {
+        let (events, queue) = mpsc::sync_channel(EVENTS_MAX);
+        let (publish, quorum) = watch::channel(register.quorum());
+        let voter = Self {
+            events,
+            inputs: watch::Sender::default(),
+            quorum,
+        };
+        let this = voter.clone();
+        let task = async move {
+            let (alive, mut ended) = channel::channel::<()>(1);
+            let inputs = this.inputs.subscribe();
+            let thread = std::thread::Builder::new().name("voter".to_owned());
+            if let Err(error) =
+                thread.spawn(move || run(register, save, &queue, &inputs, &publish, &alive))
+            {
+                return tracing::error!(%error, "cannot start the voter thread");
+            }
+            tokio::select! {
+                _ = ended.recv() => {}
+                () = this.follow_members(connect) => {}
+            }
+        };
+        (voter, task)
+    }
+
+    /// The record and its voters, as they change.
+    pub fn quorum(&self) -> watch::Receiver<Quorum> {
+        self.quorum.clone()
+    }
+
+    /// Updates the other nodes.
+    pub fn set_members(&self, members: Members) {
+        self.change(|inputs| inputs.members = members);
+    }
+
+    /// Sets the change that this node wants.
+    pub fn propose(&self, proposal: Option<Record>) {
+        self.change(|inputs| inputs.proposal = proposal);
+    }
+
+    /// Gives up the vote. Waits as long as the other connected nodes could take it.
+    pub async fn leave(&self) {
+        self.change(|inputs| inputs.leaving = true);
+        let is_done = |quorum: &Quorum| {
+            !quorum.voters.contains(&quorum.node) || !quorum.has_majority() || quorum.staying == 0
+        };
+        let _ = self.quorum().wait_for(is_done).await;
+    }
+
+    /// Sends the named peer its messages, on a connection that it has opened.
+    pub async fn serve(self, peer: String, stream: Box<dyn Stream>) {
+        let (sender, mut messages) = channel::channel(OUTGOING_MAX);
+        self.notify(Event::Subscribed(peer, sender));
+        let mut frames = Framed::new(stream, LengthDelimitedCodec::new());
+        while let Some(message) = messages.recv().await {
+            let sent = timeout(
+                SILENCE_MAX,
+                frames.send(tokio_util::bytes::Bytes::from(json(&message))),
+            );
+            if !matches!(sent.await, Ok(Ok(()))) {
+                return;
+            }
+        }
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Inputs)) {
+        self.inputs.send_modify(change);
+        self.notify(Event::InputsChanged);
+    }
+
+    fn notify(&self, event: Event) {
+        let _ = self.events.try_send(event);
+    }
+
+    async fn follow_members(&self, connect: Connect) {
+        let (mut tasks, mut followed) = (JoinSet::new(), BTreeSet::new());
+        loop {
+            while let Some(Ok(peer)) = tasks.try_join_next() {
+                followed.remove(&peer);
+            }
+            let expected = self.inputs.borrow().members.expected.clone();
+            for peer in expected
+                .into_iter()
+                .filter(|peer| followed.insert(peer.clone()))
+            {
+                let (this, connect) = (self.clone(), connect.clone());
+                tasks.spawn(async move {
+                    if let Err(error) = this.follow(&peer, &connect).await {
+                        tracing::debug!(%error, peer, "no votes from a peer");
+                    }
+                    this.notify(Event::Disconnected(peer.clone()));
+                    sleep(RECONNECT_DELAY).await;
+                    peer
+                });
+            }
+            sleep(TICK).await;
+        }
+    }
+
+    async fn follow(&self, peer: &str, connect: &Connect) -> io::Result<()> {
+        let stream = timeout(2 * SILENCE_MAX, connect(peer.to_owned())).await??;
+        let mut frames = Framed::new(stream, LengthDelimitedCodec::new());
+        while let Some(frame) = timeout(SILENCE_MAX, frames.next()).await? {
+            if self.inputs.borrow().members.removed.contains(peer) {
+                break;
+            }
+            // Later versions may add kinds of messages.
+            if let Ok(message) = serde_json::from_slice(&frame?) {
+                self.notify(Event::Received(peer.to_owned(), message));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn run(
+    mut register: Register,
+    mut save: Save,
+    events: &mpsc::Receiver<Event>,
+    inputs: &watch::Receiver<Inputs>,
+    quorum: &watch::Sender<Quorum>,
+    alive: &channel::Sender<()>,
+) {
+    let (mut subscribers, mut next_tick) = (BTreeMap::new(), Instant::now());
+    while !alive.is_closed() {
+        let first = events.recv_timeout(next_tick.saturating_duration_since(Instant::now()));
+        let now = Instant::now();
+        for event in first.into_iter().chain(events.try_iter().take(EVENTS_MAX)) {
+            match event {
+                Event::InputsChanged => {}
+                Event::Received(peer, message) => register.receive(&peer, message, now),
+                Event::Disconnected(peer) => register.disconnect(&peer),
+                Event::Subscribed(peer, sender) => drop(subscribers.insert(peer, sender)),
+            }
+        }
+        let Inputs {
+            members,
+            proposal,
+            leaving,
+        } = inputs.borrow().clone();
+        register.set_members(members);
+        register.propose(proposal);
+        if leaving {
+            register.leave();
+        }
+        if now >= next_tick {
+            next_tick = now + TICK;
+            register.tick(now);
+            subscribers.retain(|_, sender| !sender.is_closed());
+        }
+        for (peer, message) in register.flush(&mut save) {
+            if let Some(sender) = subscribers.get(&peer) {
+                let _ = sender.try_send(message);
+            }
+        }
+        let current = register.quorum();
+        if *quorum.borrow() != current {
+            quorum.send_replace(current);
+        }
+    }
+}

@@ -1,0 +1,510 @@
+//! The record as a compare-and-swap register on Raft. No IO: messages and time go in, and
+//! [`Register::flush`] returns what to send.
+//!
+//! Every node, voter or not, tells all others the newest state that it knows and the change that it
+//! wants. So proposals need no retries, and a node that does not vote needs no log.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::time::{Duration, Instant};
+
+use protobuf::Message as _;
+use raft::eraftpb::{self, ConfChange, ConfChangeType, Entry, EntryType, MessageType};
+use raft::{RawNode, SnapshotStatus, StateRole};
+use serde::{Deserialize, Serialize};
+use tracing::{info, warn};
+
+use crate::log::{Log, json};
+use crate::record::{Agreed, Group, Node, Record, Version};
+use crate::voters::{Candidate, Step, next_step};
+
+/// The interval at which [`Register::tick`] must be called.
+pub const TICK: Duration = Duration::from_millis(100);
+/// Raft's election timeout lies between one and two times this.
+const ELECTION_TICKS: usize = 8;
+const HEARTBEAT_TICKS: usize = 2;
+/// A proposal that has not taken effect is submitted again, by every voter that hears of it.
+const RESUBMIT_TICKS: usize = 5;
+/// A peer that is silent for this long counts as disconnected.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(1500);
+/// The version of the stored state.
+const FORMAT: u32 = 1;
+
+/// The other nodes, according to membership.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Members {
+    /// Those that run or have failed.
+    pub expected: BTreeSet<String>,
+    /// Those that an operator has removed.
+    pub removed: BTreeSet<String>,
+}
+
+/// What one node knows about the record and its voters.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Quorum {
+    /// This node.
+    pub node: Node,
+    /// The newest record that it has heard of.
+    pub record: Option<Record>,
+    /// Who votes.
+    pub voters: BTreeSet<Node>,
+    /// The nodes that it hears, and itself.
+    pub connected: BTreeSet<Node>,
+    /// The witnesses among those.
+    pub witnesses: BTreeSet<String>,
+    /// How many of the connected nodes are not stopping.
+    pub(crate) staying: usize,
+    /// The nodes that an operator has removed.
+    pub removed: BTreeSet<String>,
+    /// Why it cannot store its state. Until it can, it neither votes nor counts as fenced.
+    pub failure: Option<String>,
+}
+
+/// A message between two registers.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Message(Body);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Body {
+    Hello(Box<Hello>),
+    Raft { group: Group, protobuf: Vec<u8> },
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Hello {
+    id: u64,
+    witness: bool,
+    leaving: bool,
+    known: Option<Agreed>,
+    proposal: Option<Record>,
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+struct Stored {
+    format: u32,
+    id: u64,
+    known: Option<Agreed>,
+    log: Log,
+}
+
+/// One node's part of the register.
+pub struct Register {
+    name: String,
+    own: Hello,
+    raft: RawNode<Log>,
+    members: Members,
+    /// The last greeting of each connected peer, and when it arrived.
+    peers: BTreeMap<String, (Hello, Instant)>,
+    saved: Stored,
+    failure: Option<String>,
+    ticks: usize,
+    /// The greeting as last sent, and the proposal as last submitted. Ticks clear them.
+    sent: Option<Hello>,
+    submitted: Option<Version>,
+}
+
+impl Quorum {
+    /// Whether most voters are connected.
+    pub fn has_majority(&self) -> bool {
+        2 * self.voters.intersection(&self.connected).count() > self.voters.len()
+    }
+}
+
+impl Register {
+    /// Continues from what [`Register::flush`] has saved, or begins as a new node with `new_id`.
+    ///
+    /// # Errors
+    /// If the saved state is corrupt or of a newer format.
+    pub fn open(name: &str, witness: bool, saved: Option<&[u8]>, new_id: u64) -> io::Result<Self> {
+        let saved: Option<Stored> = saved.map(serde_json::from_slice).transpose()?;
+        let saved = saved.unwrap_or(Stored {
+            id: new_id,
+            ..Stored::default()
+        });
+        if saved.format > FORMAT || saved.id == 0 {
+            let message = format!("it has format {}; use a newer agent", saved.format);
+            return Err(io::Error::other(message));
+        }
+        Ok(Self {
+            name: name.to_owned(),
+            own: Hello {
+                id: saved.id,
+                witness,
+                known: saved.known.clone(),
+                ..Hello::default()
+            },
+            raft: start_raft(saved.id, saved.log.clone()),
+            members: Members::default(),
+            peers: BTreeMap::new(),
+            saved,
+            failure: None,
+            ticks: 0,
+            sent: None,
+            submitted: None,
+        })
+    }
+
+    /// Updates the other nodes.
+    pub fn set_members(&mut self, members: Members) {
+        self.members = members;
+    }
+
+    /// Sets the change that this node wants. A record of a new group takes effect without a vote.
+    pub fn propose(&mut self, proposal: Option<Record>) {
+        self.own.proposal = proposal;
+    }
+
+    /// Gives up the vote, if another node can take it.
+    pub fn leave(&mut self) {
+        self.own.leaving = true;
+    }
+
+    /// Handles a message from the named peer.
+    pub fn receive(&mut self, from: &str, Message(body): Message, now: Instant) {
+        match body {
+            Body::Hello(hello) => drop(self.peers.insert(from.to_owned(), (*hello, now))),
+            Body::Raft { group, protobuf } => {
+                if let Ok(message) = eraftpb::Message::parse_from_bytes(&protobuf)
+                    && Some(group) == self.group()
+                    && message.to == self.own.id
+                {
+                    self.step(message);
+                }
+            }
+        }
+    }
+
+    /// Notes that the connection from a peer has ended.
+    pub fn disconnect(&mut self, peer: &str) {
+        self.peers.remove(peer);
+    }
+
+    /// Lets timeouts pass.
+    pub fn tick(&mut self, now: Instant) {
+        self.ticks += 1;
+        self.peers.retain(|_, (_, at)| now < *at + SILENCE_MAX);
+        // The library would draw this from the system's random source.
+        let raft = &mut self.raft.raft;
+        let draw = (raft.id ^ (self.ticks / (4 * ELECTION_TICKS)) as u64)
+            .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+            .to_be_bytes()[0];
+        raft.set_randomized_election_timeout(ELECTION_TICKS + usize::from(draw) % ELECTION_TICKS);
+        self.raft.tick();
+        self.sent
+            .take_if(|_| self.ticks.is_multiple_of(HEARTBEAT_TICKS));
+        if self.ticks.is_multiple_of(RESUBMIT_TICKS) {
+            self.submitted = None;
+            self.submit();
+        }
+        self.replace_lost_group();
+    }
+
+    /// Processes all input, saves the state if it changed, and returns the messages for each peer.
+    /// If `save` fails, the node goes on as after a crash.
+    pub fn flush(&mut self, save: impl FnOnce(&[u8]) -> io::Result<()>) -> Vec<(String, Message)> {
+        self.learn();
+        if let Some(record) = self.own.proposal.clone()
+            && Some(record.version.group) > self.group()
+        {
+            self.found(record);
+        }
+        let mut messages = self.run_raft();
+        if self.raft.raft.state == StateRole::Leader {
+            self.submit();
+            self.change_voters();
+            messages.extend(self.run_raft());
+        }
+        if !self.save(save) {
+            return Vec::new();
+        }
+        let mut outgoing = Vec::new();
+        if self.sent.replace(self.own.clone()).as_ref() != Some(&self.own) {
+            let hello = Message(Body::Hello(Box::new(self.own.clone())));
+            let peers: BTreeSet<_> =
+                (self.members.expected.iter().chain(self.peers.keys())).collect();
+            outgoing.extend(peers.into_iter().map(|peer| (peer.clone(), hello.clone())));
+        }
+        outgoing.extend(messages.iter().filter_map(|message| self.address(message)));
+        outgoing
+    }
+
+    /// The current state. Call it after [`Register::flush`].
+    pub fn quorum(&self) -> Quorum {
+        let known = self.own.known.as_ref();
+        let witnesses = self.nodes().filter(|(_, hello)| hello.witness);
+        Quorum {
+            node: self.node(),
+            record: known.map(|known| known.record.clone()),
+            voters: known.map(|known| known.voters.clone()).unwrap_or_default(),
+            connected: self.nodes().map(|(node, _)| node).collect(),
+            witnesses: witnesses.map(|(node, _)| node.name).collect(),
+            staying: self.nodes().filter(|(_, hello)| !hello.leaving).count(),
+            removed: self.members.removed.clone(),
+            failure: self.failure.clone(),
+        }
+    }
+
+    fn node(&self) -> Node {
+        Node::new(&self.name, self.own.id)
+    }
+
+    fn group(&self) -> Option<Group> {
+        self.own.known.as_ref().map(Agreed::group)
+    }
+
+    /// This node and the connected peers.
+    fn nodes(&self) -> impl Iterator<Item = (Node, &Hello)> {
+        let peers = self.peers.iter();
+        let peers = peers.map(|(name, (hello, _))| (Node::new(name, hello.id), hello));
+        [(self.node(), &self.own)].into_iter().chain(peers)
+    }
+
+    fn step(&mut self, message: eraftpb::Message) {
+        // The leader remembers entries that this node has confirmed and no longer has.
+        if message.msg_type == MessageType::MsgHeartbeat
+            && message.commit > self.raft.raft.raft_log.last_index()
+        {
+            warn!("the data directory is older than this node's last vote; voting as a new node");
+            self.own.id += message.commit;
+            self.raft = start_raft(self.own.id, Log::default());
+            return;
+        }
+        // An error means that the sender is not a voter, or that there is no leader.
+        let _ = self.raft.step(message);
+    }
+
+    /// Adopts the newest state that a peer knows.
+    fn learn(&mut self) {
+        for known in self
+            .peers
+            .values()
+            .filter_map(|(hello, _)| hello.known.as_ref())
+        {
+            if known.is_newer_than(self.own.known.as_ref()) {
+                if Some(known.group()) != self.group() {
+                    self.raft = start_raft(self.own.id, Log::default());
+                }
+                self.own.known = Some(known.clone());
+            }
+        }
+    }
+
+    fn found(&mut self, record: Record) {
+        let agreed = Agreed {
+            index: 1,
+            voters: [self.node()].into(),
+            record,
+        };
+        self.raft = start_raft(self.own.id, Log::founded(agreed.clone()));
+        self.own.known = Some(agreed);
+    }
+
+    /// Founds a new group if too many voters are gone for good, and all others are connected.
+    fn replace_lost_group(&mut self) {
+        let Some(known) = &self.own.known else {
+            return;
+        };
+        let (mut lost, connected) = (0, self.quorum().connected);
+        for voter in known.voters.difference(&connected) {
+            let is_replaced = connected.iter().any(|node| node.name == voter.name);
+            if !is_replaced && !self.members.removed.contains(&voter.name) {
+                return;
+            }
+            lost += 1;
+        }
+        if 2 * lost >= known.voters.len() && connected.first() == Some(&self.node()) {
+            warn!("most voters were removed or have lost their data directories; replacing them");
+            let mut record = known.record.clone();
+            record.version =
+                Version::founded(Some(record.version), &self.node(), record.version.term);
+            self.found(record);
+        }
+    }
+
+    fn submit(&mut self) {
+        let Some(current) = self.own.known.as_ref().map(|known| known.record.version) else {
+            return;
+        };
+        let proposal = (self
+            .nodes()
+            .filter_map(|(_, hello)| hello.proposal.as_ref()))
+        .find(|proposal| proposal.version.follows(&current))
+        .filter(|_| self.submitted != Some(current))
+        .map(json);
+        if proposal.is_some_and(|proposal| self.raft.propose(Vec::new(), proposal).is_ok()) {
+            self.submitted = Some(current);
+        }
+    }
+
+    fn change_voters(&mut self) {
+        let raft = &self.raft.raft;
+        let is_idle = !raft.has_pending_conf() && raft.lead_transferee.is_none();
+        let Some(agreed) = self.raft.store().applied.as_ref().filter(|_| is_idle) else {
+            return;
+        };
+        let connected = self.nodes().filter(|(_, hello)| !hello.leaving);
+        let connected = connected.map(|(node, hello)| Candidate {
+            node,
+            connected: true,
+            witness: hello.witness,
+        });
+        let absent = agreed.voters.iter().filter(|voter| {
+            self.members.expected.contains(&voter.name) && !self.peers.contains_key(&voter.name)
+        });
+        let absent = absent.map(|voter| Candidate {
+            node: voter.clone(),
+            connected: false,
+            witness: false,
+        });
+        let candidates: Vec<_> = connected.chain(absent).collect();
+        let (change_type, node) = match next_step(agreed, &self.node(), &candidates) {
+            Some(Step::Add(node)) => (ConfChangeType::AddNode, node),
+            Some(Step::Remove(node)) => (ConfChangeType::RemoveNode, node),
+            Some(Step::Transfer(id)) => {
+                // Raft drops proposals during a transfer, so only begin one that can end at once.
+                let last = raft.raft_log.last_index();
+                if raft.prs().get(id).is_some_and(|peer| peer.matched == last)
+                    && agreed.index == last
+                {
+                    self.raft.transfer_leader(id);
+                }
+                return;
+            }
+            None => return,
+        };
+        let change = ConfChange {
+            change_type,
+            node_id: node.id,
+            context: node.name.into_bytes().into(),
+            ..ConfChange::default()
+        };
+        let _ = self.raft.propose_conf_change(Vec::new(), change);
+    }
+
+    /// Runs Raft as if its state were already saved. The caller saves before it reveals any result.
+    fn run_raft(&mut self) -> Vec<eraftpb::Message> {
+        let mut messages = Vec::new();
+        while self.raft.has_ready() {
+            let mut ready = self.raft.ready();
+            let log = self.raft.mut_store();
+            if !ready.snapshot().is_empty() {
+                log.install(ready.snapshot());
+            }
+            log.append(ready.entries());
+            if let Some(state) = ready.hs() {
+                (log.term, log.vote) = (state.term, state.vote);
+            }
+            messages.extend(ready.take_messages());
+            messages.extend(ready.take_persisted_messages());
+            self.apply(ready.take_committed_entries());
+            let mut rest = self.raft.advance(ready);
+            messages.extend(rest.take_messages());
+            self.apply(rest.take_committed_entries());
+            self.raft.advance_apply();
+        }
+        // A leader that has committed its own removal stays in office and drops every proposal.
+        let raft = &mut self.raft.raft;
+        if raft.state == StateRole::Leader && !raft.promotable() {
+            raft.become_follower(raft.term, raft::INVALID_ID);
+        }
+        for message in &messages {
+            // If the snapshot is lost, the next append finds that out.
+            if message.msg_type == MessageType::MsgSnapshot {
+                self.raft
+                    .report_snapshot(message.to, SnapshotStatus::Finish);
+            }
+        }
+        if let Some(applied) = &self.raft.store().applied
+            && applied.is_newer_than(self.own.known.as_ref())
+        {
+            self.own.known = Some(applied.clone());
+        }
+        messages
+    }
+
+    fn apply(&mut self, entries: Vec<Entry>) {
+        for entry in entries {
+            let agreed = self.raft.mut_store().fold();
+            if entry.entry_type == EntryType::EntryNormal {
+                if let Ok(record) = serde_json::from_slice::<Record>(&entry.data)
+                    && record.version.follows(&agreed.record.version)
+                {
+                    agreed.record = record;
+                }
+            } else if let Ok(change) = ConfChange::parse_from_bytes(&entry.data) {
+                let node = Node::new(String::from_utf8_lossy(&change.context), change.node_id);
+                match change.change_type {
+                    ConfChangeType::RemoveNode => agreed.voters.remove(&node),
+                    _ => agreed.voters.insert(node),
+                };
+                let applied = self.raft.apply_conf_change(&change);
+                applied.expect("the leader that proposed a removal was another voter");
+            }
+        }
+    }
+
+    fn save(&mut self, save: impl FnOnce(&[u8]) -> io::Result<()>) -> bool {
+        let stored = Stored {
+            format: FORMAT,
+            id: self.own.id,
+            known: self.own.known.clone(),
+            log: self.raft.store().clone(),
+        };
+        if stored == self.saved && self.failure.is_none() {
+            return true;
+        }
+        let Err(error) = save(&json(&stored)) else {
+            let voters = |stored: &Stored| stored.known.as_ref().map(|known| known.voters.clone());
+            if let Some(voters) =
+                voters(&stored).filter(|now| Some(now) != voters(&self.saved).as_ref())
+            {
+                let names: Vec<_> = voters.iter().map(|voter| &voter.name).collect();
+                info!(voters = ?names, "the voters changed");
+            }
+            (self.saved, self.failure) = (stored, None);
+            return true;
+        };
+        if self.failure.replace(error.to_string()).is_none() {
+            warn!(%error, "cannot store the writer record");
+        }
+        (self.own.id, self.own.known) = (self.saved.id, self.saved.known.clone());
+        self.raft = start_raft(self.saved.id, self.saved.log.clone());
+        // The proxy still follows what the peers have agreed on.
+        self.learn();
+        false
+    }
+
+    fn address(&self, message: &eraftpb::Message) -> Option<(String, Message)> {
+        let (node, _) = self.nodes().find(|(node, _)| node.id == message.to)?;
+        let body = Body::Raft {
+            group: self.group()?,
+            protobuf: message.write_to_bytes().ok()?,
+        };
+        Some((node.name, Message(body)))
+    }
+}
+
+fn start_raft(id: u64, log: Log) -> RawNode<Log> {
+    let is_alone = (log.applied.as_ref())
+        .is_some_and(|applied| applied.voters.iter().all(|voter| voter.id == id));
+    let config = raft::Config {
+        id,
+        election_tick: ELECTION_TICKS,
+        heartbeat_tick: HEARTBEAT_TICKS,
+        applied: log.applied_index(),
+        max_size_per_msg: raft::NO_LIMIT,
+        check_quorum: true,
+        pre_vote: true,
+        ..raft::Config::default()
+    };
+    let logger = slog::Logger::root(slog::Discard, slog::o!());
+    let mut raft = RawNode::new(&config, log, &logger).expect("the configuration is valid");
+    if is_alone {
+        raft.campaign().expect("a single voter can campaign");
+    }
+    raft
+}

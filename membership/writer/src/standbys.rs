@@ -1,0 +1,138 @@
+//! How the writer keeps its in-sync standbys. No IO.
+//!
+//! A proposal may take effect at any time until the record changes. So from the moment the writer
+//! considers a set, a write needs a member of that set too. It proposes the set once a member has
+//! all that was acknowledged before.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use crate::election::{Health, Position, Reports, Scene};
+use crate::record::{Node, Record};
+
+/// The most in-sync standbys. A successor must reach all of them, so more would make a failover less likely.
+pub const STANDBYS_MAX: usize = 2;
+/// How long a standby may be unreachable or not ready, ...
+const ABSENCE_MAX: Duration = Duration::from_secs(1);
+/// ... and how far it may lag.
+const LAG_MAX: Duration = Duration::from_secs(5);
+
+pub(crate) struct Standbys<P> {
+    progress: BTreeMap<Node, Progress<P>>,
+    /// The revision that `considered` and `proposed` would follow.
+    revision: u64,
+    /// A set, and the writer's position when writes began to need it.
+    considered: Option<(BTreeSet<Node>, P)>,
+    proposed: BTreeSet<BTreeSet<Node>>,
+}
+
+/// A node is in sync as long as it keeps reaching the position that the writer had when it last did.
+struct Progress<P> {
+    target: P,
+    since: Instant,
+    /// It reached the previous target within the time allowed for an absence.
+    keeps_up: bool,
+}
+
+impl<P: Position> Standbys<P> {
+    pub(crate) fn new() -> Self {
+        Self {
+            progress: BTreeMap::new(),
+            revision: 0,
+            considered: None,
+            proposed: BTreeSet::new(),
+        }
+    }
+
+    /// Whether a write is on a member of every set that the record has or may get.
+    pub(crate) fn have(&self, record: &Record, reports: &Reports<P>, write: Option<&P>) -> bool {
+        let considered = self.considered.iter().map(|(set, _)| set);
+        let mut sets = considered.chain(&self.proposed).chain([&record.standbys]);
+        sets.all(|set| covers(set, record, reports, write))
+    }
+
+    /// The set to propose, if any. A successor must propose one even if nothing changes.
+    pub(crate) fn step(&mut self, scene: &Scene<'_, P>, opening: bool) -> Option<BTreeSet<Node>> {
+        let record = scene.record;
+        if std::mem::replace(&mut self.revision, record.version.revision) != self.revision {
+            (self.considered, self.proposed) = (None, BTreeSet::new());
+        }
+        if scene.own.health == Health::Alone {
+            self.considered = None;
+            let is_settled = record.standbys.is_empty() && self.proposed.is_empty();
+            return (opening || !is_settled).then(BTreeSet::new);
+        }
+        let position = scene.own.position.as_ref()?;
+        let wanted = self.wanted(scene, position);
+        // Proposing the current set again cancels the other proposals.
+        if wanted == record.standbys && self.proposed.is_empty() && !opening {
+            self.considered = None;
+            return None;
+        }
+        self.considered.take_if(|(set, _)| *set != wanted);
+        let (set, target) = (self.considered).get_or_insert_with(|| (wanted, position.clone()));
+        covers(set, record, scene.reports, Some(target)).then(|| {
+            self.proposed.insert(set.clone());
+            set.clone()
+        })
+    }
+
+    fn wanted(&mut self, scene: &Scene<'_, P>, position: &P) -> BTreeSet<Node> {
+        let (now, record) = (scene.now, scene.record);
+        let peers = scene.reports.iter();
+        let peers = peers.filter_map(|(name, report)| Some(Node::new(name, report.id?)));
+        let mut nodes: BTreeSet<_> = peers.chain(record.standbys.iter().cloned()).collect();
+        nodes.remove(&record.writer);
+        self.progress.retain(|node, _| nodes.contains(node));
+        let (mut kept, mut new) = (Vec::new(), Vec::new());
+        for node in nodes {
+            let report = scene.reports.get(&node.name);
+            let ready = report.filter(|report| {
+                report.health == Health::Ready && report.fenced(&node, record).is_some()
+            });
+            let progress = self
+                .progress
+                .entry(node.clone())
+                .or_insert_with(|| Progress {
+                    target: position.clone(),
+                    since: now,
+                    keeps_up: false,
+                });
+            let reached = ready.and_then(|report| report.position.as_ref());
+            if reached.is_some_and(|reached| reached.covers(&progress.target)) {
+                progress.keeps_up = now < progress.since + ABSENCE_MAX;
+                (progress.target, progress.since) = (position.clone(), now);
+            } else if !scene.quorum.has_majority() {
+                // It is this node that is cut off.
+                progress.since = now;
+            }
+            let limit = if ready.is_some() {
+                LAG_MAX
+            } else {
+                ABSENCE_MAX
+            };
+            if report.is_some_and(|report| report.leaving) || now >= progress.since + limit {
+                progress.keeps_up = false;
+            } else if record.standbys.contains(&node) {
+                kept.push(node);
+            } else if ready.is_some() && (progress.keeps_up || node == *record.last_writer()) {
+                new.push(node);
+            }
+        }
+        kept.into_iter().chain(new).take(STANDBYS_MAX).collect()
+    }
+}
+
+/// Whether the set is empty, or a member has reported the record's term together with the write.
+fn covers<P: Position>(
+    set: &BTreeSet<Node>,
+    record: &Record,
+    reports: &Reports<P>,
+    write: Option<&P>,
+) -> bool {
+    let has_write = |node: &Node| {
+        let position = reports.get(&node.name)?.fenced(node, record)?;
+        Some(position.covers(write?))
+    };
+    set.is_empty() || set.iter().any(|node| has_write(node) == Some(true))
+}

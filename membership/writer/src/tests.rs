@@ -1,0 +1,475 @@
+//! Registers and elections in simulated time, over a log of numbered writes, under seeded faults.
+//!
+//! `WRITER_SEEDS` sets the number of seeds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::time::Instant;
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use crate::*;
+
+/// The writes that a node holds.
+type Data = BTreeSet<u32>;
+
+impl Position for Data {
+    fn covers(&self, other: &Self) -> bool {
+        self.is_superset(other)
+    }
+}
+
+struct Host {
+    name: String,
+    disk: Option<Vec<u8>>,
+    disk_is_full: bool,
+    data: Data,
+    data_term: u64,
+    agent: Option<Agent>,
+}
+
+struct Agent {
+    register: Register,
+    election: Election<Data>,
+    /// The last report of each node, which may be out of date.
+    reports: Reports<Data>,
+    /// Its writes that wait for a standby.
+    pending: Vec<(Version, Data, u32)>,
+    leaving: bool,
+}
+
+struct World {
+    hosts: Vec<Host>,
+    left: BTreeSet<String>,
+    /// Directed pairs between which nothing arrives.
+    cut: BTreeSet<(usize, usize)>,
+    in_flight: Vec<(usize, usize, Message)>,
+    rng: StdRng,
+    now: Instant,
+    next_id: u64,
+    written: u32,
+    acknowledged: Data,
+    /// Acknowledge without waiting for a standby.
+    unfenced: bool,
+    /// A writer has opened without an acknowledged write.
+    lost: bool,
+}
+
+impl World {
+    fn new(seed: u64, size: usize) -> Self {
+        let host = |number| Host {
+            name: format!("n{number}"),
+            disk: None,
+            disk_is_full: false,
+            data: Data::new(),
+            data_term: 1,
+            agent: None,
+        };
+        let mut world = Self {
+            hosts: (0..size).map(host).collect(),
+            left: BTreeSet::new(),
+            cut: BTreeSet::new(),
+            in_flight: Vec::new(),
+            rng: StdRng::seed_from_u64(seed),
+            now: Instant::now(),
+            next_id: 0,
+            written: 0,
+            acknowledged: Data::new(),
+            unfenced: false,
+            lost: false,
+        };
+        (0..size).for_each(|at| world.start(at));
+        world.appoint(0);
+        world.run(40);
+        world
+    }
+
+    fn start(&mut self, at: usize) {
+        let host = &mut self.hosts[at];
+        self.next_id += 1 << 20;
+        self.left.remove(&host.name);
+        host.agent.get_or_insert_with(|| Agent {
+            register: Register::open(&host.name, false, host.disk.as_deref(), self.next_id)
+                .unwrap(),
+            election: Election::default(),
+            reports: Reports::new(),
+            pending: Vec::new(),
+            leaving: false,
+        });
+    }
+
+    fn agent(&mut self, at: usize) -> &mut Agent {
+        self.hosts[at].agent.as_mut().unwrap()
+    }
+
+    fn appoint(&mut self, at: usize) {
+        let (now, agent) = (self.now, self.agent(at));
+        let quorum = agent.register.quorum();
+        agent
+            .election
+            .appoint(quorum.node.clone(), 0, now, &quorum, &agent.reports);
+    }
+
+    fn leave(&mut self, at: usize) {
+        self.agent(at).leaving = true;
+        self.agent(at).register.leave();
+        self.run(30);
+        self.hosts[at].agent = None;
+        self.left.insert(self.hosts[at].name.clone());
+    }
+
+    fn isolate(&mut self, at: usize) {
+        let others = 0..self.hosts.len();
+        self.cut
+            .extend(others.flat_map(|other| [(at, other), (other, at)]));
+    }
+
+    fn heal(&mut self) {
+        self.cut.clear();
+        for at in 0..self.hosts.len() {
+            self.hosts[at].disk_is_full = false;
+            self.start(at);
+        }
+    }
+
+    /// The newest state that a running node knows.
+    fn quorum(&self) -> Quorum {
+        let agents = self.hosts.iter().filter_map(|host| host.agent.as_ref());
+        let known = agents.map(|agent| agent.register.quorum());
+        known
+            .max_by_key(|quorum| quorum.record.as_ref().map(|record| record.version))
+            .unwrap()
+    }
+
+    fn writer(&self) -> usize {
+        self.quorum().record.unwrap().writer.name[1..]
+            .parse()
+            .unwrap()
+    }
+
+    /// The numbers of voters and standbys.
+    fn shape(&self) -> (usize, usize) {
+        let quorum = self.quorum();
+        (quorum.voters.len(), quorum.record.unwrap().standbys.len())
+    }
+
+    /// Lets ticks pass, and returns whether a write was acknowledged.
+    fn run(&mut self, ticks: usize) -> bool {
+        let before = self.acknowledged.len();
+        for round in 0..3 * ticks {
+            self.now += TICK / 3;
+            for at in 0..self.hosts.len() {
+                if let Some(mut agent) = self.hosts[at].agent.take() {
+                    self.vote(at, &mut agent, round % 3 == 0);
+                    self.replicate(at, &mut agent);
+                    self.elect(at, &mut agent);
+                    self.hosts[at].agent = Some(agent);
+                }
+            }
+        }
+        self.acknowledged.len() > before
+    }
+
+    /// Delivers most messages, late and out of order, and loses a few.
+    fn vote(&mut self, at: usize, agent: &mut Agent, tick: bool) {
+        let arrives =
+            |(_, to, _): &mut (usize, usize, Message)| *to == at && self.rng.random_bool(0.8);
+        let arrived: Vec<_> = self.in_flight.extract_if(.., arrives).collect();
+        for (from, _, message) in arrived {
+            agent
+                .register
+                .receive(&self.hosts[from].name, message, self.now);
+        }
+        let names = self.hosts.iter().map(|host| host.name.clone());
+        agent.register.set_members(Members {
+            expected: names
+                .filter(|name| !self.left.contains(name) && *name != self.hosts[at].name)
+                .collect(),
+            ..Members::default()
+        });
+        agent.register.propose(agent.election.proposal().cloned());
+        if tick {
+            agent.register.tick(self.now);
+        }
+        let host = &mut self.hosts[at];
+        let outgoing = agent.register.flush(|state| match host.disk_is_full {
+            true => Err(io::ErrorKind::StorageFull.into()),
+            false => {
+                host.disk = Some(state.to_vec());
+                Ok(())
+            }
+        });
+        for (name, message) in outgoing {
+            let to = name[1..].parse().unwrap();
+            if self.is_reachable(at, to) && self.rng.random_bool(0.98) {
+                self.in_flight.push((at, to, message));
+            }
+        }
+    }
+
+    fn is_reachable(&self, from: usize, to: usize) -> bool {
+        !self.cut.contains(&(from, to)) && self.hosts[to].agent.is_some()
+    }
+
+    /// Hears some reports and fetches some data. A report outlives its connection for a while.
+    fn replicate(&mut self, at: usize, agent: &mut Agent) {
+        for from in (0..self.hosts.len()).filter(|from| *from != at) {
+            let name = self.hosts[from].name.clone();
+            let peer = self.hosts[from]
+                .agent
+                .as_ref()
+                .filter(|_| !self.cut.contains(&(from, at)));
+            let Some(report) = peer.and_then(|peer| peer.reports.get(&name)).cloned() else {
+                if self.rng.random_bool(0.1) {
+                    agent.reports.remove(&name);
+                }
+                continue;
+            };
+            if self.rng.random_bool(0.3) {
+                self.hosts[at].data.extend(report.position.iter().flatten());
+            }
+            if self.rng.random_bool(0.7) {
+                agent.reports.insert(name, report);
+            }
+        }
+    }
+
+    fn elect(&mut self, at: usize, agent: &mut Agent) {
+        let (host, quorum) = (&mut self.hosts[at], agent.register.quorum());
+        let record = quorum.record.as_ref();
+        let report = Report {
+            id: Some(quorum.node.id).filter(|_| quorum.failure.is_none()),
+            version: record.map(|record| record.version),
+            health: Health::Ready,
+            position: Some(host.data.clone()),
+            data_term: host.data_term,
+            size: host.data.len() as u64,
+            preferred: true,
+            leaving: agent.leaving,
+            busy: !agent.pending.is_empty(),
+            waiting: !agent.election.waiting_for().is_empty(),
+            ..Report::default()
+        };
+        agent.reports.insert(host.name.clone(), report);
+        agent.election.step(self.now, &quorum, &agent.reports);
+        if let Some(version) = agent.election.preparing() {
+            agent.election.prepared(version);
+        }
+        let Some(record) = record else {
+            return;
+        };
+        for (term, position, write) in std::mem::take(&mut agent.pending) {
+            if !agent.election.leads(&term) {
+                continue;
+            }
+            if self.unfenced
+                || agent
+                    .election
+                    .is_durable(record, &agent.reports, Some(&position))
+            {
+                // The write was made on top of everything that had been acknowledged.
+                self.lost |= self
+                    .acknowledged
+                    .range(..write)
+                    .any(|earlier| !position.contains(earlier));
+                self.lost |= self
+                    .acknowledged
+                    .range(write..)
+                    .next()
+                    .is_some_and(|later| !host.data.contains(later));
+                self.acknowledged.insert(write);
+            } else {
+                agent.pending.push((term, position, write));
+            }
+        }
+        let is_open = record.phase == Phase::Open && agent.election.leads(&record.version);
+        if is_open && agent.pending.len() < 3 && self.rng.random_bool(0.1) {
+            self.written += 1;
+            host.data.insert(self.written);
+            agent
+                .pending
+                .push((record.version, host.data.clone(), self.written));
+        }
+    }
+
+    /// Overlapping faults that destroy no data.
+    fn torment(&mut self) {
+        let size = self.hosts.len();
+        for _ in 0..12 {
+            let other = self.rng.random_range(0..size);
+            let is_running = self.hosts.iter().any(|host| host.agent.is_some());
+            let victim = if is_running && self.rng.random() {
+                self.writer()
+            } else {
+                other
+            };
+            match self.rng.random_range(0..8) {
+                0 | 1 => self.isolate(victim),
+                2 => drop(self.cut.insert((victim, other))),
+                3 => self.hosts[victim].agent = None,
+                4 => self.hosts[victim].disk_is_full = true,
+                5 => (0..size).for_each(|at| self.hosts[at].agent = None),
+                _ => self.heal(),
+            }
+            let ticks = self.rng.random_range(1..50);
+            self.run(ticks);
+        }
+        self.heal();
+        self.run(100);
+    }
+}
+
+fn seeds() -> std::ops::Range<u64> {
+    0..std::env::var("WRITER_SEEDS").map_or(40, |count| count.parse().unwrap())
+}
+
+#[test]
+fn no_acknowledged_write_is_lost_and_the_cluster_recovers() {
+    for seed in seeds() {
+        let (size, shape) = [(3, (3, 2)), (2, (1, 1)), (4, (3, 2)), (6, (5, 2))][seed as usize % 4];
+        let mut world = World::new(seed, size);
+        world.torment();
+        assert!(!world.lost, "seed {seed}");
+        assert!(world.run(50), "seed {seed}: {:#?}", world.quorum());
+        assert_eq!(world.shape(), shape, "seed {seed}: {:#?}", world.quorum());
+    }
+}
+
+#[test]
+fn the_simulation_notices_a_writer_that_does_not_wait_for_a_standby() {
+    assert!(seeds().any(|seed| {
+        let mut world = World::new(seed, 3);
+        world.unfenced = true;
+        world.torment();
+        world.lost
+    }));
+}
+
+#[test]
+fn a_seed_always_does_the_same() {
+    let run = || {
+        let mut world = World::new(7, 3);
+        world.torment();
+        (world.quorum(), world.acknowledged)
+    };
+    assert_eq!(run(), run());
+}
+
+#[test]
+fn the_loss_of_any_one_host_loses_nothing() {
+    for (seed, victim) in seeds().zip((0..3).cycle()) {
+        let mut world = World::new(seed, 3);
+        let name = world.hosts[victim].name.clone();
+        let old = world.agent(victim).register.quorum().node;
+        (world.hosts[victim].agent, world.hosts[victim].disk) = (None, None);
+        world.hosts[victim].data.clear();
+        world.run(40);
+        assert!(world.run(40), "seed {seed}");
+        world.start(victim);
+        world.run(50);
+        let voters = world.quorum().voters;
+        assert!(
+            !voters.contains(&old) && voters.iter().any(|voter| voter.name == name),
+            "seed {seed}"
+        );
+        assert!(!world.lost && world.shape() == (3, 2), "seed {seed}");
+    }
+}
+
+#[test]
+fn the_voters_follow_graceful_stops_down_to_one_node_and_back() {
+    let mut world = World::new(1, 5);
+    let mut shapes = BTreeMap::new();
+    for remaining in (1..5).rev() {
+        world.leave(world.writer());
+        assert!(world.run(30));
+        shapes.insert(remaining, world.shape());
+    }
+    assert_eq!(
+        Vec::from_iter(shapes.into_values()),
+        [(1, 0), (1, 1), (3, 2), (3, 2)]
+    );
+    world.heal();
+    world.run(50);
+    assert!(!world.lost && world.shape() == (5, 2));
+}
+
+#[test]
+fn the_standby_of_a_pair_names_the_writer_and_waits_for_an_operator() {
+    let mut world = World::new(1, 2);
+    world.hosts[0].agent = None;
+    assert!(!world.run(100));
+    assert_eq!(
+        *world.agent(1).election.waiting_for(),
+        ["n0".to_owned()].into()
+    );
+    world.appoint(1);
+    assert!(world.run(50));
+    world.heal();
+    world.run(50);
+    assert!(!world.lost && world.writer() == 1 && world.shape() == (1, 1));
+}
+
+#[test]
+fn nobody_replaces_a_writer_that_wrote_alone() {
+    let mut world = World::new(1, 3);
+    world.isolate(1);
+    world.run(50);
+    // The second standby still votes, but no longer follows.
+    world.agent(2).leaving = true;
+    world.run(30);
+    assert_eq!(world.shape(), (3, 0));
+    (world.hosts[0].agent, world.agent(2).leaving) = (None, false);
+    world.cut.clear();
+    assert!(!world.run(100));
+    assert_eq!(
+        *world.agent(1).election.waiting_for(),
+        ["n0".to_owned()].into()
+    );
+}
+
+#[test]
+fn a_standby_that_has_replaced_its_data_cannot_stand_in_for_the_writer() {
+    let mut world = World::new(1, 3);
+    world.isolate(0);
+    for host in &mut world.hosts[1..] {
+        (host.data, host.data_term) = (Data::new(), 0);
+    }
+    assert!(!world.run(100));
+    world.heal();
+    assert!(world.run(100) && !world.lost);
+}
+
+#[test]
+fn a_pair_recovers_when_its_only_voter_loses_its_data_directory() {
+    let mut world = World::new(1, 2);
+    (world.hosts[0].agent, world.hosts[0].disk) = (None, None);
+    world.start(0);
+    world.run(50);
+    assert!(world.run(30) && !world.lost && world.shape() == (1, 1));
+}
+
+#[test]
+fn a_voter_with_an_old_copy_of_its_data_directory_votes_as_a_new_node() {
+    let mut world = World::new(1, 3);
+    let (copy, old) = (
+        world.hosts[2].disk.clone(),
+        world.agent(2).register.quorum().node,
+    );
+    world.leave(0);
+    world.heal();
+    world.run(50);
+    (world.hosts[2].agent, world.hosts[2].disk) = (None, copy);
+    world.start(2);
+    world.run(80);
+    assert!(!world.quorum().voters.contains(&old));
+    assert!(world.run(30) && !world.lost && world.shape() == (3, 2));
+}
+
+#[test]
+fn corrupt_or_newer_state_is_refused() {
+    for state in [&b"{"[..], br#"{"format":2,"id":1,"known":null,"log":{"term":0,"vote":0,"applied":null,"applied_term":0,"entries":[]}}"#] {
+        assert!(Register::open("n0", false, Some(state), 1).is_err());
+    }
+}
