@@ -12,7 +12,7 @@ pub type GateFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 pub trait WriteGate: Debug + Send + Sync {
     /// Admits one attempt of a write. It may wait, for example during a handover, but must bound that wait.
     ///
-    /// An error becomes the `detail` of a 503 response.
+    /// An error becomes the `detail` of a 503 response with the code `not-sent`.
     fn admit(&self) -> GateFuture<'_, Result<Box<dyn WritePermit>, String>>;
 }
 
@@ -27,4 +27,19 @@ pub trait WritePermit: Send + Sync {
     ///
     /// The response head is held meanwhile. On `false` it gets the header `Basic-Replication: pending`.
     fn replicated<'a>(&'a self, served_by: &'a EndpointId) -> GateFuture<'a, bool>;
+
+    /// Like [`WritePermit::replicated`], which it calls by default, but may withhold the response.
+    ///
+    /// An error becomes the `detail` of a 503 response with the code `outcome-unknown`.
+    fn acknowledged<'a>(
+        &'a self,
+        served_by: &'a EndpointId,
+    ) -> GateFuture<'a, Result<bool, String>> {
+        Box::pin(async move { Ok(self.replicated(served_by).await) })
+    }
+
+    /// Whether a writer that fails to respond also gives that 503, instead of a 502 or 504.
+    fn is_fenced(&self) -> bool {
+        false
+    }
 }

@@ -158,6 +158,13 @@ impl Probe {
         let task = tokio::spawn(probe(settings, tally, publisher));
         ProbeHandle { health, task }
     }
+
+    /// A probe that never checks, for a node without an app.
+    pub fn idle() -> ProbeHandle {
+        let (publisher, health) = watch::channel(Tally::new(1, 1).health(SystemTime::now()));
+        let task = tokio::spawn(async move { publisher.closed().await });
+        ProbeHandle { health, task }
+    }
 }
 
 /// A running probe. It stops when this is dropped.

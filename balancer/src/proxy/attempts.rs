@@ -221,6 +221,10 @@ pub(super) async fn attempt_until_answered<A: Asker>(
     let gate = worker.gate.as_deref().filter(|_| options.is_write());
     let write = gate.map(|gate| Box::new(Write::new(gate, timers)));
     let write = write.as_deref();
+    let conclude = |failure| match write {
+        Some(write) => write.conclude(failure),
+        None => failure,
+    };
     let mut now = begin;
     // The endpoint to try again, after a stale connection.
     let mut same = None;
@@ -255,14 +259,16 @@ pub(super) async fn attempt_until_answered<A: Asker>(
                 if !write.awaits_failover(now) {
                     let detail =
                         format!("the writer {writer} is not a known server; try again shortly");
-                    return Err(Failure::NoWriter(detail));
+                    return Err(conclude(Failure::NoWriter(detail)));
                 }
                 write.back_off(asker.client()).await?;
                 continue;
             }
             // The previous attempt's error is more useful to the client.
             (Err(failure @ (Failure::NoEndpoint | Failure::Overload | Failure::HalfClosed)), _) => {
-                return Err(last_failure.map_or(failure, |last| Failure::Unanswered(last.0)));
+                return Err(conclude(
+                    last_failure.map_or(failure, |last| Failure::Unanswered(last.0)),
+                ));
             }
             (Err(failure), _) => return Err(failure),
         };
@@ -293,6 +299,9 @@ pub(super) async fn attempt_until_answered<A: Asker>(
             Err(AttemptError::Endpoint(failed, error)) => (failed, error),
         };
         now = Instant::now();
+        if let Some(write) = write.filter(|_| failed.sent) {
+            write.note_sent();
+        }
         let decision = match pinned {
             // A failover is limited by time, not by the number of attempts.
             Some((write, _)) if !failed.sent && !failed.reused => write
@@ -318,7 +327,7 @@ pub(super) async fn attempt_until_answered<A: Asker>(
             refused: decision.err(),
         };
         if decision.is_err() {
-            return Err(Failure::Unanswered(unanswered));
+            return Err(conclude(Failure::Unanswered(unanswered)));
         }
         last_failure = Some(Box::new((unanswered, picked.prospect())));
         via = Via::PooledOrNew;

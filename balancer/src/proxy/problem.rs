@@ -34,9 +34,12 @@ pub(super) enum Failure {
     /// There is nothing to send it to.
     #[error("no server is available: none is known, or all are out of rotation; try again shortly")]
     NoEndpoint,
-    /// The write gate refused the request, or named a writer that is not an endpoint.
+    /// A write was not sent: the gate refused it, or its writer is unreachable.
     #[error("{0}")]
     NoWriter(String),
+    /// A write was sent, and may or may not take effect.
+    #[error("{0}")]
+    Unacknowledged(String),
     /// As many requests are in flight as are allowed, in all or at every endpoint.
     #[error("all servers are busy: the limit of concurrent requests is reached; try again shortly")]
     Overload,
@@ -71,7 +74,9 @@ impl Failure {
             Failure::Loop => metrics.loops.add_one(),
             Failure::NoEndpoint | Failure::NoWriter(_) => metrics.no_endpoint.add_one(),
             Failure::Overload => metrics.shed.add_one(),
-            Failure::Unanswered(_) | Failure::Deadline => metrics.failed.add_one(),
+            Failure::Unanswered(_) | Failure::Unacknowledged(_) | Failure::Deadline => {
+                metrics.failed.add_one()
+            }
             Failure::BodyStalled(_) => metrics.refused.add_one(RefusalReason::BodyTimeout),
             Failure::BodyRefused(_) => metrics.refused.add_one(RefusalReason::Body),
         }
@@ -154,6 +159,8 @@ pub(super) struct Problem {
     status: StatusCode,
     detail: String,
     retry: bool,
+    /// For a write, whether it may have taken effect.
+    code: Option<&'static str>,
 }
 
 impl Problem {
@@ -164,6 +171,7 @@ impl Problem {
             status: StatusCode::REQUEST_TIMEOUT,
             detail,
             retry: false,
+            code: None,
         }
     }
 
@@ -217,12 +225,15 @@ impl Problem {
 
     fn body(&self) -> String {
         let title = self.status.canonical_reason().unwrap_or("Error");
-        let body = json!({
+        let mut body = json!({
             "type": "about:blank",
             "title": title,
             "status": self.status.as_u16(),
             "detail": self.detail,
         });
+        if let Some(code) = self.code {
+            body["code"] = code.into();
+        }
         body.to_string()
     }
 }
@@ -265,6 +276,7 @@ impl From<HeadRefusal> for Problem {
             status: refusal.status(),
             detail: refusal.to_string(),
             retry: false,
+            code: None,
         }
     }
 }
@@ -278,6 +290,7 @@ impl From<Failure> for Problem {
             | Failure::Overload
             | Failure::HalfClosed
             | Failure::Stopped => (StatusCode::SERVICE_UNAVAILABLE, true),
+            Failure::Unacknowledged(_) => (StatusCode::SERVICE_UNAVAILABLE, false),
             Failure::BodyStalled(_) => (StatusCode::REQUEST_TIMEOUT, false),
             Failure::BodyRefused(_) | Failure::ClientLeft => (StatusCode::BAD_REQUEST, false),
             Failure::Deadline => (StatusCode::GATEWAY_TIMEOUT, false),
@@ -295,6 +308,11 @@ impl From<Failure> for Problem {
             status,
             detail: failure.to_string(),
             retry,
+            code: match failure {
+                Failure::NoWriter(_) => Some("not-sent"),
+                Failure::Unacknowledged(_) => Some("outcome-unknown"),
+                _ => None,
+            },
         }
     }
 }

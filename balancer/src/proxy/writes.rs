@@ -24,6 +24,8 @@ pub(super) struct Write<'a> {
     permit: Cell<Option<Box<dyn WritePermit>>>,
     /// When the writer was first found unreachable.
     unreachable_since: Cell<Option<Instant>>,
+    was_sent: Cell<bool>,
+    is_fenced: Cell<bool>,
 }
 
 impl<'a> Write<'a> {
@@ -33,6 +35,8 @@ impl<'a> Write<'a> {
             timers,
             permit: Cell::new(None),
             unreachable_since: Cell::new(None),
+            was_sent: Cell::new(false),
+            is_fenced: Cell::new(false),
         }
     }
 
@@ -45,7 +49,10 @@ impl<'a> Write<'a> {
         self.permit.set(None);
         let limit = time_left.unwrap_or(Duration::MAX);
         let admitted = self.timers.within(Lane::Response, limit, self.gate.admit());
-        let permit = admitted.await?.map_err(Failure::NoWriter)?;
+        let permit = admitted
+            .await?
+            .map_err(|detail| self.conclude(Failure::NoWriter(detail)))?;
+        self.is_fenced.set(permit.is_fenced());
         let writer = permit.writer().cloned();
         self.permit.set(Some(permit));
         Ok(writer)
@@ -83,10 +90,30 @@ impl<'a> Write<'a> {
         let Some(permit) = self.permit.take() else {
             return Ok(false);
         };
-        let replicated = permit.replicated(served_by);
-        Ok(self
+        let acknowledged = permit.acknowledged(served_by);
+        let acknowledged = self
             .timers
-            .within(Lane::Response, Duration::MAX, replicated)
-            .await?)
+            .within(Lane::Response, Duration::MAX, acknowledged);
+        acknowledged.await?.map_err(Failure::Unacknowledged)
+    }
+
+    /// Notes that a failed attempt may have reached the app.
+    pub(super) fn note_sent(&self) {
+        self.was_sent.set(true);
+    }
+
+    /// The failure to report for the whole write, which tells whether it may have taken effect.
+    pub(super) fn conclude(&self, failure: Failure) -> Failure {
+        let detail = match failure {
+            Failure::NoWriter(detail) => detail,
+            Failure::Unanswered(_) | Failure::Overload if self.is_fenced.get() => {
+                failure.to_string()
+            }
+            other => return other,
+        };
+        match self.was_sent.get() {
+            true => Failure::Unacknowledged(detail),
+            false => Failure::NoWriter(detail),
+        }
     }
 }

@@ -21,6 +21,8 @@ struct State {
     writer: Mutex<Option<&'static str>>,
     refuses: AtomicBool,
     lags: AtomicBool,
+    /// The writer is fenced, and no standby confirms its writes.
+    deposed: AtomicBool,
     /// Replication waits while a test holds this.
     pause: RwLock<()>,
     admitted: AtomicUsize,
@@ -64,6 +66,19 @@ impl WritePermit for Permit {
             drop(self.0.pause.read().await);
             !self.0.lags.load(SeqCst)
         })
+    }
+
+    fn acknowledged<'a>(&'a self, by: &'a EndpointId) -> GateFuture<'a, Result<bool, String>> {
+        Box::pin(async move {
+            let replicated = self.replicated(by).await;
+            (!self.is_fenced())
+                .then_some(replicated)
+                .ok_or("deposed".to_owned())
+        })
+    }
+
+    fn is_fenced(&self) -> bool {
+        self.0.deposed.load(SeqCst)
     }
 }
 
@@ -179,6 +194,28 @@ async fn a_refused_write_gets_503_with_the_reason() {
     assert_eq!(response.header("retry-after"), Some("1"));
     assert!(response.text().contains(r#""detail":"no majority""#));
     assert!(app.received().is_empty());
+}
+
+#[tokio::test]
+async fn a_503_tells_whether_the_write_may_have_taken_effect() {
+    let (answering, broken) = (
+        Backend::answering("a").await,
+        Backend::sending("junk\r\n\r\n").await,
+    );
+    for (app, refuses, code) in [
+        (&answering, true, "not-sent"),
+        (&answering, false, "outcome-unknown"),
+        (&broken, false, "outcome-unknown"),
+    ] {
+        let (proxy, gate) = gated(&[app.addr], Some("n1"));
+        gate.deposed.store(true, SeqCst);
+        gate.refuses.store(refuses, SeqCst);
+        let response = proxy.ask(&post()).await;
+        let problem: serde_json::Value = serde_json::from_str(&response.text()).unwrap();
+        assert_eq!((response.status, &problem["code"]), (503, &code.into()));
+        assert_eq!(response.header("retry-after").is_some(), refuses);
+        assert_eq!(app.received().is_empty(), refuses);
+    }
 }
 
 #[tokio::test]
