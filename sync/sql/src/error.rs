@@ -68,6 +68,14 @@ pub enum Code {
     Peer,
     /// No node accepts writes.
     NoWriter,
+    /// A write may have been committed, but no in-sync standby has confirmed it.
+    Unacknowledged,
+    /// Changes from before a failover collide with later ones, and wait for the writer's decision.
+    Collision,
+    /// The loss of one host could lose acknowledged writes, or need an operator.
+    Redundancy,
+    /// The node cannot tell whether it has the cluster's current rows.
+    Isolated,
     /// The request or setting is wrong.
     Invalid,
     /// There is no such node or conflict.
@@ -125,7 +133,12 @@ impl Error {
             Code::NoWriter => {
                 "restore the other nodes, or choose a writer with `basic-agent database writer NODE`"
             }
-            Code::Ids | Code::Invalid | Code::NotFound | Code::Other => {
+            Code::Unacknowledged => "check whether it took effect before you repeat it",
+            Code::Collision => "wait; this ends once the writer reaches this node",
+            Code::Isolated => {
+                "start the other nodes and check [peer] seeds and the firewall; if they are gone for good, run `basic-agent database writer NODE` on this node"
+            }
+            Code::Ids | Code::Redundancy | Code::Invalid | Code::NotFound | Code::Other => {
                 "see `basic-agent database status`"
             }
         };
@@ -157,7 +170,13 @@ impl Error {
     pub fn is_warning(&self) -> bool {
         matches!(
             self.code,
-            Code::Ids | Code::MissingObjects | Code::Conflicts | Code::Busy | Code::Peer
+            Code::Ids
+                | Code::MissingObjects
+                | Code::Conflicts
+                | Code::Busy
+                | Code::Peer
+                | Code::Collision
+                | Code::Redundancy
         )
     }
 }

@@ -9,7 +9,7 @@
 //! - `value`, `vector`, `record`, `schema`, `fragment`: data and merge rules, without IO.
 //! - `engine`: everything that differs between database engines.
 //! - `replica`: capture, apply, conflicts and schema changes on one database. Blocking, no network.
-//! - `cluster`: peers, the preferred writer and held responses, behind [`Database`].
+//! - `cluster`: peers, the writer and held responses, behind [`Database`].
 //!
 //! Gossip, peer TLS and HTTP are not known here: the agent supplies members and streams.
 
@@ -36,13 +36,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 pub use cluster::{
-    Connect, Database, Joining, Link, Member, Membership, NodeReport, Permit, Position, Remembered,
-    Report, State, Stream, TableReader, Topology, Transfer, Verification,
+    Acknowledgement, Connect, Database, Failover, Joining, Link, LostValues, Member, Membership,
+    NodeReport, Permit, Position, Remembered, Report, State, Stream, TableReader, Topology,
+    Transfer, Verification,
 };
 pub use error::{Code, Error};
 pub use replica::{
-    Conflict, Conflicts, Difference, Outcome, Plan, Resolution, RowChange, RowChanges, TableCursor,
-    plan, uninstall,
+    Conflict, Conflicts, Difference, Loss, Outcome, Overwritten, Plan, Resolution, RowChange,
+    RowChanges, TableCursor, plan, uninstall,
 };
 pub use url::DatabaseUrl;
 

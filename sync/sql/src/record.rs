@@ -178,6 +178,45 @@ impl Record {
         }
     }
 
+    /// Joins `other`, and undoes its effect on the visible row with a local write.
+    pub(crate) fn overrule(&mut self, other: &Self, stamp: Stamp) {
+        let live: Vec<_> = self.live().map(|instance| instance.created).collect();
+        let row = self.visible().map(Instance::row);
+        self.join(other);
+        self.instances
+            .retain(|instance| live.contains(&instance.created) == instance.withheld.is_none());
+        self.write(row.as_ref(), stamp);
+    }
+
+    /// The updated values that `merged` no longer has, of those whose stamps are `concurrent`.
+    pub(crate) fn overwritten(&self, merged: &Self, concurrent: impl Fn(Stamp) -> bool) -> Row {
+        let Some(own) = self.visible() else {
+            return Row::new();
+        };
+        let kept = merged
+            .instances
+            .iter()
+            .find(|one| one.created == own.created);
+        let lost = own.cells.iter().filter(|(column, cell)| {
+            cell.0.is_some_and(&concurrent)
+                && kept.is_none_or(|kept| kept.cells.get(column) != Some(cell))
+        });
+        lost.map(|(column, (_, value))| (*column, value.clone()))
+            .collect()
+    }
+
+    /// The time of the latest insert or update by `origin`.
+    pub(crate) fn latest(&self, origin: u64) -> u64 {
+        let cells = self
+            .instances
+            .iter()
+            .flat_map(|instance| instance.cells.values());
+        let stamps = cells.filter_map(|(stamp, _)| stamp.filter(|stamp| stamp.origin == origin));
+        stamps.fold(self.seen.of(origin), |latest, stamp| {
+            latest.max(stamp.micros)
+        })
+    }
+
     pub(crate) fn join(&mut self, other: &Self) {
         self.instances.retain_mut(|own| {
             let Some(theirs) = other

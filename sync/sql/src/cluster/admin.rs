@@ -10,16 +10,16 @@ use futures_util::{Stream, StreamExt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use super::view::State;
+use super::view::{State, View};
 use super::wire::Request;
 use super::writer::HANDOVER_TIMEOUT;
-use super::{Database, blocking};
+use super::{Database, TICK, blocking};
 use crate::error::{Code, Error, Result};
 use crate::replica::{
-    self, Audit, Conflict, Conflicts, Delta, Difference, Digests, Outcome, Plan, Replica,
-    Resolution,
+    self, Audit, Conflict, Conflicts, Delta, Difference, Digests, Outcome, Overwritten, Plan,
+    Replica, Resolution,
 };
 use crate::spool;
 use crate::vector::Vector;
@@ -42,6 +42,18 @@ pub struct Verification {
     pub failed: BTreeMap<String, String>,
 }
 
+/// The values that merges have discarded.
+#[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+#[schema(as = database::LostValues)]
+pub struct LostValues {
+    /// By node, oldest first. Nodes that merged at the same time may list the same values.
+    pub items: Vec<Overwritten>,
+    /// The nodes whose values are missing or incomplete, with the cause.
+    pub failed: BTreeMap<String, String>,
+}
+
 impl Database {
     /// What an installation consists of.
     pub async fn plan(&self) -> Result<Plan> {
@@ -51,13 +63,41 @@ impl Database {
 
     /// Hands the writer's role to `node`, also without a majority, and waits for the handover.
     pub async fn set_writer(&self, node: &str) -> Result<()> {
-        self.update(|view| view.appoint(node))?;
-        let opened = timeout(
-            HANDOVER_TIMEOUT * 2,
-            self.until(|view| view.status(node).is_some_and(|status| status.open)),
-        )
-        .await;
-        opened.map_err(|_| Error::new(Code::NoWriter, format!("{node} did not take over")))
+        let is_open = |view: &View| {
+            view.status(node).is_some_and(|status| status.open)
+                && view
+                    .record()
+                    .is_none_or(|record| record.writer.name == node && view.accepts_writes(record))
+        };
+        let handover = async {
+            loop {
+                self.update(|view| view.appoint(node, self.now()))?;
+                // Another change of the writer record may have come first.
+                let is_dropped = |view: &View| view.record().is_some() && !view.is_appointed(node);
+                self.until(|view| is_open(view) || is_dropped(view)).await;
+                if is_open(&self.view()) {
+                    return Ok(());
+                }
+                sleep(TICK).await;
+            }
+        };
+        let late = || Error::new(Code::NoWriter, format!("{node} did not take over"));
+        timeout(HANDOVER_TIMEOUT * 2, handover)
+            .await
+            .map_err(|_| late())?
+    }
+
+    /// The values that merges on any node have discarded. `clear` deletes them after listing them.
+    pub async fn overwritten(&self, clear: bool) -> LostValues {
+        let request = Request::Overwritten { clear };
+        let (Verification { mut failed, .. }, found) =
+            self.ask_all::<(Vec<_>, Option<String>)>(request).await;
+        let mut items = Vec::new();
+        for (node, (own, incomplete)) in found {
+            items.extend(own);
+            failed.extend(incomplete.map(|cause| (node, cause)));
+        }
+        LostValues { items, failed }
     }
 
     /// The page of conflicts after a cursor, which is empty at first.
@@ -256,6 +296,18 @@ impl Database {
     pub(super) async fn respond(&self, request: Request) -> Result<serde_json::Value> {
         Ok(match request {
             Request::Flush => json!(self.flush().await),
+            Request::Acknowledge(term) => json!(self.acknowledge(term).await?),
+            Request::Overwritten { clear } => {
+                let listed = self.on_worker(move |worker| {
+                    let listed = worker.journal.list()?;
+                    // What could not be listed stays in the file.
+                    if clear && listed.1.is_none() {
+                        worker.journal.clear()?;
+                    }
+                    Ok(listed)
+                });
+                json!(listed.await?)
+            }
             Request::Describe => json!(self.on_worker(|worker| describe(worker.replica()?)).await?),
             Request::Verify => {
                 let (differences, dialect) = (self.audit().await?, self.0.config.url.dialect);

@@ -2,10 +2,16 @@
 
 mod admin;
 mod bootstrap;
+mod fencing;
 mod hold;
+mod lifecycle;
 mod link;
 mod peers;
+mod redundancy;
 mod report;
+mod schedule;
+#[cfg(test)]
+mod simulation;
 mod table_reader;
 #[cfg(test)]
 mod tests;
@@ -22,20 +28,23 @@ use std::thread::Thread;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
+use basic_writer::{Record, Voter};
 use futures_util::future::BoxFuture;
 use tempfile::SpooledTempFile;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-pub use admin::Verification;
-pub use hold::Permit;
+pub use admin::{LostValues, Verification};
+pub use hold::{Acknowledgement, Permit};
 pub use link::{Joining, Link, Position, Transfer};
+pub use redundancy::Failover;
 pub use report::{NodeReport, Report, Topology};
 pub use table_reader::TableReader;
 pub use view::{Member, Membership, Remembered, State};
 
-use self::view::{Status, View};
+use self::view::{Isolation, Status, View};
 use self::worker::{Job, Worker};
 use crate::engine::{self, Engine};
 use crate::error::{Code, Error, Result};
@@ -57,10 +66,14 @@ pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for T {}
 
-/// Connects to the named node at an address, and fails within seconds if it cannot.
+/// Connects to the named node at an address, and fails within seconds if it cannot. The error is
+/// [`io::ErrorKind::Unsupported`] if that node runs without a database.
 pub type Connect = Box<
     dyn Fn(String, SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> + Send + Sync,
 >;
+
+/// The time, which a simulation replaces.
+type Clock = Box<dyn Fn() -> Instant + Send + Sync>;
 
 /// Database replication on one node. Clones share it.
 #[derive(Clone)]
@@ -69,10 +82,12 @@ pub struct Database(Arc<Shared>);
 struct Shared {
     config: Arc<Config>,
     connect: Connect,
+    clock: Clock,
     view: watch::Sender<View>,
     /// Projections of the view, which notify only when they change.
     status: watch::Sender<Status>,
     serving: watch::Sender<Option<BTreeSet<String>>>,
+    proposal: watch::Sender<Option<Record>>,
     jobs: mpsc::SyncSender<Job>,
     worker: OnceLock<Thread>,
     stopped: AtomicBool,
@@ -94,14 +109,21 @@ impl Database {
     /// Returns the handle and the task that replicates until it is dropped. The task outlasts any
     /// failure of the database, and ends only on a defect. Set the membership before polling it.
     pub fn new(config: Config, connect: Connect) -> (Self, impl Future<Output = ()> + Send) {
+        let (database, queue) = Self::with_clock(config, connect, Box::new(Instant::now));
+        (database.clone(), Running(database).run(queue))
+    }
+
+    fn with_clock(config: Config, connect: Connect, clock: Clock) -> (Self, mpsc::Receiver<Job>) {
         let config = Arc::new(config);
         let (jobs, queue) = mpsc::sync_channel(JOBS_MAX);
         let database = Self(Arc::new(Shared {
             view: watch::Sender::new(View::new(config.clone(), Membership::default())),
             config,
             connect,
+            clock,
             status: watch::Sender::default(),
             serving: watch::Sender::default(),
+            proposal: watch::Sender::default(),
             jobs,
             worker: OnceLock::new(),
             stopped: AtomicBool::new(false),
@@ -114,7 +136,48 @@ impl Database {
             reader_slots: Arc::new(Semaphore::new(READERS_MAX)),
             table_slots: Semaphore::new(READERS_MAX / 2),
         }));
-        (database.clone(), Running(database).run(queue))
+        (database, queue)
+    }
+
+    /// Takes part in the writer record, until it is dropped. Poll it before the replicating task.
+    pub async fn follow_voter(&self, voter: &Voter) {
+        let (mut quorum, mut proposal) = (voter.quorum(), self.0.proposal.subscribe());
+        quorum.mark_changed();
+        loop {
+            tokio::select! {
+                Ok(()) = quorum.changed() => {
+                    let quorum = quorum.borrow_and_update().clone();
+                    self.update(|view| view.fencing.quorum = Some(quorum.into()));
+                    self.wake_worker();
+                }
+                _ = proposal.changed() => {
+                    let proposal = proposal.borrow_and_update().clone();
+                    voter.propose(proposal);
+                }
+            }
+        }
+    }
+
+    /// Keeps this node from serving and from founding a cluster, for the given reason, until it has
+    /// caught up with a database of the cluster.
+    pub fn isolate(&self, reason: String) {
+        let released = false;
+        self.update(|view| view.isolation = Some(Isolation { reason, released }));
+    }
+
+    /// Lets an isolated node go on once it has heard from the members that run, if any.
+    pub fn release(&self) {
+        self.update(|view| match &mut view.isolation {
+            Some(isolation) if view.own.lineage.is_some() => isolation.released = true,
+            // It still has to found or join, which waits for every member.
+            isolation => *isolation = None,
+        });
+    }
+
+    /// Gives up the roles of writer and standby, and waits as long as the others can take them.
+    pub async fn leave(&self) {
+        self.update(|view| view.fencing.leaving = true);
+        self.until(View::has_left).await;
     }
 
     /// Updates what is known about the cluster.
@@ -143,17 +206,18 @@ impl Database {
 
     /// Waits until the database has caught up, or cannot without help.
     pub async fn started(&self) {
-        self.until(|view| {
-            !matches!(view.own.state, State::Starting | State::Copying) || view.own.stalled
-        })
-        .await;
+        self.until(View::has_started).await;
+    }
+
+    fn now(&self) -> Instant {
+        (self.0.clock)()
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut View) -> T) -> T {
         let mut result = None;
         self.0.view.send_modify(|view| {
             result = Some(change(view));
-            view.settle(Instant::now());
+            view.settle(self.now());
             let serving = view
                 .nodes()
                 .map(|(node, _)| node)
@@ -163,6 +227,10 @@ impl Database {
                 &view.own.claim.as_ref().map(|_| serving.cloned().collect()),
             );
             publish(&self.0.status, &view.own);
+            publish(&self.0.proposal, &view.fencing.election.proposal().cloned());
+            if view.fencing.election.preparing().is_some() {
+                self.wake_worker();
+            }
         });
         result.expect("send_modify calls its argument")
     }
@@ -257,7 +325,9 @@ impl Database {
 impl Running {
     async fn run(self, queue: mpsc::Receiver<Job>) {
         let database = &self.0;
-        let worker = Worker::new(database.clone());
+        let (peers, runtime) = (database.clone(), Handle::current());
+        let fetch = move |node: &str, base| runtime.block_on(peers.pull(node, base));
+        let worker = Worker::new(database.clone(), Box::new(fetch));
         let (alive, ended) = oneshot::channel::<()>();
         let spawned = std::thread::Builder::new()
             .name("database".to_owned())

@@ -1,6 +1,7 @@
 //! Connections to and from other agents.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -104,7 +105,11 @@ impl Database {
                 .await
                 .map_err(|_| unreachable(node))??;
             let ahead = self.update(|view| {
-                let ahead = !view.own.vector.covers(&status.vector);
+                let ahead = !view.own.vector.covers(&status.vector)
+                    || view
+                        .peers
+                        .get(node)
+                        .is_none_or(|known| known.term != status.term);
                 view.peers.insert(node.to_owned(), status);
                 ahead
             });
@@ -183,11 +188,15 @@ impl Database {
             .get(node)
             .ok_or_else(|| unreachable(node))?
             .address;
-        Ok(Connection::new(
-            (self.0.connect)(node.to_owned(), address)
-                .await
-                .map_err(broken)?,
-        ))
+        let stream = (self.0.connect)(node.to_owned(), address).await;
+        let is_unconfigured = stream
+            .as_ref()
+            .is_err_and(|error| error.kind() == ErrorKind::Unsupported);
+        self.update(|view| match is_unconfigured {
+            true => view.unconfigured.insert(node.to_owned()),
+            false => view.unconfigured.remove(node),
+        });
+        Ok(Connection::new(stream.map_err(broken)?))
     }
 }
 

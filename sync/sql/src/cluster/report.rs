@@ -132,7 +132,8 @@ impl Database {
         let view = self.view();
         match view.own.state {
             _ if view.config.shared => true,
-            State::Waiting => view.own.claim.is_none(),
+            _ if view.own.stale => false,
+            State::Waiting => view.serves_unreplicated(),
             State::Paused => view.is_writer(),
             _ => view.own.is_ready(),
         }
@@ -206,6 +207,7 @@ impl View {
                     format!("rows withheld as conflicts: {}", status.conflicts),
                 ));
             }
+            report.problems.extend(self.redundancy_problems());
         }
         report
     }

@@ -136,7 +136,7 @@ fn a_minority_refuses_writes_until_an_operator_decides() {
         .for_each(|view| view.own.needs_majority = true);
     world.isolated = Some(0);
     assert_eq!(world.run(), "!bb");
-    world.views[0].appoint("a").unwrap();
+    world.views[0].appoint("a", world.now).unwrap();
     assert_eq!(world.run(), "abb");
 }
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use super::fencing::{Fencing, Vote};
 use super::writer::{Claim, Election};
 use crate::Config;
 use crate::engine::Dialect;
@@ -97,11 +98,18 @@ pub(super) struct Status {
     /// It is the writer and has completed the handover.
     pub(super) open: bool,
     pub(super) needs_majority: bool,
+    /// Its part in the writer record. Agents of older versions have none.
+    pub(super) vote: Option<Vote>,
+    /// The `term` of its replica, and the origin of its next changes.
+    pub(super) term: u64,
+    pub(super) origin: u64,
+    /// Since its agent started, it has not been able to check that its rows are current.
+    pub(super) stale: bool,
     /// It knows its cluster to be the standby of a link.
     pub(super) standby: bool,
     /// SQLite only: its proxy has a write request in flight.
     pub(super) writing: bool,
-    /// Former writers at which its proxy still has requests.
+    /// Former or draining writers at which its proxy still has requests.
     pub(super) writing_to: BTreeSet<String>,
     /// Nodes that lack a write whose response it has released.
     pub(super) lagging: BTreeSet<String>,
@@ -120,6 +128,13 @@ pub(super) struct Lag {
     noted: Instant,
 }
 
+/// This node must catch up with another before it serves.
+pub(super) struct Isolation {
+    pub(super) reason: String,
+    /// The members that run are all that it has to hear from.
+    pub(super) released: bool,
+}
+
 pub(super) struct View {
     pub(super) config: Arc<Config>,
     pub(super) membership: Membership,
@@ -128,13 +143,24 @@ pub(super) struct View {
     /// The connected peers.
     pub(super) peers: BTreeMap<String, Status>,
     pub(super) election: Election,
+    pub(super) fencing: Fencing,
+    pub(super) isolation: Option<Isolation>,
+    /// The members whose agents are known to run without a database.
+    pub(super) unconfigured: BTreeSet<String>,
     /// This proxy's write requests, by the node that serves them.
     pub(super) in_flight: BTreeMap<String, usize>,
     /// The last capture request that the worker has completed.
     pub(super) captured: u64,
     /// The last one whose response was released before that. Until it completes, all peers lag.
-    uncaptured: Option<u64>,
+    pub(super) uncaptured: Option<u64>,
     lags: BTreeMap<String, Lag>,
+}
+
+impl Remembered {
+    /// The last writer.
+    pub fn writer(&self) -> &str {
+        &self.claim.node
+    }
 }
 
 impl Status {
@@ -170,6 +196,9 @@ impl View {
             own,
             peers,
             election,
+            fencing: Fencing::default(),
+            isolation: None,
+            unconfigured: BTreeSet::new(),
             in_flight,
             captured: 0,
             uncaptured: None,
@@ -187,13 +216,16 @@ impl View {
         }
         self.own.writing = self.config.url.dialect == Dialect::Sqlite
             && self.in_flight.values().any(|count| *count > 0);
-        self.elect(now);
         if self
             .uncaptured
             .take_if(|ticket| *ticket <= self.captured)
             .is_some()
         {
             self.note_lagging(&self.own.vector.clone(), now);
+        }
+        self.fence(now);
+        if self.record().is_none() {
+            self.elect(now);
         }
         let is_writer = self.is_writer();
         self.lags.retain(|node, lag| {
@@ -241,6 +273,9 @@ impl View {
 
     /// Whether a node's application may be sent requests.
     pub(super) fn is_serving(&self, node: &str) -> bool {
+        if self.status(node).is_some_and(|status| status.stale) {
+            return false;
+        }
         // Until replication has started, requests are balanced as without a database.
         let Some(writer) = self.own.writer() else {
             return true;
@@ -269,6 +304,12 @@ impl View {
         self.peers
             .iter()
             .all(|(node, peer)| !peer.is_ready() || !awaited(node) || peer.vector.covers(vector))
+    }
+
+    /// Whether another node has `vector`, or the cluster has no other.
+    pub(super) fn has_left_node(&self, vector: &Vector) -> bool {
+        let has = |peer: &Status| peer.has_lineage(self.own.lineage) && peer.vector.covers(vector);
+        self.membership.others.is_empty() || self.peers.values().any(has)
     }
 
     /// Takes all peers out of rotation until a capture request completes. Returns whether that is news.

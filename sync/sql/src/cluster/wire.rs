@@ -5,6 +5,7 @@
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
+use basic_writer::Version;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tempfile::SpooledTempFile;
@@ -26,6 +27,12 @@ pub(super) enum Request {
     Pull(Vector),
     /// Capture, and respond with whether all serving nodes applied the result in time.
     Flush,
+    /// Like `Flush`, but fail unless an in-sync standby has the result in this term.
+    Acknowledge(Version),
+    /// List the overwritten values, and then delete them if `clear` is set.
+    Overwritten {
+        clear: bool,
+    },
     Describe,
     Verify,
     Accept,

@@ -1,4 +1,5 @@
-//! The preferred writer: who claims the role, and when it may start. No IO.
+//! The preferred writer of a cluster without a writer record: who claims the role, and when it may
+//! start. No IO.
 //!
 //! Every node adopts the highest claim that it hears of. Proxies queue writes until the claimed
 //! node reports that it is open, which it does once every connected proxy has finished its requests
@@ -24,7 +25,7 @@ pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Claim {
     /// Raised with a majority, so that the majority's writer stays when a partition heals.
-    term: u64,
+    pub(super) term: u64,
     /// Raised without one.
     round: u64,
     /// An operator has allowed writes without a majority.
@@ -51,6 +52,16 @@ pub(super) struct Handover {
     pub(super) prepared: bool,
 }
 
+impl Claim {
+    pub(super) fn new(term: u64, node: &str) -> Self {
+        Self {
+            term,
+            node: node.to_owned(),
+            ..Self::default()
+        }
+    }
+}
+
 impl View {
     pub(super) fn is_writer(&self) -> bool {
         self.own.writer() == Some(&self.config.node)
@@ -73,14 +84,12 @@ impl View {
         let forced = self.own.claim.as_ref().is_some_and(|claim| claim.forced);
         // A new term outranks whatever the lost peer claims on its own.
         let renew = self.own.open && self.has_majority() && (lost_peer || forced);
-        if renew || self.should_take_over(now) {
+        // A node that is about to hear of the writer record must not claim beside it.
+        let may_claim = !self.own.stale && !self.peers.values().any(Status::is_fenced);
+        if may_claim && (renew || self.should_take_over(now)) {
             self.claim(self.config.node.clone(), false);
         }
-        let former = self
-            .in_flight
-            .iter()
-            .filter(|(node, count)| **count > 0 && self.own.writer() != Some(node));
-        self.own.writing_to = former.map(|(node, _)| node.clone()).collect();
+        self.note_requests(self.own.writer().map(str::to_owned));
         if !self.is_writer() || !self.is_serving(&self.config.node) {
             (self.own.open, self.election.handover) = (false, None);
         } else if !self.own.open {
@@ -88,8 +97,15 @@ impl View {
         }
     }
 
+    /// Publishes where this proxy has requests in flight, other than at the open writer.
+    pub(super) fn note_requests(&mut self, open: Option<String>) {
+        let requests = self.in_flight.iter();
+        let former = requests.filter(|(node, count)| **count > 0 && open.as_ref() != Some(node));
+        self.own.writing_to = former.map(|(node, _)| node.clone()).collect();
+    }
+
     /// Makes `node` the writer on an operator's word.
-    pub(super) fn appoint(&mut self, node: &str) -> Result<()> {
+    pub(super) fn appoint(&mut self, node: &str, now: Instant) -> Result<()> {
         let refuse = |code, cause: &str| {
             Err(Error::new(
                 code,
@@ -99,20 +115,26 @@ impl View {
         let paused = self.own.writer().filter(|writer| {
             self.status(writer)
                 .is_some_and(|status| status.state == State::Paused)
+                && self
+                    .record()
+                    .is_none_or(|record| record.last_writer() == &record.writer)
         });
         match self.status(node) {
             _ if self.config.shared => {
                 refuse(Code::Invalid, "a shared database has no preferred writer")
             }
             None => refuse(Code::NotFound, "it is unknown or unreachable"),
-            Some(status) if !self.is_candidate(status) => {
+            // A stale node is not active yet, and its app may not have been launched.
+            Some(status) if !(self.is_candidate(status) || (status.stale && status.is_ready())) => {
                 refuse(Code::Invalid, "it is drained, unhealthy or not ready")
             }
             _ if paused.is_some() => refuse(
                 Code::SchemaChanged,
                 "the current writer is paused and has writes that no other node has",
             ),
+            Some(_) if self.record().is_some() => self.appoint_fenced(node, now),
             Some(_) => {
+                self.isolation = None;
                 self.claim(node.to_owned(), !self.has_majority());
                 Ok(())
             }
@@ -124,6 +146,7 @@ impl View {
         let standby = link.as_ref().is_some_and(|link| link.standby.is_some());
         if std::mem::replace(&mut self.own.standby, standby) && !standby {
             (self.own.open, self.election.handover) = (false, None);
+            self.fencing.election.resign();
             self.election.after_failure = link.as_ref().is_none_or(|link| link.forced);
         }
         self.link = link;
@@ -134,6 +157,20 @@ impl View {
         if let Some(reason) = self.link.as_ref().and_then(|link| link.standby.as_ref()) {
             let next = "write to the primary, or run `basic-agent link promote`";
             return Some(Err(Error::new(Code::NoWriter, reason).next(next)));
+        }
+        if let Some(record) = self.record() {
+            return self.route_fenced(record);
+        }
+        if let Some(isolation) = &self.isolation {
+            let mut refusal = Error::new(Code::Isolated, &isolation.reason);
+            if self.own.lineage.is_none() {
+                refusal = refusal.next("start that node, and check [peer] seeds and the firewall; to found a new cluster here, remove the seeds");
+            }
+            let is_ending = self.peers.values().any(|peer| peer.lineage.is_some());
+            return (!is_ending).then_some(Err(refusal));
+        }
+        if self.expects_record() {
+            return None;
         }
         let Some(claim) = &self.own.claim else {
             return Some(Ok(None));
@@ -165,7 +202,7 @@ impl View {
                 || self.nodes().any(|(_, status)| status.needs_majority))
     }
 
-    fn is_candidate(&self, status: &Status) -> bool {
+    pub(super) fn is_candidate(&self, status: &Status) -> bool {
         status.is_ready()
             && status.healthy
             && status.accepting
@@ -228,7 +265,7 @@ impl View {
         }));
     }
 
-    fn adopt(&mut self, claim: Option<Claim>) {
+    pub(super) fn adopt(&mut self, claim: Option<Claim>) {
         if let Some(claim) = claim
             .as_ref()
             .filter(|claim| self.own.writer() != Some(&claim.node))

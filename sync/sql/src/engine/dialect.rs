@@ -100,7 +100,12 @@ impl Dialect {
             }
             (Self::Mysql, _) => "START TRANSACTION WITH CONSISTENT SNAPSHOT",
             (Self::Postgres, Mode::Apply) => {
-                "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL session_replication_role = replica"
+                "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL session_replication_role = replica; \
+                 SET LOCAL synchronous_commit = on"
+            }
+            // Peers rely on what this node reports as committed, whatever the server's default is.
+            (Self::Postgres, Mode::Capture) => {
+                "BEGIN ISOLATION LEVEL REPEATABLE READ; SET LOCAL synchronous_commit = on"
             }
             (Self::Postgres, _) => "BEGIN ISOLATION LEVEL REPEATABLE READ",
             (Self::Sqlite, Mode::Read) => "BEGIN",

@@ -1,12 +1,11 @@
 //! Apply: merges a peer's delta into the shadow and the tables, in one transaction.
 
-use std::collections::BTreeMap;
-
 use super::audit::Trust;
 use super::conflicts::{OnConflict, Work};
+use super::merge::Merging;
 use super::rows::Pair;
 use super::shadow::Shadow;
-use super::{Delta, Head, Replica};
+use super::{Delta, Head, Journal, Merge, Replica};
 use crate::engine::Mode;
 use crate::error::{Code, Error, Result};
 use crate::record::Record;
@@ -17,6 +16,10 @@ use crate::vector::Dot;
 impl Replica {
     /// Applies a delta that was exported from this replica's vector.
     pub(crate) fn apply(&mut self, delta: Delta) -> Result<()> {
+        self.apply_as(delta, Merge::Converge)
+    }
+
+    pub(crate) fn apply_as(&mut self, mut delta: Delta, merge: Merge) -> Result<()> {
         let (own, theirs) = (&self.head, &delta.header.head);
         if own.lineage.map(|lineage| lineage.id) != theirs.lineage.map(|lineage| lineage.id)
             || !theirs.vector.covers(&own.low_watermark)
@@ -41,10 +44,20 @@ impl Replica {
         } else if !self.inspected || !delta.header.schema.is_empty() {
             self.inspect()?;
         }
-        self.merge_delta(delta)
+        match self.merge_delta(&mut delta, merge) {
+            Err(error) if error.code == Code::Collision && merge == Merge::Arbitrate => {
+                tracing::warn!(
+                    table = error.table,
+                    "rolling back changes made under a deposed writer"
+                );
+                self.read_catalog()?;
+                self.merge_delta(&mut delta.rewind()?, Merge::RollBack)
+            }
+            other => other,
+        }
     }
 
-    pub(super) fn merge_delta(&mut self, mut delta: Delta) -> Result<()> {
+    pub(super) fn merge_delta(&mut self, delta: &mut Delta, merge: Merge) -> Result<()> {
         let theirs = delta.header.head.clone();
         let mut steps = self.plan_migration(&delta.header)?;
         self.prepare_migration(&steps)?;
@@ -56,6 +69,12 @@ impl Replica {
                 Some(_) => OnConflict::WithholdIfConcurrent(theirs.vector.clone()),
                 None => OnConflict::Unchecked,
             });
+            work.fails_on_collision = merge.fails_on_collision();
+            let mut merging = Merging {
+                merge,
+                sender: &theirs,
+                lost: this.spool(),
+            };
             this.expand(&mut steps, &mut work)?;
             this.check_exclusions(
                 &theirs,
@@ -73,14 +92,17 @@ impl Replica {
                 for (table, records) in this.by_table(page) {
                     // The sender saves the rows of an older epoch when it rebuilds the table.
                     if theirs.epoch(&table.label()) >= this.head.epoch(&table.label()) {
-                        this.merge_records(&table, records, &mut work)?;
+                        this.merge_records(&table, records, &mut merging, &mut work)?;
                     }
                 }
             }
             this.settle(&mut work)?;
             this.constrain(&steps)?;
+            Journal::new(&this.config).append(merging.lost, merge.loss())?;
             this.head.migrating = None;
+            this.head.term = this.term_after(merge, &theirs);
             this.head.vector.join(&theirs.vector);
+            this.head.clocks.join(&theirs.clocks);
             this.head.low_watermark.join(&theirs.low_watermark);
             this.head.lineage = this
                 .head
@@ -106,25 +128,6 @@ impl Replica {
         }
     }
 
-    fn merge_records(
-        &mut self,
-        table: &Table,
-        records: Vec<(Dot, Record)>,
-        work: &mut Work,
-    ) -> Result<()> {
-        let generated = table.generated_key().is_some();
-        let keys: Vec<_> = records
-            .iter()
-            .map(|(_, record)| record.key.clone())
-            .collect();
-        let records: BTreeMap<_, _> = keys.iter().zip(records).collect();
-        self.edit(table, &keys, work, |record| {
-            let (dot, theirs) = &records[&record.key];
-            record.merge(theirs, generated);
-            (record == theirs).then_some(*dot)
-        })
-    }
-
     /// Locks rows, lets `change` edit their records, and writes the result to the table and the shadow.
     /// `change` returns the dot of the result if it has one; otherwise the edit is a local write.
     pub(super) fn edit(
@@ -133,6 +136,17 @@ impl Replica {
         keys: &[Key],
         work: &mut Work,
         mut change: impl FnMut(&mut Record) -> Option<Dot>,
+    ) -> Result<()> {
+        self.edit_shadows(table, keys, work, |shadow, _| change(&mut shadow.record))
+    }
+
+    /// Like [`Replica::edit`], for a change that depends on dots. It may only change the record.
+    pub(super) fn edit_shadows(
+        &mut self,
+        table: &Table,
+        keys: &[Key],
+        work: &mut Work,
+        mut change: impl FnMut(&mut Shadow, &Head) -> Option<Dot>,
     ) -> Result<()> {
         let edited = self.in_portions(
             keys,
@@ -144,7 +158,7 @@ impl Replica {
                         staged: false,
                         ..pair.shadow.clone()
                     };
-                    let dot = change(&mut shadow.record);
+                    let dot = change(&mut shadow, &this.head);
                     if shadow.record != pair.shadow.record {
                         shadow.dot = dot.unwrap_or_else(|| this.dot());
                     } else if !pair.shadow.staged {

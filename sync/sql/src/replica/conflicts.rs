@@ -8,6 +8,7 @@ use std::mem;
 use std::ops::Range;
 use std::slice::from_ref;
 
+use super::merge::collision;
 use super::shadow::{Shadow, project};
 use super::{Replica, grouped};
 use crate::engine::{Dialect, Sql, joined};
@@ -32,6 +33,8 @@ pub(super) enum OnConflict {
 /// What remains to be done at the end of a transaction.
 pub(super) struct Work {
     policy: OnConflict,
+    /// Report a collision where the policy would withhold a row.
+    pub(super) fails_on_collision: bool,
     /// Table id and key of each staged row.
     staged: Spool,
     /// References that may dangle: the child's table id, the foreign key's index and its values.
@@ -50,6 +53,7 @@ impl Replica {
     pub(super) fn work(&self, policy: OnConflict) -> Work {
         Work {
             policy,
+            fails_on_collision: false,
             staged: self.spool(),
             references: self.spool(),
             violation: None,
@@ -136,6 +140,9 @@ impl Replica {
         reason: Reason,
         work: &mut Work,
     ) -> Result<()> {
+        if work.fails_on_collision {
+            return Err(collision().table(&table.label()));
+        }
         self.edit(table, keys, work, |record| {
             record.withhold(reason);
             None

@@ -159,6 +159,10 @@ impl Delta {
         Ok(delta)
     }
 
+    pub(crate) fn term(&self) -> u64 {
+        self.header.head.term
+    }
+
     pub(crate) fn lineage(&self) -> Option<Lineage> {
         self.header.head.lineage
     }

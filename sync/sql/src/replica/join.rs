@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Delta, Lineage, Outcome, Replica, grouped, now_micros};
+use super::{Delta, Lineage, Merge, Outcome, Replica, grouped, now_micros};
 use crate::engine::Mode;
 use crate::error::{Code, Error, Result};
 use crate::schema::Table;
@@ -68,7 +68,7 @@ impl Replica {
         })?;
         // The cluster may know dots of this origin that this delta lacks.
         self.origin += 1;
-        self.merge_delta(delta.rewind()?)?;
+        self.merge_delta(&mut delta.rewind()?, Merge::Converge)?;
         Ok(Outcome { tables, saved })
     }
 

@@ -12,7 +12,9 @@ mod delta;
 mod inspect;
 mod install;
 mod join;
+mod merge;
 mod migrate;
+mod overwritten;
 mod recent;
 mod resolve;
 mod restore;
@@ -33,6 +35,9 @@ pub(crate) use changes::read_table;
 pub use changes::{RowChange, RowChanges, TableCursor};
 pub(crate) use delta::{Delta, Digests, export};
 pub use install::{Plan, plan, uninstall};
+pub(crate) use merge::Merge;
+pub(crate) use overwritten::Journal;
+pub use overwritten::{Loss, Overwritten};
 pub(crate) use recent::Recent;
 pub use resolve::{Conflict, Conflicts, Resolution};
 
@@ -86,6 +91,10 @@ pub(crate) struct Head {
     /// `None` until the database has founded or joined a cluster.
     pub(crate) lineage: Option<Lineage>,
     pub(crate) vector: Vector,
+    /// The time of each origin's latest stamp within `vector`. It tells which updates were concurrent.
+    clocks: Vector,
+    /// The newest term whose fenced writer has accepted what this replica holds. Zero after a join.
+    pub(crate) term: u64,
     /// Tombstones up to here may be missing, and up to `collected` this replica has deleted its own.
     low_watermark: Vector,
     collected: Vector,
@@ -205,6 +214,14 @@ impl Replica {
             Err(error) if error.code != Code::Other => Err(error),
             _ => Err(replaced()),
         }
+    }
+
+    /// Declares that what this replica holds is the state in which `term` begins.
+    pub(crate) fn begin_term(&mut self, term: u64) -> Result<()> {
+        self.transaction(Mode::Apply, |this| {
+            this.head.term = term;
+            Ok(())
+        })
     }
 
     fn reload(&mut self) -> Result<()> {
@@ -362,9 +379,10 @@ impl Replica {
         dot
     }
 
+    /// A stamp after those of this origin's earlier transactions.
     fn stamp(&self, micros: u64) -> Stamp {
         Stamp {
-            micros,
+            micros: micros.max(self.stored.0.clocks.of(self.origin) + 1),
             origin: self.origin,
         }
     }

@@ -173,6 +173,12 @@ impl Replica {
             };
             let encoded = Value::Blob(codec::encode(record).into());
             self.written.add(&id, *dot, &encoded);
+            if dot.origin == self.origin {
+                self.head.clocks.insert(Dot {
+                    origin: self.origin,
+                    seq: record.latest(self.origin),
+                });
+            }
             rows.push(vec![
                 Value::blob(&id),
                 dot.origin.into(),

@@ -1,0 +1,242 @@
+//! One round of a replica that has joined: capture, pull, and upkeep.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use tracing::warn;
+
+use super::{Ids, Worker};
+use crate::cluster::lifecycle::{Event, Failure, GRACE, Stage, pauses};
+use crate::error::{Code, Result};
+use crate::replica::Merge;
+
+/// How long SQLite's writer postpones its work for a request in flight.
+const YIELD_MAX: Duration = Duration::from_secs(2);
+const SCAN_BUDGET: Duration = Duration::from_millis(5);
+
+impl Worker {
+    pub(super) fn replicate(&mut self) -> Result<Option<Event>> {
+        if self.yields_to_request() {
+            return Ok(None);
+        }
+        if self.replica()?.head.migrating.is_some() {
+            self.pull()?;
+        }
+        self.capture()?;
+        let view = self.database.view();
+        let (heard_all, may_end_isolation) = (view.has_heard_all(), view.may_end_isolation());
+        drop(view);
+        self.pull()?;
+        if may_end_isolation && self.pull_failures.is_empty() {
+            self.database.update(|view| view.isolation = None);
+        }
+        self.maintain()?;
+        let view = self.database.view();
+        Ok(Some(Event::Replicated {
+            caught_up: self.pull_failures.is_empty()
+                && (heard_all || self.now() > self.started + GRACE),
+            apply_fails: self
+                .pull_failures
+                .values()
+                .any(|failure| !failure.error.is_warning()),
+            // A successor that cannot collect the acknowledged writes must make way for another.
+            is_writer: view.is_writer()
+                && view
+                    .record()
+                    .is_none_or(|record| view.fencing.election.leads(&record.version)),
+        }))
+    }
+
+    /// Any commit makes SQLite refuse the first write of a deferred transaction that has already
+    /// read. So the writer leaves the database alone until a request in flight asks for a capture.
+    fn yields_to_request(&self) -> bool {
+        let view = self.database.view();
+        let requested = self.database.0.capture_requests.load(SeqCst) > view.captured;
+        let writing =
+            view.own.open && view.own.is_ready() && view.nodes().any(|(_, status)| status.writing);
+        writing && !requested && self.now() < self.schedule.inspection.due + YIELD_MAX
+    }
+
+    pub(super) fn capture(&mut self) -> Result<()> {
+        let (ticket, now) = (self.database.0.capture_requests.load(SeqCst), self.now());
+        let requested = ticket > self.database.view().captured;
+        // Being woken to pull is no reason to poll.
+        let is_early = now < self.schedule.polled + self.schedule.poll_interval(now);
+        if !requested && self.stage == Stage::Ready && is_early {
+            return Ok(());
+        }
+        self.schedule.polled = now;
+        let changed = self.replica()?.has_changes()?;
+        if changed {
+            self.schedule.note_change(requested, self.now());
+        }
+        if let Some(began) = self.schedule.inspection.start(self.now()) {
+            self.replica()?.inspect()?;
+            self.schedule.inspection.finish(began, self.now());
+        }
+        if changed {
+            let entries = self.replica()?.capture()?;
+            self.schedule.note_drain(entries, self.now());
+        }
+        self.publish();
+        if requested {
+            // The peers apply meanwhile.
+            self.replica()?.inspect_quickly()?;
+            self.publish();
+            self.database.update(|view| view.captured = ticket);
+        }
+        Ok(())
+    }
+
+    /// Pulls from every peer that is ahead, the most advanced first.
+    fn pull(&mut self) -> Result<()> {
+        let sources = {
+            let view = self.database.view();
+            let mut sources: Vec<_> = view
+                .peers
+                .iter()
+                .filter(|(_, peer)| peer.is_source(view.own.lineage))
+                .collect();
+            sources
+                .sort_by_key(|(_, peer)| (Reverse((peer.term, peer.vector.total())), !peer.open));
+            sources
+                .into_iter()
+                .map(|(node, _)| node.clone())
+                .collect::<Vec<_>>()
+        };
+        let mut failures = BTreeMap::new();
+        for node in sources {
+            if !self.has_news(&node) {
+                continue;
+            }
+            let (previous, began) = (self.pull_failures.get(&node).cloned(), self.now());
+            if let Some(failure) = previous.clone().filter(|failure| began < failure.retry_at) {
+                failures.insert(node, failure);
+                continue;
+            }
+            match self.pull_from(&node) {
+                Ok(()) => self.publish(),
+                Err(error)
+                    if pauses(&error)
+                        || matches!(error.code, Code::Connection | Code::DifferentRows) =>
+                {
+                    return Err(error);
+                }
+                Err(error) => {
+                    if previous.as_ref().is_none_or(|known| known.error != error) {
+                        warn!(%error, peer = node, "cannot apply a peer's database changes");
+                    }
+                    failures.insert(
+                        node,
+                        Failure::new(error, previous.as_ref(), began, self.now()),
+                    );
+                }
+            }
+        }
+        self.pull_failures = failures;
+        Ok(())
+    }
+
+    /// Whether a peer has changes or a term that this node lacks and may take.
+    fn has_news(&self, node: &str) -> bool {
+        let view = self.database.view();
+        let Some(peer) = view.peers.get(node) else {
+            return false;
+        };
+        let own = &view.own.vector;
+        match view.merge_from(node, peer.term) {
+            Some(Merge::Defer { adopt_term: true }) if peer.vector.covers(own) => true,
+            merge => merge.is_some() && !own.covers(&peer.vector),
+        }
+    }
+
+    fn pull_from(&mut self, node: &str) -> Result<()> {
+        let base = self.replica()?.head.vector.clone();
+        let delta = (self.fetch)(node, base)?;
+        // Terms may have changed since the peer's last status.
+        let merge = self.database.view().merge_from(node, delta.term());
+        merge.map_or(Ok(()), |merge| self.replica()?.apply_as(delta, merge))
+    }
+
+    pub(super) fn maintain(&mut self) -> Result<()> {
+        let due = self.schedule.upkeep.start(self.now());
+        if !self.database.0.config.shared {
+            self.prepare_writes(due.is_some())?;
+        }
+        let Some(began) = due else {
+            return Ok(());
+        };
+        let result = match self.pull_failures.is_empty() {
+            true => self.upkeep(),
+            false => Ok(()),
+        };
+        self.schedule.upkeep.finish(began, self.now());
+        result
+    }
+
+    /// Keeps generated ids apart, and does what a new writer must do before it opens.
+    fn prepare_writes(&mut self, is_due: bool) -> Result<()> {
+        let view = self.database.view();
+        let (offset, after_failure) = (view.membership.id_offset, view.election.after_failure);
+        let (preparing, term) = (view.fencing.election.preparing(), view.term_to_begin());
+        let handover = view
+            .election
+            .handover
+            .as_ref()
+            .filter(|_| view.record().is_none());
+        let taking_over =
+            preparing.is_some() || handover.is_some_and(|handover| !handover.prepared);
+        drop(view);
+        if taking_over || is_due {
+            let (apart, problem) = self.replica()?.keep_ids_apart(offset)?;
+            self.ids = Ids {
+                may_collide: !apart,
+                problem,
+            };
+        }
+        if let Some(term) = term {
+            self.replica()?.begin_term(term)?;
+        }
+        if !taking_over {
+            return Ok(());
+        }
+        if after_failure
+            && self.ids != Ids::default()
+            && let Err(error) = self.replica()?.skip_ids(offset.unwrap_or(1))
+        {
+            warn!(%error, "could not skip the ids that the former writer may have used");
+        }
+        self.publish();
+        self.database.update(|view| {
+            view.election.after_failure = false;
+            view.election
+                .handover
+                .iter_mut()
+                .for_each(|handover| handover.prepared = true);
+            preparing
+                .into_iter()
+                .for_each(|version| view.fencing.election.prepared(version));
+        });
+        Ok(())
+    }
+
+    fn upkeep(&mut self) -> Result<()> {
+        let view = self.database.view();
+        let others = view
+            .membership
+            .others
+            .keys()
+            .filter(|_| !view.config.shared);
+        let others = others
+            .map(|node| Some(view.peers.get(node)?.vector.clone()))
+            .collect();
+        let link = view.link.clone();
+        drop(view);
+        let replica = self.replica()?;
+        replica.scan(SCAN_BUDGET)?;
+        replica.avoid_withheld_ids()?;
+        replica.collect_garbage(others, link.as_ref().map(|link| link.released.vector()))
+    }
+}
