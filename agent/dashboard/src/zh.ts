@@ -93,6 +93,7 @@ export const messages = {
   "Force promotion": "强制升为主集群",
   "Gray release of {0}": "正在灰度发布 {0}",
   History: "历史版本",
+  "In-sync standbys": "同步备节点",
   "Its nodes return to the current version.": "灰度节点将回到当前版本。",
   Key: "键",
   "Key prefix": "键前缀",
@@ -216,6 +217,7 @@ export const messages = {
   "Tables and conflicts need the admin role.": "查看数据表和冲突需要管理员角色。",
   Target: "对象",
   Tenant: "租户",
+  Term: "任期",
   "The agent did not respond.": "Agent 没有响应。",
   "The content is the same": "内容相同",
   "The document is deleted on every node.": "将在所有节点上删除该文档。",
@@ -245,6 +247,8 @@ export const messages = {
   "This file is secret": "这是机密文件",
   "This file was edited on two nodes at once. Both versions are in the history; publish the one to keep.":
     "该文件在两个节点上被同时修改。两个版本都在历史中，请发布要保留的版本。",
+  "This overrides the vote. Acknowledged writes that exist only on {0} may be lost. Stop the old writer first.":
+    "此操作将绕过投票，仅存在于 {0} 上的已确认写入可能丢失。请先停止原写入节点。",
   "This view failed. Reload the page.": "页面出错，请刷新。",
   Time: "时间",
   "To replicate your application's database, add it to each agent's settings:":
@@ -256,6 +260,7 @@ export const messages = {
   Undrain: "恢复流量",
   "Unpublished draft": "未发布的草稿",
   Version: "版本",
+  Voters: "投票节点",
   Weight: "权重",
   Widen: "扩大范围",
   Writer: "写入节点",

@@ -20,9 +20,18 @@ interface Conflict {
   reason: string;
 }
 
+interface Failover {
+  fenced: boolean;
+  term: number;
+  voters: string[];
+  standbys: string[];
+  waiting_for: string[];
+}
+
 export function DatabaseView({ cluster: { database } }: ClusterProps) {
   const admin = useRole("admin");
   const replicated = database.mode === "replicated";
+  const failover = useApi<{ failover?: Failover }>(replicated ? "database" : null).data?.failover;
   if (database.mode === "not-configured") {
     return (
       <Card>
@@ -43,6 +52,13 @@ export function DatabaseView({ cluster: { database } }: ClusterProps) {
         <Stat label="Tables">{number(database.tables)}</Stat>
         <Stat label="Conflicts">{number(database.conflicts)}</Stat>
       </div>
+      {failover?.fenced && (
+        <div class="stats">
+          <Stat label="Term">{number(failover.term)}</Stat>
+          <Stat label="Voters">{failover.voters.join(", ")}</Stat>
+          <Stat label="In-sync standbys">{failover.standbys.join(", ") || NONE}</Stat>
+        </div>
+      )}
       <Card title={t("Replicas")}>
         <Table
           rows={database.nodes}
@@ -83,6 +99,14 @@ export function DatabaseView({ cluster: { database } }: ClusterProps) {
                 run={(reason) => request("PUT", "database/writer", { body: { node, ...reason } })}
               >
                 <p>{t("Every proxy sends write requests to this node.")}</p>
+                {!!failover?.waiting_for.length && (
+                  <p class="notice warn">
+                    {t(
+                      "This overrides the vote. Acknowledged writes that exist only on {0} may be lost. Stop the old writer first.",
+                      failover.waiting_for.join(", "),
+                    )}
+                  </p>
+                )}
                 <Reason />
               </Action>
             )
