@@ -24,6 +24,7 @@ x-settings: &settings
   BASIC_AGENT_APP_HEALTH: ${APP_HEALTH:-/health}
   # Point your server at the same file.
   BASIC_AGENT_DATABASE_URL: sqlite:/var/lib/basic-agent/app.db
+  BASIC_AGENT_DATABASE_REQUIRE_MAJORITY: "true"
 
 services:
   n1:

@@ -94,6 +94,7 @@ spec:
             - { name: BASIC_AGENT_APP_URL, value: "http://127.0.0.1:8080" }
             # Point your server at the same file.
             - { name: BASIC_AGENT_DATABASE_URL, value: "sqlite:/data/app.db" }
+            - { name: BASIC_AGENT_DATABASE_REQUIRE_MAJORITY, value: "true" }
           ports:
             - { name: proxy, containerPort: 9402 }
             - { name: metrics, containerPort: 9403 }

@@ -2,7 +2,8 @@
 #   basic_agent_package   the .deb on the control machine
 #   basic_agent_secret    at least 32 random characters; keep it in Ansible Vault
 #   basic_agent_address   per host: the IPv4 address at which the other nodes reach it
-#   basic_agent_settings  further TOML tables, such as [app], [database] and [proxy]
+#   basic_agent_settings  further TOML tables, such as [app], [database] and [proxy];
+#                         [database] gets require_majority = true unless you set it
 - name: Deploy Basic Agent
   hosts: basic_agent
   become: true
@@ -43,7 +44,12 @@
           seeds = [{% for host in groups.basic_agent %}"{{ hostvars[host].basic_agent_address }}:9400", {% endfor %}]
           secret_file = "/etc/basic-agent/peer.secret"
 
-          {{ basic_agent_settings | default("") }}
+          {% for line in (basic_agent_settings | default("")).splitlines() %}
+          {{ line }}
+          {% if line.strip().startswith("[database]") and "require_majority" not in basic_agent_settings %}
+          require_majority = true
+          {% endif %}
+          {% endfor %}
         dest: /etc/basic-agent/basic-agent.toml
         group: basic-agent
         mode: "0640"

@@ -3,7 +3,8 @@
 //! Start: open the store and bind all listeners, so that a failure leaves nothing behind. Then join the cluster,
 //! catch up, and only then take traffic.
 //!
-//! Stop, on a signal or `leave`: announce the drain, finish requests in flight, flush writes to peers, leave, close.
+//! Stop, on a signal or `leave`: announce the drain, finish requests in flight, flush writes to peers, give up the
+//! writer's role and the vote, leave, close.
 
 pub(crate) mod core;
 mod open;
@@ -24,6 +25,7 @@ use basic_balancer::probe::ProbeHandle;
 use basic_membership::{AnnouncedState, Cluster};
 use basic_sql::Database;
 use basic_sync::net::Handle;
+use basic_writer::Voter;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
@@ -41,6 +43,8 @@ use signals::Signals;
 
 /// How long the API stays up after requests were cut off, so that `leave`, which polls it, can report them.
 const CUT_NOTICE: Duration = Duration::from_secs(1);
+/// How long the other nodes may take to relieve this one as writer, standby and voter.
+const RESIGN_MAX: Duration = Duration::from_secs(10);
 /// How long peers may take to store this node's last writes when it stops.
 const FLUSH_MAX: Duration = Duration::from_secs(3);
 /// How long the announcement that this node drains travels before it leaves: gossip
@@ -135,6 +139,7 @@ struct Agent {
     replica: Handle,
     records: Records,
     database: Option<Database>,
+    voter: Option<Voter>,
     files: Files,
     events: Events,
     proxy: RunningProxy,
@@ -215,6 +220,19 @@ impl Agent {
             .await;
         if let Some(database) = &self.database {
             database.flush().await;
+        }
+        let resigning = async {
+            if let Some(database) = &self.database {
+                database.leave().await;
+            }
+            if let Some(voter) = &self.voter {
+                voter.leave().await;
+            }
+        };
+        if timeout(RESIGN_MAX, resigning).await.is_err() {
+            warn!(
+                "no other node has taken this node's role or vote; the cluster may wait for its return"
+            );
         }
         self.replica.end_writes();
         if !self.replica.flush(FLUSH_MAX).await {

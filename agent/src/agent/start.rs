@@ -109,6 +109,7 @@ impl Agent {
             replica: core.replica,
             records: core.records,
             database,
+            voter: traffic.voter,
             files,
             events: core.events,
             proxy,

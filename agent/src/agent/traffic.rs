@@ -8,9 +8,10 @@ use basic_agent_links::Links;
 use basic_agent_observe::traces::Traces;
 use basic_agent_peer::link::{LinkKeys, LinkStream};
 use basic_agent_rollout::splits::{self, Splits};
-use basic_balancer::probe::ProbeHandle;
+use basic_balancer::probe::{Probe, ProbeHandle};
 use basic_balancer::{Balancer, Proxy, RunningProxy, Target};
 use basic_sql::Database;
+use basic_writer::Voter;
 use tokio::sync::{mpsc, watch};
 
 use crate::config::{Config, Topology};
@@ -22,10 +23,11 @@ use crate::peer_port::{Protocol, Routes};
 use crate::servers::Registry;
 use crate::tasks::Tasks;
 use crate::wiring::clock::ClockGuard;
+use crate::wiring::isolation::Isolation;
 use crate::wiring::relay::Relay;
 use crate::wiring::scrub::Scrub;
 use crate::wiring::targets::Targets;
-use crate::wiring::{database, health, probes, readiness, routing};
+use crate::wiring::{database, health, probes, readiness, routing, voting};
 
 use super::RELAY_TASK;
 use super::core::Core;
@@ -39,6 +41,7 @@ pub(super) struct Traffic {
     pub(super) clock: ClockGuard,
     pub(super) scrub: Scrub,
     pub(super) database: Option<Database>,
+    pub(super) voter: Option<Voter>,
     pub(super) supervisor: Arc<Supervisor>,
     pub(super) registry: Registry,
     pub(super) probe: ProbeHandle,
@@ -84,6 +87,13 @@ impl Traffic {
             records,
             ..
         } = &core;
+        let isolation = Isolation::at_start(config, cluster, records);
+        let voting =
+            voting::open(config, cluster, &core.rpc).map_err(RunError::feature("voting"))?;
+        let (voter, voting) = voting.unzip();
+        if let Some(voting) = voting {
+            tasks.spawn("voting", voting);
+        }
         let (latch, clock, scrub) = start_guards(config, &core, tasks)?;
         if let Some((files, tls)) = config.proxy.certificate().zip(client_tls) {
             tasks.spawn("certificate for clients", files.watch(tls));
@@ -133,7 +143,28 @@ impl Traffic {
         let links = start_links(config, &core, &keys, audit, &database, link_port, tasks)?;
         // A link decides which id offsets the database may use.
         if let Some(replicating) = replicating {
-            tasks.spawn("database", replicating);
+            let (fenced, cluster, own) = (
+                database.clone().zip(voter.clone()),
+                cluster.clone(),
+                core.advertised,
+            );
+            tasks.spawn("database", async move {
+                let Some((database, voter)) = fenced else {
+                    return replicating.await;
+                };
+                let fencing = async {
+                    tokio::join!(
+                        database.follow_voter(&voter),
+                        isolation.hold(&database, &cluster, own)
+                    )
+                };
+                tokio::select! {
+                    // Both must be in force before the first round.
+                    biased;
+                    _ = fencing => {}
+                    () = replicating => {}
+                }
+            });
         }
         let traces = features::observe::traces(config, &core, tasks)?;
         let proxy = proxy.with_tracer(traces.clone().map(|traces| traces as _));
@@ -145,6 +176,7 @@ impl Traffic {
             clock,
             scrub,
             database,
+            voter,
             supervisor,
             registry,
             probe,
@@ -247,6 +279,18 @@ fn start_routing(
     let (registry, following) = Registry::new(records.clone(), proxy.local_addr());
     tasks.spawn("servers without an agent", following);
     tasks.spawn(
+        "replication peers",
+        routing::feed_replication(cluster.clone(), replica.clone()),
+    );
+    tasks.spawn(
+        "write health",
+        health::announce_writes(cluster.clone(), replica.clone()),
+    );
+    // A witness cannot tell which databases are current, so its proxy has no endpoints.
+    if settings.borrow().node.is_witness() {
+        return (registry, Probe::idle());
+    }
+    tasks.spawn(
         "probes of servers without an agent",
         probes::servers(settings.clone(), registry.clone(), cluster.clone()),
     );
@@ -267,17 +311,9 @@ fn start_routing(
             database.clone(),
         ),
     );
-    tasks.spawn(
-        "replication peers",
-        routing::feed_replication(cluster.clone(), replica.clone()),
-    );
 
     let (probe, following) = probes::app(settings.clone(), app);
     tasks.spawn("probe settings", following);
-    tasks.spawn(
-        "write health",
-        health::announce_writes(cluster.clone(), replica.clone()),
-    );
     tasks.spawn(
         "app health",
         health::announce(cluster.clone(), probe.watch()),

@@ -76,7 +76,7 @@ impl Engine {
         };
         writeln!(
             File::options().append(true).open(node.config_file())?,
-            "\n[database]\nurl = {url}\n\n\
+            "\n[database]\nurl = {url}\nrequire_majority = true\n\n\
              # Logging in is a POST that writes nothing, so any node may serve it.\n\
              [routes.\"/api/v1/auth/login\"]\naccess = \"read\""
         )

@@ -2,8 +2,26 @@
 
 use std::collections::BTreeMap;
 
+use basic_sql::{Failover, Report};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+/// The cluster's databases and its writer, as one node sees them.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct DatabaseStatus {
+    #[serde(flatten)]
+    pub report: Report,
+    #[serde(default)]
+    pub failover: Failover,
+}
+
+impl DatabaseStatus {
+    /// Joins the two parts.
+    pub fn new(report: Report, failover: Failover) -> Self {
+        Self { report, failover }
+    }
+}
 
 /// Makes a node the preferred writer.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]

@@ -12,13 +12,13 @@ use axum::extract::{FromRequestParts, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use basic_agent_api_types::database::{
-    Adopt, ApplySchema, ConflictResolution, ResolveConflict, SetWriter,
+    Adopt, ApplySchema, ConflictResolution, DatabaseStatus, ResolveConflict, SetWriter,
 };
 use basic_agent_api_types::{Attribution, BACKUP_TYPE};
 use basic_agent_control::operations::AuditLog;
 use basic_agent_observe::monitor::Monitor;
 use basic_sql::{
-    Code, Conflict, Conflicts, Database, Outcome, Plan, Report, Resolution, Verification,
+    Code, Conflict, Conflicts, Database, LostValues, Outcome, Plan, Resolution, Verification,
 };
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
@@ -76,6 +76,7 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
         .routes(routes!(writer, set_writer))
         .routes(routes!(conflicts))
         .routes(routes!(conflict, resolve))
+        .routes(routes!(overwritten, clear_overwritten))
         .routes(routes!(schema_diff))
         .routes(routes!(schema_apply))
         .routes(routes!(verify))
@@ -86,15 +87,15 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
 }
 
 /// Returns the status of every node's database.
-#[utoipa::path(get, path = "/v1/database", responses((status = 200, body = Report)))]
-async fn status(State(monitor): State<Monitor>) -> Json<Report> {
-    Json(monitor.database())
+#[utoipa::path(get, path = "/v1/database", responses((status = 200, body = DatabaseStatus)))]
+async fn status(State(monitor): State<Monitor>) -> Json<DatabaseStatus> {
+    Json(monitor.database_status())
 }
 
 /// Returns the status, which names the preferred writer.
-#[utoipa::path(get, path = "/v1/database/writer", responses((status = 200, body = Report)))]
-async fn writer(State(monitor): State<Monitor>) -> Json<Report> {
-    Json(monitor.database())
+#[utoipa::path(get, path = "/v1/database/writer", responses((status = 200, body = DatabaseStatus)))]
+async fn writer(State(monitor): State<Monitor>) -> Json<DatabaseStatus> {
+    Json(monitor.database_status())
 }
 
 /// Returns the grants that the agent needs and the SQL that it installs.
@@ -105,8 +106,8 @@ async fn plan(admin: Admin) -> Reply<Plan> {
 
 /// Sets the preferred writer.
 #[utoipa::path(put, path = "/v1/database/writer", request_body = SetWriter,
-    responses((status = 200, body = Report)))]
-async fn set_writer(admin: Admin, JsonBody(request): JsonBody<SetWriter>) -> Reply<Report> {
+    responses((status = 200, body = DatabaseStatus)))]
+async fn set_writer(admin: Admin, JsonBody(request): JsonBody<SetWriter>) -> Reply<DatabaseStatus> {
     admin
         .record(
             "database-writer",
@@ -116,7 +117,10 @@ async fn set_writer(admin: Admin, JsonBody(request): JsonBody<SetWriter>) -> Rep
         )
         .await?;
     admin.database.set_writer(&request.node).await?;
-    Ok(Json(admin.database.report()))
+    Ok(Json(DatabaseStatus::new(
+        admin.database.report(),
+        admin.database.failover(),
+    )))
 }
 
 /// Lists the withheld rows.
@@ -155,6 +159,30 @@ async fn resolve(
         )
         .await?;
     Ok(Json(admin.database.resolve(id, resolution).await?))
+}
+
+/// Lists the values that merges on any node have discarded.
+#[utoipa::path(get, path = "/v1/database/overwritten", responses((status = 200, body = LostValues)))]
+async fn overwritten(admin: Admin) -> Reply<LostValues> {
+    Ok(Json(admin.database.overwritten(false).await))
+}
+
+/// Deletes those values on every node, and returns them.
+#[utoipa::path(post, path = "/v1/database/overwritten", request_body = Option<Attribution>,
+    responses((status = 200, body = LostValues)))]
+async fn clear_overwritten(
+    admin: Admin,
+    JsonBody(request): JsonBody<Attribution>,
+) -> Reply<LostValues> {
+    admin
+        .record(
+            "database-clear-overwritten",
+            request.by,
+            request.why,
+            json!({}),
+        )
+        .await?;
+    Ok(Json(admin.database.overwritten(true).await))
 }
 
 /// Compares the nodes' schemas.

@@ -167,6 +167,7 @@ impl Dev {
         ];
         if let Some(url) = &self.database {
             settings.push(format!("database.url={}", node.substitute(url)));
+            settings.push("database.require_majority=true".to_owned());
             settings.extend(
                 (node.substitute(url) == *url).then(|| "database.topology=shared".to_owned()),
             );

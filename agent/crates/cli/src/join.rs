@@ -182,11 +182,15 @@ impl Join {
         if let Some(reason) = refused {
             return Err(SetupError::Refused { reason }.into());
         }
+        let reached = |attempt: &Attempt| matches!(attempt.outcome, Outcome::Reached { .. });
+        let is_alone = !attempts.iter().any(reached);
+        if is_alone {
+            output.remark("warning: no peer responds. Check that one runs, and that the firewall lets TCP and UDP through to its peer port. A node with a database serves nothing until it has reached the cluster");
+        }
         if self.setup.json {
             return Ok(());
         }
-        let reached = |attempt: &Attempt| matches!(attempt.outcome, Outcome::Reached { .. });
-        if !attempts.iter().any(reached) {
+        if is_alone {
             output.text("no peer was reachable; the node keeps retrying once it is started\n")?;
         }
         output.text(&format!("start it:\n  {run}\n"))

@@ -1,7 +1,7 @@
 //! Shared by `init` and `join`: writes a new node's configuration file and prepares its first start.
 //!
 //! The flags are those of `run`. The file gets the given values and derived ones: the listen address from the
-//! advertised one, and the secret file in the data directory. Environment variables are ignored, because they
+//! advertised one, the secret file in the data directory, and `require_majority`. Environment variables are ignored, because they
 //! belong to this shell rather than the node. The result is validated as by `run` before anything is written.
 
 use std::fs::{self, DirBuilder};
@@ -166,7 +166,7 @@ impl NewNode {
         let draft = Draft { given };
         let data_dir = draft.value("--data-dir").unwrap_or(DATA_DIR_DEFAULT);
         let data_dir = full(data_dir.into())?;
-        let mut derived = Vec::new();
+        let mut derived = vec![flag(SET, "database.require_majority=true")];
         let advertise: Option<SocketAddr> = draft
             .value("--advertise")
             .and_then(|text| text.parse().ok());

@@ -6,8 +6,9 @@ use std::time::Duration;
 use super::address::{AppUrl, HostPort};
 use super::origin::{Origin, Origins};
 use super::problem::Problem;
-use super::schema::{KeyId, api, app, peer, proxy, replication};
+use super::schema::{KeyId, api, app, database, peer, proxy, replication};
 use super::settings::Config;
+use super::value::ValueError;
 
 /// A value that another one does not go with, or that would be unsafe.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -139,7 +140,23 @@ pub(super) fn conflicts(
             subject: Some(found.key.to_string()),
             fault: found.conflict.into(),
         })
+        .chain(witness(config, origins))
         .collect()
+}
+
+/// A witness has neither a database nor an app.
+fn witness(config: &Config, origins: &Origins) -> Option<Problem> {
+    let (key, value) = match (&config.database.url, config.launch.command.words().first()) {
+        _ if !config.node.is_witness() => return None,
+        (Some(url), _) => (database::URL.id(), url.to_string()),
+        (None, program) => (app::COMMAND.id(), program?.clone()),
+    };
+    let expected = "allowed on a witness, which only votes; remove it, or unset [node] witness";
+    Some(Problem {
+        origin: origins.of_key(key).cloned().unwrap_or(Origin::Default),
+        subject: Some(key.to_string()),
+        fault: ValueError::Malformed { value, expected }.into(),
+    })
 }
 
 struct Found {

@@ -78,7 +78,7 @@ pub use secrets::{PeerSecret, PeerSecretSource, SecretError};
 pub use settings::{
     AccessLogFormat, Affinity, ApiConfig, AppConfig, CollectionSettings, Config, EventsConfig,
     GossipConfig, LogConfig, LogFormat, NodeConfig, PeerConfig, Preference, ProxyConfig,
-    ReplicationConfig, RouteSettings, Strategy, SyncConfig,
+    ReplicationConfig, RouteSettings, Strategy, SyncConfig, WITNESS_LABEL,
 };
 pub use suggestion::Hint;
 pub use suggestion::nearest;

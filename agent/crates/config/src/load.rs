@@ -62,7 +62,14 @@ impl Config {
     /// Checks what has been read from the sources.
     pub(super) fn resolve(sources: &Sources, layer: Layer) -> Result<Loaded, ConfigErrors> {
         let mut reader = Reader::new(layer.clone());
-        let config = reader.config();
+        let mut config = reader.config();
+        if reader.is_witness {
+            config
+                .node
+                .labels
+                .insert(crate::WITNESS_LABEL.to_owned(), true.to_string());
+            config.app.weight = 0;
+        }
         let Reader {
             mut problems,
             effective,
@@ -145,6 +152,7 @@ struct Reader {
     effective_of_named: BTreeMap<Named, Vec<Effective>>,
     /// Keys with a refused value, which are not worth comparing with others.
     faulty: Vec<KeyId>,
+    is_witness: bool,
 }
 
 impl Reader {
@@ -157,13 +165,20 @@ impl Reader {
         }
     }
 
+    /// Also reads the next key, which becomes a label.
+    fn labels(&mut self) -> BTreeMap<String, String> {
+        let labels = self.required(&schema::node::LABELS);
+        self.is_witness = self.required(&schema::node::WITNESS);
+        labels
+    }
+
     fn config(&mut self) -> Config {
         Config {
             node: NodeConfig {
                 cluster: self.required(&schema::node::CLUSTER),
                 id: self.optional(&schema::node::ID),
                 data_dir: self.required(&schema::node::DATA_DIR),
-                labels: self.required(&schema::node::LABELS),
+                labels: self.labels(),
             },
             peer: PeerConfig {
                 listen: self.required(&schema::peer::LISTEN),

@@ -96,6 +96,16 @@ pub struct NodeConfig {
     pub labels: BTreeMap<String, String>,
 }
 
+/// The label that `[node] witness` sets, by which other nodes know a witness.
+pub const WITNESS_LABEL: &str = "basic-agent.witness";
+
+impl NodeConfig {
+    /// Whether the node only votes, without an app or a database.
+    pub fn is_witness(&self) -> bool {
+        self.labels.contains_key(WITNESS_LABEL)
+    }
+}
+
 /// Where and with whom the agent talks to other agents.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PeerConfig {

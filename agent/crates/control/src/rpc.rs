@@ -2,7 +2,9 @@
 //!
 //! A connection carries one call as three frames, each a big-endian `u32` length and JSON: the method's name, the
 //! request, and `{"Ok": response}` or `{"Err": message}`. An agent of a version without the method gives an error.
+//! After the name of a streaming method, the connection is that method's own.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -36,6 +38,7 @@ pub struct Rpc {
     cluster: Cluster,
     connector: Connector,
     handlers: Arc<DashMap<&'static str, Arc<Handler>>>,
+    streams: Arc<DashMap<&'static str, mpsc::Sender<Incoming>>>,
 }
 
 impl Rpc {
@@ -45,6 +48,7 @@ impl Rpc {
             cluster,
             connector,
             handlers: Arc::default(),
+            streams: Arc::default(),
         }
     }
 
@@ -70,6 +74,29 @@ impl Rpc {
         );
     }
 
+    /// Registers a streaming method, and returns the connections that peers open for it.
+    pub fn accept(&self, method: &'static str) -> mpsc::Receiver<Incoming> {
+        let (sender, receiver) = mpsc::channel(CALLS_MAX);
+        self.streams.insert(method, sender);
+        receiver
+    }
+
+    /// Connects to a node and names a method. For a streaming method, that is all.
+    pub async fn open(
+        &self,
+        node: &str,
+        address: SocketAddr,
+        method: &str,
+    ) -> io::Result<PeerStream> {
+        let connected = self.connector.connect(address, Protocol::Control).await;
+        let (mut stream, name) = connected.map_err(io::Error::other)?;
+        if name.as_str() != node {
+            return Err(io::Error::other("another node has its address"));
+        }
+        write(&mut stream, &method).await?;
+        Ok(stream)
+    }
+
     /// Calls a method on one member, which may be this node.
     pub async fn call<R: DeserializeOwned>(
         &self,
@@ -86,15 +113,7 @@ impl Rpc {
             if !member.is_present() {
                 return Err(io::Error::other("the node is down"));
             }
-            let (mut stream, name) = self
-                .connector
-                .connect(member.peer, Protocol::Control)
-                .await
-                .map_err(io::Error::other)?;
-            if name.as_str() != member.id.as_str() {
-                return Err(io::Error::other("another node has its address"));
-            }
-            write(&mut stream, &method).await?;
+            let mut stream = self.open(member.id.as_str(), member.peer, method).await?;
             write(&mut stream, &request).await?;
             read::<Outcome>(&mut stream).await
         };
@@ -126,16 +145,22 @@ impl Rpc {
     /// Serves calls until the peer port closes.
     pub async fn serve(self, mut incoming: mpsc::Receiver<Incoming>) {
         let mut calls = JoinSet::new();
-        while let Some(Incoming { stream, .. }) = incoming.recv().await {
+        while let Some(opened) = incoming.recv().await {
             if calls.len() >= CALLS_MAX {
                 calls.join_next().await;
             }
-            calls.spawn(self.clone().respond(stream));
+            calls.spawn(self.clone().respond(opened));
         }
     }
 
-    async fn respond(self, mut stream: PeerStream) -> io::Result<()> {
-        let method: String = timeout(TRANSFER_MAX, read(&mut stream)).await??;
+    async fn respond(self, mut opened: Incoming) -> io::Result<()> {
+        let method: String = timeout(TRANSFER_MAX, read(&mut opened.stream)).await??;
+        if let Some(streams) = self.streams.get(method.as_str()) {
+            return streams
+                .try_send(opened)
+                .map_err(|_| io::ErrorKind::WouldBlock.into());
+        }
+        let mut stream = opened.stream;
         let request: Box<RawValue> = timeout(TRANSFER_MAX, read(&mut stream)).await??;
         tokio::select! {
             outcome = self.dispatch(&method, &request) => timeout(TRANSFER_MAX, write(&mut stream, &outcome)).await?,

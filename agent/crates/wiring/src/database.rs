@@ -1,12 +1,13 @@
 //! Connects database replication to membership, the peer port, the replicated store and the proxy.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use basic_balancer::{EndpointId, GateFuture, Proxy, WriteGate, WritePermit};
 use basic_membership::{Cluster, MemberState};
-use basic_sql::{Database, Member, Membership, Permit, Stream};
+use basic_sql::{Acknowledgement, Database, Member, Membership, Permit, Stream};
 use basic_sync::net::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -14,12 +15,12 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::{peers, readiness};
-use basic_agent_config::{Config, DatabaseUrl, Topology, Writes};
+use basic_agent_config::{Config, DatabaseUrl, Topology, WITNESS_LABEL, Writes};
 use basic_agent_control::records::{RecordError, Records, System};
 use basic_agent_peer::{Connector, Incoming, Protocol};
 
 /// The key of the record that holds [`basic_sql::Remembered`].
-const WRITER: &str = "writer";
+pub(super) const WRITER: &str = "writer";
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a starting proxy waits to learn which nodes serve.
 const FIRST_STATUS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -138,32 +139,52 @@ async fn keep_records(database: &Database, cluster: &Cluster, replica: &Handle, 
     }
 }
 
+/// Another node, as gossip or the roster knows it.
+pub(super) struct KnownMember {
+    pub(super) address: SocketAddr,
+    pub(super) state: MemberState,
+    pub(super) live: bool,
+    /// The roster does not record this.
+    is_witness: bool,
+}
+
+pub(super) fn known_members(cluster: &Cluster) -> BTreeMap<String, KnownMember> {
+    let mut known = BTreeMap::new();
+    // The roster also has the members that gossip has forgotten.
+    for entry in cluster.roster().iter() {
+        let member = KnownMember {
+            address: entry.peer,
+            state: entry.last_state,
+            live: false,
+            is_witness: false,
+        };
+        known.insert(entry.id.to_string(), member);
+    }
+    for member in cluster.members().iter() {
+        let current = KnownMember {
+            address: member.peer,
+            state: member.state,
+            live: member.state.is_running(),
+            is_witness: member.metadata.labels.contains_key(WITNESS_LABEL),
+        };
+        known.insert(member.id.to_string(), current);
+    }
+    known.remove(cluster.identity().id.as_str());
+    known
+}
+
 fn membership(database: &Database, cluster: &Cluster, records: &Records) -> Membership {
     let (members, own) = (cluster.members(), cluster.identity().id.as_str());
-    // The roster also has the members that gossip has forgotten.
-    let mut known: BTreeMap<_, _> = cluster
-        .roster()
-        .iter()
-        .map(|entry| (entry.id.to_string(), (entry.peer, entry.last_state, false)))
-        .collect();
-    known.extend(members.iter().map(|member| {
-        (
-            member.id.to_string(),
-            (member.peer, member.state, member.state.is_running()),
-        )
-    }));
-    let others: BTreeMap<_, _> = known
+    let others: BTreeMap<_, _> = known_members(cluster)
         .into_iter()
-        .filter(|(node, (_, state, _))| node != own && *state != MemberState::Removed)
-        .map(|(node, (address, state, live))| {
-            (
-                node,
-                Member {
-                    address,
-                    live,
-                    left: state == MemberState::Left,
-                },
-            )
+        .filter(|(_, known)| known.state != MemberState::Removed && !known.is_witness)
+        .map(|(node, known)| {
+            let member = Member {
+                address: known.address,
+                live: known.live,
+                left: known.state == MemberState::Left,
+            };
+            (node, member)
         })
         .collect();
     // Nodes that start together begin their search at different offsets. If two still take the
@@ -234,5 +255,21 @@ impl WritePermit for Admitted {
 
     fn replicated<'a>(&'a self, served_by: &'a EndpointId) -> GateFuture<'a, bool> {
         Box::pin(self.permit.replicated(served_by.as_str()))
+    }
+
+    fn acknowledged<'a>(
+        &'a self,
+        served_by: &'a EndpointId,
+    ) -> GateFuture<'a, Result<bool, String>> {
+        Box::pin(async {
+            match self.permit.acknowledged(served_by.as_str()).await {
+                Acknowledgement::Unknown(error) => Err(format!("{error}; {}", error.next)),
+                other => Ok(other == Acknowledgement::Replicated),
+            }
+        })
+    }
+
+    fn is_fenced(&self) -> bool {
+        self.permit.is_fenced()
     }
 }

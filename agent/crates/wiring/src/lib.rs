@@ -7,6 +7,8 @@
 //! - `encrypted`, `translated`: connections to TLS apps and HTTP/2-only apps.
 //! - [`clock`]: refuses writes while this node's clock is ahead.
 //! - `database`: members, streams and the proxy's write gate for database replication.
+//! - [`voting`]: members, streams and the file for the writer record.
+//! - [`isolation`]: keeps a starting node from serving a database that may be empty or stale.
 //! - [`health`]: announces probe results as gossip metadata.
 //! - [`namesake`]: checks whether a joining node's id is in use.
 //! - [`readiness`]: decides when a starting node has caught up.
@@ -20,6 +22,7 @@ pub mod database;
 mod encrypted;
 pub mod error;
 pub mod health;
+pub mod isolation;
 pub mod namesake;
 pub mod peers;
 pub mod probes;
@@ -34,6 +37,7 @@ pub mod targets;
 pub mod tasks;
 mod translated;
 mod tunnel;
+pub mod voting;
 
 pub use basic_agent_control::{clock, scrub};
 pub use encrypted::EncryptedAppError;

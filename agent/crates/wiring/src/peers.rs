@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use basic_agent_peer::large_frames::{Driver, LargeFrames};
-use basic_agent_peer::{Connector, Incoming, PeerStream, Protocol};
+use basic_agent_peer::{ConnectError, Connector, Incoming, PeerStream, Protocol};
 
 /// Large gossip frames that wait for the gossip thread. More are dropped; gossip
 /// repeats itself.
@@ -48,7 +48,10 @@ pub(super) async fn connect_to(
     protocol: Protocol,
 ) -> io::Result<PeerStream> {
     let connected = connector.connect(address, protocol).await;
-    let (stream, name) = connected.map_err(io::Error::other)?;
+    let (stream, name) = connected.map_err(|error| match error {
+        ConnectError::NotServed { .. } => io::Error::new(io::ErrorKind::Unsupported, error),
+        _ => io::Error::other(error),
+    })?;
     if name.as_str() != node {
         return Err(io::Error::new(
             io::ErrorKind::PermissionDenied,

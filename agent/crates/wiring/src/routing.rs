@@ -23,6 +23,7 @@ use tokio::time::sleep;
 use self::returns::Returns;
 use super::servers;
 use super::targets::Targets;
+use basic_agent_config::WITNESS_LABEL;
 use basic_agent_control::servers::Registry;
 
 mod returns;
@@ -63,7 +64,8 @@ pub async fn feed_serving(
         let status = replicated.borrow().clone();
         returns.look(Instant::now(), members.iter().as_slice(), &*status);
         let endpoints = members.iter().filter_map(|member| {
-            let mut admission = admission(member)?;
+            let mut admission = admission(member)
+                .filter(|_| !member.metadata.labels.contains_key(WITNESS_LABEL))?;
             if admission == Admission::Accepting && returns.is_behind(member) {
                 admission = Admission::Refusing(Refusal::Returning);
             }

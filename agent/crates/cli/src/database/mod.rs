@@ -2,17 +2,18 @@
 
 mod render;
 
+use std::io::{IsTerminal, stdin};
 use std::time::Duration;
 
 use basic_agent_api_types::Attribution;
 use basic_agent_api_types::database::{
-    Adopt, ApplySchema, ConflictResolution, ResolveConflict, SetWriter,
+    Adopt, ApplySchema, ConflictResolution, DatabaseStatus, ResolveConflict, SetWriter,
 };
-use basic_sql::{Conflict, Conflicts, Outcome, Plan, Report, Verification};
+use basic_sql::{Conflict, Conflicts, LostValues, Outcome, Plan, Verification};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use self::render::{Render, RepairPlan, Writer};
+use self::render::{Render, RepairPlan, Writer, override_warning};
 use super::client::{Client, ClientError, Target};
 use super::flags::{ClientArgs, FormatArgs, file_or_default};
 use super::operate::user;
@@ -48,10 +49,13 @@ enum Action {
     Plan,
     /// Show every node's database, the preferred writer and any problems.
     Status,
-    /// Show the preferred writer, or hand the role to a node, even without a majority.
+    /// Show the writer, or hand the role to a node, even without a majority.
     Writer {
         /// The new writer.
         node: Option<String>,
+        /// Do not ask in a terminal, even if acknowledged writes may be lost.
+        #[arg(long, requires = "node")]
+        yes: bool,
     },
     /// List, show and resolve the rows withheld after concurrent writes.
     Conflicts {
@@ -83,6 +87,12 @@ enum Action {
 enum ConflictAction {
     /// List the withheld rows (the default).
     List,
+    /// List the values that were lost to a concurrent change, or rolled back after a failover.
+    Overwritten {
+        /// Then delete them on every node.
+        #[arg(long)]
+        clear: bool,
+    },
     /// Show a withheld row's values.
     Show {
         /// The conflict.
@@ -177,12 +187,22 @@ impl Database {
                 return self.print::<Plan>(client.get(at(&["plan"])).await?.json()?, output);
             }
             Action::Status => {
-                return self.print::<Report>(client.get(at(&[])).await?.json()?, output);
+                return self.print::<DatabaseStatus>(client.get(at(&[])).await?.json()?, output);
             }
-            Action::Writer { node: None } => {
+            Action::Writer { node: None, .. } => {
                 return self.print(Writer(client.get(at(&["writer"])).await?.json()?), output);
             }
-            Action::Writer { node: Some(node) } => {
+            Action::Writer {
+                node: Some(node),
+                yes,
+            } => {
+                if let Some(warning) = override_warning(&client.get(at(&["writer"])).await?.json()?)
+                {
+                    output.remark(warning);
+                    if !yes && !confirms(output) {
+                        return Err(CliError::Agent("the writer was not changed".into()));
+                    }
+                }
                 let node = node.clone();
                 let body = json!(SetWriter { node, by, why }).to_string();
                 let response = client.put(at(&["writer"]), body.into()).await?;
@@ -201,6 +221,16 @@ impl Database {
                     all.next = page.next;
                 }
                 return self.print(all, output);
+            }
+            Action::Conflicts {
+                action: Some(ConflictAction::Overwritten { clear }),
+            } => {
+                let (target, body) = (at(&["overwritten"]), json!(Attribution { by, why }));
+                let response = match clear {
+                    true => client.post(target, body.to_string().into()).await?,
+                    false => client.get(target).await?,
+                };
+                return self.print::<LostValues>(response.json()?, output);
             }
             Action::Conflicts {
                 action: Some(ConflictAction::Show { id }),
@@ -299,6 +329,16 @@ impl Database {
             Ok(())
         }
     }
+}
+
+/// Asks, if there is a terminal. Scripts go on.
+fn confirms(output: &mut Output) -> bool {
+    if !stdin().is_terminal() {
+        return true;
+    }
+    output.remark("Type yes to continue:");
+    let mut reply = String::new();
+    stdin().read_line(&mut reply).is_ok() && reply.trim() == "yes"
 }
 
 fn assignment(text: &str) -> Result<(String, String), &'static str> {

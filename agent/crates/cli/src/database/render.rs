@@ -1,6 +1,7 @@
 //! The results of the `database` commands as text.
 
-use basic_sql::{Conflict, Conflicts, Error, Outcome, Plan, Report, Verification};
+use basic_agent_api_types::database::DatabaseStatus;
+use basic_sql::{Code, Conflict, Conflicts, Error, LostValues, Outcome, Plan, Verification};
 use serde::Serialize;
 
 use crate::output::{Output, counted};
@@ -17,7 +18,7 @@ pub(super) trait Render: Serialize {
 }
 
 #[derive(Serialize)]
-pub(super) struct Writer(pub(super) Report);
+pub(super) struct Writer(pub(super) DatabaseStatus);
 
 #[derive(Serialize)]
 pub(super) struct RepairPlan(pub(super) Outcome);
@@ -52,10 +53,11 @@ impl Render for Plan {
     }
 }
 
-impl Render for Report {
+impl Render for DatabaseStatus {
     fn render(&self, output: &Output) -> String {
+        let (report, failover) = (&self.report, &self.failover);
         let word = |flag| if flag { "yes" } else { "no" }.to_owned();
-        let rows = self.nodes.iter().map(|node| {
+        let rows = report.nodes.iter().map(|node| {
             [
                 node.node.clone(),
                 node.state.to_string(),
@@ -63,9 +65,21 @@ impl Render for Report {
                 word(node.caught_up),
             ]
         });
-        let mut text = line(self.to_string())
-            + &table(["NODE", "STATE", "SERVING", "CAUGHT UP"], rows, output);
-        for node in &self.nodes {
+        let mut text = line(report.to_string());
+        if failover.fenced {
+            let alone = if failover.standbys.is_empty() {
+                ", so the writer writes alone"
+            } else {
+                ""
+            };
+            let (standbys, voters) = (list(&failover.standbys), list(&failover.voters));
+            text += &line(format!(
+                "term {}; voters: {voters}; in-sync standbys: {standbys}{alone}",
+                failover.term
+            ));
+        }
+        text += &table(["NODE", "STATE", "SERVING", "CAUGHT UP"], rows, output);
+        for node in &report.nodes {
             for Error { message, next, .. } in &node.problems {
                 text += &format!("\n{}: {}  next: {}", node.node, line(message), line(next));
             }
@@ -78,10 +92,59 @@ impl Render for Writer {
     fn render(&self, _: &Output) -> String {
         line(
             self.0
+                .report
                 .writer
                 .as_deref()
                 .unwrap_or("there is no preferred writer"),
         )
+    }
+}
+
+/// What may be lost if an operator appoints a writer now.
+pub(super) fn override_warning(status: &DatabaseStatus) -> Option<String> {
+    let missing = &status.failover.waiting_for;
+    let mut problems = status.report.nodes.iter().flat_map(|node| &node.problems);
+    if let Some(problem) = problems.find(|problem| problem.code == Code::Isolated) {
+        return Some(line(format!(
+            "This serves rows that may be out of date: {problem}."
+        )));
+    }
+    (!missing.is_empty()).then(|| {
+        line(format!(
+            "This overrides the vote, because the following nodes are unavailable: {}. Acknowledged writes that only \
+             they have will be missing. If one of them still runs as the writer, it goes on acknowledging writes until \
+             it hears of this, so stop it first. When they return, their writes are merged if nothing collides, and \
+             otherwise rolled back and listed by `basic-agent database conflicts overwritten`.",
+            list(missing)
+        ))
+    })
+}
+
+impl Render for LostValues {
+    fn render(&self, output: &Output) -> String {
+        let rows = self.items.iter().map(|one| {
+            let values = one
+                .row
+                .as_ref()
+                .map_or("(deleted)".to_owned(), ToString::to_string);
+            let reason = serde_json::json!(one.reason)
+                .as_str()
+                .unwrap_or_default()
+                .to_owned();
+            [one.table.clone(), one.key.to_string(), reason, values]
+        });
+        let mut text = table(["TABLE", "KEY", "REASON", "LOST VALUES"], rows, output);
+        text += &line(counted(self.items.len(), "overwritten row"));
+        text.extend(
+            self.failed
+                .iter()
+                .map(|(node, cause)| line(format!("{node}: {cause}"))),
+        );
+        text
+    }
+
+    fn is_failure(&self) -> bool {
+        !self.failed.is_empty()
     }
 }
 

@@ -22,6 +22,9 @@ const BASIC_NODE: &str = "basic-node";
 
 /// The server at `[app] url`, and at the address that `[app] advertise` tells other nodes.
 pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
+    if subject.config.node.is_witness() {
+        return vec![Check::ok(NAME, "this node is a witness, and has no app")];
+    }
     let app = &subject.config.app;
     let own = match settings::app(&subject.config).await {
         Ok(target) => examine_at(NAME, target, &app.url, app).await,

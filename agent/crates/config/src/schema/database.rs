@@ -77,7 +77,7 @@ pub(crate) static APPLY_WAIT: Key<Duration> = Key::new(
 pub(crate) static REQUIRE_MAJORITY: Key<bool> = Key::new(
     id("require_majority"),
     Initial::Default("false"),
-    "Refuse writes with 503 on a node that cannot reach a majority of the cluster.",
+    "Choose the writer by majority, and acknowledge a write only once a standby has it. A node that is cut off refuses writes with 503.",
 );
 
 pub(crate) static ID_STRIDE: Key<bool> = Key::new(

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use super::{AnyKey, Initial, Key, KeyId};
 use crate::name::{ClusterName, NodeName};
 
-pub(super) static KEYS: &[&dyn AnyKey] = &[&CLUSTER, &ID, &DATA_DIR, &LABELS];
+pub(super) static KEYS: &[&dyn AnyKey] = &[&CLUSTER, &ID, &DATA_DIR, &LABELS, &WITNESS];
 
 const fn id(name: &'static str) -> KeyId {
     KeyId {
@@ -42,3 +42,10 @@ pub(crate) static LABELS: Key<BTreeMap<String, String>> = Key::new(
     "Labels that other nodes see, at most 16; { zone = \"a\" } in a file, zone=a elsewhere.",
 )
 .with_flag("--label");
+
+pub(crate) static WITNESS: Key<bool> = Key::new(
+    id("witness"),
+    Initial::Default("false"),
+    "Only vote on the writer, without an app or a database, so that two other nodes can fail over.",
+)
+.with_flag("--witness");

@@ -15,7 +15,9 @@ const UNREACHABLE_AFTER: u32 = 3;
 
 /// About this node's app, and about those of the others.
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
-    let members = facts.members.iter();
+    // A witness has no app, and its proxy no endpoints.
+    let has_app = |member: &&Member| !facts.config.node.is_witness() && !is_witness(member);
+    let members = facts.members.iter().filter(has_app);
     let of_member = |member| {
         let unhealthy = unhealthy_elsewhere(facts, member);
         let without = without_endpoint(facts, member);
@@ -23,6 +25,13 @@ pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
         finding.map(|finding| finding.about(&member.id))
     };
     own(facts).into_iter().chain(members.filter_map(of_member))
+}
+
+pub(super) fn is_witness(member: &Member) -> bool {
+    member
+        .metadata
+        .labels
+        .contains_key(basic_agent_config::WITNESS_LABEL)
 }
 
 fn own(facts: &Facts<'_>) -> Option<Finding> {

@@ -2,7 +2,8 @@
 
 use basic_sql::{Error, NodeReport, Report};
 
-use super::{Code, Finding, Severity};
+use super::apps::is_witness;
+use super::{Code, Facts, Finding, Severity};
 
 pub(super) fn findings(report: &Report) -> impl Iterator<Item = Finding> {
     report.nodes.iter().flat_map(|node| {
@@ -10,6 +11,18 @@ pub(super) fn findings(report: &Report) -> impl Iterator<Item = Finding> {
             .iter()
             .map(move |problem| finding(node, problem))
     })
+}
+
+pub(super) fn only_witnesses(facts: &Facts<'_>) -> Option<Finding> {
+    let finding = || {
+        Finding::error(
+            Code::Database,
+            "only witnesses are known to this node, so no requests are served",
+        )
+        .cause("a witness votes on the writer, and has neither an app nor a database")
+        .next("check [peer] seeds, or add a node with [app] and [database]")
+    };
+    (facts.config.node.is_witness() && facts.members.iter().all(is_witness)).then(finding)
 }
 
 fn finding(node: &NodeReport, problem: &Error) -> Finding {

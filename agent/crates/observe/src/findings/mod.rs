@@ -106,6 +106,7 @@ pub(super) fn all(facts: &Facts<'_>) -> Vec<Finding> {
         .chain(replicas::findings(facts))
         .chain(clocks::findings(facts))
         .chain(facts.database.into_iter().flat_map(database::findings))
+        .chain(database::only_witnesses(facts))
         .chain(disk::findings(facts))
         .chain(writes::findings(facts))
         .chain(own::findings(facts))

@@ -2,14 +2,14 @@
 
 use std::fmt;
 
-use basic_sql::{NodeReport, Report};
+use basic_sql::{Failover, NodeReport, Report};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
 use basic_agent_control::monitor::Encoder;
 
 #[derive(Debug)]
-pub(super) struct Database(pub(super) Report);
+pub(super) struct Database(pub(super) Report, pub(super) Failover);
 
 impl Collector for Database {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
@@ -43,6 +43,17 @@ impl Collector for Database {
             "database_writer",
             "Whether the node is the preferred writer.",
             &|node| (report.writer.as_ref() == Some(&node.node)).into(),
+        )?;
+        let failover = &self.1;
+        by_node(
+            "database_standby",
+            "Whether the node is an in-sync standby.",
+            &|node| failover.standbys.contains(&node.node).into(),
+        )?;
+        encoder.gauge(
+            "database_term",
+            "The fenced writer's term; 0 if the writer is not fenced.",
+            failover.term,
         )?;
         encoder.gauge(
             "database_tables",

@@ -57,7 +57,10 @@ impl Monitor {
         own.register_collector(Box::new(proxy::Proxy::of(sources)));
         own.register_collector(Box::new(events::Events::of(sources)));
         if let Some(configured) = &sources.database {
-            own.register_collector(Box::new(database::Database(configured.report())));
+            own.register_collector(Box::new(database::Database(
+                configured.report(),
+                configured.failover(),
+            )));
         }
         for feature in self.features() {
             own.register_collector(Box::new(Feature(feature)));

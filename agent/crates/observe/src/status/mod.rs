@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Instant, SystemTime};
 
+use basic_agent_api_types::database::DatabaseStatus;
 use basic_agent_api_types::status::{self, App, Peer, Replication, Status};
 use basic_agent_api_types::{duration_ms, rfc3339};
 use basic_agent_control::host::{DiskSpace, OpenFiles};
@@ -52,6 +53,12 @@ impl Monitor {
             .as_ref()
             .map(Database::report)
             .unwrap_or_default()
+    }
+
+    /// The status of database replication, with the writer record.
+    pub fn database_status(&self) -> DatabaseStatus {
+        let failover = self.sources().database.as_ref().map(Database::failover);
+        DatabaseStatus::new(self.database(), failover.unwrap_or_default())
     }
 
     /// The full status. Reads the disk.

@@ -1,0 +1,113 @@
+//! Connects the writer record to membership, the peer port and the data directory.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use basic_agent_config::{Config, Topology};
+use basic_agent_control::rpc::Rpc;
+use basic_membership::replace::replace;
+use basic_membership::{Cluster, MemberState};
+use basic_writer::{Connect, Members, Register, Stream, Voter};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use crate::database::known_members;
+use crate::health::millis;
+
+const FILE_NAME: &str = "writer.json";
+const METHOD: &str = "writer.messages";
+/// The low bits of a node's id are random, and the others are the time of its first start.
+const ID_RANDOM_BITS: u32 = 20;
+
+/// Returns this node's voter and the task that runs it, if it is a witness or has its own database.
+///
+/// # Errors
+/// If the stored record cannot be read.
+pub fn open(
+    config: &Config,
+    cluster: &Cluster,
+    rpc: &Rpc,
+) -> io::Result<Option<(Voter, impl Future<Output = ()> + Send + use<>)>> {
+    let is_witness = config.node.is_witness();
+    if !is_witness
+        && (config.database.url.is_none() || config.database.topology != Topology::PerNode)
+    {
+        return Ok(None);
+    }
+    let path = config.node.data_dir.join(FILE_NAME);
+    let unreadable = |error: io::Error| {
+        let advice = "if it is corrupt, move it away, and the node votes as a new one";
+        io::Error::other(format!("cannot read {}: {error}; {advice}", path.display()))
+    };
+    let saved = match std::fs::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        other => Some(other.map_err(unreadable)?),
+    };
+    let random = getrandom::u32().map_err(io::Error::other)? >> (u32::BITS - ID_RANDOM_BITS);
+    let id = (millis(SystemTime::now()).max(1) << ID_RANDOM_BITS) | u64::from(random);
+    let name = cluster.identity().id.as_str();
+    let register = Register::open(name, is_witness, saved.as_deref(), id).map_err(unreadable)?;
+
+    let (members, caller) = (cluster.clone(), rpc.clone());
+    let connect: Connect = Arc::new(move |node| {
+        let (member, rpc) = (known_members(&members).remove(&node), caller.clone());
+        Box::pin(async move {
+            let address = member.ok_or(io::ErrorKind::NotFound)?.address;
+            Ok(Box::new(rpc.open(&node, address, METHOD).await?) as Box<dyn Stream>)
+        })
+    });
+    let (voter, running) = Voter::new(
+        register,
+        Box::new(move |state| replace(&path, state)),
+        connect,
+    );
+    let (handle, cluster, mut incoming) = (voter.clone(), cluster.clone(), rpc.accept(METHOD));
+    let task = async move {
+        let serving = async {
+            let mut connections = JoinSet::new();
+            while let Some(opened) = incoming.recv().await {
+                while connections.try_join_next().is_some() {}
+                connections.spawn(
+                    voter
+                        .clone()
+                        .serve(opened.peer.into_string(), Box::new(opened.stream)),
+                );
+            }
+        };
+        tokio::select! {
+            // A leader that knew no members would take the absent voters for gone.
+            biased;
+            () = follow_members(&voter, &cluster) => {}
+            () = serving => {}
+            () = running => {}
+        }
+    };
+    Ok(Some((handle, task)))
+}
+
+async fn follow_members(voter: &Voter, cluster: &Cluster) {
+    let mut changes = cluster.watch();
+    loop {
+        let (mut members, gossiped) = (Members::default(), cluster.members());
+        // A removed node that still runs is about to hand over its roles.
+        let is_running = |node: &str| {
+            gossiped
+                .iter()
+                .any(|member| member.id.as_str() == node && member.live)
+        };
+        for (node, member) in known_members(cluster) {
+            match member.state {
+                MemberState::Left => {}
+                MemberState::Removed if !is_running(&node) => drop(members.removed.insert(node)),
+                _ => drop(members.expected.insert(node)),
+            }
+        }
+        voter.set_members(members);
+        tokio::select! {
+            Ok(()) = changes.changed() => {}
+            // The roster has no signal.
+            () = sleep(Duration::from_secs(1)) => {}
+        }
+    }
+}
