@@ -4,13 +4,15 @@ import os
 import shutil
 import signal
 import tempfile
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-pytest.register_assert_rewrite("dashboard", "engines", "nodes", "support")
+pytest.register_assert_rewrite("dashboard", "engines", "history", "hosts", "nodes", "support")
 
 import engines  # noqa: E402
+from hosts import Hosts  # noqa: E402
 from nodes import Cluster  # noqa: E402
 from support import BINARIES, parallel  # noqa: E402
 
@@ -101,6 +103,16 @@ def cluster(engine, databases, directory):
     yield nodes
     for node in nodes:
         node.kill()
+
+
+@pytest.fixture
+def hosts(engine, directory):
+    """Three hosts on a network of their own, whose agents are not started yet."""
+    if os.geteuid() != 0:
+        pytest.skip("network namespaces need root")
+    with closing(Hosts(directory, engine)) as hosts:
+        hosts.add(3)
+        yield hosts
 
 
 @pytest.fixture

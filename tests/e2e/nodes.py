@@ -27,6 +27,8 @@ def account(port, action, name):
 
 
 class Node:
+    address, binary = "127.0.0.1", AGENT
+
     def __init__(self, name, directory, database):
         directory.mkdir()
         self.name, self.db = name, database
@@ -36,7 +38,7 @@ class Node:
         # The timeouts are generous, so that a busy machine does not look like a failure.
         self.settings = {
             "node": {"id": name, "data_dir": str(self.data)},
-            "peer": {"listen": f"127.0.0.1:{self.peer}"},
+            "peer": {"listen": f"{self.address}:{self.peer}"},
             "api": {"listen": f"127.0.0.1:{self.api}"},
             "proxy": {"listen": f"127.0.0.1:{self.proxy}", "workers": 1},
             "app": {"url": f"http://127.0.0.1:{self.app_port}", "probes_down": 5},
@@ -59,7 +61,7 @@ class Node:
         if database_settings:
             self.settings["database"].update(database_settings)
         self.write_config()
-        self.agent.start(AGENT, "run", "--config", self.config)
+        self.agent.start(self.binary, "run", "--config", self.config)
 
     def write_config(self):
         with self.config.open("w") as file:
@@ -72,7 +74,7 @@ class Node:
         self.app.kill()
 
     def cli(self, words, *arguments, code=0):
-        return run(AGENT, *words.split(), *arguments, "--config", self.config, code=code)
+        return run(self.binary, *words.split(), *arguments, "--config", self.config, code=code)
 
     def get(self, path):
         if not self.agent.running:
@@ -147,7 +149,7 @@ class Cluster(list):
             first.db.sql(statement)
         first.start(**settings)
         wait(lambda: first.get("/readyz").expect(200))
-        first.settings["peer"]["seeds"] = [f"127.0.0.1:{node.peer}" for node in self[1:nodes]]
+        first.settings["peer"]["seeds"] = [f"{node.address}:{node.peer}" for node in self[1:nodes]]
         for node in self[1:nodes]:
             node.start(**settings)
         self.wait_ready(self[:nodes])

@@ -1,26 +1,14 @@
 """Clusters in network namespaces of their own, and the slow network between them."""
 
-import ctypes
-import os
 import queue
 import socket
 import threading
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
+from namespaces import Namespace
 from nodes import Cluster
-from support import free_ports, run
-
-CLONE_NEWNET = 0x40000000
-LIBC = ctypes.CDLL(None, use_errno=True)
-
-
-def _namespace():
-    return os.open("/proc/thread-self/ns/net", os.O_RDONLY)
-
-
-def _enter(namespace):
-    assert LIBC.setns(namespace, CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
+from support import free_ports
 
 
 class Site(Cluster):
@@ -30,33 +18,22 @@ class Site(Cluster):
         directory.mkdir()
         super().__init__(directory, databases)
         self.configure("node", cluster=name)
-        self.outer, self.namespace = threading.local(), None
-        if isolated:
-            before = _namespace()
-            assert LIBC.unshare(CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
-            self.namespace = _namespace()
-            run("ip", "link", "set", "lo", "up")
-            _enter(before)
-            os.close(before)
+        self.isolated, self.network = isolated, Namespace() if isolated else nullcontext()
 
     def __enter__(self):
-        if self.namespace:
-            self.outer.namespace = _namespace()
-            _enter(self.namespace)
+        self.network.__enter__()
         return self
 
     def __exit__(self, *_):
-        if self.namespace:
-            _enter(self.outer.namespace)
-            os.close(self.outer.namespace)
+        self.network.__exit__()
 
     def close(self):
         for node in self:
             node.kill()
             if node.db and node.db.process:
                 node.db.kill()
-        if self.namespace:
-            os.close(self.namespace)
+        if self.isolated:
+            self.network.close()
 
 
 class Wan:

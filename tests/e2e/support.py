@@ -54,6 +54,14 @@ def wait(condition, *arguments):
         time.sleep(0.05 + (time.monotonic() - start) / 20)
 
 
+def holds(condition, seconds):
+    """Asserts for some time that the condition neither raises nor returns False."""
+    end = time.monotonic() + seconds
+    while time.monotonic() < end:
+        assert condition() is not False
+        time.sleep(0.1)
+
+
 def run(*command, code=0, env=None):
     """Returns a command's output. With code=None any exit code is accepted."""
     result = subprocess.run(
@@ -158,11 +166,11 @@ class Response:
         return self.headers["Basic-Node"]
 
 
-def request(port, path, body=None, headers=None, method=None):
+def request(port, path, body=None, headers=None, method=None, timeout=TIMEOUT):
     """Sends by default a GET, or a POST if there is a body. A dict is sent as JSON."""
     if isinstance(body, dict):
         body, headers = json.dumps(body), {"Content-Type": "application/json"} | (headers or {})
-    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT)) as connection:
+    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=timeout)) as connection:
         connection.request(method or ("GET" if body is None else "POST"), path, body, headers or {})
         response = connection.getresponse()
         return Response(response.status, response.read().decode(), response.headers)
