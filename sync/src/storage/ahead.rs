@@ -9,16 +9,16 @@ use crate::model::{Key, Origin, Timestamp};
 /// Key in `meta` of the record.
 const META_AHEAD: &[u8] = b"ahead";
 
-/// Writes of one origin that came with a date far ahead of this replica's clock.
+/// One origin's writes whose timestamps were far ahead of this replica's clock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DatedAhead {
-    /// Who wrote them.
+    /// The writer.
     pub origin: Origin,
-    /// How many were taken in.
+    /// The number of such writes that were applied.
     pub writes: u64,
-    /// The latest of their dates.
+    /// Their latest timestamp.
     pub latest: Timestamp,
-    /// The document that was written under it.
+    /// The document written with that timestamp.
     pub key: Key,
 }
 
@@ -30,7 +30,7 @@ pub fn dated_ahead(reader: &dyn Reader) -> Result<Vec<DatedAhead>, StoreError> {
     decode(&reader.get(Table::Meta, META_AHEAD)?.unwrap_or_default())
 }
 
-/// Reads the bytes of the record.
+/// Decodes the record.
 pub(super) fn decode(bytes: &[u8]) -> Result<Vec<DatedAhead>, StoreError> {
     let mut cursor = Cursor::new(Table::Meta, bytes);
     let mut all = Vec::new();
@@ -62,7 +62,7 @@ pub fn set_dated_ahead<'a>(
     }
 }
 
-/// The bytes of the record.
+/// Encodes the record.
 pub(super) fn encode<'a>(all: impl Iterator<Item = &'a DatedAhead>) -> Vec<u8> {
     let mut bytes = Vec::new();
     for one in all {

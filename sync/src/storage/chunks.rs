@@ -1,18 +1,18 @@
-//! Dense numbers mapped to short texts, many to a row.
+//! Maps dense numbers to short byte strings, packing many into one row.
 //!
 //! The dot index and the feed map consecutive numbers to document keys. With a row each they would
 //! cost more than the documents: most of the cost of a row is finding its place and copying its
 //! page. So [`CHUNK`] numbers share a row, which is usually written by one commit.
 //!
-//! A row is a list, ascending by number, of: the number's place in its chunk (u8), the
-//! length of the text (u16), the text.
+//! A row is a list of items in ascending order of number. Each item is the number's offset in its
+//! chunk (u8), the length of the text (u16), and the text.
 
 use std::ops::ControlFlow;
 
 use super::{Reader, StoreError, Table, records, state};
 use crate::model::{Origin, Seq, SeqRange};
 
-/// Numbers to a row.
+/// Numbers per row.
 pub(crate) const CHUNK: u64 = 32;
 
 /// The row of a number.
@@ -43,7 +43,7 @@ pub(crate) fn each_write(
     Ok(stopped)
 }
 
-/// The texts of one row.
+/// An iterator over the items of one row.
 pub(crate) struct Chunk<'r> {
     table: Table,
     row: u64,
@@ -83,14 +83,14 @@ impl<'r> Iterator for Chunk<'r> {
     }
 }
 
-/// The number at a place of a row, if it has such a place and there is such a row.
+/// The number at an offset in a row, or `None` if the offset or the row is out of range.
 fn number(row: u64, place: u8) -> Option<u64> {
     let place = u64::from(place);
     let first = row.checked_mul(CHUNK)?;
     first.checked_add(place).filter(|_| place < CHUNK)
 }
 
-/// The first item of a row: its place, its text, and what follows.
+/// Splits off a row's first item, returning its offset, its text and the remaining bytes.
 fn split(row: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let ([place, high, low], rest) = row.split_first_chunk::<3>()?;
     let length = usize::from(u16::from_be_bytes([*high, *low]));
@@ -98,11 +98,11 @@ fn split(row: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     Some((*place, text, rest))
 }
 
-/// Where the item of a number is in its row, or would be: begin and end.
+/// The byte range of a number's item, or an empty range at its insertion point.
 fn find(row: &[u8], number: u64) -> (usize, usize) {
     let wanted = place(number);
     let mut begin = 0;
-    // What is damaged ends the search; reading it tells.
+    // A corrupt item ends the search. The error is reported when the row is read.
     while let Some((place, text, _)) = row.get(begin..).and_then(split) {
         let end = begin + 3 + text.len();
         if place == wanted {
@@ -120,7 +120,7 @@ fn place(number: u64) -> u8 {
     u8::try_from(number % CHUNK).unwrap_or(0)
 }
 
-/// How many bytes an item takes in its row.
+/// The encoded size of an item.
 pub(crate) fn item_bytes(text: &[u8]) -> usize {
     3 + text.len()
 }
@@ -129,7 +129,7 @@ pub(crate) fn item_bytes(text: &[u8]) -> usize {
 pub(crate) fn set(row: &mut Vec<u8>, number: u64, text: &[u8]) {
     let (begin, end) = find(row, number);
     if begin == row.len() {
-        // As a rule: numbers are given in order.
+        // The common case: numbers are assigned in order.
         add(row, number, text);
         return;
     }
@@ -139,14 +139,14 @@ pub(crate) fn set(row: &mut Vec<u8>, number: u64, text: &[u8]) {
     );
 }
 
-/// The same for a number that is greater than all others of the row: they are not looked at.
+/// Appends a number without searching. It must be greater than all others in the row.
 pub(crate) fn add(row: &mut Vec<u8>, number: u64, text: &[u8]) {
     row.reserve(item_bytes(text));
     row.extend_from_slice(&head(number, text));
     row.extend_from_slice(text);
 }
 
-/// What is before the text of a number.
+/// The item header: offset and length.
 fn head(number: u64, text: &[u8]) -> [u8; 3] {
     // A key is at most 64 + 1 + 512 bytes.
     let length = u16::try_from(text.len()).unwrap_or(u16::MAX);
@@ -209,7 +209,7 @@ mod tests {
         }
     }
 
-    /// A number that no row can have was added up, which overflowed.
+    /// Regression test: computing an out-of-range number overflowed.
     #[test]
     fn a_place_or_a_row_that_cannot_be_is_damaged() {
         for (row, place) in [(0, 32), (u64::MAX / CHUNK, 255), (u64::MAX, 0)] {

@@ -20,19 +20,19 @@ use super::state::{self, Header, Storing};
 use super::{Finish, Reader, Storage, StoreError, Table, Writer};
 use crate::model::Key;
 
-/// Entries that are looked at in one transaction while an index is made.
+/// The maximum number of entries scanned per transaction while building the index.
 const COMPLETE_ENTRIES_MAX: usize = 4096;
 
-/// A document whose moment has come.
+/// A document whose expiry time has passed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Due {
-    /// The moment, in milliseconds since 1970.
+    /// The expiry time, in milliseconds since 1970.
     pub at_ms: u64,
     key: Vec<u8>,
 }
 
 impl Due {
-    /// Which document.
+    /// The document's key.
     ///
     /// # Errors
     /// [`StoreError::Damaged`].
@@ -57,7 +57,7 @@ fn decode_row(row: &[u8]) -> Result<Due, StoreError> {
     })
 }
 
-/// Notes when a record that is being stored will expire, if it has not yet.
+/// Indexes a record that is being stored, if it has a pending expiry.
 pub(super) fn set(
     writer: &mut dyn Writer,
     key: &[u8],
@@ -69,7 +69,7 @@ pub(super) fn set(
     }
 }
 
-/// Forgets it again.
+/// Removes a record from the index.
 pub(super) fn remove(
     writer: &mut dyn Writer,
     key: &[u8],
@@ -81,7 +81,7 @@ pub(super) fn remove(
     }
 }
 
-/// The first moment from `from_ms` on, in milliseconds since 1970.
+/// The earliest expiry time at or after `from_ms`, in milliseconds since 1970.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -90,7 +90,7 @@ pub fn first(reader: &dyn Reader, from_ms: u64) -> Result<Option<u64>, StoreErro
     Ok(found.first().map(|due| due.at_ms))
 }
 
-/// The first documents, at most `limit`, with a moment from `from_ms` to `now_ms`.
+/// The first `limit` documents, at most, with an expiry time in `from_ms..=now_ms`.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -118,12 +118,12 @@ pub fn due(
     Ok(all)
 }
 
-/// Lets a document expire whose moment has come: what there is to be told of it, if readers
-/// see something else now. A row whose document is gone, or does not expire then, is only
-/// removed: it says nothing, and must not stand in the way of those behind it.
+/// Expires a due document. Returns the record to report to watchers if its visible value changed. A
+/// stale index row, whose document is gone or has another expiry time, is simply removed so that it
+/// does not block later rows.
 ///
 /// # Errors
-/// [`StoreError`]; the transaction is lost then.
+/// [`StoreError`]; the transaction must be aborted.
 pub fn expire(
     writer: &mut dyn Writer,
     header: &mut Header,
@@ -142,9 +142,9 @@ pub fn expire(
     Ok((header.feed.head > head).then_some(record))
 }
 
-/// Makes the index of a store that has none, a bounded number of entries in a transaction;
-/// where it is interrupted, it begins anew with the next opening. What expired while there
-/// was no index is told of then.
+/// Builds the index if the store has none, in transactions of bounded size. An interrupted build
+/// restarts when the store is next opened. Documents that expired while there was no index are
+/// reported once it exists.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -162,7 +162,7 @@ pub fn complete(storage: &dyn Storage) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Does a part of it; where the next one begins, or `None` when all is done.
+/// Indexes one batch. Returns the first key of the next, or `None` when the index is complete.
 fn complete_from(writer: &mut dyn Writer, begin: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
     let mut looked_at = 0;
     let mut found = Vec::new();

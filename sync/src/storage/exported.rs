@@ -20,23 +20,23 @@ use crate::model::document::Document;
 const EXPORTS: &[u8] = b"exports";
 const EXPORTED: &[u8] = b"exported";
 
-/// A write that was taken out.
+/// A quarantined write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Exported {
-    /// By what it is named.
+    /// The number that identifies it.
     pub number: u64,
     /// The write.
     pub delta: Delta,
 }
 
-/// How many there are, and which number comes next.
+/// The count of quarantined writes and the next number to assign.
 #[derive(Clone, Copy, Default)]
 struct Exports {
     count: u64,
     next: u64,
 }
 
-/// Keeps a write that is being taken out of the state.
+/// Quarantines a write that is being removed from the state.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -61,7 +61,7 @@ pub fn export(writer: &mut dyn Writer, delta: Delta) -> Result<(), StoreError> {
     set_exports(writer, exports)
 }
 
-/// How many writes were taken out and not forgotten since.
+/// The number of writes currently in quarantine.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -69,7 +69,7 @@ pub fn exported_count(reader: &dyn Reader) -> Result<u64, StoreError> {
     Ok(exports(reader)?.count)
 }
 
-/// All writes that were taken out.
+/// All quarantined writes.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -77,8 +77,8 @@ pub fn exported(reader: &dyn Reader) -> Result<Vec<Exported>, StoreError> {
     Ok(exported_page(reader, 0, usize::MAX, usize::MAX)?.0)
 }
 
-/// Those from a number on, by number: at most `most`, and no more once they take `bytes`.
-/// And whether there are more.
+/// A page of quarantined writes, starting at number `from`, and whether more follow. The page ends
+/// at `most` writes or once its size reaches `bytes`.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -109,7 +109,7 @@ pub fn exported_page(
     outcome.map(|()| (page, more))
 }
 
-/// The write with this number, unless it was forgotten.
+/// The quarantined write with this number, unless it was discarded.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -121,7 +121,7 @@ pub fn exported_one(reader: &dyn Reader, number: u64) -> Result<Option<Delta>, S
     Ok(decode(&key, &row)?.map(|one| one.delta))
 }
 
-/// Forgets a write that was taken out.
+/// Discards a quarantined write.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -224,7 +224,7 @@ mod tests {
         for seq in 1..=3 {
             change(&storage, |writer| export(writer, delta(seq)));
         }
-        // One that is gone already is not counted twice.
+        // Discarding a write twice decrements the count once.
         for number in [2, 2, 0, 77] {
             change(&storage, |writer| forget_exported(writer, number));
         }

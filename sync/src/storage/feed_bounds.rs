@@ -14,23 +14,23 @@ use super::records;
 use super::state::{FeedEnds, Header};
 use super::{Finish, Reader, Storage, StoreError, Table, Writer};
 
-/// How many positions of the feed are kept.
+/// The default number of feed positions to retain.
 pub const FEED_LENGTH: u64 = 262_144;
 
-/// How many bytes of documents that were superseded since are kept for it.
+/// The default limit on bytes of superseded documents retained for the feed.
 pub const PAST_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// Positions that a change removes at most, ...
+/// The base limit on positions trimmed per change.
 const STEPS: usize = 8;
-/// ... and one more for each of so many bytes that it added to the past.
+/// A change may trim one more position per this many bytes that it added to `past`.
 const STEP_BYTES: usize = 1024;
 
-/// What is kept of the feed.
+/// The feed's retention limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FeedBounds {
-    /// So many positions.
+    /// The maximum number of positions.
     pub positions: u64,
-    /// So many bytes of superseded documents.
+    /// The maximum total size of superseded documents, in bytes.
     pub past_bytes: u64,
 }
 
@@ -49,8 +49,8 @@ impl FeedBounds {
     }
 }
 
-/// Moves the floor up by some positions, as long as the feed is beyond its bounds; `added`
-/// bytes have just joined the past. The last position stays in any case.
+/// Trims a bounded number of positions while the feed exceeds its limits. `added` is the number of
+/// bytes just added to `past`. The latest position is always kept.
 pub(super) fn trim(
     writer: &mut dyn Writer,
     header: &mut Header,
@@ -74,7 +74,7 @@ pub(super) fn trim(
     Ok(())
 }
 
-/// Counts what a store keeps of the past that was written by a version that did not.
+/// Computes the byte total of `past`, for a store written by a version that did not track it.
 ///
 /// # Errors
 /// [`StoreError`].

@@ -25,21 +25,21 @@ use crate::model::Epoch;
 
 /// Key in `meta` of the epochs.
 const FEED_EPOCHS: &[u8] = b"epochs";
-/// Epochs that are remembered besides the present one.
+/// The maximum number of earlier epochs to retain.
 const PAST_MAX: usize = 1024;
 
 /// The epochs of a store's feed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FeedEpochs {
-    /// The one in which places are told now.
+    /// The current epoch, in which new cursors are issued.
     pub present: Epoch,
-    /// Those before it, the latest first, each with the position at which it ended.
+    /// Earlier epochs, newest first, each with the position at which it ended.
     past: Vec<(Epoch, u64)>,
 }
 
 impl FeedEpochs {
-    /// Whether a place is one of this feed, so that whoever has seen all up to it can go on from
-    /// it. Whether its position is still there, or there yet, the ends of the feed say.
+    /// Whether a cursor belongs to this feed's history, so that a reader can resume from it. Check
+    /// the feed's ends separately for a position that was trimmed or is not reached yet.
     pub fn include(&self, epoch: Epoch, position: u64) -> bool {
         let mut past = self.past.iter();
         epoch == self.present || past.any(|(known, end)| *known == epoch && position <= *end)
@@ -60,11 +60,11 @@ pub fn feed_epochs(reader: &dyn Reader) -> Result<FeedEpochs, StoreError> {
     }
 }
 
-/// Begins the next epoch where the feed ends now. Call it whenever a store is opened to be
-/// written, and before anybody is told a place in its feed.
+/// Starts a new epoch at the feed's head. Call it whenever a store is opened for writing, before
+/// any cursor is issued.
 ///
 /// # Errors
-/// [`StoreError`]; the transaction is lost then.
+/// [`StoreError`]; the transaction must be aborted.
 pub fn begin_feed_epoch(
     writer: &mut dyn Writer,
     wall_ms: u64,
@@ -79,7 +79,7 @@ pub fn begin_feed_epoch(
     writer.insert(Table::Meta, FEED_EPOCHS, &encode(&epochs))
 }
 
-/// Reads the bytes of the value.
+/// Decodes the `epochs` value.
 pub(super) fn decode(bytes: &[u8]) -> Result<FeedEpochs, StoreError> {
     let mut cursor = Cursor::new(Table::Meta, bytes);
     let present = Epoch(cursor.u64()?);
@@ -90,7 +90,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<FeedEpochs, StoreError> {
     Ok(FeedEpochs { present, past })
 }
 
-/// The bytes of the value.
+/// Encodes the `epochs` value.
 pub(super) fn encode(epochs: &FeedEpochs) -> Vec<u8> {
     let mut bytes = epochs.present.0.to_be_bytes().to_vec();
     for (epoch, end) in &epochs.past {

@@ -8,12 +8,12 @@ use crate::fuzzing::exact;
 
 pub use super::journal::fuzzing::segment;
 
-/// The value or the key of a row of any table: each decoder is given it, since the first
-/// bytes of most records may be anything.
+/// Fuzzes the key and value decoders of all tables. Every decoder gets the same input, because most
+/// records can start with arbitrary bytes.
 pub fn record(bytes: &[u8]) {
     if let Some(entry) = taken(records::decode_entry(bytes)) {
         let again = records::encode_entry(&entry);
-        // The text of a document has no end of its own.
+        // A document's text has no length prefix, so trailing bytes are not an error.
         let same = match entry.document.only_root() {
             Some(Some(_)) => taken(records::decode_entry(&again)),
             _ => Some(exact(&again, records::decode_entry)),
@@ -49,7 +49,7 @@ pub fn record(bytes: &[u8]) {
     row(bytes);
 }
 
-/// A row of the dot index or the feed, at either end of what can be numbered.
+/// Fuzzes a row of the dot index or the feed, including the lowest and highest row numbers.
 fn row(bytes: &[u8]) {
     for row in [0, 7, u64::MAX / CHUNK, u64::MAX] {
         let items = Chunk::new(Table::Dots, row, bytes).collect::<Result<Vec<_>, _>>();
@@ -63,13 +63,13 @@ fn row(bytes: &[u8]) {
             assert_eq!(again, bytes);
         }
     }
-    // What is damaged is changed without harm to the process.
+    // Modifying a corrupt row must not panic.
     let mut changed = bytes.to_vec();
     chunks::remove(&mut changed, 5);
     chunks::set(&mut changed, 9, b"users\0u1");
 }
 
-/// What was decoded; an error can only be that the record is damaged.
+/// The decoded value, or `None` for a corrupt record. Panics on any other error.
 fn taken<T: Debug>(outcome: Result<T, StoreError>) -> Option<T> {
     match outcome {
         Ok(taken) => Some(taken),

@@ -1,4 +1,4 @@
-//! Older versions of documents, for collections that ask for them.
+//! Older versions of documents, for collections that enable history.
 //!
 //! **History is local to each node.** A version is kept when a change supersedes it as this node's
 //! current version. A version that arrived after a newer one was never current and is not listed,
@@ -27,17 +27,17 @@ use super::{Reader, StoreError, Table, Writer};
 use crate::model::Key;
 use crate::model::document::Revision;
 
-/// Bytes of older versions of one key.
+/// The maximum total size of one key's older versions.
 pub const BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// Versions that one change removes at most.
+/// The maximum number of versions that one change removes.
 const REMOVED_MAX: usize = 64;
 
-/// What a collection asks for.
+/// A collection's history retention policy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Keep {
-    /// So many older versions of a document, besides the present one; 0 for none.
+    /// The number of older versions to keep per document. 0 disables history.
     pub versions: usize,
-    /// Those that were superseded no longer ago; without it, however long ago.
+    /// How long to keep a version after it is superseded. `None` means no age limit.
     pub age: Option<Duration>,
 }
 
@@ -52,21 +52,21 @@ impl Keep {
 /// A version of a document.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Kept {
-    /// What watchers were told when it became the present one.
+    /// The feed item that was reported when this version became current.
     pub item: FeedItem,
-    /// When it became the present one by the clock of who made it so, in milliseconds since
-    /// 1970; of a document that expired, when it did.
+    /// When it became current by the writer's clock, in milliseconds since 1970. For an expired
+    /// document, the time of expiry.
     pub since_ms: u64,
-    /// When another took its place here; `None` for the present one.
+    /// When it was superseded on this node, or `None` for the current version.
     pub superseded_ms: Option<u64>,
 }
 
-/// The older versions of one key.
+/// Totals over one key's older versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Summary {
     count: u64,
     bytes: u64,
-    /// No version is at a position before this one.
+    /// A lower bound on the position of the oldest version.
     first: u64,
 }
 
@@ -100,8 +100,7 @@ impl Summary {
     }
 }
 
-/// Keeps a version whose place another takes at `now_ms`, and lets go of those that are
-/// beyond the bounds.
+/// Stores a version that is superseded at `now_ms`, and removes versions beyond the limits.
 pub(super) fn keep(
     writer: &mut dyn Writer,
     key: &[u8],
@@ -175,9 +174,9 @@ fn each(
     })
 }
 
-/// The versions of a key, the newest first: the present one, and of the older ones those
-/// that its collection asks for at `now_ms`. They are in memory together, as much as
-/// [`BYTES_MAX`] and the present one.
+/// The versions of a key, newest first: the current one, then the older ones that the policy
+/// retains at `now_ms`. All are loaded at once, which takes up to [`BYTES_MAX`] plus the current
+/// version.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -228,7 +227,7 @@ impl Kept {
         })
     }
 
-    /// Which state of the document it is.
+    /// The document's revision at this version.
     pub fn revision(&self) -> Revision {
         self.item.change.entry.revision
     }

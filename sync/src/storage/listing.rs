@@ -6,20 +6,20 @@ use super::state::each;
 use super::{Reader, StoreError, Table, records};
 use crate::model::{Change, Collection, Entry, Key};
 
-/// Entries that one step looks at, whether they are documents that fit or not.
+/// The maximum number of entries scanned per step, whether or not they match.
 const STEP: usize = 4096;
 
 /// One step of a listing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Step {
-    /// What was found, in the order of the keys; none of it is a deletion.
+    /// The matching documents in key order, without tombstones.
     pub documents: Vec<Change>,
-    /// The key after which to go on; none at the end.
+    /// The key to resume after, or `None` at the end.
     pub next: Option<Key>,
 }
 
-/// The documents after a key, as they are at `now_ms`: of one collection or all, those whose
-/// names begin with `prefix`. A step ends at `bytes` or a little above, too.
+/// Lists the documents after a key whose names start with `prefix`, as of `now_ms`, in one
+/// collection or all. A step also ends once its size reaches `bytes`.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -82,8 +82,7 @@ mod tests {
     use crate::storage::records::EntryRecord;
     use crate::storage::{Finish, MemoryStorage, Storage, Writer, read};
 
-    /// The names of the documents in a store, each of one collection of three, and whether
-    /// they were deleted.
+    /// Builds a store from a map of (collection number, name) to whether the document is deleted.
     fn store(entries: &BTreeMap<(u8, String), bool>) -> MemoryStorage {
         let storage = MemoryStorage::default();
         let mut seq = 0;

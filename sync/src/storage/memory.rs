@@ -9,8 +9,7 @@ use super::{Finish, Reader, Storage, StoreError, Table, Visit, Writer};
 type Place = (Table, Vec<u8>);
 type Tables = BTreeMap<Place, Vec<u8>>;
 
-/// A store in memory. Clones share their contents, so that a clone that outlives
-/// its first owner plays the part of the disk.
+/// An in-memory store. Clones share their contents, so a clone that outlives the original acts as the disk.
 #[derive(Clone, Default)]
 pub struct MemoryStorage {
     tables: Arc<RwLock<Tables>>,
@@ -30,7 +29,7 @@ impl MemoryStorage {
     }
 }
 
-/// A disk whose commits fail when all the work is done.
+/// A store that runs each transaction and then fails its commit.
 #[cfg(test)]
 pub(crate) struct Failing<'d>(pub(crate) &'d MemoryStorage);
 
@@ -109,7 +108,7 @@ impl Reader for View<'_> {
     }
 }
 
-/// Changes in place, with what is needed to take them back.
+/// A transaction that writes in place and keeps an undo log.
 struct Transaction<'t> {
     tables: &'t mut Tables,
     undo: Vec<(Place, Option<Vec<u8>>)>,

@@ -1,16 +1,16 @@
 //! Storage for replicated data.
 //!
 //! The interface is small: eight ordered tables of bytes ([`Table`]), a read view and an atomic,
-//! durable transaction ([`Storage`]). [`MemoryStorage`] implements it for tests and simulations,
-//! [`JournaledStorage`] for agents: a journal over a redb file ([`RedbStorage`], which is a store
-//! by itself too). What the tables hold is written once, above the interface: [`records`] defines
-//! the byte layout, [`state`] keeps the tables consistent with each other.
+//! durable transaction ([`Storage`]). [`MemoryStorage`] implements it for tests and simulations.
+//! Agents use [`JournaledStorage`], a write-ahead log over a redb file ([`RedbStorage`], itself a
+//! complete store). The table contents are defined once, above the interface: [`records`] defines
+//! the byte layout, and [`state`] keeps the tables consistent with each other.
 //!
-//! Contract of a transaction: when [`Storage::write`] has returned `Ok`, everything
-//! it wrote survives the loss of the process and of power; when it has returned
-//! `Err`, readers see nothing of it, unless the disk failed in the very last step: then
-//! the whole of it may come back with the next opening, also that of a file which is opened
-//! anew because it has failed. Readers see whole transactions only.
+//! Transaction contract: once [`Storage::write`] has returned `Ok`, its changes survive a process
+//! crash and a power loss. After `Err`, readers see none of them, unless the disk failed in the
+//! very last step. In that case the whole transaction may reappear when the store is next opened,
+//! which includes the automatic reopening of a failed file. Readers never see part of a
+//! transaction.
 
 mod ahead;
 pub(crate) mod chunks;
@@ -62,27 +62,26 @@ pub(crate) use self::unclaimed::unclaimed;
 /// The tables of a store.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Table {
-    /// Facts about the store itself: format, identity, clock, digest.
+    /// Store metadata: format, identity, clock, digest.
     Meta,
     /// Key → entry: the state.
     Entries,
-    /// Dot → key: which write of an origin has a say in which key.
+    /// Dot → key: the key that holds each live write.
     Dots,
-    /// Local position → key: the order in which this replica took changes in, of those
-    /// that are the last of their key.
+    /// Local position → key: each key's latest change, in the order this replica applied them.
     Feed,
     /// Origin → set of sequence numbers: the version vector.
     Vector,
-    /// Local position → document: changes after which others came.
+    /// Local position → document: changes that have been superseded.
     Past,
-    /// Moment, key → nothing: which documents are to expire when.
+    /// Expiry time, key → nothing: the expiry index.
     Expiries,
-    /// Key, local position → document: older versions, of collections that keep them.
+    /// Key, local position → document: older versions, for collections that keep history.
     History,
 }
 
 impl Table {
-    /// All tables; the order is a promise to the journals on disk.
+    /// All tables. The order is part of the journal's on-disk format.
     pub const ALL: [Self; 8] = [
         Self::Meta,
         Self::Entries,
@@ -107,13 +106,13 @@ impl Table {
         }
     }
 
-    /// Its place in [`Table::ALL`].
+    /// The table's index in [`Table::ALL`].
     const fn index(self) -> usize {
         self.index_u8() as usize
     }
 }
 
-/// Sees the pairs of a scan in ascending order; `Break` ends it.
+/// A visitor for the pairs of a scan, in ascending order. `Break` ends the scan.
 pub type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'v;
 
 /// A consistent view of the tables.
@@ -124,8 +123,7 @@ pub trait Reader {
     /// [`StoreError`] when the medium fails.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError>;
 
-    /// Visits the pairs with `from <= key < to` in ascending order; without `to`,
-    /// all from `from` on.
+    /// Visits the pairs with `from <= key < to` in ascending order. Without `to` there is no upper bound.
     ///
     /// # Errors
     /// [`StoreError`] when the medium fails.
@@ -138,21 +136,21 @@ pub trait Reader {
     ) -> Result<(), StoreError>;
 }
 
-/// What becomes of a row: its key, and its new value or that it is removed.
+/// A row's key and its new value, or `None` to remove the row.
 pub type RowChange<'r> = (&'r [u8], Option<&'r [u8]>);
 
-/// A view that can be changed, and that sees its own changes.
+/// A writable view that reads its own changes.
 pub trait Writer: Reader {
     /// Sets the value of a key.
     ///
     /// # Errors
-    /// [`StoreError`] when the medium fails; the transaction is lost then.
+    /// [`StoreError`] when the medium fails; the transaction must be aborted.
     fn insert(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), StoreError>;
 
-    /// Sets the value of a key, to bytes that need not be copied.
+    /// Sets the value of a key, taking ownership to avoid a copy.
     ///
     /// # Errors
-    /// [`StoreError`] when the medium fails; the transaction is lost then.
+    /// [`StoreError`] when the medium fails; the transaction must be aborted.
     fn insert_owned(
         &mut self,
         table: Table,
@@ -162,17 +160,17 @@ pub trait Writer: Reader {
         self.insert(table, &key, &value)
     }
 
-    /// Removes a key; nothing happens where there is none.
+    /// Removes a key. Does nothing if the key is absent.
     ///
     /// # Errors
-    /// [`StoreError`] when the medium fails; the transaction is lost then.
+    /// [`StoreError`] when the medium fails; the transaction must be aborted.
     fn remove(&mut self, table: Table, key: &[u8]) -> Result<(), StoreError>;
 
-    /// Changes the value of a key in place; where there is none, `change` begins with an
-    /// empty one, and an empty one is removed.
+    /// Modifies the value of a key in place. If the key is absent, `change` starts with an empty
+    /// value. An empty result removes the key.
     ///
     /// # Errors
-    /// [`StoreError`] when the medium fails; the transaction is lost then.
+    /// [`StoreError`] when the medium fails; the transaction must be aborted.
     fn change(
         &mut self,
         table: Table,
@@ -188,10 +186,10 @@ pub trait Writer: Reader {
         }
     }
 
-    /// Makes many changes of a table, in the order of their keys.
+    /// Applies a batch of changes, sorted by key, to one table.
     ///
     /// # Errors
-    /// [`StoreError`] when the medium fails; the transaction is lost then.
+    /// [`StoreError`] when the medium fails; the transaction must be aborted.
     fn apply<'r>(
         &mut self,
         table: Table,
@@ -218,8 +216,7 @@ pub trait Storage: Send + Sync {
         work: &mut dyn FnMut(&dyn Reader) -> Result<(), StoreError>,
     ) -> Result<(), StoreError>;
 
-    /// Runs `work` in a transaction and, if it says [`Finish::Commit`], makes its
-    /// effects durable.
+    /// Runs `work` in a transaction and, if it returns [`Finish::Commit`], makes its effects durable.
     ///
     /// # Errors
     /// What `work` returned, or [`StoreError`] when the medium fails; in both cases
@@ -229,9 +226,9 @@ pub trait Storage: Send + Sync {
         work: &mut dyn FnMut(&mut dyn Writer) -> Result<Finish, StoreError>,
     ) -> Result<(), StoreError>;
 
-    /// The first half of [`Storage::write`]: what can be refused without a trace has been
-    /// when it returns, but nothing is durable, and readers see nothing of it. A store that
-    /// has no halves does it all. [`Storage::settle`] must follow before the next
+    /// The first phase of [`Storage::write`]. Failures that can be rolled back cleanly happen here.
+    /// On return, the changes are neither durable nor visible to readers. A single-phase store
+    /// performs the whole write instead. [`Storage::settle`] must be called before the next
     /// transaction.
     ///
     /// # Errors
@@ -243,22 +240,22 @@ pub trait Storage: Send + Sync {
         self.write(work)
     }
 
-    /// The second half: makes durable what was staged, if anything was.
+    /// The second phase: makes the staged transaction durable, if there is one.
     ///
     /// # Errors
-    /// [`StoreError`] when the medium fails: all of it may be there or none, now or after the
-    /// next opening.
+    /// [`StoreError`] when the medium fails. The transaction may then be applied entirely or not
+    /// at all, either now or when the store is next opened.
     fn settle(&self) -> Result<(), StoreError> {
         Ok(())
     }
 
-    /// Whether anything is staged, so that [`Storage::settle`] has to wait for the medium.
+    /// Whether a transaction is staged, so that [`Storage::settle`] will wait for the disk.
     fn is_staged(&self) -> bool {
         false
     }
 
-    /// Says whether a snapshot is taken over: much comes at once that nobody reads yet. All is
-    /// as durable as ever, but a full disk may be found out only by [`Storage::settle`].
+    /// Sets bootstrap mode, for bulk writes that are not read yet. Durability is unchanged, but a
+    /// full disk may not be detected until [`Storage::settle`].
     fn set_filling(&self, _fills: bool) {}
 
     /// Keys of [`Table::Entries`] that failed their checksum since the last call. Their rows
@@ -278,14 +275,14 @@ pub trait Storage: Send + Sync {
 pub enum Finish {
     /// Make its changes durable.
     Commit,
-    /// It changed nothing, or nothing worth keeping; spare the disk.
+    /// Roll back, which avoids disk I/O when nothing worth keeping has changed.
     Discard,
 }
 
 /// Reads a value out of a store through [`Storage::read`].
 ///
-/// Once more if the medium fails: a store opens a file anew that has failed, and who read at
-/// that moment is to notice nothing of it, least of all while the disk is only full.
+/// Retries once if the medium fails. The store reopens a failed file, and a concurrent reader
+/// should not see that failure, especially when the disk is merely full.
 ///
 /// # Errors
 /// As [`Storage::read`].
@@ -315,7 +312,7 @@ pub(crate) fn read_once<T>(
 /// A store cannot be opened.
 #[derive(Debug, Error)]
 pub enum OpenError {
-    /// The file is there but is not a sound store.
+    /// The file exists but is not a valid store.
     #[error(
         "the store {path} is corrupt ({detail}); nothing was changed. Restore it from a backup, or move the data directory away and start again: the node then copies everything from its peers"
     )]
@@ -330,7 +327,7 @@ pub enum OpenError {
         "the store {path} is missing, but this data directory had one. Restore it from a backup, or move the data directory away and start again: the node then copies everything from its peers"
     )]
     Missing {
-        /// Where it should be.
+        /// The expected path of the store's file.
         path: PathBuf,
     },
     /// Another process has it open.
@@ -350,10 +347,10 @@ pub enum OpenError {
         path: PathBuf,
         /// Its format.
         found: u32,
-        /// The newest format known here.
+        /// The newest format that this version supports.
         known: u32,
     },
-    /// It was written by a version between two releases.
+    /// It was written in a format that was never released.
     #[error(
         "the store {path} has format {found}, which was never released and is not supported; nothing was changed. Move the data directory away and start again: the node then copies everything from its peers"
     )]
@@ -363,12 +360,12 @@ pub enum OpenError {
         /// Its format.
         found: u32,
     },
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("the store {path} cannot be opened")]
     Io {
         /// The store's file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: std::io::Error,
     },
     /// The store failed after it was opened.
@@ -376,27 +373,27 @@ pub enum OpenError {
     Store {
         /// The store's file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: StoreError,
     },
 }
 
-/// A store that was open failed. No state has changed.
+/// An operation on an open store failed. No state has changed.
 #[derive(Debug, Error)]
 pub enum StoreError {
-    /// The medium has no room left.
+    /// The disk is full.
     #[error("the disk is full")]
     Full(#[source] std::io::Error),
     /// The medium failed.
     #[error("the disk failed")]
     Io(#[source] std::io::Error),
-    /// The database below failed.
+    /// The underlying database failed.
     #[error("the database failed")]
     Database(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// Bytes in a table are not what this program writes.
+    /// A record is corrupt.
     #[error("a record in table {table:?} is corrupt: {detail}")]
     Damaged {
-        /// Where.
+        /// The table that holds the record.
         table: Table,
         /// What is wrong.
         detail: &'static str,

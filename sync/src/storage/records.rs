@@ -1,5 +1,4 @@
-//! The bytes of the store, format 4. Numbers are big-endian, so that keys sort as
-//! numbers do.
+//! The store's on-disk encoding, format 4. Numbers are big-endian, so that keys sort numerically.
 //!
 //! | table | key | value |
 //! |---|---|---|
@@ -7,7 +6,7 @@
 //! | meta | `origin` | replica 16 bytes, epoch u64 |
 //! | meta | `clock` | u64, the latest hybrid timestamp issued or adopted |
 //! | meta | `ahead` | writers with timestamps far ahead, see `ahead.rs` |
-//! | meta | `feed` | u64 head, u64 floor: the last position given, the last one trimmed |
+//! | meta | `feed` | u64 head, u64 floor: the last position assigned, the last one trimmed |
 //! | meta | `epochs` | the epochs of the feed, see `feed_epochs.rs` |
 //! | meta | `past` | u64, the bytes of all values in `past` |
 //! | meta | `expiries` | u8, 1: `expiries` is complete |
@@ -18,23 +17,22 @@
 //! | entries | collection, 0x00, key | an entry, see below |
 //! | dots | origin 24, row u64 | of each seq from 32·row on: the key of `entries` that contains this write (see `chunks.rs`) |
 //! | feed | row u64 | of each position from 32·row on: the key of `entries` whose last change this is |
-//! | past | position u64 | once a later change took its place: length of the key u16, the key, and the old record as in `entries` |
-//! | expiries | u64, key of `entries` | nothing: the document expires at so many milliseconds since 1970, and watchers have not been notified |
-//! | history | see `history.rs` | older versions of documents, where they are asked for |
+//! | past | position u64 | a superseded change: length of the key u16, the key, and the old record as in `entries` |
+//! | expiries | u64, key of `entries` | nothing: the document expires at this time, in milliseconds since 1970, and watchers have not been notified |
+//! | history | see `history.rs` | older versions of documents, if history is enabled |
 //! | vector | origin 24 | pairs of u64, first and last of each range of sequence numbers |
 //! | checksums | see `redb/checksums.rs` | optional; rebuilt when missing or out of date |
 //!
 //! An entry is the clock u64, origin 24 and seq u64 of its greatest version, its feed
 //! position u64, a kind u8, and by kind:
-//! - 0: nothing. One write of a root that deletes.
-//! - 1: the document. One write of a root.
-//! - 2: its writes, ascending by version, each as clock u64, origin 24, seq u64, count u32
-//!   of its parts; and each part as a kind u8, what names it, 0 or 1 u8 for no value or one,
-//!   and if 1 its length u32 and the value. Parts by kind: 0 root, 1 field (length u16, name),
-//!   2 tally (origin 24), 3 reset (origin 24), 4 set, 5 element (origin 24, seq u64,
-//!   index u16), 6 expiry.
-//! - 3: the same, and at its feed position the document is seen as it is once its expiry
-//!   has come.
+//! - 0: nothing. The entry is a single root write that deletes the document.
+//! - 1: the document. The entry is a single root write.
+//! - 2: its writes, ascending by version. A write is clock u64, origin 24, seq u64, part count u32,
+//!   and the parts. A part is a kind u8, its identifier, and a u8 that is 1 if a length u32 and a
+//!   value follow, otherwise 0. Part kinds and identifiers: 0 root, 1 field (length u16, name), 2
+//!   tally (origin 24), 3 reset (origin 24), 4 set, 5 element (origin 24, seq u64, index u16), 6
+//!   expiry.
+//! - 3: like 2, but the document appears as expired at its feed position.
 //!
 //! Format 1 has no journal, entries of kinds 0 and 1 only, a row for each dot (`dots`: origin 24,
 //! seq u64 → key) and one for each position of the feed (`feed`: position u64 → 0x00 and the key;
@@ -43,9 +41,8 @@
 //! released and is refused: that journal may hold rows of tables that no longer exist. The
 //! journal's own bytes are described in `journal/segment.rs`.
 //!
-//! An origin is its replica (16 bytes) and its epoch (u64). A change is kept in the
-//! feed by reference while it is the live one, so that a document that is written
-//! once is stored once.
+//! An origin is its replica (16 bytes) and its epoch (u64). The feed stores a key's latest change
+//! by reference, so a document that is written once is stored once.
 
 use bytes::Bytes;
 
@@ -58,7 +55,7 @@ use crate::model::{
 
 /// The format that this program writes.
 pub const FORMAT: u32 = 4;
-/// A format that no release wrote. What its journal holds cannot be brought into this one.
+/// A format that no release wrote. Its journal cannot be migrated.
 pub(super) const FORMAT_UNRELEASED: u32 = 2;
 
 /// Key in `meta` of the format number.
@@ -67,33 +64,32 @@ pub const META_FORMAT: &[u8] = b"format";
 pub const META_ORIGIN: &[u8] = b"origin";
 /// Key in `meta` of the clock.
 pub const META_CLOCK: &[u8] = b"clock";
-/// Key in `meta` of the feed's head and floor.
+/// Key in `meta` of the feed's head and low watermark.
 pub const META_FEED: &[u8] = b"feed";
-/// Key in `meta` of the bytes of the past.
+/// Key in `meta` of the total size of the values in `past`.
 pub const META_PAST: &[u8] = b"past";
 /// Key in `meta` of whether the expiry index is complete.
 pub const META_EXPIRIES: &[u8] = b"expiries";
 /// Key in `meta` of the digest.
 pub const META_DIGEST: &[u8] = b"digest";
 
-/// Key in `meta` of how far the journal has been brought into the file.
+/// Key in `meta` of the journal's checkpoint position.
 pub const META_JOURNAL: &[u8] = b"journal";
 
-/// A document with its place in the feed.
+/// A document with its feed position.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct EntryRecord {
     /// The document.
     pub document: Document,
     /// The feed position of the change that made it.
     pub position: u64,
-    /// At that position it is seen as it is once its expiry has come. Never set where there
-    /// is no expiry.
+    /// Whether the document appears as expired at that position. Never set if it has no expiry.
     pub expired: bool,
 }
 
 impl EntryRecord {
-    /// What watchers are told at its position. It does not depend on when they read it, so
-    /// that each sees a document first and then its end.
+    /// The entry that watchers see at this position. It does not depend on when they read it, so
+    /// every watcher sees the document first and its expiry afterwards.
     pub fn entry(&self) -> Option<Entry> {
         Entry::of(&self.document, self.seen_at())
     }
@@ -103,8 +99,7 @@ impl EntryRecord {
         if self.expired { u64::MAX } else { 0 }
     }
 
-    /// When the document expires, in milliseconds since 1970, if it is not seen as expired
-    /// already.
+    /// When the document expires, in milliseconds since 1970, unless it is already marked as expired.
     pub fn expires_at(&self) -> Option<u64> {
         let at_ms = self.document.expires_at();
         at_ms.filter(|_| !self.expired)
@@ -161,12 +156,12 @@ pub fn encode_key(key: &Key) -> Vec<u8> {
     encode_prefix(key.collection(), key.name())
 }
 
-/// The same, at the end of other bytes.
+/// Appends the encoded key to `bytes`.
 pub(crate) fn put_key(bytes: &mut Vec<u8>, key: &Key) {
     put_prefix(bytes, key.collection(), key.name());
 }
 
-/// The beginning of all keys of a collection whose names begin with `prefix`.
+/// The common prefix of a collection's encoded keys whose names start with `prefix`.
 pub fn encode_prefix(collection: &Collection, prefix: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(collection.as_str().len() + 1 + prefix.len());
     put_prefix(&mut bytes, collection, prefix);
@@ -187,8 +182,7 @@ pub fn decode_key(bytes: &[u8]) -> Result<Key, StoreError> {
     decode_next_key(bytes, &mut None)
 }
 
-/// The same for one key after another: `last` is the collection of the one before, which most
-/// of them share.
+/// Decodes a key during a scan. `last` caches the previous key's collection, which is usually the same.
 pub(super) fn decode_next_key(
     bytes: &[u8],
     last: &mut Option<Collection>,
@@ -215,14 +209,14 @@ pub(super) fn decode_next_key(
 }
 
 const KIND_TOMBSTONE: u8 = 0;
-/// Kind of an entry: one root that has a value.
+/// Entry kind: a single root write with a value.
 pub(crate) const KIND_DOCUMENT: u8 = 1;
-/// Kind of an entry: writes of several parts.
+/// Entry kind: a list of writes with their parts.
 pub(crate) const KIND_PARTS: u8 = 2;
-/// Kind of an entry: the same, and this node's watchers were told that it has expired.
+/// Entry kind: like `KIND_PARTS`, and the expiry has been reported to this node's watchers.
 pub(crate) const KIND_PARTS_EXPIRED: u8 = 3;
 
-/// Encodes an entry. A document that was never written has none.
+/// Encodes an entry. A document that was never written encodes to no bytes.
 pub fn encode_entry(record: &EntryRecord) -> Vec<u8> {
     let EntryRecord {
         document,
@@ -300,7 +294,7 @@ pub(crate) fn put_write(bytes: &mut Vec<u8>, write: &Write) {
 }
 
 fn put_length(bytes: &mut Vec<u8>, length: usize) {
-    // A write is at most some megabytes.
+    // A write is at most a few megabytes.
     let length = u32::try_from(length).unwrap_or(u32::MAX);
     bytes.extend_from_slice(&length.to_be_bytes());
 }
@@ -339,7 +333,7 @@ pub fn decode_entry(bytes: &[u8]) -> Result<EntryRecord, StoreError> {
     })
 }
 
-/// Encodes a change after which others came: the key of `entries`, and what it held.
+/// Encodes a superseded change: the key of `entries` and its former record.
 pub fn encode_past(key: &[u8], entry: &EntryRecord) -> Vec<u8> {
     let entry = encode_entry(entry);
     let mut bytes = Vec::with_capacity(2 + key.len() + entry.len());
@@ -351,7 +345,7 @@ pub fn encode_past(key: &[u8], entry: &EntryRecord) -> Vec<u8> {
     bytes
 }
 
-/// Decodes a change after which others came.
+/// Decodes a superseded change.
 ///
 /// # Errors
 /// [`StoreError::Damaged`].

@@ -1,8 +1,8 @@
-//! A store in one file, by redb: copy-on-write B-trees, checksummed pages.
+//! A single-file store built on redb: copy-on-write B-trees with checksummed pages.
 //!
-//! Each transaction is fsynced before it counts (`Durability::Immediate`), and
-//! "quick repair" keeps the allocator state with every commit, so that a store is
-//! open at once after `kill -9`, whatever its size.
+//! Each transaction is fsynced before its commit returns (`Durability::Immediate`). "Quick repair"
+//! saves the allocator state with every commit, so a store of any size opens immediately after
+//! `kill -9`.
 //!
 //! A lost store is never silently replaced with a new one. A marker file records that a store
 //! existed, because redb treats an empty file as a new database.
@@ -30,9 +30,9 @@ use super::{Finish, OpenError, Reader, Storage, StoreError, Table, Visit, Writer
 
 /// File name of the store within the data directory.
 const FILE: &str = "store.redb";
-/// File name of a store that is being made.
+/// File name of a store that is being created.
 const UNFINISHED: &str = "store.redb.new";
-/// File name of the marker that says that there was a store.
+/// File name of the marker which records that a store existed.
 const MARKER: &str = "store.created";
 
 type Definition = TableDefinition<'static, &'static [u8], &'static [u8]>;
@@ -41,7 +41,7 @@ const fn definition(table: Table) -> Definition {
     TableDefinition::new(match table {
         Table::Meta => "meta",
         Table::Entries => "entries",
-        // `dots` and `feed` are those of older formats.
+        // Older formats use the names `dots` and `feed`.
         Table::Dots => "dot_rows",
         Table::Feed => "feed_rows",
         Table::Vector => "vector",
@@ -53,16 +53,15 @@ const fn definition(table: Table) -> Definition {
 
 /// A store in one file.
 ///
-/// redb refuses all work once its file has failed. So after a failure the file is
-/// opened anew before the next transaction: when a full disk has room again, the
-/// store works again.
+/// After an I/O error, redb rejects all operations. The file is therefore reopened before the next
+/// transaction, so the store recovers once a full disk has free space again.
 pub struct RedbStorage {
     database: RwLock<Opened>,
     /// The file has failed since it was opened.
     failed: Arc<AtomicBool>,
     path: PathBuf,
     cache_bytes: usize,
-    /// A snapshot is taken over.
+    /// Whether a snapshot is being installed.
     fills: Arc<AtomicBool>,
     corrupt: Corrupt,
 }
@@ -72,8 +71,8 @@ impl RedbStorage {
     /// one. `cache_bytes` bounds the page cache.
     ///
     /// # Errors
-    /// [`OpenError`]: damaged, missing, in use, too new, of a format that was never released,
-    /// or refused by the file system. Nothing is created or changed then.
+    /// [`OpenError`]: the store is corrupt, missing, in use, too new or in an unreleased format,
+    /// or the file system failed. Nothing is created or changed in that case.
     pub fn open(directory: &Path, cache_bytes: usize) -> Result<Self, OpenError> {
         let path = directory.join(FILE);
         let marker = directory.join(MARKER);
@@ -105,16 +104,16 @@ impl RedbStorage {
         }
     }
 
-    /// Where the file of a data directory's store is, or would be.
+    /// The path of the store's file in a data directory, whether or not it exists.
     pub fn file_in(directory: &Path) -> PathBuf {
         directory.join(FILE)
     }
 
-    /// Whether some process has the store of this data directory open. Nothing is
-    /// changed: the lock on the file (flock(2)) is taken shared, and let go at once.
+    /// Whether any process has this data directory's store open. The check takes a shared flock(2)
+    /// on the file and releases it immediately. It changes nothing.
     ///
     /// # Errors
-    /// What the operating system says; a store that does not exist is not open.
+    /// The operating system's error. A missing store is not an error: it counts as not open.
     pub fn is_open_elsewhere(directory: &Path) -> io::Result<bool> {
         let file = match fs::File::open(Self::file_in(directory)) {
             Ok(file) => file,
@@ -134,8 +133,7 @@ impl RedbStorage {
     }
 
     fn open_file(path: PathBuf, cache_bytes: usize) -> Result<Self, OpenError> {
-        // Anything but a sound store must not be "repaired" into an empty one, and redb
-        // may panic on bytes that are not its own.
+        // A corrupt store must not be "repaired" into an empty one, and redb may panic on invalid data.
         let fills = Arc::default();
         let opened = catch_unwind(|| open_database(&path, cache_bytes, &fills));
         match opened {
@@ -155,8 +153,8 @@ impl RedbStorage {
         }
     }
 
-    /// Makes a new store under another name and gives it its own when it is whole, so
-    /// that a store is either absent or sound.
+    /// Creates a store under a temporary name and renames it when complete, so that a store is
+    /// either absent or valid.
     fn create(
         directory: &Path,
         path: PathBuf,
@@ -224,8 +222,8 @@ impl RedbStorage {
         })
     }
 
-    /// The format of the file. Nothing else is taken for granted here: older formats have
-    /// other tables.
+    /// Reads and checks the format number. Only `meta` is opened, because older formats have
+    /// different tables.
     fn check_format(&self) -> Result<u32, OpenError> {
         let path = || self.path.clone();
         let read = |database: &Database| {
@@ -265,16 +263,16 @@ impl RedbStorage {
         }
     }
 
-    /// The database, opened anew if it has failed.
+    /// The database, reopened first if it has failed.
     fn database(&self) -> Result<RwLockReadGuard<'_, Opened>, StoreError> {
         if self.failed.load(Ordering::SeqCst) {
             let mut database = self
                 .database
                 .write()
                 .unwrap_or_else(PoisonError::into_inner);
-            // Another thread may have done it meanwhile.
+            // Another thread may have reopened it meanwhile.
             if self.failed.load(Ordering::SeqCst) {
-                // The file can be open once only: first let go of it.
+                // The file cannot be open twice, so close it first.
                 let placeholder = builder(0)
                     .create_with_backend(InMemoryBackend::new())
                     .map_err(database_error)?;
@@ -294,7 +292,7 @@ impl RedbStorage {
     }
 }
 
-/// Notes whether the file has failed.
+/// Sets `failed` if the outcome is a failure of the file.
 fn note<T>(failed: &AtomicBool, outcome: Result<T, StoreError>) -> Result<T, StoreError> {
     if let Err(StoreError::Full(_) | StoreError::Io(_) | StoreError::Database(_)) = outcome {
         failed.store(true, Ordering::SeqCst);
@@ -302,7 +300,7 @@ fn note<T>(failed: &AtomicBool, outcome: Result<T, StoreError>) -> Result<T, Sto
     outcome
 }
 
-/// A database that is open. redb writes to it once more when it is closed, which must not panic either.
+/// An open database. redb writes to the file on close, so a panic there is caught too.
 struct Opened(Option<Database>);
 
 impl From<Database> for Opened {
@@ -328,13 +326,13 @@ impl DerefMut for Opened {
 impl Drop for Opened {
     fn drop(&mut self) {
         let database = self.0.take();
-        // What was committed is there; the next opening sees to the rest.
+        // Committed data is already durable, and the next open recovers the rest.
         let _ = catch_unwind(AssertUnwindSafe(|| drop(database)));
     }
 }
 
-/// What comes of it, also where redb panics, as it may where pages cannot be right. Whoever reads or writes
-/// must live on and say so.
+/// Runs `work` and converts a panic into an error. redb may panic on corrupt pages, and the calling
+/// thread must survive to report it.
 fn unbroken<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
     let broken = || io::Error::other("a page of the store's file is corrupt");
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(StoreError::Io(broken())))
@@ -382,14 +380,14 @@ fn open_database(
 ) -> Result<Database, DatabaseError> {
     let file = fs::File::options().read(true).write(true).open(path)?;
     if file.metadata()?.len() == 0 {
-        // redb would begin a new store in it.
+        // redb would initialize it as a new database.
         let error = io::Error::new(io::ErrorKind::InvalidData, "the file is empty");
         return Err(error.into());
     }
     database_in(file, path, cache_bytes, fills)
 }
 
-/// What the file holds, or a new database if it is empty.
+/// Opens the database in the file, or creates one if the file is empty.
 fn database_in(
     file: fs::File,
     path: &Path,
@@ -449,11 +447,11 @@ impl Base for RedbStorage {
     }
 }
 
-/// The tables as of one commit. redb uses no page of them again while they are held.
+/// A snapshot of the tables at one commit. redb does not reuse their pages while it is held.
 struct Pinned {
     tables: ReadTables,
     failed: Arc<AtomicBool>,
-    /// Nobody waits for it: who finds it locked searches.
+    /// Only taken with `try_lock`. Under contention a reader searches the tree instead.
     gap: Mutex<Gap>,
 }
 

@@ -14,71 +14,71 @@ use crate::model::Dot;
 use crate::model::document::Document;
 use crate::verify::{content, indexes};
 
-/// Positions of the feed that one piece of work gives up at most.
+/// The maximum number of feed positions that one repair step trims.
 const TRIM_MAX: u64 = 1024;
 
-/// One piece of work.
+/// One repair step.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Mend {
-    /// Let a key hold this document, if it holds what is expected.
+    /// Replaces a key's document, if its current content has the expected digest.
     Replace {
         /// The key of `entries`.
         key: Bytes,
-        /// The digest of what it must hold before.
+        /// The expected digest of the current content.
         expected: Digest,
-        /// What it is to hold.
+        /// The new document.
         document: Document,
     },
-    /// Let index, vector and feed say of a key what its document says.
+    /// Rebuilds a key's index, vector and feed entries from its document.
     Entry {
         /// The key of `entries`.
         key: Bytes,
     },
-    /// Let the index say of a write and a key what the document says.
+    /// Makes the dot index entry for one write agree with the key's document.
     Dot {
-        /// Which write.
+        /// The write.
         dot: Dot,
         /// The key of `entries`.
         key: Bytes,
     },
-    /// Let the feed say at this position what there is: a last change, a past one; or let it
-    /// begin after the position.
+    /// Repairs a feed position so that it holds a live or superseded change, or else trims the feed
+    /// up to and including it.
     Feed {
-        /// Where.
+        /// The position to repair.
         position: u64,
     },
-    /// Go on summing up all documents; with the last of them compare with the digest that is
-    /// kept.
+    /// Continues recomputing the digest over all documents. After the last document, compares the
+    /// result with the stored digest.
     Sum {
-        /// Which sum.
+        /// Identifies the computation.
         id: u64,
-        /// Whether it begins here; that ends any other.
+        /// Whether this step starts the computation, which cancels any other.
         begin: bool,
-        /// Whether to keep what comes out.
+        /// Whether to store the result.
         settle: bool,
     },
 }
 
-/// What became of a piece of work.
+/// The outcome of a repair step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mended {
-    /// It is as it should be.
+    /// The repair is complete, or none was needed.
     Done,
-    /// There is more of it to do; ask again.
+    /// More work remains. Submit the step again.
     More,
-    /// The key holds something else by now; nothing was done.
+    /// The key's content has changed, so nothing was done.
     Changed,
-    /// The sum is done, and what the store kept was wrong.
+    /// The digest was recomputed, and the stored one was wrong.
     WasWrong,
-    /// Another sum was begun meanwhile; this one must begin anew.
+    /// Another digest computation has started meanwhile, so this one must restart.
     Lost,
 }
 
-/// Lets a key hold this document, if it holds what is expected; returns what was replaced,
-/// where that could be read, and what is there now.
+/// Replaces a key's document, if its current content has the expected digest. Returns the old
+/// document, if it was readable, and the new record.
 ///
 /// # Errors
-/// [`StoreError`]; the transaction is lost then.
+/// [`StoreError`]; the transaction must be aborted.
 pub fn replace(
     writer: &mut dyn Writer,
     header: &mut Header,
@@ -110,7 +110,7 @@ pub fn replace(
             }
         }
     }
-    // Of a row that cannot be read the place may still be right.
+    // The feed position may be intact even if the row cannot be decoded.
     let position = before.as_ref().map(|before| before.position);
     let position = position.or_else(|| row.get(40..48)?.try_into().ok().map(u64::from_be_bytes));
     let added = retire(writer, header, key, before.as_ref(), position, document)?;
@@ -128,8 +128,7 @@ pub fn replace(
     Ok(Ok((before.map(|before| before.document), record)))
 }
 
-/// Makes the last change of a key a past one, if the feed has it; how many bytes that adds to
-/// the past.
+/// Moves a key's latest change to `past`, if the feed still has it. Returns the bytes added.
 fn retire(
     writer: &mut dyn Writer,
     header: &mut Header,
@@ -146,7 +145,7 @@ fn retire(
         return Ok(0);
     }
     unset_feed(writer, position)?;
-    // Who reads on from here sees the mended document where there is no other.
+    // If the old document is unreadable, feed readers see the repaired one at this position.
     let past = before.cloned().unwrap_or_else(|| EntryRecord {
         document: document.clone(),
         position,
@@ -182,10 +181,10 @@ fn unset_past(
     Ok(())
 }
 
-/// Lets indexes and feed say of a key what its document says; returns the record.
+/// Rebuilds a key's index and feed entries from its document, and returns the record.
 ///
 /// # Errors
-/// [`StoreError`]; the transaction is lost then.
+/// [`StoreError`]; the transaction must be aborted.
 pub fn mend_entry(
     writer: &mut dyn Writer,
     header: &mut Header,
@@ -224,10 +223,10 @@ fn is_free(writer: &dyn Writer, position: u64) -> Result<bool, StoreError> {
     Ok(past.is_none() && indexes::last_at(writer, position)?.is_none())
 }
 
-/// Lets the index say of a write and a key what the document says.
+/// Makes the dot index entry for one write agree with the key's document.
 ///
 /// # Errors
-/// [`StoreError`]; the transaction is lost then.
+/// [`StoreError`]; the transaction must be aborted.
 pub fn mend_dot(writer: &mut dyn Writer, dot: Dot, key: &[u8]) -> Result<(), StoreError> {
     let row = writer.get(Table::Entries, key)?;
     let record = row.and_then(|row| records::decode_entry(&row).ok());
@@ -237,17 +236,17 @@ pub fn mend_dot(writer: &mut dyn Writer, dot: Dot, key: &[u8]) -> Result<(), Sto
     if indexes::names(writer, dot, key)? {
         return unset_dot(writer, dot);
     }
-    // Nothing but what can be read stays in the row.
+    // Drop any undecodable items from the row.
     let row = records::encode_dots_row(dot.origin, row_of(dot.seq));
     writer.change(Table::Dots, &row, &mut |bytes| {
         keep_readable(Table::Dots, row_of(dot.seq), bytes);
     })
 }
 
-/// Lets the feed say at a position what there is, or begin after it. There may be more to do.
+/// Repairs a feed position, or trims the feed past it. Trimming may take several calls.
 ///
 /// # Errors
-/// [`StoreError`]; the transaction is lost then.
+/// [`StoreError`]; the transaction must be aborted.
 pub fn mend_feed(
     writer: &mut dyn Writer,
     header: &mut Header,
@@ -280,7 +279,7 @@ pub fn mend_feed(
     trim(writer, header, position)
 }
 
-/// Moves the feed's beginning towards a position.
+/// Trims the feed towards `upto`, by at most `TRIM_MAX` positions.
 fn trim(writer: &mut dyn Writer, header: &mut Header, upto: u64) -> Result<Mended, StoreError> {
     let end = upto.min(header.feed.floor.saturating_add(TRIM_MAX));
     for position in header.feed.floor + 1..=end {

@@ -10,21 +10,21 @@ use super::{Reader, StoreError, Table, Writer, expiries, feed_bounds};
 use crate::model::document::Document;
 use crate::model::{Dot, Key};
 
-/// How a document takes the place of another.
+/// Options for replacing a document.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Placing {
-    /// The feed is to tell that a document is gone.
+    /// Whether to report a removed document in the feed.
     pub tell: bool,
-    /// Writes that are new join the dot index; else that is left to do.
+    /// Whether to add new writes to the dot index now. Otherwise they must be indexed later.
     pub index: bool,
 }
 
-/// Puts `after` in the place of what a key holds (`before`, nothing if it is empty), in the
-/// state, the dot index, the digest and the feed. The feed tells of every new document.
-/// Returns what it tells.
+/// Replaces `before` with `after` in the state, dot index, digest and feed. An empty document
+/// stands for an absent key. Every new document is reported in the feed. Returns the record that
+/// was reported, if any.
 ///
 /// # Errors
-/// [`StoreError`]; the transaction is lost then.
+/// [`StoreError`]; the transaction must be aborted.
 pub fn replace(
     writer: &mut dyn Writer,
     header: &mut Header,
@@ -35,7 +35,7 @@ pub fn replace(
     storing: Storing,
 ) -> Result<Option<EntryRecord>, StoreError> {
     let key = records::encode_key(key);
-    // Of most that a snapshot brings, nothing leaves the index and nothing joins it.
+    // Most documents from a snapshot need no index change here.
     if placing.index || !before.document.is_empty() {
         index_anew(writer, &key, &before.document, &after, placing)?;
     }
@@ -74,8 +74,7 @@ pub fn replace(
     Ok(Some(gone))
 }
 
-/// Takes the writes out of the dot index that are gone, and adds those that are new if
-/// `placing` says so.
+/// Removes dropped writes from the dot index, and adds new ones if `placing.index` is set.
 fn index_anew(
     writer: &mut dyn Writer,
     key: &[u8],
@@ -100,8 +99,8 @@ fn index_anew(
     Ok(())
 }
 
-/// The entries after a key, in order, up to and with another where it is given. `take` says
-/// whether to go on after each.
+/// Visits the entries in key order, from `after` (exclusive) to `upto` (inclusive). `take` returns
+/// whether to continue.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -122,7 +121,7 @@ pub fn entries_after(
     outcome
 }
 
-/// The same, where damage to a record is not damage to all.
+/// Like `entries_after`, but passes a corrupt record to `take` as an error instead of failing.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -132,7 +131,7 @@ pub fn rows_after(
     upto: Option<&Key>,
     take: &mut dyn FnMut(Key, Result<EntryRecord, StoreError>) -> ControlFlow<()>,
 ) -> Result<(), StoreError> {
-    // The smallest key after one is that with a zero behind it.
+    // Appending a zero byte gives the smallest greater key.
     let next = |key: &Key| {
         let mut next = records::encode_key(key);
         next.push(0);

@@ -4,13 +4,13 @@
 //! finally a **claim**: the vector that the receiver may then adopt. The claim accounts for
 //! superseded writes, which no longer exist to be sent.
 //!
-//! The claim must not be premature (DESIGN §6, trap (a)): a superseded write counts as received
-//! only if a successor was. A concurrent write may supersede an unread one, and its own dot may
-//! already have been passed. The scan therefore runs in passes. Each covers the dots that the
-//! receiver lacks from a *goal*, the vector at the start of the pass. If the vector still equals
-//! the goal at the end, the goal can be claimed. Otherwise another pass covers the new writes;
-//! passes shrink as long as reading outpaces writing. By induction on the chain of successors,
-//! every claimed write or a successor of it was read.
+//! The claim must not be premature: a superseded write counts as received only if a successor was.
+//! A concurrent write may supersede an unread one, and its own dot may already have been passed.
+//! The scan therefore runs in passes. Each covers the dots that the receiver lacks from a *goal*,
+//! the vector at the start of the pass. If the vector still equals the goal at the end, the goal
+//! can be claimed. Otherwise another pass covers the new writes; passes shrink as long as reading
+//! outpaces writing. By induction on the chain of successors, every claimed write or a successor of
+//! it was read.
 //!
 //! After a store error, the same portion can be requested again.
 
@@ -20,38 +20,38 @@ use std::ops::ControlFlow;
 use super::{Reader, StoreError, state};
 use crate::model::{Delta, Key, Origin, SeqRange, VersionVector};
 
-/// Where a reading stands.
+/// The state of a scan.
 #[derive(Clone, Debug)]
 pub(crate) struct Scan {
-    /// What the other has, and what earlier passes have read.
+    /// The receiver's vector, merged with the goals of completed passes.
     base: VersionVector,
     /// The store's vector when this pass began.
     goal: VersionVector,
-    /// What is still to be read in this pass.
+    /// The ranges still to be read in this pass.
     todo: VecDeque<(Origin, SeqRange)>,
     passes: u32,
 }
 
-/// When a portion is closed: at the first of the two, or a little above it.
+/// Limits of a portion. It ends when either is reached, and may slightly exceed `bytes`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
-    /// Bytes of the writes in it.
+    /// The total size of the included writes.
     pub(crate) bytes: usize,
-    /// Writes read for it, wanted or not.
+    /// The number of writes read, including those filtered out.
     pub(crate) writes: usize,
 }
 
-/// What is read at once.
+/// One batch of a scan.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Portion {
-    /// Writes that the other lacks.
+    /// Writes that the receiver lacks.
     pub(crate) changes: Vec<Delta>,
-    /// With the last portion: what the other has once it has taken in all of them.
+    /// Set on the last portion: the vector that the receiver may adopt after applying all portions.
     pub(crate) claim: Option<VersionVector>,
 }
 
 impl Scan {
-    /// Begins to read what `other` lacks, with the store's vector at `own`.
+    /// Starts a scan for the writes that `other` lacks. `own` is the store's vector.
     pub(crate) fn begin(other: VersionVector, own: &VersionVector) -> Self {
         let todo = other.missing_from(own).into();
         Self {
@@ -62,13 +62,13 @@ impl Scan {
         }
     }
 
-    /// How many passes were begun.
+    /// The number of passes started.
     pub(crate) fn passes(&self) -> u32 {
         self.passes
     }
 
-    /// The next portion, of the writes of those keys that are wanted. `own` is the store's
-    /// vector as `reader` sees it; it is asked for at the end of a pass only.
+    /// Reads the next portion, keeping only writes to keys that satisfy `is_wanted`. `own` returns
+    /// the store's vector as `reader` sees it, and is called only at the end of a pass.
     ///
     /// # Errors
     /// [`StoreError`].

@@ -20,72 +20,72 @@ const HORIZON: &[u8] = b"horizon";
 const FILL: &[u8] = b"fill";
 const UNINDEXED: &[u8] = b"unindexed";
 
-/// A replica of the cluster.
+/// One replica's entry in the roster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RosterLine {
-    /// Which.
+    /// The replica's id.
     pub replica: ReplicaId,
-    /// The node that has, or had, it.
+    /// The node that hosts or hosted it.
     pub name: PeerId,
-    /// It was given up: nothing is taken from it any more.
+    /// Whether it is fenced, so that its data is no longer accepted.
     pub fenced: bool,
-    /// It has no write of its own from before.
+    /// A lower bound on the timestamps of its own writes.
     pub born: Timestamp,
-    /// For how long it has not been heard of, while most others were, in milliseconds.
+    /// How long it has been out of contact while most others were reachable, in milliseconds.
     pub absent_ms: u64,
 }
 
-/// A snapshot that is being taken over.
+/// The state of a bootstrap in progress.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Fill {
-    /// Whether others must not take anything from this replica until it is done.
+    /// Whether peers must reject this replica's data until the snapshot is installed.
     pub needed: bool,
-    /// How far it has come, once any of it is taken over.
+    /// The progress, once part of the snapshot is installed.
     pub done: Option<FillDone>,
 }
 
-/// What is taken over of a snapshot.
+/// The installed part of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FillDone {
-    /// Up to which key.
+    /// The last key covered.
     pub upto: Key,
-    /// What all can claim who served any of it. That may be nothing, and is then not the
-    /// same as if nobody had served any.
+    /// The intersection of the vectors of all servers so far. It may be empty, which differs from
+    /// having had no server yet.
     pub claim: VersionVector,
 }
 
 impl Fill {
-    /// The key after which it goes on.
+    /// The key to resume after.
     pub fn after(&self) -> Option<&Key> {
         self.done.as_ref().map(|done| &done.upto)
     }
 }
 
-/// What a snapshot has brought and is not in the dot index yet.
+/// The documents from a snapshot that are not in the dot index yet.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Unindexed {
-    /// Documents after this key, or all.
+    /// The documents after this key, or all documents if `None`.
     pub after: Option<Key>,
 }
 
-/// All of it.
+/// The persistent causal stability state.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Settlement {
     /// The replicas of the cluster.
     pub roster: Vec<RosterLine>,
-    /// No write of this replica is dated up to here but those that it has made.
+    /// The low watermark: this replica will stamp no further write at or below it.
     pub floor: Timestamp,
-    /// While nothing is taken from this replica: the latest floor that it has heard of.
+    /// The highest low watermark reported to this replica while peers reject its data.
     pub heard: Timestamp,
-    /// What everyone had when something was last let go of.
+    /// The writes that all replicas had at the last garbage collection.
     pub horizon: VersionVector,
-    /// The snapshot that is being taken over.
+    /// The bootstrap in progress, if any.
     pub fill: Option<Fill>,
-    /// What is not in the dot index yet.
+    /// The documents that are not in the dot index yet.
     pub unindexed: Option<Unindexed>,
 }
 
-/// Reads all of it.
+/// Reads the causal stability state.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -130,7 +130,7 @@ pub fn settlement(reader: &dyn Reader) -> Result<Settlement, StoreError> {
     })
 }
 
-/// What is not in the dot index yet.
+/// Reads which documents are not in the dot index yet.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -143,7 +143,7 @@ pub fn unindexed(reader: &dyn Reader) -> Result<Option<Unindexed>, StoreError> {
     Ok(Some(Unindexed { after }))
 }
 
-/// Writes all of it.
+/// Writes the causal stability state.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -199,7 +199,7 @@ fn decode_fill(bytes: &[u8]) -> Result<Fill, StoreError> {
     Ok(Fill { needed, done })
 }
 
-/// Names and keys are shorter than that.
+/// Appends `text` with a u16 length prefix, which is enough for all names and keys.
 fn put_short(bytes: &mut Vec<u8>, text: &[u8]) {
     let length = u16::try_from(text.len()).unwrap_or(u16::MAX);
     bytes.extend(length.to_be_bytes());
@@ -288,7 +288,7 @@ mod tests {
             unindexed: Some(Unindexed::default()),
             ..settled()
         };
-        // Some of it was taken over, and nothing can be claimed of it.
+        // Part of the snapshot is installed, but the claim is empty.
         let claims_nothing = Settlement {
             fill: Some(Fill {
                 needed: false,

@@ -6,9 +6,10 @@
 //! The last positions are kept (`feed_bounds.rs`); a reader that is further behind is notified, and
 //! so is one that had read changes that the store has since lost (`feed_epochs.rs`).
 //!
-//! **Digest.** The sum mod 2^256 of `blake3(key, version)` over all entries, tombstones
-//! included; of an entry of several parts, all parts and their versions go in. It does not depend on the order in which changes came, so
-//! two replicas with the same digest hold the same entries.
+//! **Digest.** The sum mod 2^256 of `blake3(key, version)` over all entries, including tombstones.
+//! For an entry with several parts, all parts and their versions are hashed. The sum is independent
+//! of the order in which changes arrived, so two replicas with the same digest hold the same
+//! entries.
 
 use std::ops::ControlFlow;
 
@@ -24,8 +25,7 @@ use crate::model::{
     VersionVector,
 };
 
-/// A page of documents or changes is closed when it holds this many bytes or more,
-/// however many were asked for.
+/// A page of documents or changes ends once it reaches this size, regardless of the requested count.
 pub const PAGE_BYTES: usize = 1024 * 1024;
 
 /// Ends of the feed.
@@ -33,9 +33,9 @@ pub const PAGE_BYTES: usize = 1024 * 1024;
 pub struct FeedEnds {
     /// The position of the latest change; 0 when there was none.
     pub head: u64,
-    /// The latest position that is no longer there; 0 when all are.
+    /// The low watermark: the last trimmed position, or 0 if none was trimmed.
     pub floor: u64,
-    /// How many bytes it keeps of documents that were superseded since.
+    /// The total size of the superseded documents retained, in bytes.
     pub past_bytes: u64,
 }
 
@@ -91,22 +91,22 @@ fn carrying_add(a: u64, b: u64, carry: bool) -> (u64, bool) {
     (sum, first | second)
 }
 
-/// What a store says about itself when it is opened.
+/// Store metadata, loaded when the store is opened.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Header {
-    /// Under which origin it writes.
+    /// The origin of this store's writes.
     pub origin: Origin,
-    /// The latest timestamp that it issued or took over.
+    /// The latest timestamp that it issued or adopted.
     pub clock: Timestamp,
     /// Its feed.
     pub feed: FeedEnds,
-    /// What is to be kept of the feed; not in the store.
+    /// The feed's retention limits. They are not persisted.
     pub bounds: FeedBounds,
     /// Its digest.
     pub digest: Digest,
 }
 
-/// Reads the header; `None` in a store that was never begun.
+/// Reads the header, or `None` if the store is uninitialized.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -128,7 +128,7 @@ pub fn header(reader: &dyn Reader) -> Result<Option<Header>, StoreError> {
     }))
 }
 
-/// Writes what changes with every transaction.
+/// Writes the header, which changes with every transaction.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -203,7 +203,7 @@ pub fn set_vector(
     }
 }
 
-/// Reads the document of one key, with its place in the feed.
+/// Reads one key's document and its feed position.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -214,17 +214,17 @@ pub fn entry(reader: &dyn Reader, key: &Key) -> Result<Option<EntryRecord>, Stor
         .transpose()
 }
 
-/// What a write makes of what its key holds.
+/// The result of merging a write into a key's document.
 #[derive(Clone, Debug)]
 pub struct Merging {
     before: Option<EntryRecord>,
-    /// The document with what the write still has to say.
+    /// The merged document, including the write's parts that are not superseded.
     pub document: Document,
     merged: Merged,
 }
 
 impl Merging {
-    /// Merges a write into what its key holds.
+    /// Merges a write into the key's current record.
     pub fn of(before: Option<EntryRecord>, write: &Write) -> Self {
         let mut document = before
             .as_ref()
@@ -237,38 +237,38 @@ impl Merging {
         }
     }
 
-    /// What its key held before, and whether it is to hold something else.
+    /// The previous document, and whether the merge changed it.
     pub(crate) fn change(&self) -> (Option<&Document>, bool) {
         let before = self.before.as_ref().map(|before| &before.document);
         (before, self.merged.taken)
     }
 }
 
-/// When a change is stored, and what is kept of what was there before.
+/// The current time and the history policy, for storing a change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Storing {
     /// Milliseconds since 1970 by this node's clock.
     pub now_ms: u64,
-    /// The older versions that the collection asks for.
+    /// The collection's history retention policy.
     pub keep: Keep,
 }
 
-/// What a write has come to.
+/// The result of storing a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Stored {
-    /// What the key held had expired, and its watchers had not been told yet: its end, which
-    /// has a position of its own before that of the write.
+    /// The previous document's expiry, if it was due but not yet reported to watchers. It has its
+    /// own feed position, before that of the write.
     pub ended: Option<EntryRecord>,
-    /// The document; it stands at the feed's head.
+    /// The new record, at the feed's head.
     pub record: EntryRecord,
 }
 
-/// Stores what the write with this dot has made of its key: in the state, the dot index,
-/// the expiry index, the history and the feed; and brings the header up to date (written
-/// later, by [`set_header`]). `None` if all of the write had been superseded.
+/// Stores the result of merging the write `dot` in the state, dot index, expiry index, history and
+/// feed. Updates `header`, which [`set_header`] writes later. Returns `None` if the write was
+/// entirely superseded.
 ///
 /// # Errors
-/// [`StoreError`]; the transaction is lost then.
+/// [`StoreError`]; the transaction must be aborted.
 pub fn store(
     writer: &mut dyn Writer,
     header: &mut Header,
@@ -318,11 +318,10 @@ pub fn store(
     Ok(Some(Stored { ended, record }))
 }
 
-/// Notes that a document is seen as expired from now on. It gets the next position of the
-/// feed if readers see something else than before.
+/// Marks a document as expired. It gets the next feed position if its visible value changes.
 ///
 /// # Errors
-/// [`StoreError`]; the transaction is lost then.
+/// [`StoreError`]; the transaction must be aborted.
 pub(super) fn expire(
     writer: &mut dyn Writer,
     header: &mut Header,
@@ -345,8 +344,8 @@ pub(super) fn expire(
     Ok(record)
 }
 
-/// Keeps a record for those who read the feed, and where it is asked for in the history, as
-/// another one takes its place: how many bytes it takes in the feed.
+/// Saves a superseded record for feed readers, and in the history if that is enabled. Returns the
+/// bytes added to `past`.
 pub(super) fn retire(
     writer: &mut dyn Writer,
     header: &mut Header,
@@ -367,8 +366,8 @@ pub(super) fn retire(
     Ok(past.len())
 }
 
-/// Stores a record that has the next position of the feed; `added` bytes have joined the
-/// past for it.
+/// Stores a record at the next feed position. `added` is the number of bytes that this change added
+/// to `past`.
 pub(super) fn put_at_head(
     writer: &mut dyn Writer,
     header: &mut Header,
@@ -382,7 +381,7 @@ pub(super) fn put_at_head(
     let row = row_of(position).to_be_bytes();
     writer.change(Table::Feed, &row, &mut |row| {
         if row.is_empty() {
-            // All others of the row follow, as a rule with the same transaction.
+            // The rest of the row usually follows in the same transaction.
             row.reserve(FEED_ROW_BYTES);
         }
         chunks::set(row, position, key);
@@ -390,7 +389,7 @@ pub(super) fn put_at_head(
     feed_bounds::trim(writer, header, added)
 }
 
-/// Room for a row of the feed, with keys of usual length.
+/// The initial capacity of a feed row, sized for typical keys.
 const FEED_ROW_BYTES: usize = 1024;
 
 /// One change of the feed.
@@ -400,12 +399,12 @@ pub struct FeedItem {
     pub position: u64,
     /// The change.
     pub change: Change,
-    /// What is left of the document, or that nothing is, is so because it has expired.
+    /// Whether the change, a partial or complete removal, is the result of expiry.
     pub expired: bool,
 }
 
 impl FeedItem {
-    /// What a record is told as; `None` where nothing was ever written.
+    /// The feed item for a record, or `None` if the document was never written.
     pub fn of(key: Key, record: &EntryRecord) -> Option<Self> {
         let entry = Entry::at(&key, &record.document, record.seen_at())?;
         Some(Self {
@@ -416,9 +415,9 @@ impl FeedItem {
     }
 }
 
-/// Reads the changes after a position in order, at most `limit` and about `bytes`: each
-/// document as it was after the change. One that has expired since is still seen here, and
-/// its end at a later position.
+/// Reads the changes after a position in order, up to `limit` items and about `bytes`. Each shows
+/// the document as of that change. A document that has since expired is still returned, and its
+/// expiry follows at a later position.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -437,7 +436,7 @@ pub fn feed_after(
         let live = reader.get(Table::Feed, &row.to_be_bytes())?;
         let mut live = Chunk::new(Table::Feed, row, live.as_deref().unwrap_or_default());
         let mut next = live.next().transpose()?;
-        // All positions of this row, whether they are the last of their key or not.
+        // Visit all positions of this row, both live and superseded.
         while position <= head && row_of(position) == row && items.len() < limit && weight < bytes {
             while next.is_some_and(|(live, _)| live < position) {
                 next = live.next().transpose()?;
@@ -452,7 +451,7 @@ pub fn feed_after(
     Ok(items)
 }
 
-/// The change at a position: that of a key whose last it is, or one of the past.
+/// The change at a position: the entry of `last_of` if the change is live, otherwise from `past`.
 fn feed_item(
     reader: &dyn Reader,
     position: u64,
@@ -479,8 +478,8 @@ fn feed_item(
     item.ok_or(damaged("a position refers to a key without a version"))
 }
 
-/// The live writes of one origin within a range of sequence numbers, ascending, each with
-/// those of its parts that have a say. `take` says whether to go on after each.
+/// Visits one origin's live writes in a range of sequence numbers, in ascending order. Each write
+/// has only its parts that are not superseded. `take` returns whether to continue.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -523,14 +522,14 @@ pub fn live_writes(
     })
 }
 
-/// Some of a collection's documents, in order of their keys.
+/// A page of a collection's documents, in key order.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Page {
-    /// The documents; none of them is a deletion.
+    /// The documents, without tombstones.
     pub documents: Vec<Change>,
-    /// Whether the page was closed before the end: go on after its last key.
+    /// Whether more documents follow. Resume after the page's last key.
     pub more: bool,
-    /// The writes that it rests on, those of the deletions among its keys included.
+    /// The writes that the page depends on, including the tombstones in its key range.
     pub seen: Frontier,
 }
 
@@ -581,7 +580,7 @@ pub fn documents(
     Ok(page)
 }
 
-/// The collections that have anything, be it a deletion that is remembered, in order.
+/// The collections that have any entry, even only a tombstone, in order.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -597,7 +596,7 @@ pub fn collections(reader: &dyn Reader) -> Result<Vec<Collection>, StoreError> {
         let Some(next) = next else {
             return Ok(found);
         };
-        // Behind all of its keys: each begins with its name and a zero, which no name has.
+        // Skip this collection's keys: each starts with its name and a zero byte, which no name contains.
         from = [next.as_str().as_bytes(), &[1]].concat();
         found.push(next);
     }

@@ -8,11 +8,10 @@ use super::state::each;
 use super::{Reader, StoreError, Table};
 use crate::model::{Dot, VersionVector};
 
-/// Those that the dot index names, in the order of their dots: at least `most` of them, and
-/// some more, or else all.
+/// The dots in the dot index that `vector` lacks, in order. Stops at the end of the row in which
+/// `most` are reached, so it may return a few more.
 ///
-/// It passes over whatever the vector contains, so that it costs a look-up for each of its
-/// ranges.
+/// Ranges that the vector contains are skipped, at the cost of one lookup per range.
 ///
 /// # Errors
 /// [`StoreError`].

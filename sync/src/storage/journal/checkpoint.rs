@@ -9,30 +9,30 @@ use super::super::{Finish, StoreError, Table, Writer};
 use super::log::Log;
 use super::{ACTIVE_BYTES_MAX, Applied, BEHIND_BYTES_MAX, Shared, lock, set_applied};
 
-/// The oldest change waits so long in memory, and in the journal, at most.
+/// The age of the oldest unflushed change that triggers a checkpoint.
 const ACTIVE_AGE_MAX: Duration = Duration::from_secs(5);
-/// How often the thread looks whether that is so.
+/// How often the thread checks whether a checkpoint is due.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
-/// After a failure it is tried again this much later.
+/// The backoff after a failed checkpoint.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Changes that are brought in one transaction, about: their pages take more than they do, and
-/// the base has some 16 MB for them.
+/// The approximate size of the changes flushed per transaction. Their pages are larger than the
+/// changes, and must fit in the roughly 16 MB that the base has for them.
 const PART_BYTES: usize = if cfg!(test) { 2_000 } else { 10 * 1024 * 1024 };
 
-/// How the checkpoints stand.
+/// The checkpoint state.
 #[derive(Default)]
 pub(super) struct Checkpoints {
     stopping: bool,
     #[cfg(test)]
     crashed: bool,
-    /// All that is committed is wanted in the base.
+    /// Whether a flush of all committed changes was requested.
     wanted: bool,
-    /// What the one under way will have brought, once it ends.
+    /// The position that the running checkpoint will reach.
     frozen: Option<Applied>,
-    /// Rows of the frozen layer that it has brought already.
+    /// The number of rows already flushed from the frozen memtable.
     brought: usize,
-    /// Why the last one failed; `true` for want of room.
+    /// Why the last checkpoint failed, if it did.
     failed: Option<Failure>,
 }
 
@@ -54,7 +54,7 @@ impl Failure {
 }
 
 impl Shared {
-    /// Waits while the base is too far behind; an error when it does not come on.
+    /// Blocks while the base is too far behind. Fails if the checkpoint is failing.
     pub(super) fn wait_for_room(&self) -> Result<(), StoreError> {
         if self.memtables().active.bytes() < BEHIND_BYTES_MAX {
             return Ok(());
@@ -72,7 +72,7 @@ impl Shared {
         }
     }
 
-    /// Waits until the base has all that is in memory, unless it fails.
+    /// Waits until the memtables are flushed or a checkpoint fails.
     pub(super) fn wait_until_brought(&self) {
         let mut checkpoints = lock(&self.checkpoints);
         while checkpoints.failed.is_none() && !self.memtables().are_empty() {
@@ -83,13 +83,12 @@ impl Shared {
         }
     }
 
-    /// Hands what is in memory to the thread, unless it has something or there is
-    /// nothing.
+    /// Freezes the active memtable for the checkpoint thread, unless it is empty or another is still frozen.
     ///
     /// # Errors
-    /// No new segment can be begun; the old one goes on growing.
+    /// A new segment could not be started. The active memtable is not frozen and keeps growing.
     pub(super) fn freeze(&self, log: &mut Log) -> Result<(), StoreError> {
-        // It belongs to this segment.
+        // A staged record belongs to the current segment, so sync it before rotating.
         if let Err(error) = self.settle(log) {
             log.failed = Some(error);
         }
@@ -112,7 +111,7 @@ impl Shared {
         Ok(())
     }
 
-    /// The thread.
+    /// The checkpoint thread's main loop.
     pub(super) fn checkpoint_until_stopped(&self) {
         Log::prepare(lock(&self.log));
         loop {
@@ -121,12 +120,12 @@ impl Shared {
             if lock(&self.checkpoints).crashed {
                 return;
             }
-            // Without this thread all writes would wait for ever.
+            // Survive a panic: without this thread, writers would block forever.
             let outcome = catch_unwind(AssertUnwindSafe(|| self.checkpoint()));
             let outcome = outcome.unwrap_or_else(|_| Err(Failure::Other.error()));
             let failed = outcome.is_err();
             self.note(outcome);
-            // What could not be brought is in the journal.
+            // Changes that could not be flushed are still in the journal.
             if stopping && (failed || self.memtables().active.is_empty()) {
                 return;
             }
@@ -141,7 +140,7 @@ impl Shared {
         frozen.map_or(Ok(()), |applied| self.bring(&applied))
     }
 
-    /// Waits until there is something to do; whether it is the last time.
+    /// Waits until a checkpoint is due. Returns whether the store is shutting down.
     fn wait_for_work(&self) -> bool {
         let mut checkpoints = lock(&self.checkpoints);
         if checkpoints.failed.is_some() && !checkpoints.stopping {
@@ -164,18 +163,18 @@ impl Shared {
         }
     }
 
-    /// Brings the frozen layer into the base and lets go of it.
+    /// Flushes the frozen memtable to the base and drops it.
     ///
-    /// In parts, so that the pages that a transaction changes fit the base's memory: it would
-    /// write those that do not, and read them again to write them once more. Between two parts
-    /// the base is in no state that ever was; but readers see the frozen layer over it, and an
-    /// opening replays all of the layer's records, since the mark comes with the last part.
+    /// The flush is split so that each transaction's dirty pages fit in the base's cache. Otherwise
+    /// redb would evict pages, then read and write them again. The base is inconsistent between two
+    /// parts, which is safe: the frozen memtable shadows it for readers, and recovery replays all
+    /// of the memtable's records because only the last part writes the checkpoint position.
     fn bring(&self, applied: &Applied) -> Result<(), StoreError> {
         let Some(frozen) = self.memtables().frozen.clone() else {
             return Ok(());
         };
-        // One that failed goes on where it was: else a disk that fails now and then would
-        // let a large layer come to no end.
+        // Resume a failed flush. If it restarted, a large memtable might never finish on a disk
+        // with intermittent errors.
         let brought = lock(&self.checkpoints).brought;
         let mut rows = frozen.iter().skip(brought).peekable();
         let mut is_whole = false;
@@ -198,7 +197,7 @@ impl Shared {
             memtables.renew_base(&*self.base)?;
             memtables.frozen = None;
         }
-        // A writer may have frozen the next layer already.
+        // A writer may have frozen the next memtable already.
         lock(&self.checkpoints)
             .frozen
             .take_if(|mark| mark == applied);
@@ -221,7 +220,7 @@ impl Shared {
         self.changed.notify_all();
     }
 
-    /// Waits until all that was committed before is in the base.
+    /// Waits until everything committed before the call is in the base.
     pub(super) fn checkpoint_now(&self) -> Result<(), StoreError> {
         let goal = lock(&self.log).last_seq();
         let mut checkpoints = lock(&self.checkpoints);
@@ -241,7 +240,7 @@ impl Shared {
         }
     }
 
-    /// Ends as a crash does: what is not in the base stays in the journal.
+    /// Simulates a crash: unflushed changes stay in the journal.
     #[cfg(test)]
     pub(super) fn crash(&self) {
         let mut checkpoints = lock(&self.checkpoints);
@@ -251,7 +250,7 @@ impl Shared {
         self.changed.notify_all();
     }
 
-    /// Whether the thread has nothing to do.
+    /// Whether the checkpoint thread is idle.
     #[cfg(test)]
     pub(super) fn rests(&self) -> bool {
         let checkpoints = lock(&self.checkpoints);
@@ -264,7 +263,7 @@ impl Shared {
     }
 }
 
-/// Brings what comes next: how many rows, and whether that is all.
+/// Writes the next part. Returns its row count and whether it was the last.
 fn bring_part<'b>(
     rows: &mut Peekable<impl Iterator<Item = (Table, &'b [u8], Option<&'b [u8]>)>>,
     writer: &mut dyn Writer,

@@ -3,11 +3,10 @@
 use super::memtables::Batch;
 use super::segment::{self, HEADER_BYTES, Header};
 
-/// The bytes of a journal segment, and of a record's body.
+/// Fuzzes the decoding of a journal segment and of a record's body.
 ///
-/// Nobody can make bytes that bear a keyed checksum, so the input is tried both as it is
-/// and as the body of a record whose checksum is right; and it says where a segment that
-/// was sound is damaged.
+/// A fuzzer cannot produce a valid keyed checksum, so the input is tried both as it is and as the
+/// body of a record with a correct checksum. It also selects the bit to flip in a valid segment.
 pub fn segment(bytes: &[u8]) {
     whole(bytes);
     let Some(changes) = body(bytes) else { return };
@@ -29,7 +28,7 @@ pub fn segment(bytes: &[u8]) {
     damaged(&segment, &ends, bytes);
 }
 
-/// A segment as it may be found on a disk.
+/// Parses the input as a whole segment.
 fn whole(bytes: &[u8]) {
     if let Some(header) = Header::decode(bytes) {
         assert!(header.encode().starts_with(&bytes[..76]));
@@ -40,7 +39,7 @@ fn whole(bytes: &[u8]) {
     segment::has_record_after(&[7; 32], bytes, 0, 0);
 }
 
-/// A record's body, which must read the same from the record that its changes make.
+/// Parses the input as a record's body, and checks that its changes round-trip.
 fn body(bytes: &[u8]) -> Option<Batch> {
     let mut changes = Batch::default();
     segment::replay(bytes, &mut changes)?;
@@ -55,7 +54,7 @@ fn body(bytes: &[u8]) -> Option<Batch> {
     Some(changes)
 }
 
-/// Flips a bit somewhere: what lies before it is read, what holds it is not.
+/// Flips one bit. Earlier records must still be read, and the corrupt one must be rejected.
 fn damaged(segment: &[u8], ends: &[usize], by: &[u8]) {
     let place = by
         .iter()
@@ -66,7 +65,7 @@ fn damaged(segment: &[u8], ends: &[usize], by: &[u8]) {
     let found = read(&damaged);
     let before = ends.iter().filter(|end| **end <= at).count();
     assert!(found.len() >= before && ends.starts_with(&found));
-    // The bytes between a record's end and the next multiple of 16 mean nothing.
+    // The padding up to the next multiple of 16 is not checked.
     let in_padding = ends.iter().any(|end| (at + 1..at + 16).contains(end));
     assert!(
         in_padding || found.len() == before,
@@ -74,7 +73,7 @@ fn damaged(segment: &[u8], ends: &[usize], by: &[u8]) {
     );
 }
 
-/// Where the header and each sound record end, up to the first that is not.
+/// The end offsets of the header and of each record before the first invalid one.
 fn read(segment: &[u8]) -> Vec<usize> {
     let mut ends = vec![HEADER_BYTES];
     let Some(header) = Header::decode(segment) else {

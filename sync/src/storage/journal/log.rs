@@ -10,51 +10,51 @@ use super::memtables::Batch;
 use super::segment::{self, BLOCK_BYTES, HEADER_BYTES, Header};
 use super::{Applied, lock};
 
-/// A segment made ahead, with its number.
+/// A preallocated segment and its number.
 type Spare = Option<(u64, Box<dyn Segment>)>;
 
 /// The journal.
 pub(super) struct Log {
     medium: Arc<dyn Medium>,
     current: Current,
-    /// So that a writer need not make it. Locked while it is being made, so that nobody
-    /// else makes the same one; whoever has this lock never waits for the log's.
+    /// The next segment, preallocated so that a writer need not create it. The lock is held during
+    /// creation to prevent a duplicate. Its holder never waits for the log's lock.
     spare: Arc<Mutex<Spare>>,
-    /// A segment that the base has all of, kept for another use.
+    /// A fully checkpointed segment, kept for recycling.
     retired: Option<u64>,
-    /// The oldest segment that is still there.
+    /// The oldest remaining segment.
     oldest: u64,
     next_seq: u64,
     record: Vec<u8>,
-    /// That record was not made durable, and may be found at the next opening all the same.
+    /// Whether the last record was not synced but might still be replayed on the next open.
     in_doubt: bool,
     /// The last transaction, until it is durable.
     pub(super) staged: Option<Staged>,
-    /// Why it is not, where somebody else tried to make it so.
+    /// The error from syncing the staged transaction, if another caller attempted the sync.
     pub(super) failed: Option<StoreError>,
 }
 
-/// A transaction between its two halves.
+/// A transaction that is staged but not yet durable.
 pub(super) struct Staged {
     pub(super) changes: Batch,
-    /// It has no record, and is to go straight into the base.
+    /// Whether it bypasses the journal and is written directly to the base.
     pub(super) through: bool,
 }
 
-/// The segment that is written to.
+/// The active segment.
 struct Current {
     id: u64,
     segment: Box<dyn Segment>,
     key: [u8; 32],
-    /// Up to where it holds good records.
+    /// The end offset of its last durable record.
     length: u64,
-    /// A sync has failed: what lies on the disk is not known, nothing more is put here.
+    /// Set after a failed sync. The on-disk state is unknown, so nothing more is appended.
     doomed: bool,
 }
 
 impl Log {
-    /// Opens the journal of a base that has come as far as `applied`, and returns what
-    /// the base lacks. A base without a mark never had a journal.
+    /// Opens the journal of a base that is checkpointed at `applied`, and returns the changes that
+    /// the base lacks. `None` means that the base never had a journal.
     pub(super) fn open(
         medium: Box<dyn Medium>,
         applied: Option<&Applied>,
@@ -73,7 +73,7 @@ impl Log {
             let first = ids.partition_point(|id| *id < oldest);
             (seq, end) = replay(&*medium, &ids[first..], oldest, seq, &mut changes)?;
         }
-        // A new segment for each life: what follows the last good record is left alone.
+        // Start a new segment on every open, so that data after the last valid record is left untouched.
         let id = end.0 + 1;
         for old in ids.iter().filter(|old| **old < oldest) {
             let _ = medium.remove(*old);
@@ -100,22 +100,22 @@ impl Log {
         Ok((log, changes))
     }
 
-    /// The segment that is written to.
+    /// The number of the active segment.
     pub(super) fn id(&self) -> u64 {
         self.current.id
     }
 
-    /// The last record.
+    /// The sequence number of the last durable record.
     pub(super) fn last_seq(&self) -> u64 {
         self.next_seq - 1
     }
 
-    /// Whether an opening might replay a record that never counted.
+    /// Whether recovery might replay a record that was never committed.
     pub(super) fn is_in_doubt(&self) -> bool {
         self.in_doubt
     }
 
-    /// Writes a transaction's record, in the place of one that was not made durable.
+    /// Writes a transaction's record, overwriting a previous record that was not synced.
     pub(super) fn write(&mut self, changes: &Batch) -> Result<(), StoreError> {
         if self.current.doomed {
             self.turn_over()?;
@@ -123,20 +123,20 @@ impl Log {
         let current = &mut self.current;
         segment::encode_record(&current.key, self.next_seq, changes, &mut self.record)?;
         self.in_doubt = true;
-        // A part of it may be there after a failure; the next record takes its place.
+        // A failure may leave a partial record, which the next one overwrites.
         current
             .segment
             .write_at(&self.record, current.length)
             .map_err(store_error)
     }
 
-    /// Makes durable the record that was written last.
+    /// Syncs the last record written.
     pub(super) fn sync(&mut self) -> Result<(), StoreError> {
         let current = &mut self.current;
         if let Err(error) = current.segment.sync() {
             current.doomed = true;
-            // Also where it says that there is no room: the record may be there after a
-            // crash, and what is refused for want of room must not be.
+            // Never report `Full` here: the record may survive a crash, and a write refused for a
+            // full disk must not.
             return Err(StoreError::Io(error));
         }
         current.length += self.record.len() as u64;
@@ -146,8 +146,7 @@ impl Log {
         Ok(())
     }
 
-    /// Goes on in a new segment, so that those before it can be removed once the base
-    /// has what they say.
+    /// Rotates to a new segment, so that earlier ones can be removed after a checkpoint.
     pub(super) fn turn_over(&mut self) -> Result<(), StoreError> {
         let id = self.current.id + 1;
         let length = self.current.length;
@@ -160,8 +159,8 @@ impl Log {
         match Current::begin(segment, id, length) {
             Ok(current) => self.current = current,
             Err(error) => {
-                // Its header may be there after a crash, and says that nothing counts of this
-                // one that comes now.
+                // The new header may survive a crash. It fixes the current segment's valid length,
+                // so later records there would be ignored.
                 self.current.doomed = true;
                 return Err(store_error(error));
             }
@@ -169,34 +168,34 @@ impl Log {
         Ok(())
     }
 
-    /// Makes the next segment ahead of time, while others write. Nothing depends on it.
+    /// Preallocates the next segment without blocking writers. This is only an optimization.
     ///
-    /// Where there is one that is no longer needed, it is that one, with what it holds: to
-    /// make durable what is written over other bytes, the file system need not also find
-    /// room for them and note that they count now (as PostgreSQL uses its log again).
+    /// A retired segment is recycled if there is one, as PostgreSQL does with its WAL. Syncing an
+    /// overwrite is cheaper, because the file system need not allocate blocks or update their
+    /// metadata.
     pub(super) fn prepare(mut log: MutexGuard<'_, Self>) {
         let (medium, spare) = (log.medium.clone(), log.spare.clone());
         let (id, retired) = (log.current.id + 1, log.retired.take());
-        // Taken before the log is let go: else a writer might make and use this one.
+        // Lock this before releasing the log, or a writer might create and use the same segment.
         let mut spare = lock(&spare);
         drop(log);
         if spare.is_none() {
             let again = retired.and_then(|old| medium.recycle(old, id).ok());
             let made = again.map_or_else(|| medium.create(id), Ok);
             if made.is_err() {
-                // Where there is no room for it, it must not take what is left.
+                // On a full disk, a partial segment must not use up the remaining space.
                 let _ = medium.remove(id);
             }
             *spare = made.ok().map(|segment| (id, segment));
         }
-        // It has another name now, or cannot be used.
+        // The retired segment was either renamed or is unusable.
         if let Some(old) = retired {
             let _ = medium.remove(old);
         }
     }
 
-    /// Removes the segments before `oldest`, but one for another use; the base has all that
-    /// they say. What cannot be removed now is removed at the next opening.
+    /// Removes the checkpointed segments before `oldest`, keeping one for recycling. Any that
+    /// cannot be removed now are removed on the next open.
     pub(super) fn forget_before(&mut self, oldest: u64) {
         for id in self.oldest..oldest {
             if let Some(other) = self.retired.replace(id) {
@@ -228,8 +227,8 @@ impl Current {
     }
 }
 
-/// Replays what comes after `applied` in the segments of `ids`, ascending. Returns the
-/// last sequence number, and the last segment with the length of its good part.
+/// Replays the records after `applied` from the segments `ids`, in ascending order. Returns the
+/// last sequence number, and the last segment's number and valid length.
 fn replay(
     medium: &dyn Medium,
     ids: &[u64],
@@ -268,8 +267,8 @@ fn replay(
             None => read(id)?,
         };
         let Some(header) = Header::decode(&bytes) else {
-            // Made ahead of time, or not yet begun when the process ended: no record was
-            // ever written to it.
+            // The segment was preallocated, or the process exited before writing its header. It
+            // never held a record.
             let block = bytes.iter().take(BLOCK_BYTES).skip(HEADER_BYTES);
             let begun = block.copied().any(|byte| byte != 0);
             if at + 1 == ids.len() && at > 0 && !begun {
@@ -280,7 +279,7 @@ fn replay(
         if header.id != id || (at > 0 && id != ids[at - 1] + 1) {
             return Err(damaged(id, "the preceding journal segment is missing"));
         }
-        // How much of it counts is said by the one after it.
+        // The next segment's header gives this segment's valid length.
         let mut good = None;
         if let Some(after) = ids.get(at + 1) {
             let bytes = read(*after)?;
@@ -294,7 +293,7 @@ fn replay(
     Ok((seq, end))
 }
 
-/// Replays one segment up to `good`, or as far as it is sound; returns how far that was.
+/// Replays one segment up to `good`, or to its last valid record. Returns the end offset.
 fn replay_segment(
     header: &Header,
     bytes: &[u8],
@@ -318,7 +317,7 @@ fn replay_segment(
             return Err("a journal record is missing");
         }
         expected = Some(record.seq + 1);
-        // Those that the base already has come first.
+        // Skip the leading records that the base already has.
         if record.seq > *seq {
             segment::replay(record.body, changes).ok_or("a journal record cannot be decoded")?;
             *seq = record.seq;

@@ -9,44 +9,41 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use super::segment::BLOCK_BYTES;
 
-/// Room that is reserved ahead of what is written, so that a sync need not also write
-/// how long the file has become.
+/// Space preallocated ahead of the writes, so that a sync need not also update the file size.
 const RESERVED_BYTES: u64 = 4 * 1024 * 1024;
 
-/// A segment that has become longer than this is not used again.
+/// Larger segments are not recycled.
 const RECYCLED_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
-/// A place for numbered segments.
+/// Storage for numbered segments.
 pub(super) trait Medium: Send + Sync {
-    /// The numbers of the segments that are there, in no order.
+    /// The numbers of the existing segments, in no particular order.
     fn segments(&self) -> io::Result<Vec<u64>>;
 
-    /// Makes an empty segment, in the place of one that is there. Its name is durable
-    /// when this returns.
+    /// Creates an empty segment, replacing any with that number. Its name is durable on return.
     fn create(&self, id: u64) -> io::Result<Box<dyn Segment>>;
 
-    /// Makes a segment of one that is no longer needed: its first [`BLOCK_BYTES`] are zeros,
-    /// the others what they were. All of that is durable when this returns. After an error
-    /// the old one must not be read.
+    /// Reuses the retired segment `old` as `id`. Its first [`BLOCK_BYTES`] are zeroed and the rest
+    /// is unchanged. The result is durable on return. After an error, `old` must not be read.
     fn recycle(&self, old: u64, id: u64) -> io::Result<Box<dyn Segment>>;
 
-    /// The whole of a segment, as it is durable when this returns: a process that ended may
-    /// have written what it did not sync, and who reads it acts on it.
+    /// Syncs a segment and reads all of it. A previous process may have left unsynced writes, which
+    /// must be durable before recovery acts on them.
     fn read(&self, id: u64) -> io::Result<Vec<u8>>;
 
     /// Removes a segment.
     fn remove(&self, id: u64) -> io::Result<()>;
 
-    /// What to call a segment in a message.
+    /// The segment's name for error messages.
     fn name(&self, id: u64) -> PathBuf;
 }
 
 /// An open segment.
 pub(super) trait Segment: Send {
-    /// Writes all bytes at a place; after an error any part of them may be there.
+    /// Writes all bytes at an offset. After an error, any part of them may have been written.
     fn write_at(&mut self, bytes: &[u8], at: u64) -> io::Result<()>;
 
-    /// Makes durable what was written.
+    /// Makes all earlier writes durable.
     fn sync(&mut self) -> io::Result<()>;
 }
 
@@ -105,7 +102,7 @@ impl Medium for Directory {
         }
         file.write_all_at(&[0; BLOCK_BYTES], 0)?;
         file.sync_all()?;
-        // Before it is known by its new name: else what it says could be taken for new.
+        // Rename only after the zeros are durable, or the old content could pass as the new segment's.
         fs::rename(self.name(old), self.name(id))?;
         File::open(&self.path)?.sync_all()?;
         Ok(Box::new(SegmentFile { file, reserved }))
@@ -134,8 +131,8 @@ struct SegmentFile {
 }
 
 impl SegmentFile {
-    /// Reserves room for what comes after `end`, if there is none yet, and says whether it could be had. It is a
-    /// matter of speed alone: where it cannot, the file grows as it is written.
+    /// Preallocates space after `end` if needed, and returns whether that succeeded. This is only
+    /// an optimization: otherwise the file grows as it is written.
     fn reserve(&mut self, end: u64) -> bool {
         if end < self.reserved {
             return true;
@@ -151,8 +148,8 @@ impl SegmentFile {
         room.is_ok()
     }
 
-    /// Writes zeros where room is reserved. The file system notes of each piece of it when it is first written,
-    /// which makes a sync a third slower; here nobody waits for that.
+    /// Zero-fills the preallocated space. The first write to an extent updates file system
+    /// metadata, which makes a sync a third slower. This pays that cost ahead of time.
     fn fill(&self) -> io::Result<()> {
         let zeros = [0; 64 * 1024];
         (0..self.reserved)

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use super::super::{Reader, RowChange, StoreError, Table, Visit};
 use super::rows::Rows;
 
-/// Memory for a row besides its bytes, about.
+/// The approximate memory overhead per row.
 const ROW_OVERHEAD_BYTES: usize = 96;
 
 /// The last change of each row: its new value, or `None` where it was removed.
@@ -28,7 +28,7 @@ impl Batch {
         }
     }
 
-    /// Changes in place the value of a row that was set here; whether it was.
+    /// Modifies a row in place if this batch has it. Returns whether it did.
     pub(super) fn change(
         &mut self,
         table: Table,
@@ -46,7 +46,7 @@ impl Batch {
         true
     }
 
-    /// Takes in later changes.
+    /// Merges a later batch into this one.
     pub(super) fn absorb(&mut self, later: Batch) {
         for (table, rows) in Table::ALL.into_iter().zip(later.tables) {
             for (key, value) in rows.into_rows() {
@@ -55,7 +55,7 @@ impl Batch {
         }
     }
 
-    /// Memory that it takes, about.
+    /// The approximate memory use.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -79,7 +79,7 @@ impl Batch {
     }
 }
 
-/// Several layers, the newest first, over a base.
+/// Memtables, newest first, layered over a base.
 pub(super) struct View<'l> {
     memtables: [Option<&'l Batch>; 3],
     base: &'l dyn Reader,
@@ -123,7 +123,7 @@ impl Reader for View<'_> {
                 flow = visit(key, value);
                 return flow;
             }
-            // What lies before the base's row, then the row or what hides it.
+            // Visit the changes before the base's row, then the row or the change that shadows it.
             flow = changes.visit_before(Some(key), visit);
             if flow.is_break() {
                 return flow;
@@ -143,8 +143,7 @@ impl Reader for View<'_> {
     }
 }
 
-/// The changes of all layers in the order of their keys, each key once, from the newest
-/// layer that has it.
+/// Merges the memtables in key order. For each key, the newest memtable wins.
 struct Merged<I: Iterator> {
     memtables: [Option<Peekable<I>>; 3],
 }
@@ -157,8 +156,7 @@ impl<'l, I: Iterator<Item = RowChange<'l>>> Merged<I> {
             .min()
     }
 
-    /// Takes the change of a key that is the next of those that are left; what older
-    /// layers say of it is passed over.
+    /// Consumes the changes to `key` if it is the next key, and returns the newest.
     fn take_at(&mut self, key: &[u8]) -> Option<Option<&'l [u8]>> {
         let mut newest = None;
         for rows in self.memtables.iter_mut().flatten() {
@@ -169,7 +167,7 @@ impl<'l, I: Iterator<Item = RowChange<'l>>> Merged<I> {
         newest
     }
 
-    /// Visits the rows before a key, or all that are left.
+    /// Visits the rows before a key, or all remaining rows.
     fn visit_before(&mut self, before: Option<&[u8]>, visit: &mut Visit<'_>) -> ControlFlow<()> {
         while let Some(key) = self.next_key() {
             if before.is_some_and(|before| key >= before) {

@@ -10,7 +10,7 @@
 //! mode) and LSM trees work the same way. redb remains the sorted base, with its checksums and
 //! atomic commits. Snapshot data is written directly to the file ([`through`]).
 //!
-//! Opening replays the records that the file lacks: some megabytes at most.
+//! Opening replays the records that the file lacks: a few megabytes at most.
 //!
 //! - If a journal write fails, the transaction is not applied. Freed disk space is usable
 //!   immediately.
@@ -53,18 +53,18 @@ use super::{
     Writer,
 };
 
-/// Changes in memory before they go to the file.
+/// The memtable size that triggers a checkpoint.
 const ACTIVE_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Above it, writers wait for the file.
+/// The memtable size at which writers block until the checkpoint catches up (backpressure).
 const BEHIND_BYTES_MAX: usize = 2 * ACTIVE_BYTES_MAX;
 
-/// A view of the base as of one moment.
+/// A point-in-time view of the base.
 pub(in crate::storage) type Snapshot = Arc<dyn Reader + Send + Sync>;
 
-/// What lies under the journal: a store of its own, and snapshots that stay as they are.
+/// The store beneath the journal. It provides immutable snapshots.
 pub(in crate::storage) trait Base: Storage + 'static {
-    /// The base as of its last transaction. All snapshots taken before must have been
-    /// dropped if the base has failed.
+    /// A snapshot as of the last transaction. If the base has failed, all earlier snapshots must be
+    /// dropped first.
     fn snapshot(&self) -> Result<Snapshot, StoreError>;
 
     /// Whether it has failed, so that a new snapshot must be taken.
@@ -78,27 +78,27 @@ pub struct JournaledStorage {
     checkpointer: Option<JoinHandle<()>>,
 }
 
-/// What the store and its thread share.
+/// State shared between the store and its checkpoint thread.
 struct Shared {
     base: Box<dyn Base>,
-    /// The one writer's.
+    /// Held by the single writer.
     log: Mutex<Log>,
     memtables: RwLock<Memtables>,
     checkpoints: Mutex<Checkpoints>,
-    /// A checkpoint has ended, or one is wanted.
+    /// Notified when a checkpoint ends or is requested.
     changed: Condvar,
-    /// A snapshot is taken over.
+    /// Whether a snapshot is being installed.
     filling: AtomicBool,
 }
 
-/// What readers see: the newer layers hide the older ones.
+/// The state that readers see. Newer memtables shadow older ones and the base.
 #[derive(Default)]
 struct Memtables {
-    /// Changed since the last freeze.
+    /// The changes since the last freeze.
     active: Batch,
-    /// On its way to the base.
+    /// The memtable being flushed to the base.
     frozen: Option<Arc<Batch>>,
-    /// `None` while the base has failed and could not be opened anew.
+    /// `None` while the base has failed and could not be reopened.
     base: Option<Snapshot>,
     /// When the oldest change of `active` was made.
     active_since: Option<Instant>,
@@ -109,15 +109,14 @@ impl JournaledStorage {
     /// `cache_bytes` bounds the page cache of the file.
     ///
     /// # Errors
-    /// [`OpenError`]: damaged, missing, in use, too new, or refused by the file
-    /// system.
+    /// [`OpenError`]: the store is corrupt, missing, in use or too new, or the file system failed.
     pub fn open(directory: &Path, cache_bytes: usize) -> Result<Self, OpenError> {
         let base = RedbStorage::open(directory, cache_bytes)?;
         let path = base.path().to_owned();
         Self::begin(Box::new(base), Box::new(Directory::new(directory)), path)
     }
 
-    /// Opens over any base and medium; `path` is for messages.
+    /// Opens a store over any base and medium. `path` is used in error messages.
     fn begin(
         base: Box<dyn Base>,
         medium: Box<dyn Medium>,
@@ -177,8 +176,8 @@ impl JournaledStorage {
         &self.path
     }
 
-    /// Brings all that is committed into the file. It need not be called: a thread
-    /// does it from time to time, and so does a clean end.
+    /// Flushes all committed changes to the file. Calling it is optional: checkpoints also run
+    /// periodically in the background and at a clean shutdown.
     ///
     /// # Errors
     /// [`StoreError`]: the file could not be written; nothing is lost.
@@ -191,7 +190,7 @@ impl Drop for JournaledStorage {
     fn drop(&mut self) {
         self.shared.stop_checkpoints();
         if let Some(thread) = self.checkpointer.take() {
-            // It has no result; a panic in it has been reported by then.
+            // The thread returns nothing, and a panic has already been reported.
             let _ = thread.join();
         }
     }
@@ -249,15 +248,14 @@ impl Storage for JournaledStorage {
 }
 
 impl Memtables {
-    /// Whether the base has all that is committed.
+    /// Whether all committed changes are in the base.
     fn are_empty(&self) -> bool {
         self.frozen.is_none() && self.active.is_empty()
     }
 
-    /// Takes a view of the base as it is now.
+    /// Takes a new snapshot of the base.
     fn renew_base(&mut self, base: &dyn Base) -> Result<(), StoreError> {
-        // The old one first: it keeps pages from being used again, and a base that has failed
-        // from being opened anew.
+        // Drop the old snapshot first: it prevents page reuse and the reopening of a failed base.
         self.base = None;
         self.base = Some(base.snapshot()?);
         Ok(())
@@ -289,7 +287,7 @@ impl Shared {
         }
         self.wait_for_room()?;
         let mut log = lock(&self.log);
-        // Of somebody who has not come to it yet, and who is to be told.
+        // Sync a transaction that is still staged, and keep any error for the caller that staged it.
         if let Err(error) = self.settle(&mut log) {
             log.failed = Some(error);
         }
@@ -302,7 +300,7 @@ impl Shared {
             let memtables = self.memtables();
             let mut transaction = Transaction {
                 changes: Batch::default(),
-                // Fails here when the base is away, and not in the middle.
+                // If the base is unavailable, fail here instead of in the middle of the transaction.
                 memtables: memtables.view(None).map(|_| &*memtables)?,
             };
             match work(&mut transaction)? {
@@ -318,7 +316,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Makes durable what was staged, and shows it to readers.
+    /// Makes the staged transaction durable and visible to readers.
     fn settle(&self, log: &mut Log) -> Result<(), StoreError> {
         let Some(Staged { changes, through }) = log.staged.take() else {
             return Ok(());
@@ -328,7 +326,7 @@ impl Shared {
                 return Ok(());
             }
             log.write(&changes).map_err(|error| match error {
-                // Too late to refuse it without a trace.
+                // `Full` promises that nothing was written, but the base may have the changes.
                 StoreError::Full(error) => StoreError::Io(error),
                 other => other,
             })?;
@@ -341,7 +339,7 @@ impl Shared {
             memtables.frozen.is_none() && memtables.active.bytes() >= ACTIVE_BYTES_MAX
         };
         if full {
-            // The transaction is durable whatever becomes of this; it is tried again.
+            // The transaction is durable even if this fails, and the freeze is retried.
             let _ = self.freeze(log);
         }
         Ok(())
@@ -359,11 +357,11 @@ impl Shared {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens a base anew that has failed; the outcome stays what it was.
+    /// Reopens the base if it has failed. Returns `outcome` unchanged.
     fn mend_base<T>(&self, outcome: Result<T, StoreError>) -> Result<T, StoreError> {
         if outcome.is_err() && (self.base.has_failed() || self.memtables().base.is_none()) {
             let mut memtables = self.layers_mut();
-            // Of several readers that failed together, the first has done it.
+            // Another reader may have reopened it already.
             if self.base.has_failed() || memtables.base.is_none() {
                 let _ = memtables.renew_base(&*self.base);
             }
@@ -372,12 +370,12 @@ impl Shared {
     }
 }
 
-/// How far the base has come.
+/// The checkpoint position, stored in the base.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Applied {
-    /// The last record that is in it.
+    /// The sequence number of the last record applied to the base.
     seq: u64,
-    /// The oldest segment that may hold records that are not.
+    /// The oldest segment that may hold unapplied records.
     oldest: u64,
 }
 
@@ -403,7 +401,7 @@ fn set_applied(writer: &mut dyn Writer, applied: &Applied) -> Result<(), StoreEr
     writer.insert(Table::Meta, records::META_JOURNAL, &bytes)
 }
 
-/// A transaction: its changes over what is committed.
+/// A transaction: uncommitted changes layered over the committed state.
 struct Transaction<'l> {
     changes: Batch,
     memtables: &'l Memtables,

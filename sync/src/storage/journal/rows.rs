@@ -14,13 +14,13 @@ use std::cmp::Ordering;
 
 use super::super::RowChange;
 
-/// Rows to a chunk at most.
+/// The maximum number of rows per chunk.
 const CHUNK_ROWS: usize = if cfg!(test) { 4 } else { 128 };
 
 /// A key, and its value, or `None` where it was removed.
 type Row = (Vec<u8>, Option<Vec<u8>>);
 
-/// A place among the rows: the chunk, and where in it.
+/// A chunk index and a row index within that chunk.
 type Place = (usize, usize);
 
 /// The last change of each row. See the module's documentation.
@@ -38,7 +38,7 @@ impl Rows {
         Some(key)
     }
 
-    /// Where a key is, or would be.
+    /// The position of a key, or its insertion point.
     fn place(&self, key: &[u8]) -> Result<Place, Place> {
         let (chunk, row) = self.recent;
         match self.key(self.recent).map(|recent| recent.cmp(key)) {
@@ -59,7 +59,7 @@ impl Rows {
         found.map(|row| (chunk, row)).map_err(|row| (chunk, row))
     }
 
-    /// Sets or removes a row; the change that this takes the place of.
+    /// Sets or removes a row, and returns the change that it replaces.
     pub(super) fn insert(
         &mut self,
         key: Vec<u8>,
@@ -143,7 +143,7 @@ mod tests {
 
     use super::*;
 
-    /// Keys that come in order, upwards or downwards, from anywhere.
+    /// Ascending and descending runs of keys, with random starting points.
     fn keys() -> impl Strategy<Value = Vec<u8>> {
         let run = (any::<u8>(), 1..24_u8, any::<bool>()).prop_map(|(first, count, ascends)| {
             let step = |number: u8| match ascends {
@@ -159,7 +159,7 @@ mod tests {
         #[test]
         fn rows_are_a_map_in_few_chunks(
             keys in keys(),
-            // Others that come between them.
+            // Keys interleaved with the runs.
             others in proptest::collection::vec(any::<u8>(), 0..40),
             (from, to) in (any::<u8>(), proptest::option::of(any::<u8>())),
         ) {

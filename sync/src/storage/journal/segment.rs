@@ -5,7 +5,7 @@
 //! | 0 | 8 | `BASICJNL` |
 //! | 8 | 4 | format, 1 |
 //! | 12 | 8 | number of this segment |
-//! | 20 | 8 | length of the good part of the segment before it; 0 for the first |
+//! | 20 | 8 | valid length of the previous segment; 0 for the first |
 //! | 28 | 32 | random key of this segment's checksums |
 //! | 60 | 16 | blake3 of the above, truncated |
 //! | 76 | 4 | 0 |
@@ -30,7 +30,7 @@ use super::super::{StoreError, Table};
 use super::memtables::Batch;
 
 pub(super) const HEADER_BYTES: usize = 80;
-/// In a segment that was not begun yet all of these are zeros, whatever follows them.
+/// This many leading bytes are zero in a segment that has not been started, even a recycled one.
 pub(super) const BLOCK_BYTES: usize = 4096;
 const RECORD_HEADER_BYTES: usize = 32;
 const ALIGNMENT: usize = 16;
@@ -38,12 +38,12 @@ const MAGIC: &[u8; 8] = b"BASICJNL";
 const MARK: [u8; 4] = 0xB51C_0DE5_u32.to_be_bytes();
 pub(super) const FORMAT: u32 = 1;
 
-/// The beginning of a segment.
+/// A segment header.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Header {
     /// Its number.
     pub(super) id: u64,
-    /// How much of the segment before it counts.
+    /// The valid length of the previous segment.
     pub(super) before_length: u64,
     /// Key of its checksums.
     pub(super) key: [u8; 32],
@@ -88,7 +88,7 @@ impl Header {
 /// Writes a record into an empty buffer.
 ///
 /// # Errors
-/// [`StoreError::Io`] when the transaction is too large to be one.
+/// [`StoreError::Io`] when the transaction is too large for a record.
 pub(super) fn encode_record(
     key: &[u8; 32],
     seq: u64,
@@ -127,7 +127,7 @@ fn checksum(key: &[u8; 32], fields: &[u8], body: &[u8]) -> [u8; 16] {
     cut
 }
 
-/// A record as it is found.
+/// A parsed record.
 pub(super) struct Record<'s> {
     pub(super) seq: u64,
     pub(super) body: &'s [u8],
@@ -135,7 +135,7 @@ pub(super) struct Record<'s> {
     pub(super) end: usize,
 }
 
-/// The record that begins at `at`, if a sound one does.
+/// The record at offset `at`, if it is valid.
 pub(super) fn record_at<'s>(key: &[u8; 32], segment: &'s [u8], at: usize) -> Option<Record<'s>> {
     let (header, rest) = segment.get(at..)?.split_at_checked(RECORD_HEADER_BYTES)?;
     if header[..4] != MARK {
@@ -154,11 +154,11 @@ pub(super) fn record_at<'s>(key: &[u8; 32], segment: &'s [u8], at: usize) -> Opt
     })
 }
 
-/// Whether a sound record that comes after that with number `seq` begins anywhere from `at` on.
+/// Whether a valid record with a sequence number above `seq` starts at or after `at`.
 pub(super) fn has_record_after(key: &[u8; 32], segment: &[u8], at: usize, seq: u64) -> bool {
     let places = (at.next_multiple_of(ALIGNMENT)..segment.len()).step_by(ALIGNMENT);
-    // So many records have room. Others need not be hashed: what looks like the beginning of
-    // a large one can be there as often as somebody liked to write it.
+    // No more records fit in the segment, so other sequence numbers need no hashing. Crafted
+    // documents could otherwise hold any number of fake headers of large records.
     let most = (segment.len() / RECORD_HEADER_BYTES) as u64;
     let follows = |place: &usize| {
         let number = segment.get(place + 8..place + 16);
@@ -171,7 +171,7 @@ pub(super) fn has_record_after(key: &[u8; 32], segment: &[u8], at: usize, seq: u
         .any(|place| record_at(key, segment, place).is_some())
 }
 
-/// Takes the changes of a record's body into a batch; `None` if they make no sense.
+/// Applies the changes in a record's body to a batch. Returns `None` if the body is malformed.
 pub(super) fn replay(mut body: &[u8], into: &mut Batch) -> Option<()> {
     while !body.is_empty() {
         let (fields, rest) = body.split_first_chunk::<8>()?;

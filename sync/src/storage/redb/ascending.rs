@@ -16,7 +16,7 @@ use crate::storage::{RowChange, StoreError};
 
 type Table<'t> = redb::Table<'t, &'static [u8], &'static [u8]>;
 
-/// New rows one after the other before a cursor is opened, at most.
+/// The upper limit on consecutive new rows required before a cursor is opened.
 const RELUCTANCE_MAX: u32 = 64;
 
 pub(super) fn apply<'r>(
@@ -45,8 +45,7 @@ pub(super) fn apply<'r>(
     Ok(())
 }
 
-/// Inserts the rows that belong right after a key, as long as they follow one another in the
-/// table, too; how many these were.
+/// Inserts rows with a cursor while they fall into the gap after `key`. Returns their count.
 fn run_after<'r>(
     table: &mut Table<'_>,
     key: &[u8],

@@ -18,12 +18,12 @@ use super::{
 use crate::storage::{Reader, RowChange, StoreError, Table, Visit, Writer};
 
 pub(super) const CHECKSUMS: Definition = TableDefinition::new("checksums");
-/// Corrupt keys that are remembered. Others are noted when they are next read.
+/// The maximum number of corrupt keys recorded. Others are recorded when they are next read.
 const CORRUPT_MAX: usize = 1024;
 
 pub(super) type Corrupt = Arc<Mismatches>;
 
-/// What has failed its checksum.
+/// The checksum failures found so far.
 #[derive(Debug, Default)]
 pub(super) struct Mismatches {
     /// Keys of `entries`.
@@ -110,8 +110,8 @@ pub(super) struct Checked<T> {
 }
 
 impl<T> Checked<T> {
-    /// What a corrupt row reads as. A document becomes a record that cannot be decoded, not an
-    /// error, so that verification, repair and trimming can still get past it.
+    /// The value returned for a corrupt row. A document becomes a record that cannot be decoded,
+    /// not an error, so that verification, repair and trimming can still get past it.
     fn withhold(&self, table: Table, key: &[u8], value: &[u8]) -> Result<Vec<u8>, StoreError> {
         let header = match table {
             Table::Entries => {
@@ -128,7 +128,7 @@ impl<T> Checked<T> {
             }
             // Position 0 holds the totals of a key's history, which can start again from zero.
             Table::History if key.ends_with(&[0; 8]) => return Ok(vec![0; 24]),
-            // The time by which history is trimmed.
+            // Keep the timestamp, which history trimming uses.
             Table::History => 8,
             Table::Past => 0,
             _ => return Err(self.unrepairable(table, "its checksum is wrong")),

@@ -4,15 +4,15 @@
 //! repeat the same search. After a few misses, the extent of the gap is cached. For unordered keys
 //! this adds one search per many lookups.
 
-/// Searches in vain before it is looked how far there is nothing.
+/// The number of misses between two measurements of the gap.
 const SEARCHES: u32 = 32;
 
-/// A stretch of keys without entries.
+/// A key range without entries.
 #[derive(Default)]
 pub(super) struct Gap {
-    /// In vain, since it was looked the last time.
+    /// Misses since the gap was last measured.
     searches: u32,
-    /// Its first key, and the entry behind it, if there is one.
+    /// The gap's first key, and the key of the next entry, if any.
     ends: Option<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
@@ -25,13 +25,13 @@ impl Gap {
         self.ends.as_ref().is_some_and(is_between)
     }
 
-    /// Notes a search in vain; whether it is time to look how far there is nothing.
+    /// Counts a miss. Returns whether the gap should be measured now.
     pub(super) fn note(&mut self) -> bool {
         self.searches = (self.searches + 1) % SEARCHES;
         self.searches == 0
     }
 
-    /// There is nothing from this key on up to that entry.
+    /// Records that there are no entries in `from..to`.
     pub(super) fn set(&mut self, from: &[u8], to: Option<Vec<u8>>) {
         self.ends = Some((from.to_vec(), to));
     }

@@ -11,7 +11,7 @@ use redb::StorageBackend;
 
 use super::*;
 
-/// What a disk writes as a whole or not at all.
+/// The disk's unit of atomic writes.
 const SECTOR_BYTES: u64 = 512;
 
 /// Random numbers from a seed (SplitMix64).
@@ -32,14 +32,14 @@ impl Random {
     }
 }
 
-/// What was done to the file.
+/// An operation on the file.
 pub(in crate::storage) enum Change {
     Write(u64, Vec<u8>),
     SetLength(u64),
     Sync,
 }
 
-/// What is left of what was not synced.
+/// Which unsynced changes are lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::storage) enum Loss {
     Everything,
@@ -48,19 +48,19 @@ pub(in crate::storage) enum Loss {
     Random,
 }
 
-/// What a sync leaves out, though it says that all is well: a check of the checks.
+/// A fault injected into syncs that still report success, to verify that the tests detect it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::storage) enum Harm {
     Nothing,
     /// It syncs nothing.
     NoSync,
-    /// It comes before the writes that it is to sync.
+    /// It takes effect before the writes that it should cover.
     EarlySync,
-    /// It loses the last page before it, for good.
+    /// It permanently loses the last page written before it.
     LostPage,
 }
 
-/// The file, and at each change the moment as `moment` tells it.
+/// The simulated file. Each change is recorded with the value of `moment` at that time.
 #[derive(Clone)]
 pub(in crate::storage) struct Lossy<M> {
     state: Arc<Mutex<State<M>>>,
@@ -71,16 +71,16 @@ struct State<M> {
     begin: Vec<u8>,
     bytes: Vec<u8>,
     past: Vec<(Change, M)>,
-    /// No power fails any more.
+    /// Whether power loss is no longer simulated.
     is_safe: bool,
 }
 
-/// A loss of power just before a change has come to its end.
+/// A power loss just before a change completes.
 pub(in crate::storage) struct Cut<'c, M> {
     pub(in crate::storage) number: usize,
     pub(in crate::storage) change: &'c Change,
     pub(in crate::storage) moment: &'c M,
-    /// How long the file was for the process.
+    /// The file's length as the process saw it.
     pub(in crate::storage) length: usize,
     synced: &'c [u8],
     unsynced: &'c [&'c Change],
@@ -110,27 +110,27 @@ impl<M: Send + 'static> Lossy<M> {
     fn note(&self, state: &mut State<M>, change: Change) {
         change.apply(&mut state.bytes);
         if !state.is_safe {
-            // Before the change has come to its end, so that nobody knows of it yet.
+            // Sample the moment before the change returns, while no caller can have observed it.
             state.past.push((change, (self.moment)()));
         }
     }
 
-    /// As the process sees it.
+    /// The content as the process sees it.
     pub(in crate::storage) fn bytes(&self) -> Vec<u8> {
         self.state().bytes.clone()
     }
 
-    /// What comes now is not cut.
+    /// Stops recording cut points.
     pub(in crate::storage) fn make_safe(&self) {
         self.state().is_safe = true;
     }
 
-    /// Changes until now that can be cut.
+    /// The number of cut points recorded so far.
     pub(in crate::storage) fn changes(&self) -> usize {
         self.state().past.len()
     }
 
-    /// Shows each moment at which the power may fail, in order, until one is refused.
+    /// Visits each possible power loss in order, until `visit` fails.
     pub(in crate::storage) fn each_cut<E>(
         &self,
         harm: Harm,
@@ -186,7 +186,7 @@ impl Change {
             Self::Write(at, written) => {
                 let end = index(*at) + written.len();
                 if bytes.len() < end {
-                    // Its length may have been lost, and comes back with what lies there.
+                    // The length change may have been lost, in which case the write extends the file.
                     bytes.resize(end, 0);
                 }
                 bytes[index(*at)..end].copy_from_slice(written);
@@ -213,7 +213,7 @@ impl Change {
 }
 
 impl<M> Cut<'_, M> {
-    /// What is left of the file.
+    /// The file's content after the power loss.
     pub(in crate::storage) fn left(&self, loss: Loss, random: &mut Random) -> Vec<u8> {
         let mut left = self.synced.to_vec();
         for change in self.unsynced {
@@ -272,8 +272,8 @@ impl<M: Send + 'static> StorageBackend for Lossy<M> {
 }
 
 impl RedbStorage {
-    /// Opens the store in such a file, or begins it in an empty one. Once it has failed it
-    /// cannot be opened anew.
+    /// Opens the store in a simulated file, or creates it if the file is empty. It cannot be
+    /// reopened after a failure.
     pub(in crate::storage) fn over<M: Send + 'static>(
         file: Lossy<M>,
         cache_bytes: usize,
@@ -299,7 +299,7 @@ impl RedbStorage {
         Ok(storage)
     }
 
-    /// Whether all pages are what their checksums say, and those that are in use are known to be.
+    /// Whether all page checksums and the allocator state are valid.
     pub(in crate::storage) fn is_sound(&mut self) -> Result<bool, redb::DatabaseError> {
         let database = self.database.get_mut();
         let database = database.unwrap_or_else(PoisonError::into_inner);

@@ -30,30 +30,30 @@ use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
 use rustix::io::pwritev;
 
-/// The smallest page of redb; larger ones are several of these. Disks take nothing smaller past
-/// the kernel's cache, and want it to begin at a multiple of that, also in memory.
+/// redb's smallest page size; larger pages are multiples of it. Direct I/O also requires sizes,
+/// file offsets and memory addresses to be multiples of it.
 const PAGE_BYTES: usize = 4096;
 
-/// Pages that wait at most: 16 MiB, what a checkpoint brings at once.
+/// The maximum number of buffered pages: 16 MiB, the size of a checkpoint.
 const PAGES_MAX: usize = if cfg!(test) { 16 } else { 4096 };
 
-/// Pages of a run at most. Longer ones gain little, and on some systems lose again; ...
+/// The maximum number of pages per write. Longer runs gain little, and are slower on some systems.
 const RUN_PAGES: usize = if cfg!(test) { 8 } else { 16 };
-/// ... past the cache, the syncs of whoever else uses the disk wait behind each; ...
+/// The maximum number of pages per direct write, because other syncs on the disk queue behind it.
 const DIRECT_RUN_PAGES: usize = 32;
-/// ... and each is a wait for the disk, which shorter ones are not worth.
+/// The minimum number of pages per direct write. Each waits for the disk, so shorter runs do not pay off.
 const DIRECT_RUN_PAGES_MIN: usize = 16;
 
-/// Pages to a piece of memory.
+/// Pages per buffer.
 const ROOM_PAGES: usize = if cfg!(test) { 4 } else { 256 };
 
-/// A file, and what is to be written to it. See the module's documentation.
+/// A file with a write buffer. See the module's documentation.
 #[derive(Debug)]
 pub(super) struct Runs<F = FileBackend> {
     file: F,
-    /// The same file, past the kernel's cache, where that can be had.
+    /// The same file opened with `O_DIRECT`, if that is supported.
     direct: Option<File>,
-    /// Whether a snapshot is taken over.
+    /// Whether a snapshot is being installed.
     fills: Arc<AtomicBool>,
     writing: Mutex<()>,
     waiting: Mutex<Waiting>,
@@ -66,16 +66,16 @@ struct Waiting {
     leaving: Arc<Pages>,
 }
 
-/// Pages of the file. Their memory is let go of together: they are written together.
+/// Buffered pages. They are written together, so their memory is freed together.
 #[derive(Clone, Debug, Default)]
 struct Pages {
-    /// By number, that is where they lie in the file: which place they have in memory.
+    /// Maps a page's number in the file to its slot in memory.
     places: BTreeMap<u64, usize>,
-    /// [`ROOM_PAGES`] places each; all but the last are full.
+    /// Buffers of [`ROOM_PAGES`] slots each. All but the last are full.
     rooms: Vec<AlignedBuffer>,
 }
 
-/// Memory that begins at a multiple of [`PAGE_BYTES`]: the bytes from `begin` on.
+/// A buffer whose bytes from `begin` on are aligned to [`PAGE_BYTES`].
 #[derive(Clone, Debug)]
 struct AlignedBuffer {
     bytes: Vec<u8>,
@@ -83,7 +83,7 @@ struct AlignedBuffer {
 }
 
 impl Runs {
-    /// `path` is that of the file, and `fills` says when a snapshot is taken over.
+    /// `path` is the path of `file`. `fills` is set while a snapshot is being installed.
     pub(super) fn new(
         file: File,
         path: &Path,
@@ -130,7 +130,7 @@ impl<F: StorageBackend> Runs<F> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes all that waits; until the guard is dropped nobody else writes.
+    /// Flushes all buffered pages. The returned guard blocks other writers.
     fn write_out(&self) -> io::Result<MutexGuard<'_, ()>> {
         let writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let leaving = self.waiting().leave();
@@ -152,7 +152,7 @@ impl<F: StorageBackend> Runs<F> {
             for (numbers, run) in together.chunks(most).zip(pages.chunks(most)) {
                 let at = numbers[0] * PAGE_BYTES as u64;
                 let direct = direct.filter(|_| run.len() >= DIRECT_RUN_PAGES_MIN);
-                // What is wrong with the disk the other way tells, or the sync.
+                // If the direct write fails, a disk error surfaces in the buffered write or the sync.
                 if direct.is_none_or(|file| pwritev(file, run, at) != Ok(run.len() * PAGE_BYTES)) {
                     let mut bytes = Vec::with_capacity(run.len() * PAGE_BYTES);
                     run.iter().for_each(|page| bytes.extend_from_slice(page));
@@ -165,13 +165,13 @@ impl<F: StorageBackend> Runs<F> {
 }
 
 impl Waiting {
-    /// Takes all that waits, to be written. It can be read meanwhile.
+    /// Takes all buffered pages for writing. They remain readable meanwhile.
     fn leave(&mut self) -> Arc<Pages> {
         self.leaving = Arc::new(std::mem::take(&mut self.newest));
         self.leaving.clone()
     }
 
-    /// What was taken is in the file, or is to be written again.
+    /// Ends a flush: drops the pages if they were written, otherwise buffers them again.
     fn end(&mut self, written: bool) {
         let leaving = std::mem::take(&mut self.leaving);
         if written {
@@ -183,8 +183,8 @@ impl Waiting {
         }
     }
 
-    /// Reads what waits: `true`. Or nothing of it does, and it is in the file: `false`. `None`
-    /// where some of it waits.
+    /// Reads from the buffer. Returns `Some(true)` if the whole range is buffered, `Some(false)` if
+    /// none of it is, and `None` if only part is.
     fn read(&self, at: u64, out: &mut [u8]) -> Option<bool> {
         let mut all = None;
         let (mut number, mut begin) = (at / PAGE_BYTES as u64, at % PAGE_BYTES as u64);
@@ -232,7 +232,7 @@ impl Pages {
         }
     }
 
-    /// In the order of the file.
+    /// The pages in file order.
     fn iter(&self) -> impl Iterator<Item = (u64, IoSlice<'_>)> {
         let places = self.places.iter();
         places.map(|(number, place)| (*number, IoSlice::new(self.at(*place))))
@@ -241,7 +241,7 @@ impl Pages {
 
 impl AlignedBuffer {
     fn new() -> Self {
-        // It never grows over its capacity, and so stays where it is.
+        // The vector never exceeds its capacity, so it is never reallocated.
         let mut bytes: Vec<u8> = Vec::with_capacity((ROOM_PAGES + 1) * PAGE_BYTES);
         let begin = bytes.as_ptr().align_offset(PAGE_BYTES).min(PAGE_BYTES);
         bytes.resize(begin, 0);
@@ -295,7 +295,7 @@ impl<F: StorageBackend> StorageBackend for Runs<F> {
     }
 
     fn close(&self) -> io::Result<()> {
-        // What was not synced is not expected to be there.
+        // Unsynced data need not survive, so no sync follows.
         let written = self.write_out().map(drop);
         self.file.close().and(written)
     }

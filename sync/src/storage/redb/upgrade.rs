@@ -14,9 +14,9 @@ const OLD_FEED: Definition = TableDefinition::new("feed");
 const LIVE: u8 = 0;
 const PAST: u8 = 1;
 
-/// Brings a file of an older format to [`FORMAT`]. One of format 3 lacks two tables
-/// only; what is in the one of expiries is for the replica to say (`expiries.rs`), since the journal may hold
-/// documents that the file does not.
+/// Migrates a file from an older format to [`FORMAT`]. Format 3 only lacks two tables. The replica
+/// builds the expiry index later (`expiries.rs`), because the journal may hold documents that the
+/// file does not.
 pub(super) fn upgrade(database: &Database) -> Result<(), StoreError> {
     let mut transaction = database.begin_write().map_err(database_error)?;
     transaction
@@ -82,10 +82,10 @@ fn upgrade_feed(transaction: &redb::WriteTransaction) -> Result<(), StoreError> 
     rows.finish()
 }
 
-/// Gathers numbers that come in order into rows of many.
+/// Packs ascending numbers into chunked rows.
 struct Rows<'t> {
     table: redb::Table<'t, &'static [u8], &'static [u8]>,
-    /// The key of the row that is being gathered.
+    /// The key of the row being built.
     row: Vec<u8>,
     items: Vec<u8>,
 }
