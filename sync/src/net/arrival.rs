@@ -15,11 +15,11 @@ use tokio::time::timeout;
 use crate::model::{Dot, Frontier, Seq};
 use crate::protocol::Status;
 
-/// What was waited for is not here.
+/// The awaited writes did not arrive.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum WaitError {
-    /// Not in time. It may yet come; or never, if the store that it was written to was lost
-    /// or set back to an older state.
+    /// The wait timed out. The writes may still arrive, unless the store that accepted them was
+    /// lost or rolled back.
     #[error("this node is still missing required writes from {} origins", .0.len())]
     Lacking(Vec<Lacking>),
     /// The replica is stopping.
@@ -27,23 +27,23 @@ pub enum WaitError {
     Stopped,
 }
 
-/// Writes of one origin that are not here.
+/// The missing writes of one origin.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Lacking {
-    /// The last of those that were waited for.
+    /// The last write that was awaited.
     pub wanted: Dot,
-    /// Up to which of the origin's writes all are here.
+    /// The sequence number up to which this node has all of the origin's writes.
     pub here: Seq,
 }
 
-/// Waits until `reached` has come to `wanted`, or as far as it can.
+/// Waits until `reached` covers `wanted`, apart from gaps that no peer can fill.
 pub(super) async fn wait_for(
     wanted: &Frontier,
     mut reached: watch::Receiver<Frontier>,
     mut status: watch::Receiver<Arc<Status>>,
     limit: Duration,
 ) -> Result<(), WaitError> {
-    // What has come once is not looked up again.
+    // Track only the missing dots, so that satisfied ones are not checked again.
     let mut lacking = wanted.beyond(&reached.borrow());
     let arriving = async {
         while !lacking.is_empty() {

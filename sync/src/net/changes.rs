@@ -71,7 +71,7 @@ impl Changes {
         Ok(Some(page))
     }
 
-    /// A document of several new writes is listed at the first of them.
+    /// A document with several new writes is listed once, at the first of them.
     fn lists_at(&self, document: &Document, dot: Dot) -> bool {
         let dots = document.writes().iter().map(|write| write.version.dot);
         dots.clone().all(|dot| self.vector.contains(dot))

@@ -19,21 +19,21 @@ use tokio::time::timeout;
 use super::driver::chain;
 use crate::storage::StoreError;
 
-/// How the disk of the store does.
+/// The health of the store's disk.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DiskStatus {
-    /// How long it has not answered, once that is longer than it may be.
+    /// How long the disk has been unresponsive, once that exceeds the timeout.
     pub stuck: Option<Duration>,
-    /// Why nothing could be written the last time that there was something to write.
+    /// Why the last attempt to write failed, if it did.
     pub failure: Option<DiskFailure>,
 }
 
-/// A failure that the disk has reported, and that may last.
+/// A disk error that may be ongoing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DiskFailure {
-    /// There is no room; else it is broken in some other way.
+    /// Whether the disk is full, as opposed to failing in another way.
     pub full: bool,
-    /// What the operating system or the store said.
+    /// The error message from the operating system or the store.
     pub reason: String,
     /// When it was first seen.
     pub since: SystemTime,
@@ -41,17 +41,16 @@ pub struct DiskFailure {
     pub last: SystemTime,
 }
 
-/// The disk has not answered for so long.
+/// How long the disk has been unresponsive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Stuck(pub(super) Duration);
 
-/// What driver and callers share.
+/// Disk health, shared by the driver and its callers.
 #[derive(Debug)]
 pub(super) struct Disk {
     patience: Duration,
     began: Instant,
-    /// When the commit under way was begun, in milliseconds from `began` and plus one;
-    /// 0 while none is.
+    /// The start of the current commit, in milliseconds since `began`, plus one. 0 means idle.
     entered: AtomicU64,
     failure: Mutex<Option<DiskFailure>>,
 }
@@ -59,7 +58,7 @@ pub(super) struct Disk {
 impl Disk {
     pub(super) fn new(patience: Duration) -> Self {
         Self {
-            // With none at all, a wait would never let others run.
+            // With a zero timeout, a waiter would never yield.
             patience: patience.max(Duration::from_millis(1)),
             began: Instant::now(),
             entered: AtomicU64::new(0),
@@ -67,7 +66,7 @@ impl Disk {
         }
     }
 
-    /// Runs what may have to wait for the disk.
+    /// Runs and times work that may block on the disk.
     pub(super) fn within<T>(&self, work: impl FnOnce() -> T) -> T {
         let outer = self.enter();
         let outcome = work();
@@ -75,7 +74,7 @@ impl Disk {
         outcome
     }
 
-    /// The same for what another thread waits for.
+    /// Like `within`, for a future that completes when another thread's disk work does.
     pub(super) async fn while_awaiting<F: Future>(&self, work: F) -> F::Output {
         let outer = self.enter();
         let outcome = work.await;
@@ -83,7 +82,7 @@ impl Disk {
         outcome
     }
 
-    /// Notes that work begins, unless it is a part of other work; returns what was noted.
+    /// Records the start time unless the call is nested. Returns the previous value.
     fn enter(&self) -> u64 {
         let outer = self.entered.load(Ordering::SeqCst);
         if outer == 0 {
@@ -92,14 +91,15 @@ impl Disk {
         outer
     }
 
-    /// Notes that a transaction has failed; whether the one before it had not.
+    /// Records a failed transaction. Returns whether the disk was healthy until now.
     pub(super) fn failed(&self, error: &StoreError) -> bool {
         let now = SystemTime::now();
         let mut failure = self.failure();
         let since = failure.as_ref().map(|failure| failure.since);
         *failure = Some(DiskFailure {
             full: match error {
-                // Found out too late to refuse a write without a trace; the remedy is the same.
+                // A full disk is reported as `Io` if it was detected too late to reject the write
+                // cleanly. The remedy is the same.
                 StoreError::Io(error) => matches!(error.kind(), StorageFull | QuotaExceeded),
                 other => matches!(other, StoreError::Full(_)),
             },
@@ -110,7 +110,7 @@ impl Disk {
         since.is_none()
     }
 
-    /// Notes that something was written; whether that ends a failure.
+    /// Records a successful write. Returns whether that ends a failure.
     pub(super) fn works(&self) -> bool {
         self.failure().take().is_some()
     }
@@ -122,14 +122,14 @@ impl Disk {
         }
     }
 
-    /// Whether a commit has taken too long already.
+    /// `Some` if the current commit has exceeded the timeout.
     pub(super) fn stuck(&self) -> Option<Stuck> {
         self.waited()
             .filter(|waited| *waited >= self.patience)
             .map(Stuck)
     }
 
-    /// Waits for what depends on the disk, but not for a stuck one.
+    /// Awaits a future that depends on the disk, and fails if the disk is stuck.
     pub(super) async fn unless_stuck<F: Future>(&self, awaited: F) -> Result<F::Output, Stuck> {
         let mut awaited = pin!(awaited);
         loop {
@@ -137,14 +137,14 @@ impl Disk {
             if waited >= self.patience {
                 return Err(Stuck(waited));
             }
-            // A commit that begins later than now cannot be too late earlier than this.
+            // A commit that starts later cannot time out before this timer fires.
             if let Ok(output) = timeout(self.patience - waited, awaited.as_mut()).await {
                 return Ok(output);
             }
         }
     }
 
-    /// How long the commit under way has taken.
+    /// How long the current commit has been running.
     fn waited(&self) -> Option<Duration> {
         let entered = self.entered.load(Ordering::SeqCst).checked_sub(1)?;
         Some(Duration::from_millis(self.millis().saturating_sub(entered)))
@@ -187,7 +187,7 @@ mod tests {
     #[tokio::test]
     async fn only_a_commit_that_takes_too_long_ends_a_wait() {
         let disk = Disk::new(Duration::from_millis(1));
-        // No commit is under way: others may take their time.
+        // No commit is running, so a slow future does not time out.
         let slow = tokio::time::sleep(Duration::from_millis(20));
         assert_eq!(disk.unless_stuck(slow).await, Ok(()));
         disk.entered.store(1, Ordering::SeqCst);
@@ -195,7 +195,7 @@ mod tests {
             panic!("it waited for a stuck disk");
         };
         assert!(waited >= Duration::from_millis(1), "{waited:?}");
-        // It ends after all, and so does the next one: nothing is under way.
+        // The commit finally ends, and so does the next one. The disk is idle.
         disk.entered.store(0, Ordering::SeqCst);
         disk.within(|| ());
         assert_eq!(disk.stuck(), None);

@@ -55,34 +55,33 @@ use crate::protocol::{
 use crate::storage::repair::{Mend, Mended};
 use crate::storage::{Storage, StoreError};
 
-/// Commands taken in by one commit at most.
+/// The maximum number of commands per commit.
 const BATCH_MAX: usize = 1024;
-/// So many writes of clients let others that wait for a processor join them. One alone does not
-/// wait, and more are worth a commit.
+/// With this many client writes in a batch, the driver yields the CPU once so that more can join. A
+/// single write does not wait, and larger batches are already worth a commit.
 const FEW_WRITES: Range<usize> = 2..16;
-/// Several pushes that one commit took in, with so many changes in all, show that more are on
-/// their way: ...
+/// The number of changes, from several pushes in one commit, that indicates more are coming.
 const GATHER_FROM: u64 = 4;
-/// ... for so long after it, what peers push waits for more. The timer rounds it up.
+/// How long after such a commit pushes are held for batching. The timer rounds it up.
 const GATHER_TIME: Duration = Duration::from_millis(1);
-/// While a snapshot is taken over, what peers send waits for so long, ...
+/// How long peer messages are held for batching during bootstrap.
 const FILL_GATHER_TIME: Duration = Duration::from_millis(20);
-/// ... or until so many bytes of it are there: half of what is under way at once, so that the
-/// other half comes while this is taken over.
+/// The snapshot bytes that end a batch early. It is half of the in-flight window, so that the other
+/// half arrives while this one is installed.
 const FILL_GATHER_BYTES: usize = 4 * 1024 * 1024;
-/// How often the status is published at most.
+/// The minimum interval between status updates.
 const STATUS_INTERVAL: Duration = Duration::from_millis(50);
-/// How long the thread waits after the store has failed and could not be read again.
+/// The backoff after a failed attempt to reload the replica from the store.
 const RELOAD_PAUSE: Duration = Duration::from_millis(200);
 
-/// What a caller gets for a write, or for a part of a backup.
+/// The reply channel for a write or a part of a backup.
 pub(super) type Reply<T> = oneshot::Sender<Result<T, WriteRefused>>;
 
-/// What a caller gets for its pieces of work; an error says why nothing was done.
+/// The reply channel for repair steps. An error explains why nothing was done.
 pub(super) type MendReply = oneshot::Sender<Result<Vec<Mended>, String>>;
 
-/// Something for the driver to do. A permit, where there is one, is given back when
-/// the command is done: it bounds the bytes that wait.
+/// A command for the driver. Its permit, if any, bounds the pending bytes and is released when the
+/// command completes.
 pub(super) enum Command {
     Write {
         operations: Vec<Operation>,
@@ -117,9 +116,9 @@ pub(super) enum Command {
     LinkUp(PeerId),
     LinkDown(PeerId),
     Peers(Vec<PeerId>),
-    /// Publish the status as it is after everything that has arrived before.
+    /// Publish the status after processing all earlier commands.
     Publish(oneshot::Sender<()>),
-    /// Finish what has arrived before, then stop.
+    /// Finish all earlier commands, then stop.
     Stop,
 }
 
@@ -137,23 +136,23 @@ pub(super) struct Driver {
     pub(super) began: Instant,
 }
 
-/// What the loop carries from turn to turn.
+/// State kept between iterations of the loop.
 struct Turn {
     background: Background,
     replies: HashMap<RequestId, Reply<WriteReceipt>>,
     mending: HashMap<RequestId, MendReply>,
     taken_replies: HashMap<RequestId, Reply<TakenIn>>,
     next_request: u64,
-    /// Inputs of a failed commit that nobody would send again.
+    /// Inputs of a failed commit that must be retried, because their senders will not repeat them.
     again: Vec<Input>,
-    /// The replica could not be read back after a failure.
+    /// Whether reloading the replica failed after a store error.
     broken: bool,
     published: Instant,
-    /// Something has happened since.
+    /// Whether a command has arrived since `published`.
     unpublished: bool,
-    /// Until then, what peers push waits for more, and so do chunks of a snapshot.
+    /// Pushes and snapshot chunks are held for batching until this time.
     gather_until: Instant,
-    /// A chunk of a snapshot was read for a peer while the disk worked.
+    /// Whether a snapshot chunk was read for a peer during the sync.
     served: bool,
 }
 
@@ -165,11 +164,11 @@ struct Batch {
     writes: Vec<RequestId>,
     mends: Vec<RequestId>,
     published: Vec<oneshot::Sender<()>>,
-    /// How many messages are in it with which peers push changes.
+    /// The number of push messages.
     pushes: usize,
-    /// How much of a snapshot.
+    /// The total size of the snapshot chunks.
     snapshot_bytes: usize,
-    /// There is something else in it, or something is due.
+    /// Whether the batch must not wait, because it has other input or a deadline has passed.
     urgent: bool,
     stop: bool,
 }
@@ -197,16 +196,15 @@ impl Driver {
             if stop {
                 break;
             }
-            // The connections live on this thread too: what was just said goes out, and
-            // what has come in meanwhile joins the next batch.
+            // The connections share this thread. Let them send the output and queue new messages
+            // for the next batch.
             yield_now().await;
         }
         self.publish(&mut turn);
     }
 
-    /// Waits for something to do and takes all there is, up to [`BATCH_MAX`] and
-    /// [`FILL_GATHER_BYTES`]; while much comes from peers, also what they send in the next
-    /// moment.
+    /// Waits for a command or a deadline, then drains the queue up to [`BATCH_MAX`] and
+    /// [`FILL_GATHER_BYTES`]. Under heavy peer traffic, it also waits briefly for more messages.
     async fn gather(&mut self, turn: &mut Turn) -> Batch {
         let mut batch = Batch {
             urgent: !turn.again.is_empty(),
@@ -250,9 +248,9 @@ impl Driver {
         batch
     }
 
-    /// The first command for a batch, if one comes in time.
+    /// The first command of a batch, if one arrives before the timeout.
     async fn first(&mut self, patience: Duration) -> Result<Command, TryRecvError> {
-        // A timer takes a millisecond, also one that is due: longer than a step of a snapshot.
+        // Even an expired timer takes a millisecond, which is longer than a snapshot step.
         if patience.is_zero() && self.replica.moves_snapshot() {
             return self.commands.try_recv().or_else(|_| {
                 thread::yield_now();
@@ -265,7 +263,7 @@ impl Driver {
         }
     }
 
-    /// The next command for a batch: one that is there, or comes while the batch may wait.
+    /// The next command of a batch. Waits until `gather_until` unless the batch is urgent.
     async fn next(&mut self, batch: &Batch, gather_until: Instant) -> Option<Command> {
         if let Ok(command) = self.commands.try_recv() {
             return Some(command);
@@ -315,7 +313,7 @@ impl Driver {
                 let changes = self.replica.take_changes();
                 let is_watched = !changes.is_empty();
                 let head = self.replica.feed().head;
-                // What writes nothing proves nothing.
+                // Only a commit that wrote something shows that the disk works.
                 if head > head_before {
                     if disk.works() {
                         info!("the store has recovered; writes are accepted");
@@ -334,14 +332,14 @@ impl Driver {
                 let acknowledges =
                     matches!(outputs.first(), Some(Output::Send(_, Message::Ack { .. })));
                 if is_watched && acknowledges {
-                    // Watchers wait for what has come, and seldom anybody for the word that it has:
-                    // where there is no processor for both, they come first.
+                    // Watchers wait for the changes, but the acknowledgement is seldom awaited. If
+                    // CPUs are scarce, let the watchers run first.
                     thread::yield_now();
                 }
                 for output in outputs {
                     self.output(turn, output);
                 }
-                // One that was read while the disk worked has kept nobody who writes here waiting.
+                // Skip this if a chunk was read during the sync, where it delayed no local write.
                 if !std::mem::take(&mut turn.served) {
                     self.serve(turn);
                 }
@@ -356,24 +354,24 @@ impl Driver {
             self.publish(turn);
         }
         for published in batch.published.drain(..) {
-            // Who asked may have gone away.
+            // The caller may have gone away.
             let _ = published.send(());
         }
     }
 
-    /// Goes back to what the store holds, after it has failed.
+    /// Rolls the replica back to the stored state after a store error.
     fn reload(&mut self) -> Result<(), StoreError> {
-        // The replica gives up a snapshot that it was taking over.
+        // Reloading cancels any snapshot installation.
         self.storage.set_filling(false);
         let disk = self.disk.clone();
         disk.within(|| self.replica.reload(&*self.storage))?;
-        // What failed in its very last step may be there all the same.
+        // A commit that failed in its last step may still have been applied.
         self.hub.0.skip_to(self.replica.feed().head);
         Ok(())
     }
 
-    /// Makes durable what was staged, and returns what is to be done then. `pushes`: some are
-    /// to go out meanwhile.
+    /// Makes the staged transaction durable and returns the remaining outputs. `pushes` is set if
+    /// there are pushes to send during the sync.
     async fn finish(
         &mut self,
         turn: &mut Turn,
@@ -388,7 +386,7 @@ impl Driver {
             let settling = turn.background.run(thread, move || storage.settle());
             let settled = disk.while_awaiting(async {
                 loop {
-                    // What was said goes out first: pushes, and then what was read.
+                    // Let the connections send first: the pushes, then each chunk that was read.
                     yield_now().await;
                     let serves = self.replica.serves_snapshot();
                     if serves && settling.is_empty() {
@@ -405,11 +403,11 @@ impl Driver {
                 Ok(settled) => settled?,
                 Err(panicked) => resume_unwind(panicked),
             }
-            // Not by way of the store: a checkpoint may have its journal now, and sync.
+            // Avoid calling the store: a checkpoint may now hold the journal's lock for a sync.
             return Ok(self.replica.drain(now));
         }
         if pushes {
-            // The connections live on this thread, which is about to wait.
+            // The connections share this thread, which is about to block.
             yield_now().await;
         }
         disk.within(|| finish(&mut self.replica, &*self.storage, now))
@@ -488,7 +486,8 @@ impl Driver {
         });
     }
 
-    /// Before the replies, so that who has the answer to a write need not wait for it.
+    /// Publishes the frontier. It runs before the replies, so that a client never waits for a write
+    /// that was already acknowledged to it.
     fn tell_reached(&mut self) {
         let advanced = self.replica.take_advanced();
         if !advanced.is_empty() {
@@ -499,7 +498,7 @@ impl Driver {
         }
     }
 
-    /// Says once who writes with dates far ahead.
+    /// Warns once per origin about timestamps that are far ahead.
     fn tell_of_dates(&self, status: &Status) {
         let published = self.status.borrow();
         let is_known = |origin| published.dated_ahead.iter().any(|one| one.origin == origin);
@@ -591,7 +590,7 @@ impl Turn {
                 return;
             }
             Command::Stop => {
-                // Nobody will acknowledge what still waits for peers.
+                // Writes that still wait for peers will get no more acknowledgements.
                 batch.inputs.push(Input::Settle);
                 batch.stop = true;
                 return;
@@ -600,7 +599,7 @@ impl Turn {
         batch.inputs.push(input);
     }
 
-    /// A number for something that is to be answered.
+    /// Assigns an id to a request that expects a reply, and adds it to the batch.
     fn request(&mut self, batch: &mut Batch, permit: OwnedSemaphorePermit) -> RequestId {
         self.next_request += 1;
         let id = RequestId(self.next_request);

@@ -39,27 +39,27 @@ use crate::storage::{self, Exported, FeedEpochs, Storage, StoreError};
 
 /// Bytes counted for a write besides its keys and documents.
 const WRITE_OVERHEAD_BYTES: usize = 256;
-/// Bytes of a page of writes that were taken out, about.
+/// The approximate size limit of a page of quarantined writes.
 const EXPORTED_BYTES_MAX: usize = 1024 * 1024;
 
-/// How a replica takes part.
+/// A replica's configuration.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The cluster it belongs to; peers of another are refused.
+    /// The cluster's name. Peers from other clusters are rejected.
     pub cluster: String,
     /// This node's name, as in its certificate.
     pub node: String,
-    /// Bounds and intervals of the replica.
+    /// The replica's limits and intervals.
     pub protocol: Config,
     /// Bytes of pushes kept for slow peers.
     pub ring_bytes_max: usize,
-    /// Commands that may wait for the driver.
+    /// The capacity of the driver's command queue.
     pub commands_max: usize,
-    /// Bytes of writes that may wait to be committed, and as many of messages; at least
-    /// twice the largest frame.
+    /// The limit on uncommitted bytes, applied separately to writes and to peer messages. It must
+    /// be at least twice the largest frame.
     pub pending_bytes_max: usize,
-    /// How long a commit may take before the disk counts as stuck: then writes are
-    /// answered with an error instead of waiting for it.
+    /// How long a commit may take before the disk counts as stuck. Writes then fail instead of
+    /// waiting for it.
     pub disk_patience: Duration,
 }
 
@@ -84,29 +84,29 @@ pub enum StartError {
     /// Its store cannot be read.
     #[error("the store cannot be read")]
     Store(#[from] StoreError),
-    /// The system gave no random numbers.
+    /// The system's random source failed.
     #[error("the system's random source failed")]
     Random(getrandom::Error),
-    /// The system gave no thread or timer.
+    /// The thread or its runtime could not be created.
     #[error("the replication thread cannot be started")]
     Thread(#[source] std::io::Error),
 }
 
-/// A write was not done, or it is not known whether it was.
+/// A write failed, or its outcome is unknown.
 #[derive(Debug, Error)]
 pub enum WriteError {
     /// It was refused; nothing changed.
     #[error(transparent)]
     Refused(#[from] WriteRefused),
-    /// Writes are held back on this node, for this reason; nothing changed.
+    /// Writes are suspended on this node for the given reason; nothing changed.
     #[error("{0}")]
     HeldBack(Arc<str>),
-    /// The disk does not answer; nothing changed.
+    /// The disk is unresponsive; nothing changed.
     #[error(
         "this node's disk has not responded for {0:.1?}; nothing was changed, and writes are refused until it responds"
     )]
     DiskStuck(Duration),
-    /// The disk does not answer: whether the write was done is not known.
+    /// The disk is unresponsive. The write may or may not have been applied.
     #[error(
         "this node's disk has not responded for {0:.1?}; the write may or may not have been applied"
     )]
@@ -114,7 +114,7 @@ pub enum WriteError {
     /// The replica is stopping; nothing changed.
     #[error("this node is stopping and no longer accepts writes; write on another node")]
     Stopped,
-    /// The replica stopped before it answered: whether the write was done is not known.
+    /// The replica stopped before responding. The write may or may not have been applied.
     #[error(
         "this node stopped before it could respond; the write may or may not have been applied"
     )]
@@ -129,8 +129,7 @@ pub enum ReadError {
     Store(#[from] StoreError),
 }
 
-/// Starts a replica on a store, on a thread of its own on which the connections to its
-/// peers live too.
+/// Starts a replica on a store, in a dedicated thread that also runs its peer connections.
 ///
 /// # Errors
 /// [`StartError`].
@@ -207,7 +206,7 @@ pub fn start(
         commands: commands.clone(),
         links: links.clone(),
         responder,
-        // A pool of their own, so that slow peers do not hold up clients.
+        // A separate pool, so that slow peers do not block clients.
         pending_bytes: Arc::new(Semaphore::new(options.pending_bytes_max)),
         arrivals: Arrivals::new(options.pending_bytes_max),
     };
@@ -250,18 +249,18 @@ pub struct Handle {
     status: watch::Receiver<Arc<Status>>,
     lacks: watch::Receiver<OriginLacks>,
     hub: Arc<Hub>,
-    /// What is here without a gap.
+    /// Each origin's writes that this node has without a gap.
     pub(super) reached: watch::Receiver<Frontier>,
-    /// How the documents of each collection are kept.
+    /// The collections' policies.
     pub(super) policies: Arc<Policies>,
-    /// This node.
+    /// This node's name.
     name: PeerId,
     mesh: Mesh,
-    /// From when on the replica counts its time.
+    /// The origin of the replica's monotonic clock.
     began: Instant,
     disk: Arc<Disk>,
     sealed: Arc<AtomicBool>,
-    /// Why no writes are taken for the time being, by who said so.
+    /// The reasons why writes are suspended, by holder.
     held_back: Arc<RwLock<BTreeMap<&'static str, Arc<str>>>>,
     pub(super) read_only: Arc<RwLock<ReadOnly>>,
 }
@@ -275,10 +274,9 @@ impl fmt::Debug for Handle {
 }
 
 impl Handle {
-    /// Writes: all operations or none. Returns when they are durable here and, as far
-    /// as `acks` asks for it and `acks_timeout` allows, on peers. When too many bytes
-    /// are waiting for the disk, it waits for room first. It does not wait for a disk
-    /// that is stuck.
+    /// Applies all operations atomically. Returns once they are durable locally, and on the peers
+    /// that `acks` requires unless `acks_timeout` expires first. If too many bytes are pending, it
+    /// waits for capacity first. It fails instead of waiting for a stuck disk.
     ///
     /// # Errors
     /// [`WriteError`], which says whether anything can have changed.
@@ -308,9 +306,8 @@ impl Handle {
         .await
     }
 
-    /// Hands a command to the driver, as soon as there is room for its bytes, and waits for
-    /// the answer; but for neither while the disk is stuck. Where it is given up before the
-    /// command is handed over, the driver never sees it.
+    /// Waits for capacity, sends a command to the driver and awaits the reply. Both waits fail if
+    /// the disk is stuck. A command that is cancelled before it is queued never reaches the driver.
     async fn submit<T>(
         &self,
         bytes: usize,
@@ -330,7 +327,7 @@ impl Handle {
                 let sent = self.commands.send(command(reply, permit)).await;
                 sent.map_err(|_| WriteError::Stopped)
             };
-            // In a box, so that what finds room at once needs none for it.
+            // Boxed, so that the slow path does not enlarge the future on the fast path.
             match Box::pin(self.disk.unless_stuck(accepted)).await {
                 Ok(accepted) => accepted?,
                 Err(Stuck(waited)) => return Err(WriteError::DiskStuck(waited)),
@@ -342,24 +339,23 @@ impl Handle {
         }
     }
 
-    /// What so many bytes take of those that may wait for the disk.
+    /// The number of `pending_bytes` permits for a command of this size.
     fn permits(&self, bytes: usize) -> u32 {
         // A write above the bound would wait forever; the replica refuses it.
         u32::try_from(bytes.min(self.pending_bytes_max)).unwrap_or(u32::MAX)
     }
 
-    /// Room for a command and its bytes, where nobody has to wait for it.
+    /// Reserves permits and a queue slot, if both are available without waiting.
     fn room_now(&self, permits: u32) -> Option<(OwnedSemaphorePermit, mpsc::Permit<'_, Command>)> {
         let permit = self.pending_bytes.clone().try_acquire_many_owned(permits);
         Some((permit.ok()?, self.commands.try_reserve().ok()?))
     }
 
-    /// Takes in a part of a backup, as if a peer had sent it, and with the last one what the
-    /// backup claims to have. Returns when it is durable here; the peers come for it by
-    /// themselves.
+    /// Merges a part of a backup as if a peer had sent it. The last part carries the backup's
+    /// claim. Returns once the part is durable locally. Peers fetch it through anti-entropy.
     ///
     /// # Errors
-    /// [`WriteError`]; a part may be taken in again, whatever became of it.
+    /// [`WriteError`]; it is safe to retry a part after any error.
     pub async fn take_in(
         &self,
         changes: Vec<Delta>,
@@ -378,12 +374,12 @@ impl Handle {
         .await
     }
 
-    /// Decides about writes that were taken out and kept aside, by their numbers: makes them
-    /// again as new writes, each as the merge rule of its collection wants it, or not, and
-    /// forgets them. All of it is done, and durable here, or nothing.
+    /// Resolves the quarantined writes with these numbers and removes them from quarantine. If
+    /// `write` is set, each is reapplied as a new write under its collection's merge rule. The
+    /// operation is atomic, and durable locally on return.
     ///
     /// # Errors
-    /// [`WriteError`]; what is decided about already is [`WriteRefused::NotExported`].
+    /// [`WriteError`]; a write that was already resolved gives [`WriteRefused::NotExported`].
     pub async fn decide(&self, numbers: Vec<u64>, write: bool) -> Result<WriteReceipt, WriteError> {
         if self.sealed.load(Ordering::SeqCst) {
             return Err(WriteError::Stopped);
@@ -391,7 +387,7 @@ impl Handle {
         if let Some(reason) = self.writes_refused().filter(|_| write) {
             return Err(WriteError::HeldBack(reason));
         }
-        // They are read from the disk, one by one.
+        // The command carries no payload: the writes are read from disk one at a time.
         self.submit(0, |reply, permit| Command::Decide {
             numbers,
             write,
@@ -401,8 +397,8 @@ impl Handle {
         .await
     }
 
-    /// The writes that were taken out and kept aside, from a number on: at most `most`, about
-    /// a megabyte of them; and whether there are more.
+    /// A page of quarantined writes starting at number `from`, and whether more follow. The page
+    /// has at most `most` writes and about a megabyte.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -412,7 +408,7 @@ impl Handle {
         })?)
     }
 
-    /// How many writes were taken out and kept aside, and wait for a decision.
+    /// The number of quarantined writes that await a decision.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -420,8 +416,8 @@ impl Handle {
         Ok(storage::read(&*self.storage, storage::exported_count)?)
     }
 
-    /// Up to which key a snapshot has been taken over that is under way; `None` where none is,
-    /// or none has come yet.
+    /// The last key installed by the current bootstrap. `None` if there is no bootstrap or it has
+    /// installed nothing yet.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -430,25 +426,24 @@ impl Handle {
         Ok(settlement.fill.and_then(|fill| fill.after().cloned()))
     }
 
-    /// Gives up the replicas of a node that an operator has removed: nothing is taken from
-    /// them any more, and nobody waits for them. All others are told. It is done when
-    /// [`Handle::status`] says so; one that was lost with a failed disk must be asked again.
+    /// Fences the replicas of a node that an operator has removed. Their data is no longer
+    /// accepted, no node waits for them, and all other nodes are notified. [`Handle::status`] shows
+    /// when it has taken effect. Repeat the call if a disk failure lost the request.
     pub async fn give_up(&self, node: PeerId) {
-        // A stopped driver gives nobody up.
+        // A stopped driver ignores the request.
         let _ = self.commands.send(Command::GiveUp(node)).await;
     }
 
-    /// Asks which peers have a write on disk, so that [`Status::peer_has`] tells it also of those
-    /// that this node does not link to. Questions and answers may be lost on their way, and are
-    /// forgotten after some seconds: who still waits asks again. In a full mesh nobody is asked,
-    /// since all is told.
+    /// Queries which peers have a write on disk, so that [`Status::peer_has`] also covers peers
+    /// without a direct link. Queries and responses may be lost and expire after a few seconds, so
+    /// a caller that is still waiting should repeat the call. A full mesh needs no query, because
+    /// every peer reports directly.
     pub async fn call_roll(&self, write: Dot) {
-        // A stopped driver asks nobody.
+        // A stopped driver ignores the request.
         let _ = self.commands.send(Command::CallRoll(write)).await;
     }
 
-    /// Begins a backup of what is here. Its pieces are read one by one, and each reading
-    /// blocks.
+    /// Starts a backup of this replica. It is read in pieces, and each read blocks.
     ///
     /// # Errors
     /// [`BackupFailed::Store`], [`BackupFailed::Filling`].
@@ -456,18 +451,18 @@ impl Handle {
         Backup::begin(self.storage.clone(), about, wall_ms())
     }
 
-    /// Waits until this node has everything up to `wanted`, but no longer than `limit`;
-    /// what nobody has any more is not waited for below a write that is here. What is read
-    /// afterwards shows what was wanted, or what came after it.
+    /// Waits up to `limit` until this node has everything up to `wanted`. It does not wait for a
+    /// gap below a local write if no peer can fill it. Later reads reflect the wanted writes or
+    /// newer ones.
     ///
     /// # Errors
-    /// [`WaitError`] says what is lacking.
+    /// [`WaitError`] lists the missing writes.
     pub async fn wait_for(&self, wanted: &Frontier, limit: Duration) -> Result<(), WaitError> {
         let (reached, status) = (self.reached.clone(), self.status.clone());
         arrival::wait_for(wanted, reached, status, limit).await
     }
 
-    /// What this node holds for a key; deleted ones as tombstones.
+    /// This node's entry for a key. A deleted document is returned as a tombstone.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -475,7 +470,7 @@ impl Handle {
         self.entry_noting(key, &mut Frontier::default())
     }
 
-    /// The same, and notes in `seen` the writes that the answer rests on.
+    /// Like `entry`, and adds the writes that the result depends on to `seen`.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -487,13 +482,13 @@ impl Handle {
         }))
     }
 
-    /// Which older versions of a collection's documents this node keeps.
+    /// This node's history retention policy for a collection.
     pub fn keeps(&self, collection: &Collection) -> Keep {
         self.policies.of(collection).history
     }
 
-    /// The versions of a document that this node went through and has kept, the newest
-    /// first; none if it was never written.
+    /// The versions of a document that this node has retained, newest first. Empty if the document
+    /// was never written.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -504,7 +499,7 @@ impl Handle {
         })?)
     }
 
-    /// The collections that have anything, be it a deletion that is remembered, in order.
+    /// The collections that have any entry, even only a tombstone, in order.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -528,12 +523,12 @@ impl Handle {
         })?)
     }
 
-    /// Watches changes, of one collection or all, of keys with a prefix: those after
-    /// `from`, or without it those from now on.
+    /// Watches changes to keys with a prefix, in one collection or all. The watch starts after
+    /// `from`, or at the current position if that is `None`.
     ///
     /// # Errors
-    /// [`WatchError::Gone`] when the changes after `from` are no longer kept here, or `from` is
-    /// of a feed that was lost.
+    /// [`WatchError::Gone`] when the changes after `from` are no longer retained, or `from`
+    /// belongs to a feed that was lost.
     pub fn watch(
         &self,
         collection: Option<Collection>,
@@ -552,7 +547,7 @@ impl Handle {
         if from.replica != replica || !is_there || !epochs.include(from.epoch, from.position) {
             return Err(WatchError::Gone);
         }
-        // Where it comes to from here is told in the present epoch.
+        // New cursors are issued in the current epoch.
         let cursor = Cursor {
             position: from.position,
             ..now
@@ -566,8 +561,8 @@ impl Handle {
         ))
     }
 
-    /// All documents, of one collection or all, of keys with a prefix, and a watch that goes
-    /// on from before the first of them is read.
+    /// A snapshot of the documents whose keys have a prefix, in one collection or all, and a watch
+    /// that starts before the first document is read.
     ///
     /// # Errors
     /// [`WatchError::Store`].
@@ -611,9 +606,8 @@ impl Handle {
         })
     }
 
-    /// The runtime on the replica's own thread. Connections of peers are best accepted and
-    /// served on it: what arrives there is taken in, and what is said goes out, without
-    /// waking another thread. It ends with the replica.
+    /// The runtime of the replica's thread. Accept and serve peer connections on it, so that
+    /// messages are received and sent without waking another thread. It stops with the replica.
     pub fn connections(&self) -> &tokio::runtime::Handle {
         &self.connections
     }
@@ -637,8 +631,8 @@ impl Handle {
         self.incoming.clone().serve(stream, peer).await;
     }
 
-    /// Compares what this node and all its peers hold, and mends it where that is asked. The
-    /// report names the nodes that did not take part.
+    /// Compares the data of this node and all its peers, and repairs differences if requested. The
+    /// report lists the nodes that did not participate.
     ///
     /// # Errors
     /// [`VerifyError`].
@@ -646,7 +640,7 @@ impl Handle {
         self.verifier.run(self.links.peers(), options).await
     }
 
-    /// How far the comparison has come that is under way from this node, if one is.
+    /// The progress of the comparison that this node is running, if any.
     pub fn verify_progress(&self) -> Option<VerifyProgress> {
         self.verifier.progress()
     }
@@ -656,18 +650,18 @@ impl Handle {
         self.status.clone()
     }
 
-    /// How far the peers are behind, and this node behind them; by name.
+    /// The replication lag to and from each peer, sorted by name.
     pub fn lags(&self) -> Vec<PeerLag> {
         let status = self.status.borrow().clone();
         PeerLag::all(&status, self.links(), self.began.elapsed())
     }
 
-    /// What this node lacks of the writes of each origin; those that are all here are left out.
+    /// This node's lag for each origin. Origins with no missing writes are omitted.
     pub fn origin_lags(&self) -> BTreeMap<Origin, OriginLag> {
         self.lacks.borrow().lags(self.began.elapsed())
     }
 
-    /// How the disk of the store does.
+    /// The health of the store's disk.
     pub fn disk(&self) -> DiskStatus {
         self.disk.status()
     }
@@ -677,15 +671,15 @@ impl Handle {
         *self.verifier.corruption.borrow()
     }
 
-    /// How the connections to the peers stand.
+    /// The status of the outbound peer connections.
     pub fn links(&self) -> Vec<LinkStatus> {
         self.links.statuses()
     }
 
-    /// Takes no writes until [`Handle::allow_writes`] for the same `holder`: those that come
-    /// from now on end with [`WriteError::HeldBack`] and this reason, a sentence without its
-    /// full stop for whoever writes. Reads and replication go on. Several holders may hold
-    /// writes back at once; one that does so already gives a new reason.
+    /// Suspends writes until [`Handle::allow_writes`] is called for the same `holder`. New writes
+    /// fail with [`WriteError::HeldBack`] and `reason`, a sentence for the client without a full
+    /// stop. Reads and replication continue. Several holders may suspend writes at once, and a
+    /// repeated call replaces that holder's reason.
     pub fn refuse_writes(&self, holder: &'static str, reason: &str) {
         let mut held_back = self
             .held_back
@@ -694,7 +688,7 @@ impl Handle {
         held_back.insert(holder, reason.into());
     }
 
-    /// As far as `holder` is concerned, writes are taken again.
+    /// Lifts this holder's suspension of writes.
     pub fn allow_writes(&self, holder: &str) {
         let mut held_back = self
             .held_back
@@ -703,7 +697,7 @@ impl Handle {
         held_back.remove(holder);
     }
 
-    /// Why no writes are taken for the time being, if so: all reasons in one line.
+    /// All reasons why writes are suspended, joined in one line, or `None` if they are not.
     pub fn writes_refused(&self) -> Option<Arc<str>> {
         let held_back = self
             .held_back
@@ -716,15 +710,13 @@ impl Handle {
         }))
     }
 
-    /// Takes no more writes, for good: later ones end with [`WriteError::Stopped`]. Reads
-    /// go on.
+    /// Permanently stops accepting writes: later ones fail with [`WriteError::Stopped`]. Reads continue.
     pub fn end_writes(&self) {
         self.sealed.store(true, Ordering::SeqCst);
     }
 
-    /// Waits until every linked peer has all of this node's writes on disk, but no
-    /// longer than `limit`; whether they are on at least one peer's and on all linked
-    /// ones'. A node that knows no peer has nothing to wait for.
+    /// Waits up to `limit` until every linked peer has all of this node's writes on disk. Returns
+    /// whether they do and at least one peer is linked. A node without known peers returns `true`.
     pub async fn flush(&self, limit: Duration) -> bool {
         let delivered = |status: &Arc<Status>| {
             let mut linked = status.peers.iter().filter(|peer| peer.linked).peekable();
@@ -738,8 +730,8 @@ impl Handle {
         matches!(timeout(limit, flush).await, Ok(Some(())))
     }
 
-    /// Makes [`Handle::status`] show all that the replica knows now; by itself it may be
-    /// 50 ms late. A stopped replica has nothing to add.
+    /// Brings [`Handle::status`] up to date; otherwise it may lag by 50 ms. Does nothing if the
+    /// replica has stopped.
     pub async fn refresh_status(&self) {
         let (published, ready) = oneshot::channel();
         if self
@@ -759,7 +751,7 @@ impl Handle {
         while status.changed().await.is_ok() {}
     }
 
-    /// Finishes what has been asked for, ends all connections, and stops.
+    /// Finishes pending commands, closes all connections and stops.
     pub async fn shutdown(&self) {
         self.end_writes();
         let _ = self.commands.send(Command::Stop).await;

@@ -22,7 +22,7 @@ type Versions = RangeInclusive<u16>;
 
 /// The versions that this build speaks.
 pub(super) const SUPPORTED: Versions = PROTOCOL_MIN..=PROTOCOL;
-/// How the error of a failed negotiation starts.
+/// The prefix of the error message for a failed negotiation.
 pub(super) const INCOMPATIBLE: &str = "no common replication protocol version";
 
 /// Opens a connection with the newest version that both nodes support.

@@ -25,15 +25,15 @@ use crate::protocol::Watched;
 use crate::storage::records::EntryRecord;
 use crate::storage::state::FeedItem;
 
-/// Changes that wait for a live watcher at most, ...
+/// The maximum number of changes in a watcher's mailbox.
 const MAILBOX_ITEMS_MAX: usize = 512;
-/// ... and about how many bytes of them; a change that is larger may wait alone.
+/// The maximum total size of a mailbox. An empty mailbox accepts one larger change.
 const MAILBOX_BYTES_MAX: usize = 256 * 1024;
 
-/// A change as a watcher gets it. Those who get the same one share it.
+/// A change as delivered to watchers, shared by all that receive it.
 #[derive(Debug)]
 pub struct Seen {
-    /// The change and its place in the feed.
+    /// The change and its feed position.
     pub item: FeedItem,
     text: OnceLock<Bytes>,
 }
@@ -44,18 +44,18 @@ impl Seen {
         Arc::new(Self { item, text })
     }
 
-    /// The change in the form in which it is sent; made by the first who asks.
+    /// The serialized change. The first caller computes it with `make`, and it is then cached.
     pub fn text(&self, make: impl FnOnce(&FeedItem) -> Bytes) -> &Bytes {
         self.text.get_or_init(|| make(&self.item))
     }
 }
 
-/// What a watcher wants to see.
+/// Selects the changes that a watcher receives.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Filter {
-    /// Of this collection, or of all.
+    /// The collection, or `None` for all.
     pub(super) collection: Option<Collection>,
-    /// Keys that begin with this.
+    /// The required key prefix.
     pub(super) prefix: String,
 }
 
@@ -74,21 +74,21 @@ pub(super) struct Hub {
 }
 
 struct State {
-    /// The position of the last change that was told.
+    /// The position of the last dispatched change.
     head: u64,
     ended: bool,
     next_id: u64,
     watched: HashMap<Option<Collection>, Prefixes>,
-    /// How many watch each collection, or all, whether they are live or not.
+    /// The number of watchers, live or not, per collection. `None` stands for all collections.
     interests: HashMap<Option<Collection>, usize>,
-    /// The same without numbers, once it was asked for.
+    /// The keys of `interests`, cached on first use.
     collected: Option<Arc<Watched>>,
 }
 
-/// Those that watch one collection, or all.
+/// The live watchers of one collection, or of all, by prefix.
 #[derive(Default)]
 struct Prefixes {
-    /// Length of a prefix → how many have one of this length.
+    /// Prefix length → number of watchers with that length.
     lengths: BTreeMap<usize, usize>,
     watchers: HashMap<String, HashMap<u64, Arc<Mailbox>>>,
 }
@@ -103,13 +103,13 @@ struct Mailbox {
 struct Contents {
     items: VecDeque<Arc<Seen>>,
     bytes: usize,
-    /// Something did not fit after what is here.
+    /// Whether a change after `items` was dropped.
     overflowed: bool,
     ended: bool,
 }
 
 impl Hub {
-    /// A hub whose replica's feed has come as far as `head`.
+    /// Creates a hub for a feed whose latest position is `head`.
     pub(super) fn new(head: u64) -> Arc<Self> {
         let state = Mutex::new(State {
             head,
@@ -122,7 +122,7 @@ impl Hub {
         Arc::new(Self { state })
     }
 
-    /// Of which collections the next commit is to collect its changes.
+    /// The collections whose changes the next commit must collect.
     pub(super) fn watched(&self) -> Arc<Watched> {
         let mut state = lock(&self.state);
         if let Some(watched) = &state.collected {
@@ -133,8 +133,8 @@ impl Hub {
         watched
     }
 
-    /// Tells of changes that have been committed, the last of them at `head`, as far as they
-    /// were collected. Who is live since, and watches others, is sent to the store's feed.
+    /// Dispatches the collected changes of a commit that ends at `head`. Watchers of other
+    /// collections that became live during the commit fall back to the store's feed.
     pub(super) fn tell(
         &self,
         collected: &Arc<Watched>,
@@ -151,13 +151,13 @@ impl Hub {
         }
         state.head = head;
         drop(state);
-        // Only now, so that who wakes finds all of it, and the lock free.
+        // Notify last, so that a woken watcher finds the whole commit and a free lock.
         for mailbox in filled {
             mailbox.filled.notify_one();
         }
     }
 
-    /// The feed has come up to `head`. If not all of that was told, who is live is sent there.
+    /// Advances to `head`. If that skips changes, all live watchers fall back to the store's feed.
     pub(super) fn skip_to(&self, head: u64) {
         let mut state = lock(&self.state);
         if state.head < head {
@@ -166,7 +166,7 @@ impl Hub {
         }
     }
 
-    /// Notes that somebody watches a collection, or all, for as long as the result is there.
+    /// Registers interest in a collection, or in all, until the returned guard is dropped.
     pub(super) fn interest(self: &Arc<Self>, collection: Option<Collection>) -> Interest {
         let mut state = lock(&self.state);
         let count = state.interests.entry(collection.clone()).or_default();
@@ -180,7 +180,7 @@ impl Hub {
         }
     }
 
-    /// Nothing will be told any more.
+    /// Closes the hub and wakes all watchers.
     pub(super) fn end(&self) {
         let mut state = lock(&self.state);
         state.ended = true;
@@ -190,8 +190,7 @@ impl Hub {
         }
     }
 
-    /// Makes a watcher live that has seen all up to `position`; `None` if that is not all
-    /// there is.
+    /// Makes a watcher live that has read up to `position`. Returns `None` unless that is the head.
     pub(super) fn subscribe_at(
         self: &Arc<Self>,
         position: u64,
@@ -222,15 +221,15 @@ impl Hub {
 }
 
 impl State {
-    /// Tells of a change; adds the mailboxes to `filled` whose watchers are to be woken.
+    /// Dispatches one change, and adds the mailboxes that need a wake-up to `filled`.
     fn tell(&self, key: Key, record: &EntryRecord, filled: &mut Vec<Arc<Mailbox>>) {
         let mut concerned = self.concerned(&key).peekable();
-        // What nobody watches need not be made readable.
+        // Skip rendering a change that has no watchers.
         if concerned.peek().is_none() {
             return;
         }
         if let Some(mut item) = FeedItem::of(key.clone(), record) {
-            // It may wait for long, and must not keep the frame that it came in.
+            // Copy the value: it may be queued for long, and must not keep its whole frame allocated.
             let value = &mut item.change.entry.value;
             *value = value.as_deref().map(Bytes::copy_from_slice);
             let seen = Seen::new(item);
@@ -238,7 +237,7 @@ impl State {
         }
     }
 
-    /// Sends those to the store's feed whose changes were not all collected.
+    /// Makes watchers fall back to the store's feed unless all of their changes were collected.
     fn pass_over(&self, collected: &Watched) {
         for (wanted, prefixes) in &self.watched {
             if collected.includes(wanted.as_ref()) {
@@ -255,7 +254,7 @@ impl State {
         self.watched.values().flat_map(Prefixes::mailboxes)
     }
 
-    /// The mailboxes of those whom changes of a key concern.
+    /// The mailboxes of the watchers that match a key.
     fn concerned<'s>(&'s self, key: &'s Key) -> impl Iterator<Item = &'s Arc<Mailbox>> {
         let collections = [Some(key.collection().clone()), None];
         let watched = collections.into_iter();
@@ -275,8 +274,8 @@ impl Prefixes {
 }
 
 impl Mailbox {
-    /// Puts a change in, if there is room. Whether it is the only one: then the watcher may
-    /// have found nothing, and sleep.
+    /// Queues a change if there is capacity. Returns whether it is the only one queued, in which
+    /// case the watcher may be asleep.
     fn put(&self, seen: &Arc<Seen>) -> bool {
         let mut contents = lock(&self.contents);
         let weight = seen.item.change.weight();
@@ -300,7 +299,7 @@ impl Contents {
     }
 }
 
-/// That somebody watches a collection, or all.
+/// A guard that keeps changes being collected for one collection, or for all.
 pub(super) struct Interest {
     hub: Arc<Hub>,
     collection: Option<Collection>,
@@ -320,19 +319,19 @@ impl Drop for Interest {
     }
 }
 
-/// What a live watcher finds.
+/// The result of polling a mailbox.
 pub(super) enum Found {
     /// The next change.
     Change(Arc<Seen>),
     /// Nothing yet; all up to this position has been seen.
     Nothing(u64),
-    /// It was too slow: what follows is in the store's feed.
+    /// The mailbox overflowed. The following changes must be read from the store's feed.
     Overflow,
-    /// There will be no more.
+    /// The hub is closed.
     End,
 }
 
-/// A place in the hub.
+/// A live watcher's registration in the hub.
 pub(super) struct Subscription {
     hub: Arc<Hub>,
     filter: Filter,
@@ -346,8 +345,7 @@ impl Subscription {
         if let Some(seen) = lock(&self.mailbox.contents).pop() {
             return Found::Change(seen);
         }
-        // In the order in which a commit takes them, so that the position belongs to what
-        // is in the mailbox.
+        // Lock in the same order as a commit, so that `head` is consistent with the mailbox.
         let state = lock(&self.hub.state);
         let mut contents = lock(&self.mailbox.contents);
         match contents.pop() {
@@ -389,7 +387,7 @@ impl Drop for Subscription {
     }
 }
 
-/// Ends the hub with the thread that tells it.
+/// Closes the hub when the driver's thread ends.
 pub(super) struct EndHub(pub(super) Arc<Hub>);
 
 impl Drop for EndHub {
@@ -436,7 +434,7 @@ mod tests {
         }
     }
 
-    /// Tells of changes where all are collected.
+    /// Dispatches changes as if all collections were collected.
     fn tell(hub: &Hub, changes: Vec<(Key, EntryRecord)>, head: u64) {
         hub.tell(&Arc::new(Watched::All), changes, head);
     }
@@ -472,7 +470,7 @@ mod tests {
         assert_eq!(positions(&users), [11, 12]);
         assert_eq!(positions(&one), [11]);
         assert_eq!(positions(&anywhere), [14]);
-        // All have seen what there is, also those whom nothing concerned.
+        // Every watcher advances to the head, even past changes that did not match.
         assert!(matches!(one.take(), Found::Nothing(14)));
         assert!(
             hub.subscribe_at(13, &filter(None, "")).is_none(),
@@ -518,7 +516,7 @@ mod tests {
         assert!(matches!(new.take(), Found::Overflow));
         assert_eq!(positions(&known), [5]);
         drop(new);
-        // The next commit knows of it.
+        // The next commit collects the new collection.
         let new = hub.subscribe_at(5, &jobs).unwrap();
         hub.tell(&hub.watched(), vec![change("jobs", "j1", 1, 6)], 6);
         assert_eq!(positions(&new), [6]);

@@ -22,20 +22,18 @@ use crate::codec::{
 use crate::model::PeerId;
 use crate::protocol::Message;
 
-/// How long a peer may take to greet.
+/// How long a peer may take to send its hello.
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// A live connection on which nothing comes for so long is dead: vectors come every
-/// second.
+/// The read timeout of a live connection. Vectors arrive every second, so silence means it is dead.
 const LIVE_SILENCE_MAX: Duration = Duration::from_secs(15);
-/// A bulk connection on which nothing comes for so long is dead: its owner closes it
-/// earlier.
+/// The read timeout of a bulk connection. The sender closes an idle one sooner.
 const BULK_SILENCE_MAX: Duration = Duration::from_secs(60);
-/// What a peer may have on its way here: a frame in each of two lanes, and as much in connections that were lost and
-/// not yet given up.
+/// The limit on one peer's in-flight bytes: a frame in each of two lanes, and the same again for
+/// dead connections that have not timed out yet.
 const ARRIVING_BYTES_MAX: usize = 4 * FRAME_BYTES_MAX;
-/// All may have on their way what is there for this many.
+/// One peer's in-flight frames may take at most the pending-bytes limit divided by this.
 const PEERS_ARRIVING: usize = 2;
-/// Memory that is taken at once for a frame: a chunk of a snapshot fits.
+/// The maximum initial allocation for a frame. A snapshot chunk fits.
 const READ_AHEAD_BYTES: usize = 192 * 1024;
 
 /// How this node introduces itself.
@@ -45,7 +43,7 @@ pub(super) struct Greeting {
     pub(super) node: String,
 }
 
-/// A peer is not who or what it should be.
+/// A peer's hello was rejected.
 #[derive(Debug, Error)]
 enum HelloRefused {
     #[error(
@@ -59,7 +57,7 @@ enum HelloRefused {
 }
 
 impl Greeting {
-    /// Checks a peer's greeting against its certificate.
+    /// Checks a peer's hello against this node's cluster and name, and against the peer's certificate.
     pub(super) fn check(&self, hello: &Hello, certified: &PeerId) -> io::Result<()> {
         let refused = if hello.cluster != self.cluster {
             HelloRefused::Cluster {
@@ -80,30 +78,30 @@ impl Greeting {
     }
 }
 
-/// What the readers share.
+/// State shared by the connection readers.
 #[derive(Clone)]
 pub(super) struct Incoming {
     pub(super) greeting: Greeting,
     pub(super) commands: mpsc::Sender<Command>,
     pub(super) links: Arc<Links>,
-    /// Answers questions about what the store holds.
+    /// Serves verification requests.
     pub(super) responder: Responder,
-    /// A permit a byte that is not yet committed.
+    /// One permit per uncommitted byte.
     pub(super) pending_bytes: Arc<Semaphore>,
     pub(super) arrivals: Arrivals,
 }
 
-/// How much each peer may have on its way here, over all of its connections: frames that it has announced and not
-/// sent to the end. With more it could take all there is for messages, and hold up every other peer.
+/// Limits each peer's in-flight bytes across its connections: frames that it has announced but not
+/// fully sent. Otherwise one peer could take the whole message budget and block all others.
 #[derive(Clone)]
 pub(super) struct Arrivals {
-    /// Bytes for each.
+    /// The limit per peer, in bytes.
     most: usize,
     peers: Arc<Mutex<HashMap<PeerId, Weak<Semaphore>>>>,
 }
 
 impl Arrivals {
-    /// The memory for messages has `pending_bytes_max` in all; a single frame has room in any case.
+    /// `pending_bytes_max` is the total message budget. A peer's share always fits at least one frame.
     pub(super) fn new(pending_bytes_max: usize) -> Self {
         let share = pending_bytes_max / PEERS_ARRIVING;
         Self {
@@ -112,7 +110,7 @@ impl Arrivals {
         }
     }
 
-    /// A permit a byte; what the connections of a peer share.
+    /// The semaphore shared by a peer's connections, with one permit per byte.
     fn of(&self, peer: &PeerId) -> Arc<Semaphore> {
         let mut all = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = all.get(peer).and_then(Weak::upgrade) {
@@ -169,8 +167,8 @@ impl Incoming {
             drop(arrives);
             let message = codec::decode_message_of(&frame.into()).map_err(invalid)?;
             if matches!(message, Message::SnapshotChunk(_)) {
-                // The thread that stores those before it comes first: then the next are decoded
-                // while it waits for the disk, also where both share a processor.
+                // Let the thread that stores earlier chunks run first. Later chunks are then
+                // decoded while it waits for the disk, even if both threads share a CPU.
                 std::thread::yield_now();
             }
             let command = Command::Message {
@@ -185,7 +183,7 @@ impl Incoming {
     }
 }
 
-/// Reads a peer's greeting.
+/// Reads a peer's hello.
 pub(super) async fn read_hello(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Hello> {
     let read = async {
         let length = read_length(stream, HELLO_BYTES_MAX).await?.ok_or_else(|| {
@@ -217,8 +215,7 @@ pub(super) async fn read_length(
     codec::frame_length(bytes, most).map(Some).map_err(invalid)
 }
 
-/// Reads the rest of a frame. Memory is taken as the bytes come, not as they are
-/// announced.
+/// Reads a frame's body. The buffer grows as bytes arrive, instead of trusting the announced length.
 pub(super) async fn read_body(
     stream: &mut (impl AsyncRead + Unpin),
     length: usize,

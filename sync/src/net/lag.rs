@@ -7,25 +7,25 @@ use super::links::LinkStatus;
 use crate::model::{Origin, PeerId, Seq, SeqRange, VersionVector};
 use crate::protocol::{PeerStatus, Progress, Status};
 
-/// One peer at one moment. The replica's part of it is at most some 50 ms older.
+/// One peer's replication lag. The replica's data in it may be about 50 ms old.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerLag {
     /// Its name.
     pub peer: PeerId,
-    /// What the replica knows of it; `None` before they were ever linked.
+    /// The replica's view of the peer, or `None` if they were never linked.
     pub status: Option<PeerStatus>,
-    /// How the connection to it stands; `None` where it is not to be connected to.
+    /// The status of the outbound connection, or `None` if this node does not link to the peer.
     pub link: Option<LinkStatus>,
-    /// How long ago it last told what it has.
+    /// The time since it last reported its version vector.
     pub silent_for: Option<Duration>,
     /// Age of the oldest write of this node that it has not acknowledged.
     pub unacknowledged_for: Option<Duration>,
-    /// For how long this node has known of the oldest write that it lacks and the peer has.
+    /// How long this node has known of the oldest write that it lacks and the peer has.
     pub behind_for: Option<Duration>,
 }
 
 impl PeerLag {
-    /// All peers that either side knows, by name. `now` is by the replica's clock.
+    /// The lag of every peer in `status` or `links`, sorted by name. `now` is on the replica's clock.
     pub(super) fn all(status: &Status, links: Vec<LinkStatus>, now: Duration) -> Vec<Self> {
         let known = status.peers.iter();
         let mut lags: Vec<Self> = known.map(|peer| Self::known(peer, now)).collect();
@@ -69,34 +69,34 @@ impl PeerLag {
     }
 }
 
-/// What this node lacks of the writes of one origin, and a peer has.
+/// One origin's writes that a peer has and this node lacks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OriginLag {
     /// How many writes.
     pub lacking: u64,
-    /// For how long this node has known of the oldest of them.
+    /// How long this node has known of the oldest of them.
     pub lacking_for: Duration,
 }
 
-/// The origins of which this node lacks something, and since when.
+/// The origins with missing writes, and since when they have been missing.
 ///
-/// The rule is the one by which the replica tells for how long it is behind a peer: what is
-/// lacking at first is a goal, and until all of it is in, the lack is as old as the goal. So
-/// who keeps up with a busy writer always lacks something, and never for long.
+/// The age is measured like the replica's lag behind a peer. The writes that are missing at first
+/// become a goal, and the age grows until all of them have arrived. A node that keeps up with a
+/// busy writer therefore always lacks some writes, but their age stays low.
 #[derive(Clone, Debug, Default)]
 pub(super) struct OriginLacks(BTreeMap<Origin, Lack>);
 
 #[derive(Clone, Copy, Debug)]
 struct Lack {
     writes: u64,
-    /// The last of the writes that were lacking at first.
+    /// The highest sequence number that was missing at `since`.
     goal: Seq,
     since: Duration,
 }
 
 impl OriginLacks {
-    /// Takes note of what is lacking `now`, by the replica's clock. While nobody is ahead,
-    /// there is nothing to go through, and nothing is kept.
+    /// Records the writes that are missing at `now`, on the replica's clock. If no peer is ahead,
+    /// it compares no vectors and keeps no state.
     pub(super) fn note(&mut self, status: &Status, now: Duration) {
         let ahead = status.peers.iter().filter(|peer| peer.behind > 0);
         let mut lacking = VersionVector::default();
@@ -122,7 +122,7 @@ impl OriginLacks {
         }
     }
 
-    /// How old each lack is `now`.
+    /// Each origin's lag at `now`.
     pub(super) fn lags(&self, now: Duration) -> BTreeMap<Origin, OriginLag> {
         let lag = |lack: &Lack| OriginLag {
             lacking: lack.writes,
@@ -149,7 +149,7 @@ mod tests {
         }
     }
 
-    /// The first so many writes of each of some origins.
+    /// A vector with the writes `1..=last` of each given origin.
     fn vector(has: &[(u8, Seq)]) -> VersionVector {
         let mut vector = VersionVector::default();
         for &(number, last) in has {
@@ -158,7 +158,7 @@ mod tests {
         vector
     }
 
-    /// A replica that has `here`, and peers that have told that they have `there`.
+    /// The status of a replica that has `here`, with peers that reported `there`.
     fn status(here: &[(u8, Seq)], there: &[&[(u8, Seq)]]) -> Status {
         let own = vector(here);
         let peer = |has: &&[(u8, Seq)]| PeerStatus {
@@ -191,8 +191,7 @@ mod tests {
         }
     }
 
-    /// Takes note of a status at a second; returns each origin with how much is lacking, and for
-    /// how many seconds.
+    /// Records a status at second `at`. Returns (origin, missing writes, age in seconds) per origin.
     fn noted(lacks: &mut OriginLacks, at: u64, status: &Status) -> Vec<(u8, u64, u64)> {
         let now = Duration::from_secs(at);
         lacks.note(status, now);
@@ -204,7 +203,7 @@ mod tests {
         told.collect()
     }
 
-    /// Of the busy one the last write is always on its way.
+    /// The busy origin's latest write is always in flight.
     #[test]
     fn an_origin_that_does_not_come_grows_old_beside_one_that_does() {
         let mut lacks = OriginLacks::default();
@@ -224,7 +223,7 @@ mod tests {
         assert_eq!(noted(2, 5, &[&[(1, 8)], &[(1, 9)]]), [(1, 4, 0)]);
         assert_eq!(noted(4, 8, &[&[(1, 8)], &[(1, 20)]]), [(1, 12, 2)]);
         assert_eq!(noted(5, 9, &[&[(1, 20)]]), [(1, 11, 0)]);
-        // Who had them is gone, and so is what was known of them.
+        // The peers that had the writes are gone, which resets the lag.
         assert_eq!(noted(6, 9, &[]), []);
         assert_eq!(noted(7, 9, &[&[(1, 20)]]), [(1, 11, 0)]);
     }

@@ -31,42 +31,42 @@ use crate::codec::{self, Lane};
 use crate::model::PeerId;
 use crate::protocol::Message;
 
-/// Messages queued for one peer and lane at most: more than the window of a snapshot, and the
-/// answers to it. Vectors and acknowledgements make good for those that are dropped.
+/// The queue capacity per peer and lane. It exceeds a snapshot's window plus the responses to it.
+/// Later vectors and acknowledgements make up for dropped messages.
 const QUEUE_MAX: usize = 192;
-/// Pauses between attempts to connect: the first, and the longest.
+/// The initial and the maximum reconnect backoff.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
-/// A connection that has lasted so long was a good one: the next attempt comes soon.
+/// A connection that lasts this long resets the backoff.
 const LASTED: Duration = Duration::from_secs(5);
-/// A connection that takes no bytes for so long is given up.
+/// The write timeout, after which a connection is closed.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// A bulk connection without work for so long is closed.
+/// The idle timeout of a bulk connection.
 const BULK_IDLE: Duration = Duration::from_secs(30);
 
 /// A peer to connect to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Peer {
-    /// Its name; the certificate that it shows must carry it.
+    /// Its name, which its certificate must carry.
     pub id: PeerId,
     /// Where its agent listens for peers.
     pub address: SocketAddr,
 }
 
-/// How the connection to a peer stands.
+/// The status of the outbound connection to a peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LinkStatus {
-    /// Who.
+    /// The peer.
     pub peer: Peer,
     /// Whether the live lane is up.
     pub up: bool,
-    /// Since when it is, or is not.
+    /// When `up` last changed.
     pub since: SystemTime,
     /// Why the last attempt failed, if it did.
     pub last_error: Option<String>,
-    /// Frames that the peer was too slow for; it got their contents by a pull.
+    /// Frames dropped because the peer was too slow. It recovers their contents with a pull.
     pub frames_lost: u64,
-    /// What waits to be sent to it.
+    /// The data queued for the peer.
     pub queued: Queued,
 }
 
@@ -78,18 +78,18 @@ impl LinkStatus {
     }
 }
 
-/// What waits to be sent to a peer. What its kernel and ours hold is not in it.
+/// The data queued for a peer, excluding both kernels' socket buffers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Queued {
-    /// Messages: chunks of pulls, vectors, acknowledgements.
+    /// The number of messages: pull chunks, vectors, acknowledgements.
     pub messages: usize,
-    /// Bytes of writes that are pushed live.
+    /// The bytes of pushes waiting in the ring.
     pub ring_bytes: u64,
 }
 
 /// All connections that this node opens.
 pub(super) struct Links {
-    /// All peers, by name; beyond a full mesh, most of them are not linked to.
+    /// All peers, sorted by name. Beyond a full mesh, most of them have no link.
     peers: Mutex<Vec<Peer>>,
     links: Mutex<HashMap<PeerId, Link>>,
     shared: Shared,
@@ -108,11 +108,11 @@ struct Link {
     live: mpsc::Sender<Message>,
     bulk: mpsc::Sender<Message>,
     status: Arc<Mutex<LinkStatus>>,
-    /// By which the ring knows the live lane.
+    /// The live lane's reader id in the ring.
     reader: Arc<AtomicU64>,
-    /// The session of the last chunk of a snapshot that was queued.
+    /// The session of the most recently queued snapshot chunk.
     snapshot: Arc<AtomicU64>,
-    /// The peer can be reached again.
+    /// Notified when the peer is reachable again.
     back: Arc<Notify>,
     tasks: [JoinHandle<()>; 2],
 }
@@ -162,9 +162,8 @@ impl Links {
         }
     }
 
-    /// Makes `peers` the peers, and those of them that are `near` the ones to connect to.
-    /// Returns those whose connection was ended: they are gone, or no longer near, or have
-    /// moved.
+    /// Replaces the peer list and connects to the peers in `near`. Returns the peers whose link was
+    /// closed because they were removed, are no longer neighbours, or changed address.
     pub(super) fn set_peers(&self, mut peers: Vec<Peer>, near: &BTreeSet<PeerId>) -> Vec<PeerId> {
         peers.sort_by(|a, b| a.id.cmp(&b.id));
         lock(&self.peers).clone_from(&peers);
@@ -186,17 +185,16 @@ impl Links {
         ended
     }
 
-    /// All peers, by name.
+    /// All peers, sorted by name.
     pub(super) fn peers(&self) -> Vec<Peer> {
         lock(&self.peers).clone()
     }
 
-    /// The peer has opened a connection to this node. The pause before the next attempt to
-    /// connect to it ends, if there is one.
+    /// Reports an inbound connection from the peer, which cuts short any reconnect backoff.
     pub(super) fn is_back(&self, peer: &PeerId) {
         if let Some(link) = self.lock().get(peer) {
-            // Kept, so that an attempt that is failing just now does not miss it. At worst it
-            // ends a later pause, the shortest aside.
+            // The notification is stored, so an attempt that is failing right now does not miss it.
+            // At worst it shortens a later backoff to the minimum.
             link.back.notify_one();
         }
     }
@@ -285,7 +283,7 @@ struct LinkTask {
 }
 
 impl LinkTask {
-    /// Keeps the live lane up for as long as the peer is one of ours.
+    /// Keeps the live lane connected while the peer is in the list.
     async fn run_live(self, mut queue: mpsc::Receiver<Message>) {
         let mut pause = RETRY_MIN;
         loop {
@@ -309,9 +307,9 @@ impl LinkTask {
                 }
                 Err(error) => self.note_down(&error),
             }
-            // What was queued for the old connection is void.
+            // Discard messages that were queued for the old connection.
             while queue.try_recv().is_ok() {}
-            // However often it comes back.
+            // Always wait the minimum backoff, however often the peer reconnects.
             sleep(jittered(RETRY_MIN)).await;
             pause = match timeout(jittered(pause - RETRY_MIN), self.back.notified()).await {
                 Ok(()) => RETRY_MIN,
@@ -320,7 +318,7 @@ impl LinkTask {
         }
     }
 
-    /// Sends until the connection fails; says why it did.
+    /// Sends until the connection fails, and returns the error.
     async fn live(
         &self,
         mut reader: ReadHalf<Box<dyn Stream>>,
@@ -397,7 +395,7 @@ impl LinkTask {
         }
     }
 
-    /// One that fits no frame is left out. That it will come to this is a finding long before.
+    /// Drops a message that exceeds the frame limit. A diagnostic finding warns of that well in advance.
     async fn send_message(
         &self,
         writer: &mut BufWriter<WriteHalf<Box<dyn Stream>>>,
@@ -420,17 +418,18 @@ impl LinkTask {
         within(SEND_TIMEOUT, writer.write_all(frame)).await
     }
 
-    /// Sends the chunks of pulls, over a connection that is there while there are any.
+    /// Sends pull and snapshot chunks, over a connection that is opened on demand.
     ///
-    /// Of snapshots, only those of the latest session. On a slow link the asker would give that
-    /// one up, too, while it waits behind the window of one that it has given up, and so for ever.
+    /// Only the latest snapshot session's chunks are sent. On a slow link, they would otherwise
+    /// queue behind a cancelled session's window, and the receiver would cancel each new session in
+    /// turn.
     async fn run_bulk(self, mut queue: mpsc::Receiver<Message>, snapshot: Arc<AtomicU64>) {
         while let Some(first) = queue.recv().await {
             let (mut reader, writer) = match self.connect(Lane::Bulk).await {
                 Ok(halves) => halves,
                 Err(error) => {
                     debug!(peer = %self.peer.id, %error, "cannot serve a pull: no bulk connection");
-                    // The asker gives the session up and asks again.
+                    // The requester cancels the session and retries.
                     while queue.try_recv().is_ok() {}
                     continue;
                 }
@@ -462,7 +461,7 @@ impl LinkTask {
         }
     }
 
-    /// Connects and greets.
+    /// Connects and performs the handshake.
     async fn connect(
         &self,
         lane: Lane,
@@ -501,11 +500,11 @@ async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -
     })
 }
 
-/// A pause between three quarters and five quarters of the given one, so that nodes
-/// that failed together do not return together.
+/// Scales a backoff by a random factor from 0.75 to 1.25, so that nodes that failed together do not
+/// reconnect together.
 fn jittered(pause: Duration) -> Duration {
     let mut byte = [128];
-    // Without a random source the pause is just not varied.
+    // If the random source fails, there is no jitter.
     let _ = getrandom::fill(&mut byte);
     pause.mul_f64(0.75 + f64::from(byte[0]) / 510.0)
 }
@@ -519,7 +518,7 @@ mod tests {
     use super::super::Connecting;
     use super::*;
 
-    /// A peer that is away, and the moments at which it was tried.
+    /// An unreachable peer that records the time of each connection attempt.
     struct Away(mpsc::UnboundedSender<tokio::time::Instant>);
 
     impl Connector for Away {
@@ -558,7 +557,7 @@ mod tests {
         let longest = RETRY_MAX.mul_f64(1.25) + Duration::from_millis(2);
         assert!(pauses.iter().all(|pause| *pause <= longest), "{pauses:?}");
         assert!(pauses[9] >= RETRY_MAX.mul_f64(0.7), "{pauses:?}");
-        // It shows that again and again, and is tried as often, and no more often.
+        // Each inbound connection triggers a retry, but no sooner than the minimum backoff.
         for _ in 0..3 {
             sleep(Duration::from_millis(1)).await;
             links.is_back(&peer.id);

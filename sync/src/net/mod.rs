@@ -18,8 +18,8 @@
 //! - [`verify`](self): compares and repairs the data of all nodes.
 //! - `disk`: disk health, as seen by callers waiting for the driver.
 //!
-//! Each connection carries messages one way, from the side that opened it; so each
-//! direction fails and recovers alone.
+//! Each connection carries messages one way, from the side that opened it, so each direction fails
+//! and recovers independently.
 //!
 //! These are bounded: the driver's command queue ([`Options::commands_max`]); uncommitted bytes of
 //! messages and writes ([`Options::pending_bytes_max`], with backpressure on readers and callers);
@@ -74,18 +74,18 @@ fn wall_ms() -> u64 {
     u64::try_from(wall.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A connection to a peer, already private and authenticated.
+/// A connection to a peer, already encrypted and authenticated.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for T {}
 
-/// The future of a connection.
+/// The future of a connection attempt.
 pub type Connecting<'c> = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + Send + 'c>>;
 
 /// Opens connections to peers. The agent implements it over its peer port.
 pub trait Connector: Send + Sync + 'static {
-    /// Connects to a peer and makes sure that it is who it should be. It must end by
-    /// itself within some seconds.
+    /// Connects to a peer and verifies its identity. The future must time out on its own within a
+    /// few seconds.
     fn connect<'c>(&'c self, peer: &'c Peer) -> Connecting<'c>;
 }
 

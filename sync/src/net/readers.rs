@@ -12,13 +12,13 @@ use tokio::task::block_in_place;
 
 use crate::storage::{Finish, Reader, Storage, StoreError, Writer};
 
-/// A store for those who read on a runtime's workers.
+/// A store wrapper for reads on a runtime's worker threads.
 pub(super) struct Readers {
     storage: Arc<dyn Storage>,
     reading: AtomicUsize,
 }
 
-/// One read under way.
+/// A guard that counts one read in progress.
 struct Reading<'r>(&'r AtomicUsize);
 
 impl Readers {
@@ -36,8 +36,7 @@ impl Drop for Reading<'_> {
     }
 }
 
-/// How many workers the runtime has to which this thread belongs, if they can stand in for each
-/// other.
+/// The worker count of the current runtime, if it is multi-threaded.
 fn workers() -> Option<usize> {
     let runtime = Handle::try_current().ok()?;
     let stand_in = runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
@@ -52,7 +51,7 @@ impl Storage for Readers {
         let before = self.reading.fetch_add(1, Ordering::Relaxed);
         let _reading = Reading(&self.reading);
         match workers() {
-            // Another thread takes over what this worker has to do.
+            // Hand this worker's other tasks to another thread.
             Some(workers) if before + 1 >= workers => block_in_place(|| self.storage.read(work)),
             _ => self.storage.read(work),
         }
@@ -74,7 +73,7 @@ mod tests {
     use super::*;
     use crate::storage::MemoryStorage;
 
-    /// A disk that answers no reader until it is told to.
+    /// A disk that blocks all reads until it is released.
     #[derive(Default)]
     struct Hanging {
         storage: MemoryStorage,

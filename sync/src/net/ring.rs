@@ -21,12 +21,12 @@ pub(super) struct Ring {
 #[derive(Default)]
 struct Frames {
     frames: VecDeque<Bytes>,
-    /// Number of the first frame that is still there.
+    /// Number of the oldest retained frame.
     first: u64,
     bytes: usize,
     /// Bytes of all frames before the first.
     passed: u64,
-    /// By reader.
+    /// The cursors, by reader id.
     cursors: BTreeMap<u64, Cursor>,
     next_reader: u64,
 }
@@ -44,13 +44,13 @@ struct Cursor {
 pub(super) enum Next {
     /// This frame; the cursor has moved past it.
     Frame(Bytes),
-    /// So many frames were lost; the cursor has moved to the first that is there.
+    /// This many frames were lost; the cursor has moved to the oldest retained one.
     Lost(u64),
     /// Nothing yet.
     Empty,
 }
 
-/// One reader's place. It reads what comes after it was made.
+/// One reader of the ring. It receives the frames pushed after it subscribed.
 pub(super) struct Reader {
     ring: Arc<Ring>,
     id: u64,
@@ -99,11 +99,11 @@ impl Ring {
         }
     }
 
-    /// Bytes that wait for this reader; none where it is gone.
+    /// The bytes queued for this reader, or 0 if it was dropped.
     pub(super) fn waiting_for(&self, reader: u64) -> u64 {
         let ring = self.lock();
         let cursor = ring.cursors.get(&reader);
-        // What it lost does not wait for it.
+        // Lost frames do not count.
         cursor.map_or(0, |cursor| {
             ring.end_bytes() - cursor.passed.max(ring.passed)
         })
@@ -120,7 +120,7 @@ impl Frames {
         self.first + self.frames.len() as u64
     }
 
-    /// Bytes of all frames there have been.
+    /// The total size of all frames ever pushed.
     fn end_bytes(&self) -> u64 {
         self.passed + self.bytes as u64
     }
@@ -133,7 +133,7 @@ impl Frames {
         }
     }
 
-    /// Forgets what every reader has passed.
+    /// Drops the frames that every reader has passed.
     fn drop_passed(&mut self) {
         let slowest = self.cursors.values().map(|cursor| cursor.next).min();
         let slowest = slowest.unwrap_or(u64::MAX);
@@ -144,13 +144,12 @@ impl Frames {
 }
 
 impl Reader {
-    /// By what [`Ring::waiting_for`] knows it.
+    /// The reader's id for [`Ring::waiting_for`].
     pub(super) fn id(&self) -> u64 {
         self.id
     }
 
-    /// Waits until there is something new since the last call; `false` if there will
-    /// never be again.
+    /// Waits until a frame has been pushed since the last call. Returns `false` if the ring is closed.
     pub(super) async fn changed(&mut self) -> bool {
         self.changes.changed().await.is_ok()
     }

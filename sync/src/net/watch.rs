@@ -25,17 +25,17 @@ use crate::storage::listing::list_after;
 use crate::storage::state;
 use crate::storage::{self, Storage, StoreError};
 
-/// Changes read from the store at once, ...
+/// The maximum number of changes read from the store at once.
 const READ_AHEAD: usize = 256;
-/// ... and about how many bytes of them at most: what a slow watcher holds in memory.
+/// The approximate size limit of such a read, which bounds a slow watcher's memory.
 const READ_AHEAD_BYTES: usize = 64 * 1024;
 
-/// A place in the feed of one store: all changes up to it have been seen.
+/// A position in one store's feed. All changes up to it have been seen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cursor {
-    /// Whose feed. Another node's feed has another order.
+    /// The replica that owns the feed. Each replica's feed has its own order.
     pub replica: ReplicaId,
-    /// In which epoch of that feed it was told.
+    /// The feed epoch in which the cursor was issued.
     pub epoch: Epoch,
     /// The position of the last change seen.
     pub position: u64,
@@ -58,7 +58,7 @@ impl FromStr for Cursor {
 
     fn from_str(text: &str) -> Result<Self, ParseCursorError> {
         let (replica, place) = text.split_once('-').ok_or(ParseCursorError)?;
-        // One from before feeds had epochs has none, and is of the first.
+        // A cursor that predates feed epochs has no epoch, and belongs to epoch 0.
         let (epoch, position) = place.split_once('-').unwrap_or(("0", place));
         let replica = u128::from_str_radix(replica, 16).map_err(|_| ParseCursorError)?;
         let number = |text| u64::from_str_radix(text, 16).map_err(|_| ParseCursorError);
@@ -70,11 +70,11 @@ impl FromStr for Cursor {
     }
 }
 
-/// A watch cannot go on.
+/// A watch cannot continue.
 #[derive(Debug, Error)]
 pub enum WatchError {
-    /// The changes after the cursor are no longer kept, or were lost when the store was set back
-    /// to an old copy; or it is another node's.
+    /// The changes after the cursor were trimmed, or were lost when the store was rolled back to an
+    /// old copy, or the cursor is from another node.
     #[error("the changes after this cursor are no longer kept on this node")]
     Gone,
     /// The store failed.
@@ -85,14 +85,14 @@ pub enum WatchError {
     Stopped,
 }
 
-/// A watcher's place in the feed.
+/// A stream of changes from the feed.
 pub struct Watch {
     storage: Arc<dyn Storage>,
     hub: Arc<Hub>,
     filter: Filter,
     cursor: Cursor,
     stage: Stage,
-    /// For as long as it is there, what may fit is collected.
+    /// Keeps the hub collecting this watch's collection.
     _interest: Interest,
 }
 
@@ -101,10 +101,10 @@ enum Stage {
     CatchingUp {
         /// Read and not yet returned.
         ready: VecDeque<Arc<Seen>>,
-        /// Up to where it has been read.
+        /// The last position read.
         read_to: u64,
     },
-    /// Told of each change as it comes.
+    /// Receiving changes from the hub as they are committed.
     Live(Subscription),
 }
 
@@ -135,13 +135,13 @@ impl Watch {
         }
     }
 
-    /// Where the watcher is: all changes up to here were returned, or did not fit
-    /// its filter. While nothing that fits comes, it moves on with the feed.
+    /// The current cursor. All changes up to it were returned or did not match the filter. It also
+    /// advances with the feed while no change matches.
     pub fn cursor(&self) -> Cursor {
         self.cursor
     }
 
-    /// Waits for the next change. Can be dropped and called again without a loss.
+    /// Waits for the next change. Cancel safe.
     ///
     /// # Errors
     /// [`WatchError`]: the watch has ended.
@@ -151,15 +151,14 @@ impl Watch {
                 Some(seen) => return Ok(seen),
                 None => match &self.stage {
                     Stage::Live(subscription) => subscription.filled().await,
-                    // A long stretch of changes that do not fit must not hold up others.
+                    // A long run of non-matching changes must not starve other tasks.
                     Stage::CatchingUp { .. } => tokio::task::yield_now().await,
                 },
             }
         }
     }
 
-    /// Waits for the next change and takes those that are there by then, up to a
-    /// reasonable number. Can be dropped and called again without a loss.
+    /// Waits for the next change, and returns it with a bounded number of others that are ready. Cancel safe.
     ///
     /// # Errors
     /// As [`Watch::next`].
@@ -167,7 +166,7 @@ impl Watch {
         let mut all = vec![self.next().await?];
         let mut bytes = 0;
         while all.len() < READ_AHEAD && bytes < READ_AHEAD_BYTES {
-            // An error comes again with the next call.
+            // The next call returns the error again.
             let Ok(Some(seen)) = self.try_next() else {
                 break;
             };
@@ -177,7 +176,7 @@ impl Watch {
         Ok(all)
     }
 
-    /// The next change if it is at hand; without one, the stage may have changed.
+    /// The next change if one is ready. After `None`, the stage may have changed.
     fn try_next(&mut self) -> Result<Option<Arc<Seen>>, WatchError> {
         match &mut self.stage {
             Stage::CatchingUp { ready, read_to } => {
@@ -228,7 +227,7 @@ impl Watch {
     }
 }
 
-/// All documents that fit, as they are when they are read.
+/// A paginated listing of all matching documents, each as of the time it is read.
 pub struct Snapshot {
     storage: Arc<dyn Storage>,
     filter: Filter,
@@ -250,11 +249,11 @@ impl Snapshot {
         }
     }
 
-    /// The next documents, in the order of their keys, and none that is deleted; maybe none
-    /// at all where many in a row do not fit. `None` at the end.
+    /// The next documents in key order, without tombstones, or `None` at the end. A page may be
+    /// empty if a long run of keys does not match.
     ///
     /// # Errors
-    /// [`WatchError::Store`]; the same documents may be asked for again.
+    /// [`WatchError::Store`]; the call can be retried.
     pub fn next_documents(&mut self) -> Result<Option<Vec<Change>>, WatchError> {
         if self.ended {
             return Ok(None);

@@ -13,10 +13,10 @@ use super::responder::Responder;
 use crate::codec::{self, FRAME_BYTES_MAX, Lane};
 use crate::verify::{Answer, Request};
 
-/// An answer that takes longer will not come.
+/// The timeout for connecting and for each request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How a node is asked.
+/// How requests reach a node.
 pub(super) enum Way {
     Own(Responder),
     Connection(Box<dyn Stream>),
@@ -42,7 +42,7 @@ async fn greet(
     peer: &Peer,
 ) -> io::Result<Box<dyn Stream>> {
     let connected = handshake::connect(connector, greeting, peer, Lane::Verify, SUPPORTED).await;
-    // A version that does not know the lane cannot decode the greeting, and parts.
+    // A version that does not know the lane cannot decode the hello, and disconnects.
     connected.map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof
         | io::ErrorKind::ConnectionReset
@@ -54,7 +54,7 @@ async fn greet(
 }
 
 impl Way {
-    /// Asks, and waits for the answer; an error is a part of a sentence about the node.
+    /// Sends a request and awaits the response. An error is a clause for a message about the node.
     pub(super) async fn ask(&mut self, request: &Request) -> Result<Answer, String> {
         let answer = match self {
             Self::Own(responder) => responder.answer(request.clone()).await,

@@ -24,7 +24,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Time for writes in flight to reach the peers.
 const IN_FLIGHT: Duration = Duration::from_millis(250);
-/// Keys that wait for a copy. Others are reported again when they are next read.
+/// The maximum number of keys awaiting a copy. Others are reported again when they are next read.
 const PENDING_MAX: usize = 1024;
 
 /// Corruption that reads have found in this node's store, and that is not repaired yet.

@@ -15,37 +15,37 @@ use crate::verify::message::KEYS_MAX;
 use crate::verify::plan::{self, Plan};
 use crate::verify::{Answer, Difference, Held, Reason, Request};
 
-/// How long nodes may take to come level, the first time, ...
+/// How long to wait for the nodes to catch up.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
-/// ... and once they did not.
+/// The shorter timeout that applies once they have failed to catch up.
 const PATIENCE_LATER: Duration = Duration::from_millis(500);
-/// Between two questions whether they have.
+/// The polling interval while they catch up.
 const LEVEL_PAUSE: Duration = Duration::from_millis(100);
-/// How often a key that changes meanwhile is mended anew.
+/// How often a repair is retried for a key that changes concurrently.
 const TRIES: usize = 5;
-/// Bytes of documents in one piece of work for a node, about.
+/// The approximate size limit of the documents in one repair request.
 const WORK_BYTES: usize = 1024 * 1024;
 
 /// What nodes hold for some keys.
 pub(super) struct Look {
-    /// The nodes, by their places in the report, ascending.
+    /// The nodes' indexes in the report, ascending.
     pub(super) nodes: Vec<usize>,
-    /// The vector of each.
+    /// Each node's version vector.
     pub(super) vectors: Vec<VersionVector>,
-    /// Of each key, what each node holds.
+    /// For each key, each node's content.
     pub(super) held: Vec<Vec<Held>>,
 }
 
-/// What a look at keys found.
+/// The result of comparing some keys.
 #[derive(Default)]
 struct Looked {
-    /// Those in which no node waits for another.
+    /// The keys with differences that in-flight writes do not explain.
     suspects: Vec<Suspect>,
-    /// How many differ only because a node waits for another.
+    /// The number of keys that differ only because of in-flight writes.
     in_flight: u64,
 }
 
-/// A key that differs truly.
+/// A key with a difference that in-flight writes do not explain.
 struct Suspect {
     key: Bytes,
     parts: Vec<PartDifference>,
@@ -55,7 +55,7 @@ struct Suspect {
 }
 
 impl Run {
-    /// Judges the keys that were found to differ.
+    /// Rechecks the keys that were found to differ, and handles the confirmed ones.
     pub(super) async fn judge_found(&mut self) {
         let keys: Vec<Bytes> = std::mem::take(&mut self.found).into_iter().collect();
         let Looked {
@@ -92,7 +92,7 @@ impl Run {
         }
     }
 
-    /// Looks at keys, as many at a time as make a page.
+    /// Fetches and compares keys, one page at a time.
     async fn look_for_differences(&mut self, keys: &[Bytes]) -> Looked {
         let mut looked = Looked::default();
         let mut rest = keys;
@@ -123,7 +123,7 @@ impl Run {
         looked
     }
 
-    /// The states of a part in the order of the report.
+    /// Reorders a part's states to match the report's list of nodes.
     fn placed(&self, part: PartDifference, nodes: &[usize]) -> PartDifference {
         let mut states = vec![None; self.report.nodes.len()];
         for (node, state) in nodes.iter().zip(part.states) {
@@ -132,7 +132,8 @@ impl Run {
         PartDifference { states, ..part }
     }
 
-    /// What the nodes hold for the first of these keys: of as many as all have told.
+    /// Fetches each node's content for these keys. The result covers the leading keys that all
+    /// nodes returned.
     pub(super) async fn look(&mut self, keys: &[Bytes]) -> Look {
         let mut look = Look {
             nodes: Vec::new(),
@@ -167,7 +168,7 @@ impl Run {
         look
     }
 
-    /// Waits until every node has all that any of them has now; whether that came about.
+    /// Waits until every node has all writes that any of them has now. Returns `false` on timeout.
     async fn come_level(&mut self) -> bool {
         let mut goal = VersionVector::default();
         for vector in self.look(&[]).await.vectors {
@@ -187,7 +188,7 @@ impl Run {
         }
     }
 
-    /// Notes keys that differ, plans what to do, and does it where that is wanted.
+    /// Records the differing keys, and plans and applies repairs if requested.
     async fn settle(&mut self, suspects: Vec<Suspect>) {
         let repair = self.options.repair;
         let plans: Vec<Option<Plan>> = suspects
@@ -200,7 +201,7 @@ impl Run {
         let all_there = self.report.nodes.iter().all(|node| node.failed.is_none());
         let open = match repair {
             Repair::No | Repair::Plan => Vec::new(),
-            // A node that has gone meanwhile may hold what decides.
+            // A node that has failed meanwhile may hold the deciding copy.
             Repair::Apply if !all_there => suspects.iter().map(|one| one.key.clone()).collect(),
             Repair::Apply | Repair::ApplyPartly => self.mend(&suspects, &plans).await,
         };
@@ -240,8 +241,8 @@ impl Run {
         }
     }
 
-    /// Lets the nodes hold what was planned; returns the keys for which that failed. What has
-    /// changed meanwhile is planned anew.
+    /// Applies the plans and returns the keys that could not be repaired. A key that has changed
+    /// meanwhile is planned again.
     async fn mend(&mut self, suspects: &[Suspect], plans: &[Option<Plan>]) -> Vec<Bytes> {
         let mut work = Vec::new();
         for (suspect, plan) in suspects.iter().zip(plans) {
@@ -277,7 +278,7 @@ impl Run {
         open
     }
 
-    /// Gives nodes their work; returns the keys of which some was not done.
+    /// Sends repair steps to the nodes. Returns the keys with a step that did not complete.
     pub(super) async fn carry_out(&mut self, work: Vec<(usize, Mend)>) -> Vec<Bytes> {
         let mut open = Vec::new();
         let mut by_node: Vec<Vec<Mend>> = vec![Vec::new(); self.ways.len()];
@@ -313,7 +314,7 @@ fn is_certain(plan: &&Plan) -> bool {
     plan.reason != Reason::Forgotten
 }
 
-/// What nodes have to do for a plan.
+/// The repair step for each node in a plan.
 fn pieces(key: &Bytes, plan: &Plan, held: &[Held], nodes: &[usize]) -> Vec<(usize, Mend)> {
     let piece = |at: &usize| {
         let mend = Mend::Replace {
@@ -335,7 +336,7 @@ fn key_of(mend: &Mend) -> Option<Bytes> {
     }
 }
 
-/// Work in portions that fit a frame.
+/// Splits repair steps into batches that fit in a frame.
 fn portions(work: Vec<Mend>) -> Vec<Vec<Mend>> {
     let mut portions: Vec<Vec<Mend>> = Vec::new();
     let mut bytes = usize::MAX;

@@ -43,7 +43,7 @@ pub use report::{
     FINDINGS_MAX, Finding, NodeReport, Outcome, Remedy, Repair, Report, VerifyError, VerifyOptions,
 };
 
-/// What it takes to compare. Clones share it.
+/// Runs comparisons. Clones share their state.
 #[derive(Clone)]
 pub(super) struct Verifier {
     pub(super) responder: Responder,
@@ -54,17 +54,17 @@ pub(super) struct Verifier {
     progress: Arc<Progress>,
 }
 
-/// How far the comparison that is under way has come.
+/// The progress counters of the running comparison.
 #[derive(Debug, Default)]
 struct Progress {
     documents: AtomicU64,
     differing: AtomicU64,
 }
 
-/// How far a comparison has come.
+/// The progress of a comparison.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VerifyProgress {
-    /// Documents of this node that were looked at.
+    /// The number of this node's documents scanned.
     pub documents: u64,
     /// Keys that were found to differ.
     pub differing: u64,
@@ -86,7 +86,7 @@ impl Verifier {
         }
     }
 
-    /// How far the comparison has come that is under way from this node, if one is.
+    /// The progress of the comparison that this node is running, if any.
     pub(super) fn progress(&self) -> Option<VerifyProgress> {
         let idle = self.under_way.available_permits() > 0;
         (!idle).then(|| VerifyProgress {
@@ -146,7 +146,7 @@ impl Verifier {
         let own = Way::Own(self.responder.clone());
         ways[0] = Some(Arc::new(Mutex::new(own)));
         while let Some(connected) = connecting.join_next().await {
-            // A task that has panicked leaves its node without a way.
+            // If a task panicked, its node is left without a client.
             let Ok((at, connected)) = connected else {
                 continue;
             };
@@ -177,21 +177,21 @@ impl Verifier {
     }
 }
 
-/// A comparison under way.
+/// A running comparison.
 struct Run {
     responder: Responder,
     progress: Arc<Progress>,
-    /// How to ask each node of the report; `None` where that has failed.
+    /// The client for each node of the report, or `None` if the node has failed.
     ways: Vec<Option<Arc<Mutex<Way>>>>,
     options: VerifyOptions,
-    /// When it ends, done or not; `None` where that is beyond all times.
+    /// When the run stops even if incomplete. `None` if the time limit overflows.
     deadline: Option<Instant>,
-    /// How long nodes may take to come level.
+    /// How long to wait for the nodes to catch up.
     patience: std::time::Duration,
-    /// No node has let go of a deletion dated later: each lets go up to the lowest floor of
-    /// all, of which this node's own is one.
+    /// This node's low watermark. No node has garbage-collected a later tombstone, because each
+    /// collects only up to the lowest watermark of all.
     floor: Timestamp,
-    /// Keys that differ and are to be judged.
+    /// Differing keys that still need to be rechecked.
     found: BTreeSet<Bytes>,
     report: Report,
 }
@@ -202,15 +202,15 @@ impl Run {
             .is_some_and(|deadline| Instant::now() >= deadline)
     }
 
-    /// The places of the nodes that can be asked.
+    /// The indexes of the nodes that still participate.
     fn taking_part(&self) -> Vec<usize> {
         (0..self.ways.len())
             .filter(|node| self.ways[*node].is_some())
             .collect()
     }
 
-    /// Asks nodes, each its own question, all at once. One that fails takes no part any
-    /// more, and is not in the answers.
+    /// Sends each node its request, concurrently. A node that fails is dropped from the run and has
+    /// no response in the result.
     async fn ask(&mut self, questions: Vec<(usize, Request)>) -> Vec<(usize, Answer)> {
         let mut asking = JoinSet::new();
         for (node, request) in questions {
@@ -220,7 +220,7 @@ impl Run {
         }
         let mut answers = Vec::new();
         while let Some(asked) = asking.join_next().await {
-            // A panic has been reported by then; the node's answer is missing.
+            // The panic has already been reported. The node's response is omitted.
             let Ok((node, answer)) = asked else { continue };
             match answer {
                 Ok(answer) => answers.push((node, answer)),
@@ -231,20 +231,20 @@ impl Run {
         answers
     }
 
-    /// The same question to all that take part.
+    /// Sends the same request to all participating nodes.
     async fn ask_all(&mut self, request: &Request) -> Vec<(usize, Answer)> {
         let nodes = self.taking_part().into_iter();
         let questions = nodes.map(|node| (node, request.clone())).collect();
         self.ask(questions).await
     }
 
-    /// A node takes no part any more.
+    /// Drops a node from the run and records the reason.
     fn lose(&mut self, node: usize, reason: String) {
         self.ways[node] = None;
         self.report.nodes[node].failed.get_or_insert(reason);
     }
 
-    /// A node has answered something else than was asked.
+    /// Drops a node whose response does not match the request.
     fn confused(&mut self, node: usize) {
         self.lose(node, "its response does not match the request".to_owned());
     }

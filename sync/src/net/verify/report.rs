@@ -8,139 +8,136 @@ use thiserror::Error;
 use crate::model::PeerId;
 use crate::verify::{Difference, Fault, FaultKind, Reason};
 
-/// What to compare, and whether to mend.
+/// What to compare, and whether to repair.
 #[derive(Clone, Debug)]
 pub struct VerifyOptions {
-    /// Check each node's own tables too, and the digest that it keeps.
+    /// Also check each node's internal tables and stored digest.
     pub deep: bool,
-    /// What to do about what is found.
+    /// What to do about differences.
     pub repair: Repair,
-    /// How long it may take; what has not been looked at by then is said.
+    /// The time limit. If it expires, the report is marked as incomplete.
     pub limit: Duration,
 }
 
-/// What to do about what is found.
+/// What to do about differences.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Repair {
-    /// Nothing.
+    /// Only report them.
     No,
-    /// Say what would be done.
+    /// Report the planned repairs without applying them.
     Plan,
-    /// Do it, if every node takes part.
+    /// Repair them, provided that every node participates.
     Apply,
-    /// Do it with the nodes that take part.
+    /// Repair them on the nodes that participate.
     ApplyPartly,
 }
 
-/// It was not begun, or had to be ended. What was mended until then stays.
+/// A comparison could not start or was aborted. Repairs already made remain in effect.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum VerifyError {
-    /// One is under way from this node.
+    /// This node is already running a comparison.
     #[error("this node is already running a comparison; try again when it is done")]
     UnderWay,
     /// This node's own store cannot be read.
     #[error("this node's own store cannot be compared: {0}")]
     Own(String),
-    /// Not all nodes take part, and nothing is mended without them.
+    /// A node is not participating, so nothing is repaired.
     #[error(
         "{node} is not participating ({reason}), and its data may determine which copy is correct; nothing was changed"
     )]
     Incomplete {
-        /// Which.
+        /// The missing node.
         node: PeerId,
-        /// Why not.
+        /// Why it is not participating.
         reason: String,
     },
 }
 
-/// What a comparison came to.
+/// The result of a comparison.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Report {
     /// All nodes, this one first, then by name.
     pub nodes: Vec<NodeReport>,
-    /// All keys were looked at.
+    /// Whether the comparison ran to completion.
     pub complete: bool,
     /// The first [`FINDINGS_MAX`] keys that differ; states are in the order of `nodes`.
     pub findings: Vec<Finding>,
     /// How many keys differ.
     pub differing: u64,
-    /// Keys that differ, on nodes that had not come level in time: nothing can be said of
-    /// them yet.
+    /// The number of differing keys that could not be judged, because the nodes did not catch up in time.
     pub undecided: u64,
     /// The first of them.
     pub undecided_keys: Vec<Bytes>,
-    /// Keys at which nodes held different things only because some waited for writes of
-    /// others: on their way when they were looked at, and no fault.
+    /// The number of keys that differed only because of in-flight writes. These are not faults.
     pub in_flight: u64,
-    /// Keys that were mended.
+    /// The number of keys repaired.
     pub mended: u64,
     /// How long it took.
     pub took: Duration,
 }
 
-/// Keys and faults that are listed at most.
+/// The maximum number of keys or faults in each list of a report.
 pub const FINDINGS_MAX: usize = 1000;
 
-/// A node's part in it.
+/// One node's results.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeReport {
-    /// Which.
+    /// The node's name.
     pub node: PeerId,
-    /// Why it did not take part to the end, if so.
+    /// Why it dropped out, if it did.
     pub failed: Option<String>,
-    /// How many documents were compared there, without those of which only a deletion is left.
+    /// The number of its documents compared, excluding tombstones.
     pub documents: u64,
-    /// Rows of its own tables that were checked.
+    /// The number of rows checked in its internal tables.
     pub rows: u64,
-    /// Whether the digest that it keeps is that of its documents; `None` where that was not
-    /// asked, or could not be found out.
+    /// Whether its stored digest matches its documents. `None` if the check was not requested or
+    /// did not finish.
     pub digest_right: Option<bool>,
-    /// The first faults of its own tables.
+    /// The first faults found in its internal tables.
     pub faults: Vec<Fault>,
-    /// How many there are.
+    /// The total number of faults.
     pub faulty: u64,
-    /// How many faults were worked on.
+    /// The number of faults for which a repair was applied.
     pub mended: u64,
 }
 
 /// A key that differs, and what to do about it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
-    /// In what.
+    /// The key and its differing parts.
     pub difference: Difference,
-    /// What is to be done, where that was asked.
+    /// The repair, if a plan or a repair was requested.
     pub remedy: Option<Remedy>,
 }
 
-/// What is to be done, or was, about a key.
+/// The planned or applied repair of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Remedy {
-    /// Which nodes are to take what the key is to hold: their places in the list.
+    /// The nodes that must adopt the chosen document, as indexes into the report's `nodes`.
     pub nodes: Vec<usize>,
-    /// Why it is that; `None` where no node has anything to take.
+    /// Why that document was chosen. `None` if no node has a usable copy.
     pub reason: Option<Reason>,
-    /// How far it has come.
+    /// The state of the repair.
     pub outcome: Outcome,
 }
 
-/// How far a remedy has come.
+/// The state of a repair.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
     /// Only planned.
     Planned,
-    /// All nodes hold the same.
+    /// Repaired: all nodes hold the same document.
     Mended,
-    /// It was written to again and again meanwhile, or a node failed; try again.
+    /// Not repaired, because the key kept changing or a node failed. Try again.
     Open,
-    /// No node has a copy that can be read.
+    /// No node has a readable copy.
     Impossible,
-    /// It may have been deleted, so that a person must decide; nothing was done.
+    /// The document may have been deleted, so an operator must decide. Nothing was changed.
     Doubtful,
 }
 
 impl Report {
-    /// Whether all nodes took part to the end, and nothing is wrong that was not mended, as far
-    /// as was asked.
+    /// Whether all nodes participated to the end, and the requested checks left no unrepaired problem.
     pub fn is_clean(&self) -> bool {
         let well = |node: &NodeReport| {
             node.failed.is_none() && node.faulty == 0 && node.digest_right != Some(false)

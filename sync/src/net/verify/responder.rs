@@ -21,16 +21,16 @@ use crate::verify::indexes::{FAULTS_MAX, Place};
 use crate::verify::message::{RANGES_MAX, RangeDigest};
 use crate::verify::{Answer, Request, indexes, survey};
 
-/// Comparisons of others that this node takes part in at a time.
+/// The maximum number of peers' comparisons that this node serves concurrently.
 const SERVED_MAX: usize = 2;
-/// Stretches of tables that are checked for one question.
+/// The number of table ranges checked per request.
 const CHECKS: usize = 16;
-/// A connection on which nothing is asked for so long is closed.
+/// The idle timeout of a connection.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// A peer that takes no bytes for so long is given up.
+/// The timeout for sending a response.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where questions are answered. Clones share it.
+/// Serves verification requests. Clones share their state.
 #[derive(Clone)]
 pub(in crate::net) struct Responder {
     storage: Arc<dyn Storage>,
@@ -47,14 +47,14 @@ impl Responder {
         }
     }
 
-    /// Up to which date this node's store may have let go of deletions; the error says why that
-    /// cannot be read.
+    /// This node's low watermark, up to which tombstones may have been garbage-collected. The error
+    /// describes a failed read.
     pub(super) fn floor(&self) -> Result<Timestamp, String> {
         let settlement = storage::read(&*self.storage, storage::settlement);
         Ok(settlement.map_err(|error| chain(&error))?.floor)
     }
 
-    /// Answers a peer's questions until it hangs up.
+    /// Serves a peer's requests until it disconnects.
     pub(in crate::net) async fn serve(&self, stream: &mut Box<dyn Stream>) -> io::Result<()> {
         let place = self.served.try_acquire();
         loop {
@@ -85,8 +85,8 @@ impl Responder {
         }
     }
 
-    /// Answers a question. Reads are done away from the caller's thread, and in stretches
-    /// that hold up no commit for long.
+    /// Handles one request. Reads run on a blocking thread, in short transactions that do not delay
+    /// commits for long.
     pub(super) async fn answer(&self, request: Request) -> Answer {
         if let Request::Mend { work } = request {
             return self.mend(work).await;
@@ -114,8 +114,8 @@ impl Responder {
         }
     }
 
-    /// Cuts the keys from `from` on into ranges of a stretch each: where each ends, what it
-    /// comes to, and whether the last one reaches the end.
+    /// Splits the keys starting at `from` into ranges of bounded size. Returns each range's end and
+    /// digest, and whether the last range reaches the end of the keys.
     pub(super) async fn cut(&self, from: Bytes) -> Result<Cut, Answer> {
         let storage = self.storage.clone();
         let cut = tokio::task::spawn_blocking(move || cut(&*storage, from));
@@ -184,7 +184,7 @@ fn read(storage: &dyn Storage, request: Request) -> Result<Answer, StoreError> {
     })
 }
 
-/// Checks some stretches, each in a snapshot of its own.
+/// Checks several table ranges, each in its own read transaction.
 fn check(storage: &dyn Storage, from: Place) -> Result<Answer, StoreError> {
     let (mut rows, mut faults, mut next) = (0, Vec::new(), Some(from));
     for _ in 0..CHECKS {
@@ -200,7 +200,7 @@ fn check(storage: &dyn Storage, from: Place) -> Result<Answer, StoreError> {
     Ok(Answer::Checked { rows, faults, next })
 }
 
-/// The digest of a range, however long, in a snapshot a stretch.
+/// The digest of a range of any length, computed in several bounded read transactions.
 fn range(storage: &dyn Storage, from: &[u8], to: Option<&[u8]>) -> Result<RangeDigest, StoreError> {
     let mut digest = RangeDigest::default();
     let mut from = Bytes::copy_from_slice(from);

@@ -9,20 +9,20 @@ use crate::verify::indexes::Place;
 use crate::verify::message::KEYS_MAX;
 use crate::verify::{Answer, Fault, FaultKind, Request};
 
-/// How often the tables are gone through where faults are mended: one may hide another.
+/// The maximum number of passes when repairing, because one fault may hide another.
 const PASSES: usize = 4;
-/// How often a sum is begun that another one ends.
+/// The maximum number of attempts at a digest computation that another one keeps cancelling.
 const SUMS_MAX: usize = 3;
-/// Steps of a sum in one question.
+/// Digest computation steps per request.
 const SUM_STEPS: usize = 4;
 
 impl Run {
-    /// Checks the tables of all nodes that take part, and mends them where that is wanted.
+    /// Checks the tables of all participating nodes, and repairs them if requested.
     pub(super) async fn check_tables(&mut self) {
         let apply = matches!(self.options.repair, Repair::Apply | Repair::ApplyPartly);
         let mut nodes = self.taking_part();
         for _ in 0..if apply { PASSES } else { 1 } {
-            // What the last pass finds stays in the report.
+            // The report keeps the findings of the last pass.
             nodes = self.pass(nodes, apply).await;
             if nodes.is_empty() {
                 break;
@@ -31,7 +31,7 @@ impl Run {
         self.sum(apply).await;
     }
 
-    /// Goes once through the tables of nodes; returns those on which something was mended.
+    /// Makes one pass over the nodes' tables. Returns the nodes on which something was repaired.
     async fn pass(&mut self, nodes: Vec<usize>, apply: bool) -> Vec<usize> {
         let mut places: Vec<Option<Place>> = vec![None; self.ways.len()];
         for node in nodes {
@@ -71,7 +71,7 @@ impl Run {
         }
     }
 
-    /// Mends faults; whether there was any that can be.
+    /// Repairs faults. Returns whether any of them has a remedy.
     async fn mend_faults(&mut self, node: usize, faults: &[Fault]) -> bool {
         let work: Vec<Mend> = faults.iter().filter_map(Fault::remedy).collect();
         for work in work.chunks(KEYS_MAX) {
@@ -96,13 +96,13 @@ impl Run {
         !work.is_empty()
     }
 
-    /// Sums up each node's documents and compares with the digest that it keeps.
+    /// Recomputes each node's digest from its documents and compares it with the stored one.
     async fn sum(&mut self, settle: bool) {
         let mut random = [0; 8];
-        // Another number would do as well; two sums at once disturb each other either way.
+        // Any id works if this fails: concurrent computations interfere with each other regardless.
         let _ = getrandom::fill(&mut random);
         let id = u64::from_be_bytes(random);
-        // Each node, and how often its sum was begun already; again where it was lost.
+        // Pairs of node and attempts so far. A cancelled computation is started again.
         let taking_part = self.taking_part().into_iter();
         let mut begin: Vec<(usize, usize)> = taking_part.map(|node| (node, 0)).collect();
         let mut go_on: Vec<(usize, usize)> = Vec::new();
@@ -156,7 +156,7 @@ impl Run {
                 dot: None,
                 position: 0,
             }]),
-            // Another sum, or a commit that failed, has ended it each time.
+            // Every attempt was cancelled by another computation or a failed commit.
             Mended::Lost | Mended::Changed | Mended::More => self.report.complete = false,
         }
     }

@@ -95,7 +95,7 @@ impl Run {
                     _ => self.confused(node),
                 }
             }
-            // What lies beyond the shortest page is not known of all nodes yet.
+            // Keys beyond the shortest page have not been listed by every node yet.
             let ends = pages.iter().filter(|(_, more)| *more);
             let upto = ends
                 .filter_map(|(items, _)| items.last())
