@@ -1,4 +1,4 @@
-//! Writes with a timestamp far ahead of this replica's clock (DESIGN §6, trap (c)).
+//! Writes with a timestamp far ahead of this replica's clock.
 //!
 //! **The timestamp is quarantined, not the write.** A node whose clock is an hour fast stamps its
 //! writes an hour ahead, and a node an hour slow sees all others as ahead. Deferring such writes
@@ -32,14 +32,14 @@ use super::replica::Replica;
 use crate::model::{Delta, Origin, Timestamp, Version};
 use crate::storage::{DatedAhead, Reader, StoreError, Writer, dated_ahead, set_dated_ahead};
 
-/// How many writers are remembered; above it those go first whose dates come first.
+/// Maximum number of recorded writers. Above it, the entry that would expire first is evicted.
 const WRITERS_MAX: usize = 64;
 
-/// The record.
+/// The writers whose timestamps were far ahead.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AheadRecord {
     writers: BTreeMap<Origin, DatedAhead>,
-    /// Not written yet.
+    /// Whether there are unsaved changes.
     dirty: bool,
 }
 
@@ -52,7 +52,7 @@ impl AheadRecord {
         })
     }
 
-    /// Writes it, if it has changed.
+    /// Saves the record if it has changed.
     pub(super) fn save(&mut self, writer: &mut dyn Writer) -> Result<(), StoreError> {
         if std::mem::take(&mut self.dirty) {
             set_dated_ahead(writer, self.writers.values())?;
@@ -90,7 +90,7 @@ impl AheadRecord {
         self.dirty = true;
     }
 
-    /// Forgets the writers whose dates have all come; how many writes those were.
+    /// Removes the writers whose latest timestamp has been reached. Returns their total number of writes.
     fn expire(&mut self, has_come: impl Fn(Timestamp) -> bool) -> u64 {
         let mut writes = 0;
         self.writers.retain(|_, one| {
@@ -106,8 +106,8 @@ impl AheadRecord {
 }
 
 impl Replica {
-    /// Judges the date of another replica's write that is being taken in over what its
-    /// document bore, if anything: takes the date over, or notes that it is far ahead.
+    /// Adopts the timestamp of a remote write, or records that it is far ahead. `over` is the
+    /// document's previous timestamp, if any.
     pub(super) fn date(&mut self, now: Now, delta: &Delta, over: Option<Timestamp>) {
         let clock = delta.write.version.clock;
         let bound_ms = self.config.clock_ahead_max_ms;
@@ -120,7 +120,7 @@ impl Replica {
         }
     }
 
-    /// Forgets the dates that have come.
+    /// Expires the entries whose timestamps are no longer far ahead.
     pub(super) fn expire_dates(&mut self, now: Now) {
         let bound_ms = self.config.clock_ahead_max_ms;
         let come = self

@@ -49,46 +49,46 @@ use crate::storage::{
     entries_after, state,
 };
 
-/// Entries of its own that a replica looks at in one transaction, beside what has come.
+/// Maximum number of local entries that a replica examines per transaction, besides the received ones.
 const STEP: usize = 1024;
 
-/// How far ahead of this node's wall clock the floor of a server may be, in milliseconds.
+/// How far a server's low watermark may be ahead of this node's wall clock, in milliseconds.
 const FLOOR_AHEAD_MS: u64 = 24 * 3600 * 1000;
 
-/// Bytes of a chunk, about. Writes of clients wait while one is read: it should take no longer
-/// than a quick disk takes for a sync.
+/// Target size of a chunk in bytes. Client writes wait while a chunk is read, so that should take
+/// no longer than an fsync on a fast disk.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// Bytes of a chunk for each origin, where that is more: its vectors must not cost more than its
-/// documents.
+/// Target bytes of a chunk per origin, if that gives a larger chunk. Its vectors must not outweigh its documents.
 const CHUNK_BYTES_PER_ORIGIN: usize = 2 * 1024;
 
-/// Bytes of chunks that wait to be taken over, beyond which the rest is asked for anew. More
-/// than a window, since pieces are answered before their document is whole.
+/// Maximum bytes of received chunks that wait to be applied. Above it, the rest is requested again.
+/// This exceeds a window, because pieces are acknowledged before their document is complete.
 const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// A part of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotChunk {
-    /// Which session.
+    /// The session id.
     pub session: u64,
     /// Number of this chunk, from 0.
     pub index: u64,
-    /// The range: from after this key, or from the first ...
+    /// The exclusive start of the key range; `None` starts at the first key.
     pub after: Option<Key>,
-    /// ... up to and with this one, or to the last; without an end, no range at all: a piece.
+    /// The inclusive end of the key range. `None` marks the last chunk if `end` is set, and
+    /// otherwise a piece, which covers no range.
     pub upto: Option<Key>,
-    /// All documents of the range, each with its writes, in the order of the keys; or some
-    /// writes of the first document of the range that the next chunks go on with.
+    /// All documents in the range with their writes, in key order. A piece instead holds some
+    /// writes of the range's first document, which the following chunks complete.
     pub documents: Vec<(Key, Vec<Write>)>,
-    /// What the server had when it read them.
+    /// The server's version vector when it read the documents.
     pub vector: VersionVector,
-    /// What the server had when it read the first chunk.
+    /// The server's version vector when it read the first chunk.
     pub claim: VersionVector,
-    /// The server's floor.
+    /// The server's low watermark.
     pub floor: Timestamp,
-    /// With the last chunk: what everyone had when the server last let go of something, and
-    /// the replicas that it knows of.
+    /// On the last chunk: the server's horizon (the writes that all replicas had at its last
+    /// garbage collection) and its roster.
     pub end: Option<(VersionVector, Vec<RosterLine>)>,
 }
 
@@ -99,14 +99,14 @@ pub(super) struct ServingSnapshot {
     session: u64,
     pub(super) deadline: Duration,
     after: Option<Key>,
-    /// What this replica had when it read the first chunk, once it has.
+    /// This replica's version vector when it read the first chunk; `None` before that.
     claim: Option<VersionVector>,
-    /// It is durable that the asker is of the roster. Before, this replica might let go of
-    /// something, after a crash, that the asker has from it.
+    /// Whether the requester's roster entry is durable. Until then, this replica could crash,
+    /// forget the requester and garbage-collect tombstones for data that it has sent.
     admitted: bool,
     next_index: u64,
     window: Window,
-    /// Those of a large document that are made, and not sent yet.
+    /// Chunks of a large document that are built but not yet sent.
     made: VecDeque<SnapshotChunk>,
 }
 
@@ -118,7 +118,7 @@ impl Replica {
         };
         let stood = known.stood.as_ref();
         let sound = stood.is_some_and(|one| one.sound && !self.settled.is_fenced(one.replica));
-        // One that is new itself has not all yet that this replica knows to have been.
+        // A peer that is new itself may not have this replica's whole horizon yet.
         sound && known.has_horizon && !known.foreign
     }
 
@@ -140,7 +140,7 @@ impl Replica {
             return;
         }
         if !self.settled.roster.contains_key(&line.replica) {
-            // What it has from before it will take out.
+            // The requester will quarantine its writes from before the low watermark.
             let born = self.settled.floor.successor().max(line.born);
             self.settled.admit(RosterLine {
                 name: peer.clone(),
@@ -162,7 +162,7 @@ impl Replica {
         });
     }
 
-    /// One chunk has been taken in, and another may be sent.
+    /// Handles the acknowledgement of a chunk, which allows another to be sent.
     pub(super) fn want_more_snapshot(&mut self, now: Now, peer: &PeerId, session: u64) {
         let mut found = self.snapshots.iter_mut();
         if let Some(one) = found.find(|one| one.peer == *peer && one.session == session) {
@@ -171,19 +171,19 @@ impl Replica {
         }
     }
 
-    /// Whether a chunk is wanted of this replica.
+    /// Whether a snapshot chunk is due to be sent.
     pub fn serves_snapshot(&self) -> bool {
         self.snapshots.iter().any(ServingSnapshot::is_due)
     }
 
-    /// The roster is durable, with all that are in it.
+    /// Notes that the roster is durable, including all current requesters.
     pub(super) fn note_admitted(&mut self) {
         self.snapshots
             .iter_mut()
             .for_each(|one| one.admitted = true);
     }
 
-    /// One chunk for one of those who want some, the others come next.
+    /// Produces one chunk for one requester, in round-robin order.
     pub(super) fn serve_snapshots(
         &mut self,
         reader: &dyn Reader,
@@ -198,8 +198,8 @@ impl Replica {
         if one.made.is_empty() {
             match read_on(&self.config, one.after.as_ref(), reader) {
                 Ok(read) => one.make_chunks(read, self.config.piece_bytes),
-                // Another may have whole what is damaged here. It must not be passed over: all
-                // of the range is claimed.
+                // Another replica may have an intact copy. The corrupt entry must not be skipped,
+                // because the receiver claims the whole range.
                 Err(StoreError::Damaged { .. }) => {
                     self.snapshots.swap_remove(at);
                     return Ok(Some(Output::Send(peer, Message::Busy { session })));
@@ -221,7 +221,7 @@ impl Replica {
         Ok(Some(Output::Send(peer, chunk)))
     }
 
-    /// A part of a snapshot has come.
+    /// Handles a received snapshot chunk.
     pub(super) fn take_over(
         &mut self,
         now: Now,
@@ -238,7 +238,7 @@ impl Replica {
         };
         let last = pull.parts.back().map(|part| part.upto.as_ref());
         let from = last.unwrap_or(fill.after());
-        // A range that is left out would be claimed, and never come.
+        // A skipped range would be claimed but never received.
         let follows = pull.next_index == chunk.index && from == chunk.after.as_ref();
         let can_write = is_possible(chunk.floor, now);
         let ended = pull.last.is_some();
@@ -265,24 +265,24 @@ impl Replica {
         }
     }
 
-    /// Whether a part of a snapshot has come that is still to be taken over.
+    /// Whether a received snapshot chunk is waiting to be applied.
     pub(super) fn has_parts(&self) -> bool {
         self.pulling
             .as_ref()
             .is_some_and(|pull| !pull.parts.is_empty())
     }
 
-    /// Whether a snapshot is being taken over.
+    /// Whether this replica is installing a snapshot.
     pub fn takes_over(&self) -> bool {
         self.pulling.as_ref().is_some_and(|pull| pull.snapshot)
     }
 
-    /// Whether a snapshot is on its way, to this replica or from it.
+    /// Whether this replica is sending or receiving a snapshot.
     pub fn moves_snapshot(&self) -> bool {
         self.takes_over() || !self.snapshots.is_empty()
     }
 
-    /// Takes over what comes next of a snapshot.
+    /// Applies the next queued snapshot chunk, or as much of it as fits one transaction.
     pub(super) fn take_part(
         &mut self,
         now: Now,
@@ -305,7 +305,7 @@ impl Replica {
         };
         if let Some(bound) = bound {
             part.after = Some(bound.clone());
-            // Already: what comes after the bound may come from somebody else.
+            // Record progress now: the keys after the bound may come from another server.
             fill.done = Some(FillDone { upto: bound, claim });
             self.settled.fill = Some(fill);
             if let Some(pull) = &mut self.pulling {
@@ -327,7 +327,7 @@ impl Replica {
         self.end_snapshot(now, writer)
     }
 
-    /// Ends the snapshot, if all of it was taken over and is indexed.
+    /// Completes the snapshot once all of it is applied and indexed.
     pub(super) fn end_snapshot(&mut self, now: Now, reader: &dyn Reader) -> Result<(), StoreError> {
         let Some(pull) = self.pulling.as_mut().filter(|pull| pull.last.is_some()) else {
             return Ok(());
@@ -346,7 +346,7 @@ impl Replica {
         let theirs = part.end.as_ref().map(|(horizon, _)| horizon);
         let has = |horizon| part.claim.covers(horizon);
         if fill.needed && !(has(&self.settled.horizon) && theirs.is_none_or(has)) {
-            // Of what came first some has been let go of since.
+            // Tombstones may have been garbage-collected since the first ranges were read, so start over.
             self.pulling = None;
             self.settled.fill = Some(Fill {
                 needed: true,
@@ -357,7 +357,7 @@ impl Replica {
         let mut claimed = self.vector.clone();
         claimed.merge(&part.claim);
         let held = match storage::unclaimed(reader, &claimed, STEP) {
-            // That is for `sync repair`, and must not keep this replica from its peers.
+            // Corruption is left to `sync repair`, and must not keep this replica from rejoining its peers.
             Err(StoreError::Damaged { .. }) => Vec::new(),
             held => held?,
         };
@@ -376,7 +376,7 @@ impl Replica {
         self.look_for_horizon_everywhere();
         self.settled.floor = self.settled.floor.max(floor);
         self.settled.learn(&roster);
-        // As the server has it: others have let go of things up to then.
+        // Adopt the server's `born` for this replica: others have garbage-collected up to that time.
         let own = self.header.origin.replica;
         let told = roster.iter().find(|line| line.replica == own);
         if let Some((told, line)) = told.zip(self.settled.roster.get_mut(&own))
@@ -394,7 +394,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Claims writes that documents hold.
+    /// Adds writes that are stored in documents to the version vector.
     fn claim_held(&mut self, now: Now, dots: Vec<Dot>) {
         let mut held = VersionVector::default();
         dots.into_iter().for_each(|dot| held.insert(dot));
@@ -402,7 +402,7 @@ impl Replica {
         self.dirty.extend(self.vector.merge(&held));
     }
 
-    /// Takes over the next of a range; up to where, if that is not all of it.
+    /// Applies the next portion of a chunk's range. Returns the last key processed if more may remain.
     fn take_range(
         &mut self,
         now: Now,
@@ -445,7 +445,7 @@ impl Replica {
         Ok(bound)
     }
 
-    /// Takes over what the server has of a document.
+    /// Replaces a document with the server's copy, and merges or quarantines local writes that the server has not seen.
     #[expect(
         clippy::too_many_arguments,
         reason = "the document, and where it is from"
@@ -460,7 +460,7 @@ impl Replica {
         writes: Vec<Write>,
         writer: &mut dyn Writer,
     ) -> Result<(), StoreError> {
-        // If it is not as it was there: what can be made of it.
+        // If the writes are not a valid document state, merge them one by one.
         let mut document = Document::merged(writes);
         if let Some(version) = document.version() {
             let bound_ms = self.config.clock_ahead_max_ms;
@@ -498,9 +498,9 @@ impl Replica {
         self.put_in_place(now, key, &before, document, placing, writer)
     }
 
-    /// The writes of a document that a replica whose past is lost must not bring to the others.
+    /// The writes of a document that a fenced or stale replica must quarantine instead of replicating.
     fn leaves(&self, part: &SnapshotChunk, document: &Document) -> Vec<Dot> {
-        // What has come since it claims nothing any more is not of its past.
+        // Writes that arrived after this replica dropped its claims are not part of its old history.
         let is_past = |write: &&Write| {
             let dot = write.version.dot;
             !part.vector.contains(dot) && !self.vector.contains(dot)
@@ -509,9 +509,9 @@ impl Replica {
         let leaves = |write: &&Write| {
             write.version.clock <= part.floor || goes_on_counting(write, &part.vector)
         };
-        // What has beaten parts of another write must not go without it: that one would stay
-        // here without them, and be whole elsewhere. By its date only what is older can have
-        // been beaten, and that goes anyway; but counts and resets go by more than their date.
+        // A write that superseded parts of another must not be removed alone: the other would lack those parts here but
+        // be complete elsewhere. By timestamp, a write supersedes only older ones, which are removed anyway. Tallies
+        // and resets, however, are not ordered by timestamp alone.
         let beats_later = |write: &Write| {
             let counts = |part: &Part| matches!(part, Part::Tally(_) | Part::Reset(_));
             write.parts.iter().any(|one| counts(&one.part))
@@ -527,7 +527,7 @@ impl ServingSnapshot {
         self.admitted && self.window.is_open()
     }
 
-    /// Makes the chunks of what was read: one, or some pieces and the rest.
+    /// Builds the chunks for `read`: one chunk, preceded by pieces if its document is large.
     fn make_chunks(&mut self, read: ReadOn, piece_bytes: usize) {
         let ReadOn {
             documents,
@@ -572,16 +572,16 @@ impl ServingSnapshot {
     }
 }
 
-/// What a chunk is made of, all of it as of one moment.
+/// The data for one chunk, read from one consistent state.
 struct ReadOn {
     documents: Vec<(Key, Vec<Write>)>,
-    /// Nothing comes after them.
+    /// Whether no documents follow these.
     whole: bool,
     vector: VersionVector,
     settled: Settlement,
 }
 
-/// Reads what comes next for a chunk: some documents, or one that needs pieces.
+/// Reads the next chunk's data: several documents, or one that must be split into pieces.
 fn read_on(
     config: &Config,
     after: Option<&Key>,
@@ -596,7 +596,7 @@ fn read_on(
         let weight: usize = writes.iter().map(|write| weight_of(&key, write)).sum();
         let large = weight > config.piece_bytes;
         if large && !documents.is_empty() {
-            // It comes next, alone.
+            // The next chunk carries this document alone.
             whole = false;
             return ControlFlow::Break(());
         }
@@ -616,21 +616,20 @@ fn read_on(
     })
 }
 
-/// Whether nobody who had this replica's clock could write anything after such a floor.
+/// Whether a peer's low watermark is plausible: at most `FLOOR_AHEAD_MS` ahead of this node's wall clock.
 pub(super) fn is_possible(floor: Timestamp, now: Now) -> bool {
     floor.millis() <= now.wall_ms.saturating_add(FLOOR_AHEAD_MS)
 }
 
-/// Whether a write goes on with a tally that others know of: they may have reset it and let
-/// go of that, whatever the date of this write. Of what it says, nobody could tell any more
-/// how much was reset.
+/// Whether a write continues a tally that other replicas know. They may have reset the tally and garbage-collected the
+/// reset, regardless of this write's timestamp. The amount to subtract from its total would then be unknown.
 fn goes_on_counting(write: &Write, known: &VersionVector) -> bool {
     let counts = |part: &Part| matches!(part, Part::Tally(origin) if known.of(*origin).is_some());
     write.parts.iter().any(|one| counts(&one.part))
 }
 
 impl SnapshotChunk {
-    /// About how many bytes its documents and vectors take; never less than they do in a frame.
+    /// An upper estimate of the size of its documents and vectors in a frame, in bytes.
     pub fn weight(&self) -> usize {
         const RANGE_BYTES: usize = 64;
         let origins = self.vector.iter().chain(self.claim.iter());
@@ -641,12 +640,12 @@ impl SnapshotChunk {
         RANGE_BYTES * ranges + self.documents.iter().map(weight).sum::<usize>()
     }
 
-    /// Whether it has but some of the writes of a document.
+    /// Whether it holds only some of one document's writes.
     pub(super) fn is_piece(&self) -> bool {
         self.upto.is_none() && self.end.is_none()
     }
 
-    /// Whether all its documents are of its range, and in order.
+    /// Whether all its documents are within its range and in order.
     fn is_sound(&self) -> bool {
         let mut last = self.after.as_ref();
         for (key, _) in &self.documents {

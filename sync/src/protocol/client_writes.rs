@@ -24,31 +24,31 @@ use crate::storage::records::EntryRecord;
 use crate::storage::state::{self, Merging};
 use crate::storage::{Reader, StoreError, Writer};
 
-/// What the parts of a document may take beyond the document itself, in bytes.
+/// Allowance in bytes for the overhead of parts, on top of the document's own size.
 const PARTS_BYTES_MAX: usize = 1024 * 1024;
 
 /// Why a document can no longer be written.
 const LAST_DATE: &str = "the document has the maximum timestamp, caused by a broken clock or a faulty node, so no write can be newer; write under another key";
 
-/// One operation that is known to be good.
+/// A validated operation.
 struct Planned {
     delta: Delta,
-    /// What it makes of its key, unless an earlier operation of the same write changes that.
+    /// The merge result, unless an earlier operation of the same write changes the key.
     merging: Option<Merging>,
     revision: Revision,
 }
 
-/// The operations of one write as they are planned.
+/// The state of planning one write's operations.
 struct Plan<'p> {
     config: &'p Config,
     reader: &'p dyn Reader,
     wall_ms: u64,
     clock: HybridClock,
-    /// No write may be dated up to here.
+    /// New writes must have a timestamp above this low watermark.
     floor: Timestamp,
-    /// The last dot given.
+    /// The last dot assigned.
     dot: Dot,
-    /// What the operations so far leave.
+    /// The documents as the operations so far have left them.
     changed: BTreeMap<Key, Document>,
     planned: Vec<Planned>,
     weight: usize,
@@ -93,8 +93,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Stores a write, without an answer to it; the revisions after it, or why it cannot be
-    /// done.
+    /// Stores a write without replying. Returns the resulting revisions, or the reason for refusing it.
     pub(super) fn write_now(
         &mut self,
         now: Now,
@@ -116,7 +115,7 @@ impl Replica {
         Ok(Ok(revisions))
     }
 
-    /// What a write comes to, and this replica's clock after it; or why it cannot be done.
+    /// Plans a write. Returns its operations and the advanced clock, or the reason for refusing it.
     fn plan(
         &mut self,
         now: Now,
@@ -154,7 +153,7 @@ impl Replica {
         Ok(Ok((plan.planned, plan.clock)))
     }
 
-    /// Stores one operation under the next number of this replica's origin.
+    /// Stores one operation under the next sequence number of this replica's origin.
     fn put(
         &mut self,
         now: Now,
@@ -165,7 +164,7 @@ impl Replica {
         self.put_delta(now, delta, merging, writer)
     }
 
-    /// Deletes an expired document for good.
+    /// Permanently deletes an expired document.
     pub(super) fn bury(
         &mut self,
         now: Now,
@@ -209,7 +208,7 @@ impl Replica {
         Ok(())
     }
 
-    /// What can be said of a write without looking at the store.
+    /// Performs the checks that need no access to the store.
     fn check(&self, request: &WriteRequest) -> Result<(), WriteRefused> {
         let operations = &request.operations;
         let most = self.config.operations_max;
@@ -246,14 +245,14 @@ impl Replica {
         Ok(())
     }
 
-    /// Notes that a write is in, on the version vector.
+    /// Adds a write to the version vector.
     pub(super) fn note(&mut self, dot: Dot) {
         self.vector.insert(dot);
         self.dirty.insert(dot.origin);
         self.changed = true;
     }
 
-    /// Makes the pushes of this transaction's own writes.
+    /// Builds the pushes for this transaction's local writes.
     pub(super) fn push_out(&mut self) {
         let mut changes = Vec::new();
         let mut bytes = 0;
@@ -283,7 +282,7 @@ impl Replica {
 }
 
 impl Plan<'_> {
-    /// Plans one operation; a `single` one need not be remembered for others.
+    /// Plans one operation. If it is the write's `single` operation, its result is not kept for later ones.
     fn operation(
         &mut self,
         operation: Operation,
@@ -294,7 +293,7 @@ impl Plan<'_> {
         let changed = self.changed.get(&operation.key).cloned();
         let first = changed.is_none();
         let before = match changed {
-            // Its place in the feed is not known yet; it is read again when it is stored.
+            // The feed position is not known yet. The entry is read again when the operation is stored.
             Some(document) => Some(EntryRecord {
                 document,
                 position: 0,
@@ -344,8 +343,8 @@ impl Plan<'_> {
         Ok(Ok(()))
     }
 
-    /// A write that adds nothing is taken whatever the size of the document, or one that is too
-    /// large could never be got rid of.
+    /// Enforces the size limits. A write that adds no data is accepted regardless of the document's
+    /// size; otherwise an oversized document could never be deleted.
     fn weigh(
         &mut self,
         delta: &Delta,
@@ -368,15 +367,15 @@ impl Plan<'_> {
     }
 }
 
-/// The date of a write over `document`, as this replica's clock would have it or later, so
-/// that it is newer than all that is there; `None` if there is no later one.
+/// The timestamp for a write to `document`: `ticked`, or later if necessary to supersede all its
+/// writes. `None` if no later timestamp exists.
 fn date(ticked: Timestamp, document: &Document) -> Option<Timestamp> {
     let over = document.version().map(|version| version.clock.successor());
     let date = over.map_or(ticked, |over| over.max(ticked));
     (date <= Timestamp::LAST).then_some(date)
 }
 
-/// What an operation writes over what its key holds, `ticked` on this replica's clock.
+/// The write that an operation makes over `current`. `ticked` is this replica's clock reading.
 fn planned_write(
     operation: &Operation,
     policy: &Policy,
@@ -388,7 +387,7 @@ fn planned_write(
     check_condition(operation, current, now_ms)?;
     let ttl = operation.ttl.or(match operation.action {
         Action::Put(_) => policy.ttl,
-        // Counters and sets begin with a patch.
+        // Counters and sets are created by a patch.
         Action::Patch(_) if current.is_tombstone(now_ms) => policy.ttl,
         Action::Patch(_) | Action::Delete => None,
     });
@@ -405,7 +404,7 @@ fn planned_write(
     let mut parts = plan(policy.merge, &operation.action, current, context).map_err(refused)?;
     let bytes = |parts: &[PartWrite]| parts.iter().map(PartWrite::weight).sum::<usize>();
     if operation.action == Action::Delete && bytes(&parts) > PARTS_BYTES_MAX {
-        // A set that grew beyond bounds by merging goes as a whole.
+        // A set that merging has grown beyond the limit is deleted as a whole.
         parts.retain(|part| matches!(part.part, Part::Reset(_)));
         let root = PartWrite {
             part: Part::Root,
@@ -482,7 +481,7 @@ mod tests {
         entry.unwrap().unwrap().document
     }
 
-    /// Starts a replica and writes one thing.
+    /// Starts a replica and performs one write.
     fn write(
         storage: &MemoryStorage,
         merge: Merge,
@@ -517,7 +516,7 @@ mod tests {
         replies.next().unwrap()
     }
 
-    /// Each start that adds to it leaves a tally, and a deletion a reset of each.
+    /// Each run that adds to the counter leaves a tally, and a deletion writes a reset for each.
     #[test]
     fn a_counter_is_added_to_and_deleted_however_often_its_nodes_were_started() {
         let storage = MemoryStorage::default();

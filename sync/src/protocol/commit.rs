@@ -8,12 +8,11 @@
 use super::{Input, Now, Output, Replica, RequestId};
 use crate::storage::{Storage, StoreError};
 
-/// Handles everything that has arrived in one transaction, and returns what is to
-/// be done now that it is durable.
+/// Handles `inputs` in one transaction, makes it durable and returns the outputs.
 ///
 /// # Errors
-/// [`StoreError`]: the replica is as its store has it. The writes among `inputs` have
-/// failed and must be answered so; other inputs are made good by the protocol.
+/// [`StoreError`]: the replica has rolled back to the stored state. The caller must report the
+/// writes among `inputs` as failed. The protocol recovers from the loss of other inputs.
 pub fn commit(
     replica: &mut Replica,
     storage: &dyn Storage,
@@ -26,8 +25,8 @@ pub fn commit(
     Ok(outputs)
 }
 
-/// The first half of [`commit`]: all but making it durable. Returns what may be done
-/// already ([`Replica::take_early`]); [`finish`] must follow before anything but [`serve`].
+/// The first phase of [`commit`]: applies the inputs without making them durable. Returns the outputs that may be sent
+/// early ([`Replica::take_early`]). Only [`serve`] may be called before [`finish`].
 ///
 /// # Errors
 /// As [`commit`].
@@ -37,7 +36,7 @@ pub fn stage(
     now: Now,
     inputs: Vec<Input>,
 ) -> Result<Vec<Output>, StoreError> {
-    // A new link takes no push before it was told how this replica stands.
+    // A newly linked peer rejects pushes until it has received this replica's status.
     let links = inputs.iter().any(|input| matches!(input, Input::LinkUp(_)));
     begin(replica, storage, now, inputs)?;
     Ok(match links {
@@ -52,7 +51,7 @@ fn begin(
     now: Now,
     inputs: Vec<Input>,
 ) -> Result<(), StoreError> {
-    // Those that nobody took.
+    // Discard changes that the driver did not take.
     replica.changes.clear();
     let mut inputs = Some(inputs);
     let outcome = storage.stage(&mut |writer| {
@@ -67,11 +66,10 @@ fn begin(
     outcome
 }
 
-/// The second half of [`commit`]: makes durable what was staged, and returns what is to be
-/// done then.
+/// The second phase of [`commit`]: makes the staged transaction durable and returns the remaining outputs.
 ///
 /// # Errors
-/// As [`commit`]; but the writes may be with peers already, and come back.
+/// As [`commit`], but peers may already have the writes and replicate them back.
 pub fn finish(
     replica: &mut Replica,
     storage: &dyn Storage,
@@ -86,12 +84,13 @@ pub fn finish(
     }
 }
 
-/// What is no part of a commit: reads what is to be sent of a snapshot, a chunk at most. Nobody
-/// who has written should wait for that, so call it while the disk works, or when the outputs of
-/// [`finish`] have been given out.
+/// Reads at most one snapshot chunk to send, outside any transaction.
+///
+/// Writers should not wait for this, so call it while the disk is syncing or after dispatching the
+/// outputs of [`finish`].
 ///
 /// # Errors
-/// [`StoreError`]: the store could not be read; who takes over the snapshot asks again.
+/// [`StoreError`]: the store could not be read. The snapshot's receiver will request it again.
 pub fn serve(replica: &mut Replica, storage: &dyn Storage) -> Result<Vec<Output>, StoreError> {
     if !replica.serves_snapshot() {
         return Ok(Vec::new());
@@ -107,7 +106,7 @@ pub fn serve(replica: &mut Replica, storage: &dyn Storage) -> Result<Vec<Output>
     read.map(|()| served.into_iter().collect())
 }
 
-/// The writes among inputs, to answer them if [`commit`] fails.
+/// The ids of the write requests in `inputs`, which need an error response if [`commit`] fails.
 pub fn write_requests(inputs: &[Input]) -> Vec<RequestId> {
     let id = |input: &Input| match input {
         Input::Write(request) => Some(request.id),
@@ -128,7 +127,7 @@ mod tests {
     use crate::protocol::{AckTarget, Config, Message, Operation, SnapshotChunk, WriteRequest};
     use crate::storage::{JournaledStorage, RosterLine};
 
-    /// If that is lost here, nobody else must be sure to have it.
+    /// Staged writes can still be lost here, so no other replica may claim them.
     #[test]
     fn a_snapshot_tells_of_nothing_that_is_only_staged() {
         let directory = tempfile::tempdir().unwrap();

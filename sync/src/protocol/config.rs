@@ -9,17 +9,17 @@ use crate::model::{Collection, PeerId, VALUE_BYTES_MAX};
 use crate::storage::FeedBounds;
 use crate::storage::history::Keep;
 
-/// How a collection's documents are written and kept. Nodes should agree about it; while
-/// they do not, documents converge all the same, since merging does not depend on it.
+/// How a collection's documents are written and retained. Nodes should use the same policy, but
+/// documents converge even if they do not, because merging does not depend on it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Policy {
-    /// What an operation of a client means.
+    /// The merge rule for client operations.
     pub merge: Merge,
-    /// Largest document, in bytes; what replicas note down beside it does not count.
+    /// Maximum document size in bytes, excluding replication metadata.
     pub document_bytes_max: usize,
-    /// How long a document lives after a put, or the patch that began it, that does not say so.
+    /// The default time to live, for a put or a patch that creates the document.
     pub ttl: Option<Duration>,
-    /// Older versions that are kept of a document, on each node those that it went through.
+    /// How much history to retain. Each node keeps the versions that it has stored itself.
     pub history: Keep,
 }
 
@@ -37,9 +37,9 @@ impl Default for Policy {
 /// The policies of all collections.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Policies {
-    /// Those that have one of their own, by name. One `*` in a name matches any text without a dot; exact names win.
+    /// Policies by collection name. One `*` in a name matches any text without a dot; exact names win.
     pub named: BTreeMap<String, Policy>,
-    /// That of all others.
+    /// The policy of all other collections.
     pub other: Policy,
 }
 
@@ -64,75 +64,72 @@ impl Policies {
 /// Bounds and intervals of a replica. The defaults suit a data centre.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// How often it tells its peers what it has; each time varied by a fifth, so that
-    /// the replicas of a cluster do not fall into step.
+    /// How often the replica sends its version vector to peers. Each interval has 20% jitter, so
+    /// that replicas do not synchronize.
     pub vector_interval: Duration,
-    /// How far ahead of this node's wall clock another's date may lie, in milliseconds, for
-    /// this node's clock to take it over. One that lies further ahead stays with its
-    /// document (`ahead.rs`).
+    /// How far a remote timestamp may be ahead of this node's wall clock and still be adopted, in
+    /// milliseconds. A timestamp further ahead affects only its own document (`ahead.rs`).
     pub clock_ahead_max_ms: u64,
-    /// How many pulls it serves at once; to others it says that it is busy.
+    /// Maximum number of pulls served concurrently. Further requests get a busy response.
     pub pulls_served_max: usize,
-    /// A pull without progress for so long is given up, by both sides.
+    /// Both sides cancel a pull that makes no progress for this long.
     pub pull_timeout: Duration,
-    /// After a failed pull the same peer is not asked again for so long.
+    /// Backoff before pulling from the same peer again after a failure.
     pub pull_backoff: Duration,
-    /// Chunks of a pull that may be under way without an answer.
+    /// Maximum number of unacknowledged chunks in a pull.
     pub pull_window: usize,
-    /// A chunk is closed when it holds this many bytes or more, ...
+    /// A chunk is closed once it holds at least this many bytes.
     pub chunk_bytes: usize,
-    /// ... or this many changes.
+    /// A chunk is also closed once it holds this many changes.
     pub chunk_changes: usize,
-    /// A document of more bytes goes into a snapshot in pieces of this size, about, or of one
-    /// write. A window of them is under way at once.
+    /// A snapshot splits larger documents into pieces of about this many bytes, each with at least
+    /// one write. A whole window of pieces can be in flight.
     pub piece_bytes: usize,
     /// A push is closed when it holds this many bytes or more.
     pub push_bytes: usize,
-    /// Operations in one write at most.
+    /// Maximum number of operations in one write.
     pub operations_max: usize,
-    /// Bytes in one write at most, keys included.
+    /// Maximum size of one write in bytes, including keys.
     pub write_bytes_max: usize,
-    /// Writes that may wait for acknowledgements at once; above it they are refused.
+    /// Maximum number of writes waiting for acknowledgements. Further ones are refused.
     pub waiting_max: usize,
     /// The name of this node.
     pub name: PeerId,
-    /// How long a deletion is remembered at least.
+    /// Minimum time for which a tombstone is kept.
     pub tombstone_age: Duration,
-    /// A replica that is away for longer is given up, if more than half of the others are
-    /// here.
+    /// A replica that is absent for longer is fenced, provided that a majority of the roster is present.
     pub absent_max: Duration,
-    /// Who lacks so many writes, and most of all there are, takes over a snapshot.
+    /// A replica installs a snapshot if it lacks at least this many writes, and more than half of a peer's.
     pub snapshot_from: u64,
-    /// Chunks of a snapshot that may be under way without an answer; fewer where they are
-    /// larger than the usual 64 KiB.
+    /// Maximum number of unacknowledged chunks in a snapshot; fewer if they exceed the usual 64 KiB.
     pub snapshot_window: usize,
-    /// Memory for the dots of what a snapshot has brought, before they go to their index. Each
-    /// time that they do, about all rows are written that have been before.
+    /// Bytes of memory for buffering a snapshot's dots before they are written to the dot index.
+    /// Each flush rewrites nearly all rows written so far.
     pub index_bytes: usize,
-    /// Rows of that index that one transaction writes at most.
+    /// Maximum number of dot index rows written per transaction.
     pub index_rows: usize,
-    /// How often it tells how it stands, in intervals of vectors; beyond a full mesh one peer
-    /// at a time, and the more seldom the longer its roster.
+    /// How often the replica sends its status, in multiples of `vector_interval`. Beyond a full
+    /// mesh it goes to one peer at a time, and less often as the roster grows.
     pub standing_every: u32,
     /// How large a full mesh may be, and how many links a replica has beyond it.
     pub mesh: Mesh,
-    /// After a commit that peers had been sent and that then failed: for how long nothing is
-    /// sent before it is durable. Each such failure costs an origin, which stays in all
-    /// vectors, so while a disk goes on failing they become twice as long, up to an hour.
+    /// How long pushes wait for durability after a commit failed whose writes had already been
+    /// pushed. Each such failure adds a permanent origin to all vectors, so the backoff doubles
+    /// while the disk keeps failing, up to an hour.
     pub early_pause: Duration,
-    /// In a tree: after what was taken in, how long until those are told of it to whom it is
-    /// not pushed. Longer costs less where much is written, and time where the tree is broken.
+    /// In a tree: the delay before new writes are announced on lazy links. A longer delay lowers
+    /// the overhead under heavy writes, but slows repair when the tree is broken.
     pub lazy_interval: Duration,
-    /// In a tree: how long a write that was told of may take until it is asked for; longer
-    /// than it takes along the tree, with a commit at each hop.
+    /// In a tree: how long to wait for an announced write before requesting it. This should exceed
+    /// the propagation time through the tree, with a commit at each hop.
     pub graft_timeout: Duration,
-    /// In a tree: bytes of the latest writes that are kept at hand for who asks.
+    /// In a tree: the size in bytes of the cache of recent writes, which serves grafts.
     pub recent_bytes: usize,
-    /// How the documents of each collection are kept.
+    /// The policy of each collection.
     pub policies: Policies,
-    /// Peers that are remembered at once; above it a new one is not taken note of.
+    /// Maximum number of tracked peers. Further peers are ignored.
     pub peers_max: usize,
-    /// What is kept of the feed.
+    /// The retention limits of the feed.
     pub feed: FeedBounds,
 }
 

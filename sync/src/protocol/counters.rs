@@ -2,8 +2,8 @@
 
 use std::ops::Add;
 
-/// Writes [`Counters`] down once for all that go through them: adding a line is enough for a
-/// counter to be in the API, in the metrics and in sums.
+/// Defines [`Counters`] from one list, so that a new entry appears in the API, the metrics and
+/// sums. Each entry's doc comment is also its help text at run time.
 macro_rules! counters {
     ($($(#[doc = $text:literal])+ $name:ident,)+) => {
         /// What a replica has done since it was opened.
@@ -13,8 +13,8 @@ macro_rules! counters {
         }
 
         impl Counters {
-            /// All of them: name, what it counts in a line of text, and how many. The names are
-            /// those of the API and of the metrics, and stay.
+            /// The name, help text and value of each counter. The names are stable, because the API
+            /// and the metrics use them.
             pub fn list(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
                 [$((stringify!($name), concat!($($text),+).trim_ascii_start(), self.$name)),+]
                     .into_iter()

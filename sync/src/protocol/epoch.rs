@@ -4,8 +4,8 @@ use super::{Now, Replica};
 use crate::model::{Origin, VersionVector};
 
 impl Replica {
-    /// A peer that has more of our writes than we have made got them from another
-    /// process that writes as this one.
+    /// Starts a new epoch if a peer has more of this origin's writes than this replica has made.
+    /// Another process must then be writing under the same origin.
     pub(super) fn check_epoch(&mut self, now: Now, theirs: &VersionVector) {
         let known = theirs.of(self.header.origin).map_or(0, |own| own.highest());
         if known > self.written() {
@@ -13,17 +13,15 @@ impl Replica {
         }
     }
 
-    /// Goes on under a new origin.
+    /// Continues under a new origin.
     ///
-    /// Every life of a replica begins one with its first write (DESIGN §6, trap (b)): a
-    /// store cannot tell by itself whether it was restored from an old copy, and the
-    /// peers that could tell may be out of reach. Whatever was written under the old
-    /// origins, here or in a state of this store that was lost, is then got like
-    /// anybody's writes.
+    /// Every run of a replica does this before its first write. A store cannot detect that it was restored from an old
+    /// copy, and the peers that could may be unreachable. Writes under the old origins, including those lost from this
+    /// store, then replicate like those of any other replica.
     pub(super) fn begin_epoch(&mut self, now: Now) {
         let random = u16::try_from(self.random.next() >> 48).unwrap_or(0);
         let Origin { replica, epoch } = self.header.origin;
-        // One that did not become durable may be known to peers all the same.
+        // Peers may know an epoch that never became durable.
         self.latest_epoch = self.latest_epoch.max(epoch).next(now.wall_ms, random);
         self.header.origin = Origin {
             replica,

@@ -103,9 +103,8 @@ impl Replica {
             return;
         }
         known.behind_in_a_row += 1;
-        // What it has may be on its way here, from it or from the writers; it is asked
-        // for when it has not come by the next time. A link that has just come up has
-        // nothing on its way: what was written before is asked for at once.
+        // The missing writes may be in flight from this peer or their writers, so pull only if they are still missing
+        // at its next vector. Nothing is in flight on a new link, so earlier writes are pulled immediately.
         if known.behind_in_a_row >= 2 || !known.caught_up || self.lacks_imports(&self.peers[&peer])
         {
             self.begin_pull(now, &peer);
@@ -121,8 +120,7 @@ impl Replica {
         }
     }
 
-    /// Takes in another replica's write: merges what it still has to say, and in any
-    /// case notes that it is in.
+    /// Applies a remote write: merges its live parts, and adds it to the version vector even if it is superseded.
     pub(super) fn take_in(
         &mut self,
         now: Now,
@@ -138,9 +136,8 @@ impl Replica {
             return Ok(());
         }
         if !self.settled.is_sound() && version.clock <= self.floor_for_writes(now) {
-            // It may have been on its way since before this replica began to take over a
-            // snapshot, and its deletion be forgotten where the snapshot comes from. If not,
-            // it comes with the snapshot, or by a pull afterwards.
+            // The write may have been in flight since before this bootstrap, and the snapshot's server may have
+            // garbage-collected its tombstone. If the write is still live, the snapshot or a later pull delivers it.
             self.counters.untrusted += 1;
             return Ok(());
         }

@@ -28,23 +28,23 @@ use crate::storage::records::EntryRecord;
 use crate::storage::state::{Stored, Storing};
 use crate::storage::{Reader, StoreError, Writer, expiries};
 
-/// Documents that expire in one transaction at most, ...
+/// Maximum number of documents that expire in one transaction.
 const EXPIRED_MAX: usize = 256;
-/// ... and about how many bytes of them.
+/// Approximate limit on the bytes of documents that expire in one transaction.
 const EXPIRED_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// How long expiring rests after the store has failed.
+/// Backoff after a store failure.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// When documents expire.
+/// The expiry schedule.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Expiries {
-    /// No later than the next moment, in milliseconds since 1970; `None` if there is none.
+    /// A lower bound on the next expiry time, in milliseconds since 1970; `None` if there is none.
     next_ms: Option<u64>,
-    /// No moment of the index is before this one.
+    /// The index has no entry before this time.
     from_ms: u64,
-    /// The last time that it was.
+    /// The time of the last expiry check.
     at: Now,
-    /// Nothing expires before.
+    /// The end of the backoff; nothing expires before it.
     resumes_at: Duration,
 }
 
@@ -58,7 +58,7 @@ impl Expiries {
         })
     }
 
-    /// The same after a transaction has failed: `self` was true before.
+    /// Adds a backoff to a schedule that was reloaded after a failed transaction. `before` is the previous schedule.
     pub(super) fn after_failure(self, before: Self) -> Self {
         Self {
             at: before.at,
@@ -67,7 +67,7 @@ impl Expiries {
         }
     }
 
-    /// When it is time to look.
+    /// When the next expiry check is due.
     pub(super) fn deadline(&self) -> Option<Duration> {
         let wait = Duration::from_millis(self.next_ms?.saturating_sub(self.at.wall_ms));
         Some(self.at.elapsed.saturating_add(wait).max(self.resumes_at))
@@ -82,7 +82,7 @@ impl Expiries {
 }
 
 impl Replica {
-    /// Lets those documents expire whose moment has come.
+    /// Expires the documents that are due.
     pub(super) fn expire(&mut self, now: Now, writer: &mut dyn Writer) -> Result<(), StoreError> {
         self.expiries.at = now;
         let comes = |next_ms| next_ms <= now.wall_ms;
@@ -109,7 +109,7 @@ impl Replica {
         Ok(())
     }
 
-    /// How changes of a key are stored now.
+    /// The current time and the history policy for storing a change to `key`.
     pub(super) fn storing(&self, now: Now, key: &Key) -> Storing {
         Storing {
             now_ms: now.wall_ms,
@@ -117,7 +117,7 @@ impl Replica {
         }
     }
 
-    /// Notes what a write has come to, for watchers and for when it expires.
+    /// Records a stored write for watchers and in the expiry schedule.
     pub(super) fn note_stored(&mut self, key: Key, stored: Stored) {
         let Stored { ended, record } = stored;
         if let Some(ended) = ended {

@@ -21,7 +21,7 @@ use super::{
 use crate::model::{Delta, Dot, VersionVector};
 use crate::storage::{self, Reader, StoreError, Writer, state};
 
-/// Writes that were kept aside which are read at once, and their bytes.
+/// Page size for reading quarantined writes, by count and by bytes.
 const PAGE: usize = 1000;
 const PAGE_BYTES: usize = 1024 * 1024;
 
@@ -51,7 +51,7 @@ impl Replica {
                 return Ok(Err(WriteRefused::NotExported(*number)));
             };
             decided.push(delta.dot());
-            // What has come from a peer since is here, or was beaten.
+            // A write that has since arrived from a peer is already applied or superseded.
             if write && !self.vector.contains(delta.dot()) {
                 operations.extend(again(now, delta, writer)?);
             }
@@ -85,7 +85,7 @@ impl Replica {
         }))
     }
 
-    /// Whether nobody can tell if a write of a backup was deleted since.
+    /// Whether a write from a backup may have been deleted by a tombstone that was since garbage-collected.
     pub(super) fn is_doubtful(&self, change: &Delta) -> bool {
         let version = change.write.version;
         version.clock <= self.settled.floor
@@ -94,7 +94,7 @@ impl Replica {
             && !self.vector.contains(version.dot)
     }
 
-    /// Whether all others are here and say that they lack a write.
+    /// Whether every other member is connected and reports that it lacks the write.
     fn is_nowhere(&self, dot: Dot) -> bool {
         let own = self.header.origin.replica;
         let lacks = |replica| {
@@ -110,7 +110,7 @@ impl Replica {
         others.all(|replica| replica == own || lacks(replica))
     }
 
-    /// Keeps a doubtful write of a backup aside, unless it is there already; whether it was not.
+    /// Quarantines a doubtful write from a backup. Returns `false` if it was already quarantined.
     pub(super) fn keep_aside(
         &mut self,
         change: Delta,
@@ -126,7 +126,7 @@ impl Replica {
         Ok(true)
     }
 
-    /// What a backup claims, but for what of it was kept aside.
+    /// A backup's claim without the quarantined writes.
     pub(super) fn claimed_by_backup(
         &mut self,
         claim: &VersionVector,
@@ -139,7 +139,7 @@ impl Replica {
         Ok(claimed)
     }
 
-    /// The writes that are kept aside, read once.
+    /// The dots of the quarantined writes, loaded on first use.
     fn aside(&mut self, reader: &dyn Reader) -> Result<&mut VersionVector, StoreError> {
         if self.aside.is_none() {
             self.aside = Some(all_aside(reader)?);
@@ -147,7 +147,7 @@ impl Replica {
         Ok(self.aside.get_or_insert_default())
     }
 
-    /// Whether a write of a backup was here, and its document was deleted since.
+    /// Whether a write from a backup was already applied here, and its document has since been deleted.
     pub(super) fn is_deleted_since(
         &self,
         now: Now,
@@ -163,7 +163,7 @@ impl Replica {
     }
 }
 
-/// The writes that are kept aside.
+/// Reads the dots of all quarantined writes.
 fn all_aside(reader: &dyn Reader) -> Result<VersionVector, StoreError> {
     let (mut aside, mut next) = (VersionVector::default(), 0);
     loop {
@@ -178,7 +178,7 @@ fn all_aside(reader: &dyn Reader) -> Result<VersionVector, StoreError> {
     }
 }
 
-/// The operation that makes a write again; none where it has nothing to do any more.
+/// The operation that reapplies a write; `None` if the write is obsolete.
 fn again(now: Now, delta: Delta, reader: &dyn Reader) -> Result<Option<Operation>, StoreError> {
     let Delta { key, write } = delta;
     let entry = state::entry(reader, &key)?.unwrap_or_default();

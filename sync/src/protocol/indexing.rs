@@ -28,16 +28,16 @@ use crate::model::{Dot, Key, Origin, Seq};
 use crate::storage::chunks::{self, row_of};
 use crate::storage::{StoreError, Table, Unindexed, Writer, records, rows_after};
 
-/// Bytes of the length before each key that was gathered.
+/// Size in bytes of the length prefix of each buffered key.
 const LENGTH_BYTES: usize = 2;
 
-/// A dot that was gathered, or taken out again; of several of the same the last counts.
+/// A buffered dot, or its removal. The last entry for a dot wins.
 #[derive(Clone, Copy, Debug)]
 struct Gathered {
     seq: Seq,
-    /// Place of its origin in [`Indexing::origins`].
+    /// Index of its origin in [`Indexing::origins`].
     origin: u32,
-    /// Place of its key in [`Indexing::keys`]: of what came later it is greater.
+    /// Offset of its key in [`Indexing::keys`]. Later entries have greater offsets.
     at: u32,
 }
 
@@ -46,37 +46,35 @@ impl Gathered {
         (self.origin, self.seq)
     }
 
-    /// A number by which they are sorted: by place, then by when they came. To compare numbers
-    /// is quicker than to compare field by field.
+    /// The sort key: origin, sequence number, then order of arrival. One integer compares faster than three fields.
     fn rank(&self) -> u128 {
         u128::from(self.origin) << 96 | u128::from(self.seq) << 32 | u128::from(self.at)
     }
 
-    /// The row of the index that it belongs into.
+    /// The index row that it belongs to.
     fn row(&self) -> (u32, u64) {
         (self.origin, row_of(self.seq))
     }
 }
 
-/// Dots that have been gathered, and are on their way into the index.
+/// Buffered dots that have yet to be written to the index.
 #[derive(Debug)]
 pub(super) struct Indexing {
-    /// The last document whose dots were gathered.
+    /// The last document whose dots were buffered.
     upto: Option<Key>,
-    /// There is none after it.
+    /// Whether no documents follow `upto`.
     complete: bool,
     origins: BTreeMap<Origin, u32>,
-    /// The same, each at its place.
+    /// The inverse of `origins`.
     by_place: Vec<Origin>,
-    /// In the order in which they came; sorted once they are being written.
+    /// In order of arrival; sorted when the flush begins.
     dots: Vec<Gathered>,
-    /// The keys of documents, each after its length u16. An empty one, which no document has,
-    /// is that of a dot that was taken out.
+    /// Document keys, each with a `u16` length prefix. An empty key, which no document has, marks a removed dot.
     keys: Vec<u8>,
-    /// What was gathered is being written: from this one on.
+    /// During a flush: the index of the next dot to write.
     writing: Option<usize>,
-    /// What both lists may hold together. Each has room for it from the beginning: to let them
-    /// grow would copy them again and again, and room that is not used takes no memory.
+    /// The limit on `dots` and `keys` together. Each is preallocated to this size, because growing
+    /// would copy it repeatedly and unused capacity takes no physical memory.
     bytes_max: usize,
 }
 
@@ -94,14 +92,14 @@ impl Indexing {
         }
     }
 
-    /// Goes on after what was written.
+    /// Clears the buffer after a flush.
     fn go_on(&mut self) {
         self.dots.clear();
         self.keys.clear();
         self.writing = None;
     }
 
-    /// A document has taken the place of another.
+    /// Removes the dots that `before` had and its replacement `after` does not.
     pub(super) fn note(&mut self, before: &Document, after: &Document) {
         for write in before.writes() {
             let dot = write.version.dot;
@@ -112,7 +110,7 @@ impl Indexing {
     }
 
     fn take_out(&mut self, Dot { origin, seq }: Dot) {
-        // Of an origin of which nothing was gathered there is nothing to take out.
+        // An origin without buffered dots has nothing to remove.
         let Some(origin) = self.origins.get(&origin).copied() else {
             return;
         };
@@ -130,7 +128,7 @@ impl Indexing {
             .for_each(|one| *one = out);
     }
 
-    /// Gathers the dots of a document.
+    /// Buffers the dots of a document.
     fn gather(&mut self, key: &Key, document: &Document) {
         debug_assert!(self.writing.is_none(), "what is being written is sorted");
         let at = self.put_key(Some(key));
@@ -141,7 +139,7 @@ impl Indexing {
         }
     }
 
-    /// Adds a key to the list, or an empty one; its place there.
+    /// Appends a key, or an empty one for `None`. Returns its offset.
     fn put_key(&mut self, key: Option<&Key>) -> u32 {
         let at = self.keys.len();
         self.keys.extend_from_slice(&[0; LENGTH_BYTES]);
@@ -172,7 +170,7 @@ impl Indexing {
         })
     }
 
-    /// All documents up to here were gathered; without a key, all that there are.
+    /// Notes that all documents up to `upto` are buffered; `None` means up to the end.
     fn gathered_upto(&mut self, upto: Option<Key>) {
         match upto {
             Some(upto) => self.upto = Some(upto),
@@ -189,12 +187,12 @@ impl Indexing {
         }
     }
 
-    /// Whether more documents are to wait until what was gathered is written.
+    /// Whether a flush is in progress, during which further documents must wait.
     fn is_writing(&self) -> bool {
         self.writing.is_some()
     }
 
-    /// Takes all that belongs into the next row: which row that is, and which dots.
+    /// Advances the flush by one row. Returns the row's origin and number, and its range in `dots`.
     fn next_row(&mut self) -> Option<(Origin, u64, Range<usize>)> {
         let begin = self.writing?;
         let (origin, row) = self.dots.get(begin)?.row();
@@ -205,12 +203,12 @@ impl Indexing {
         Some((*origin, row, begin..end))
     }
 
-    /// Sets what belongs into a row, of which nothing else is changed.
+    /// Writes buffered dots into a row, and leaves its other items unchanged.
     fn fill_row(&self, dots: Range<usize>, row: &mut Vec<u8>) {
         let dots = &self.dots[dots];
         let items = dots.iter().map(|dot| chunks::item_bytes(self.key_of(dot)));
         row.reserve(items.sum());
-        // They come in order, so that only others would have to be looked at.
+        // The dots are sorted, so they can be appended if the row has no earlier items.
         let put = match row.is_empty() {
             true => chunks::add,
             false => chunks::set,
@@ -227,7 +225,7 @@ impl Indexing {
 }
 
 impl Replica {
-    /// Documents after this key are taken over without the dot index.
+    /// Records that the documents after this key are installed without updating the dot index.
     pub(super) fn leave_unindexed(&mut self, after: Option<&Key>) {
         let known = self.settled.unindexed.as_ref();
         if known.is_none_or(|known| known.after.as_ref() > after) {
@@ -244,7 +242,7 @@ impl Replica {
             let all = unindexed.is_some_and(|known| known.after.as_ref() == after);
             self.indexing = all.then(|| self.indexing_after(after.cloned()));
         }
-        // What they have still to read is not all there to be found any more.
+        // Cancel the pulls being served: the index that they scan is no longer complete.
         for pull in std::mem::take(&mut self.serving) {
             let session = pull.session;
             let busy = Message::Busy { session };
@@ -256,27 +254,27 @@ impl Replica {
         Indexing::after(after, self.config.index_bytes)
     }
 
-    /// A document is as it stays of a range that is taken over, and not indexed.
+    /// Buffers the dots of a document from a snapshot, in its final state.
     pub(super) fn gather_taken(&mut self, key: &Key, document: &Document) {
         if let Some(indexing) = &mut self.indexing {
             indexing.gather(key, document);
         }
     }
 
-    /// All documents of a range were taken over.
+    /// Notes that all documents of a snapshot range were applied.
     pub(super) fn gathered_upto(&mut self, upto: Option<&Key>) {
         if let Some(indexing) = &mut self.indexing {
             indexing.gathered_upto(upto.cloned());
         }
     }
 
-    /// Whether what was gathered is to be written, before more is taken over.
+    /// Whether the buffer must be flushed before more of the snapshot is applied.
     pub(super) fn index_is_full(&self) -> bool {
         self.indexing.as_ref().is_some_and(Indexing::is_writing)
     }
 
-    /// Whether what was taken over is to be indexed now: once there is enough of it, or no
-    /// more comes. Or it is, and has still to be claimed.
+    /// Whether indexing is due, because the buffer is full or no more documents are arriving. Also
+    /// true when an indexed snapshot has yet to be claimed.
     pub(super) fn indexes(&self) -> bool {
         let pull = self.pulling.as_ref().filter(|pull| pull.snapshot);
         let has_ended = pull.is_some_and(|pull| pull.last.is_some());
@@ -284,7 +282,7 @@ impl Replica {
         has_ended || self.settled.unindexed.is_some() && is_due
     }
 
-    /// Indexes the next of what was taken over.
+    /// Performs one transaction's worth of indexing.
     pub(super) fn index_on(&mut self, now: Now, writer: &mut dyn Writer) -> Result<(), StoreError> {
         let Some(unindexed) = &self.settled.unindexed else {
             return Ok(());
@@ -332,13 +330,13 @@ impl Replica {
         Ok(())
     }
 
-    /// Gathers the dots of the next documents.
+    /// Reads the next stored documents and buffers their dots.
     fn gather(&self, indexing: &mut Indexing, writer: &dyn Writer) -> Result<(), StoreError> {
         let after = indexing.upto.clone();
         let (mut seen, mut bytes) = (0, 0);
         let mut full = false;
         rows_after(writer, after.as_ref(), None, &mut |key, record| {
-            // What is damaged is for `verify` to find.
+            // Corrupt rows are left for `verify` to report.
             if let Ok(record) = record {
                 indexing.gather(&key, &record.document);
                 bytes += record.document.weight();

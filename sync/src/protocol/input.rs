@@ -10,7 +10,7 @@ use crate::model::{Delta, Dot, Key, PeerId, VersionVector};
 use crate::storage::StoreError;
 use crate::storage::repair::{Mend, Mended};
 
-/// The present, as the driver tells it.
+/// The current time, supplied by the driver.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Now {
     /// Milliseconds since 1970; may step in either direction.
@@ -23,100 +23,98 @@ pub struct Now {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct RequestId(pub u64);
 
-/// Something that happened to a replica.
+/// An event for a replica to handle.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Input {
-    /// A client wants to write.
+    /// A client's write.
     Write(WriteRequest),
-    /// Writes come back from a backup.
+    /// Writes restored from a backup.
     TakeIn(TakeIn),
-    /// Messages to this peer can be sent from now on.
+    /// The connection to this peer is up.
     LinkUp(PeerId),
-    /// Messages to this peer go nowhere from now on.
+    /// The connection to this peer is down; messages to it are dropped.
     LinkDown(PeerId),
-    /// These are our peers, and no others.
+    /// The complete list of peers.
     Peers(Vec<PeerId>),
-    /// A peer says something.
+    /// A message from a peer.
     Message(PeerId, Message),
-    /// Pieces of work that put the store right, to be done in order.
+    /// Repairs to the store, applied in order.
     Mend(RequestId, Vec<Mend>),
-    /// Somebody has decided about writes that were taken out.
+    /// An operator's resolution of quarantined writes.
     Decide(Decide),
-    /// An operator has removed this node: its replicas are given up at once.
+    /// An operator has removed this node. Its replicas are fenced immediately.
     GiveUp(PeerId),
-    /// Somebody wants to know which peers have this write on disk
-    /// ([`Status::peer_has`](super::Status::peer_has)): those are asked that tell nothing by
-    /// themselves, because they are not linked to.
+    /// Asks which peers have this write on disk ([`Status::peer_has`](super::Status::peer_has)).
+    /// This queries the peers without a direct link, which do not report on their own.
     CallRoll(Dot),
     /// Time has passed.
     Tick,
-    /// The replica will stop: answer the writes that wait for peers with what they have.
+    /// The replica is shutting down. Waiting writes get a reply with the acknowledgements received so far.
     Settle,
 }
 
 /// A client's write: operations that take effect together or not at all.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WriteRequest {
-    /// Comes back with the reply.
+    /// Returned with the reply.
     pub id: RequestId,
     /// What to write, at least one.
     pub operations: Vec<Operation>,
-    /// On how many peers' disks, besides this one, before the reply.
+    /// How many peers must have the write on disk before the reply.
     pub acks: AckTarget,
-    /// How long to wait for them at most.
+    /// The maximum wait for those acknowledgements.
     pub acks_timeout: Duration,
 }
 
-/// A part of a backup, to be taken in as if a peer had sent it: every write under its own
-/// version, so that nothing newer is written over.
+/// A part of a backup, applied as if a peer had sent it. Every write keeps its version, so nothing
+/// newer is overwritten.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TakeIn {
-    /// Comes back with the answer.
+    /// Returned with the reply.
     pub id: RequestId,
     /// The writes.
     pub changes: Vec<Delta>,
-    /// With the last part: what the replica has once all parts are in.
+    /// On the last part: the vector that the replica may claim once all parts are applied.
     pub claim: Option<VersionVector>,
 }
 
-/// What to do with writes that were taken out ([`storage::exported`](crate::storage::exported)):
-/// all of it or nothing.
+/// Resolves quarantined writes ([`storage::exported`](crate::storage::exported)) atomically.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Decide {
-    /// Comes back with the answer.
+    /// Returned with the reply.
     pub id: RequestId,
-    /// Which, by number.
+    /// The numbers of the quarantined writes.
     pub numbers: Vec<u64>,
-    /// Whether to make them again, as new writes, before they are forgotten.
+    /// Whether to reapply them as new writes before they are removed from quarantine.
     pub write: bool,
 }
 
-/// What became of the writes of a part of a backup; durable.
+/// The durable result of restoring a part of a backup, as counts of writes.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct TakenIn {
-    /// They were new here and have a say now.
+    /// Writes that were new and were applied.
     pub taken_in: u64,
-    /// They were new here, and what is here is newer.
+    /// Writes that were new but already superseded.
     pub superseded: u64,
-    /// They, or their successors, were here.
+    /// Writes that were already present, or whose successors were.
     pub repeated: u64,
-    /// Of those, writes of documents that were deleted since: they stay so.
+    /// The repeated writes whose documents have since been deleted. Those documents stay deleted.
     pub deleted: u64,
-    /// They are of a replica that was given up, and from before what is settled: whether they
-    /// were deleted since is not known. They were kept aside.
+    /// Writes that were quarantined. They come from a fenced replica and are at or below the low
+    /// watermark, so they may have been deleted since.
     pub exported: u64,
 }
 
 /// One operation of a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
-    /// Which document.
+    /// The document's key.
     pub key: Key,
-    /// What to do with it.
+    /// The action to perform.
     pub action: Action,
-    /// Under which condition.
+    /// The precondition.
     pub condition: Condition,
-    /// How long it lives from now on; without it, as the collection says.
+    /// The time to live from now; `None` uses the collection's policy.
     pub ttl: Option<Duration>,
 }
 
@@ -131,7 +129,7 @@ impl Operation {
         }
     }
 
-    /// Bytes that it brings, key included.
+    /// The size of its body and key in bytes.
     pub fn weight(&self) -> usize {
         let body = match &self.action {
             Action::Put(body) | Action::Patch(body) => body.len(),
@@ -144,7 +142,7 @@ impl Operation {
 /// A condition on what this node holds for a key before the write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Condition {
-    /// None.
+    /// No condition.
     Always,
     /// The document is at this revision (`If-Match`).
     Is(Revision),
@@ -166,15 +164,15 @@ pub enum AckTarget {
     All,
 }
 
-/// Something a replica wants done. Whatever it has to say is already durable, but what
-/// [`stage`](super::stage) returns.
+/// An action for the driver to perform. Its contents are already durable, except for the outputs of
+/// [`stage`](super::stage).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Output {
-    /// The answer to a write.
+    /// The reply to a write.
     Reply(RequestId, Result<WriteReceipt, WriteRefused>),
-    /// What became of pieces of work.
+    /// The results of repairs.
     Mended(RequestId, Vec<Mended>),
-    /// The answer to [`Input::TakeIn`].
+    /// The reply to [`Input::TakeIn`].
     TakenIn(RequestId, Result<TakenIn, WriteRefused>),
     /// Send to one peer.
     Send(PeerId, Message),
@@ -191,7 +189,7 @@ pub struct WriteReceipt {
     pub revisions: Vec<Revision>,
     /// How many peers had it on disk when the reply was given.
     pub acks: usize,
-    /// Whether that is as many as were asked for.
+    /// Whether the requested number of acknowledgements was reached.
     pub complete: bool,
 }
 
@@ -204,42 +202,42 @@ pub enum WriteRefused {
     /// Too many operations.
     #[error("the write contains {count} operations; at most {most} are allowed per write")]
     TooManyOperations {
-        /// How many.
+        /// The number of operations.
         count: usize,
-        /// How many are allowed.
+        /// The limit.
         most: usize,
     },
     /// A document is or would become too large.
     #[error("the document has {bytes} bytes; at most {most} are allowed")]
     DocumentTooLarge {
-        /// How many.
+        /// The document's size in bytes.
         bytes: usize,
-        /// How many are allowed in its collection.
+        /// The collection's limit in bytes.
         most: usize,
     },
-    /// Lists and objects of a document nest too deep; what to do about it.
+    /// A document's lists and objects nest too deep. The message includes advice.
     #[error("{0}")]
     DocumentTooDeep(String),
-    /// The operation does not fit the collection's merge rule; what to send instead.
+    /// The operation is invalid under the collection's merge rule. The message says what to send instead.
     #[error("{0}")]
     Unfit(String),
-    /// The operation does not fit what the key holds; what to do about it.
+    /// The operation conflicts with the key's current value. The message includes advice.
     #[error("{0}")]
     Conflict(String),
     /// The operations together are too large.
     #[error("the write totals {bytes} bytes; at most {most} are allowed per write")]
     TooLarge {
-        /// How many.
+        /// The write's size in bytes.
         bytes: usize,
-        /// How many are allowed.
+        /// The limit in bytes.
         most: usize,
     },
     /// One of several operations is refused, and the others with it.
     #[error("operation {index}: {reason}")]
     Operation {
-        /// Which one, counted from 0.
+        /// The operation's index, from 0.
         index: usize,
-        /// Why.
+        /// Why it was refused.
         reason: Box<WriteRefused>,
     },
     /// There is nothing to delete.
@@ -248,7 +246,7 @@ pub enum WriteRefused {
     /// The condition does not hold.
     #[error("the document {key:?} does not meet the precondition")]
     ConditionFailed {
-        /// Which document.
+        /// The document's key.
         key: Key,
         /// Its revision, if there is one.
         current: Option<Revision>,
@@ -258,24 +256,24 @@ pub enum WriteRefused {
         "too many writes are waiting for other nodes; try again shortly, or write without acks"
     )]
     TooManyWaiting,
-    /// Nothing can be restored here now.
+    /// A backup cannot be restored while this node installs a snapshot.
     #[error(
         "this node is installing a snapshot and does not know yet what was deleted; restore on another node, or when it is done"
     )]
     Filling,
-    /// The writes were decided about meanwhile.
+    /// The write is not quarantined; it may have been resolved in the meantime.
     #[error("write {0} is not quarantined; list the quarantined writes again")]
     NotExported(u64),
     /// The disk is full.
     #[error("the disk of this node is full; free some space to resume writes")]
     DiskFull,
-    /// The store failed while it made the write durable: whether it did is not known.
+    /// The store failed during the commit. The write may or may not be durable.
     #[error("this node's disk failed; the write may or may not have been applied: {0}")]
     Storage(String),
 }
 
 impl WriteRefused {
-    /// Why, whichever operation it is about.
+    /// The underlying reason, without the index of the operation.
     pub fn reason(&self) -> &WriteRefused {
         match self {
             Self::Operation { reason, .. } => reason.reason(),
@@ -283,10 +281,10 @@ impl WriteRefused {
         }
     }
 
-    /// The same for the operation at `index` of several.
+    /// Attributes the refusal to the operation at `index`.
     pub(super) fn of_operation(self, index: usize) -> Self {
         match self {
-            // About all of them.
+            // This limit applies to the whole write.
             Self::TooLarge { .. } => self,
             reason => Self::Operation {
                 index,

@@ -10,22 +10,22 @@ use std::time::Duration;
 
 use crate::model::Seq;
 
-/// Between two marks at least.
+/// Minimum time between two marks.
 const MARK_INTERVAL: Duration = Duration::from_millis(20);
-/// Of its age: the gap between two marks that is not widened.
+/// Thinning never widens a gap beyond its age divided by this.
 const PRECISION: u32 = 32;
-/// Marks at most: more than a year of writing leaves after the superfluous have gone.
+/// Maximum number of marks. A year of continuous writing leaves fewer after thinning.
 const MARKS_MAX: usize = 2048;
 
 /// When the writes of one origin were made.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Marks {
-    /// Ascending by number and by moment.
+    /// Ascending by sequence number and by time.
     marks: VecDeque<(Seq, Duration)>,
 }
 
 impl Marks {
-    /// The write `seq`, higher than all before, is made now.
+    /// Records that write `seq`, which is higher than all previous ones, is made at `now`.
     pub(super) fn note(&mut self, seq: Seq, now: Duration) {
         let last = self.marks.back();
         if last.is_some_and(|(_, at)| now < *at + MARK_INTERVAL) {
@@ -54,15 +54,14 @@ impl Marks {
         }
     }
 
-    /// When the write `seq` was made, or somewhat before; `None` where it is older than
-    /// all that is remembered.
+    /// When write `seq` was made, or slightly earlier; `None` if it predates all marks.
     pub(super) fn at(&self, seq: Seq) -> Option<Duration> {
         let after = self.marks.partition_point(|(mark, _)| *mark <= seq);
         let (_, at) = self.marks.get(after.checked_sub(1)?)?;
         Some(*at)
     }
 
-    /// Forgets them: numbers begin anew.
+    /// Removes all marks, when sequence numbers restart.
     pub(super) fn clear(&mut self) {
         self.marks.clear();
     }

@@ -11,70 +11,69 @@ use crate::storage::RosterLine;
 pub enum Message {
     /// New writes of the sender, in the order of their sequence numbers.
     Push {
-        /// The writes. Each is of the sender's present origin.
+        /// The writes, all from the sender's current origin.
         changes: Vec<Delta>,
     },
-    /// What the sender has on disk. Sent when a link comes up, and from time to time.
+    /// The writes that the sender has on disk. Sent when a link comes up, and periodically.
     Vector {
         /// The origin under which the sender writes now.
         origin: Origin,
-        /// What it has.
+        /// The sender's version vector.
         vector: VersionVector,
     },
     /// The sender has all writes of `origin` up to `upto` on disk.
     Ack {
-        /// Whose writes.
+        /// The origin of the writes.
         origin: Origin,
-        /// Up to which.
+        /// The highest acknowledged sequence number.
         upto: Seq,
     },
     /// Asks for everything that `vector` lacks.
     PullRequest {
-        /// Chosen by the asker; all messages of the session carry it.
+        /// Chosen by the requester; all messages of the session carry it.
         session: u64,
-        /// What the asker has.
+        /// The requester's version vector.
         vector: VersionVector,
     },
-    /// A part of the answer.
+    /// A chunk of the response to a pull.
     PullChunk(PullChunk),
-    /// The asker has taken in a chunk and is ready for another.
+    /// The requester has processed a chunk and is ready for another.
     PullMore {
-        /// Which session.
+        /// The session id.
         session: u64,
     },
-    /// The sender serves as many sessions as it can; ask again later or elsewhere.
+    /// The sender cannot serve the session, for example because it is at its limit. Retry later or with another peer.
     Busy {
-        /// Which session was not begun.
+        /// The id of the refused session.
         session: u64,
     },
-    /// As [`Message::Vector`], and how the sender stands with what is settled. Sent when a
-    /// link comes up, when it has changed, and from time to time.
+    /// Like [`Message::Vector`], with the rest of the sender's replica status. Sent when a link
+    /// comes up, when the status changes, and periodically.
     Standing(Box<Standing>),
     /// Asks for a snapshot.
     SnapshotRequest {
-        /// Chosen by the asker; all messages of the session carry it.
+        /// Chosen by the requester; all messages of the session carry it.
         session: u64,
-        /// It has what comes up to this key.
+        /// Resume after this key; the requester has everything up to it.
         after: Option<Key>,
-        /// Who asks.
+        /// The requester's roster entry.
         line: RosterLine,
     },
     /// A part of a snapshot.
     SnapshotChunk(Box<SnapshotChunk>),
-    /// What is said beyond the full mesh.
+    /// A broadcast tree message, for clusters beyond a full mesh.
     Tree(TreeMessage),
 }
 
-/// A part of the answer to a pull.
+/// A chunk of the response to a pull.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PullChunk {
-    /// Which session.
+    /// The session id.
     pub session: u64,
     /// Number of this chunk, from 0. A chunk that is missing ends the session.
     pub index: u64,
-    /// Writes that the asker lacks.
+    /// Writes that the requester lacks.
     pub changes: Vec<Delta>,
-    /// On the last chunk: everything that the asker has, once it has taken in all
-    /// chunks of the session.
+    /// On the last chunk: the vector that the requester may claim once it has applied all chunks of the session.
     pub claim: Option<VersionVector>,
 }

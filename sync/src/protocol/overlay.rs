@@ -25,15 +25,15 @@ use crate::model::PeerId;
 /// How large a full mesh may be, and how many rings there are beyond it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Mesh {
-    /// Up to so many peers, a replica links to all of them.
+    /// A replica with at most this many peers links to all of them.
     pub peers_max: usize,
-    /// Rings at most. Two links a ring.
+    /// Maximum number of rings. Each ring adds up to two links per replica.
     pub rings_max: usize,
 }
 
-/// Bytes of a place on a ring.
+/// Size in bytes of a position on a ring.
 const PLACE_BYTES: usize = size_of::<u64>();
-/// Rings that are ever used: enough for 65,536 members.
+/// The hard limit on rings, enough for 65,536 members.
 const RINGS_MAX: usize = 16;
 
 impl Default for Mesh {
@@ -46,20 +46,19 @@ impl Default for Mesh {
 }
 
 impl Mesh {
-    /// Whether a replica with so many peers links to all of them.
+    /// Whether a replica with this many peers links to all of them.
     pub fn is_full(&self, peers: usize) -> bool {
         peers <= self.peers_max
     }
 
-    /// How many rings so many members stand on.
+    /// The number of rings for this many members.
     fn rings(&self, members: usize) -> usize {
         let bits = members.next_power_of_two().trailing_zeros();
         let bits = usize::try_from(bits).unwrap_or(RINGS_MAX);
         bits.min(self.rings_max).clamp(1, RINGS_MAX)
     }
 
-    /// The peers that the replica of this name links to. Whether its own name is among
-    /// `peers` or not makes no difference.
+    /// The peers that replica `own` links to. `peers` may or may not include `own`.
     pub fn neighbours(&self, own: &PeerId, peers: &[PeerId]) -> BTreeSet<PeerId> {
         let others: BTreeSet<&PeerId> = peers.iter().filter(|peer| *peer != own).collect();
         if self.is_full(others.len()) {
@@ -79,7 +78,7 @@ impl Mesh {
     }
 }
 
-/// Where a member stands on each ring.
+/// A member's position on each ring.
 fn places(name: &PeerId) -> [u64; RINGS_MAX] {
     let mut bytes = [0; RINGS_MAX * PLACE_BYTES];
     let mut hasher = blake3::Hasher::new_derive_key("basic-sync 2026 places on the rings");
@@ -93,7 +92,7 @@ fn places(name: &PeerId) -> [u64; RINGS_MAX] {
     places
 }
 
-/// Who comes before and after a place, as far as is known, and how far away.
+/// The nearest predecessor and successor found so far on one ring, with their distances.
 #[derive(Clone, Default)]
 struct Closest<'p> {
     before: Option<(u64, &'p PeerId)>,
@@ -124,7 +123,7 @@ mod tests {
             .collect()
     }
 
-    /// The links of all.
+    /// The links of all members.
     fn links(members: &[PeerId]) -> BTreeSet<(PeerId, PeerId)> {
         let of = |own: &PeerId| {
             let own = own.clone();
@@ -134,7 +133,7 @@ mod tests {
         members.iter().flat_map(of).collect()
     }
 
-    /// How many can be reached from the first of them over links between them alone.
+    /// How many members the first can reach, using only links between members.
     fn reached(members: &[PeerId], links: &BTreeSet<(PeerId, PeerId)>) -> usize {
         let mut open: BTreeSet<&PeerId> = members.iter().collect();
         let mut next: Vec<&PeerId> = members.first().into_iter().collect();

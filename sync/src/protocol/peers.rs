@@ -14,53 +14,51 @@ use crate::storage::{DatedAhead, RosterLine};
 /// One peer.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Peer {
-    /// It is one of ours. Others are listened to, but not counted on.
+    /// Whether it is a cluster member. Messages from other peers are handled, but their acknowledgements do not count.
     pub(super) member: bool,
-    /// Messages to it can be sent.
+    /// Whether messages can be sent to it.
     pub(super) linked: bool,
-    /// It is not one of those that this replica links to.
+    /// Whether it is outside this replica's overlay neighbours.
     pub(super) far: bool,
-    /// What a tree needs to know of the link.
+    /// The link's state in the broadcast tree.
     pub(super) branch: Branch,
-    /// Under which origin it writes.
+    /// The origin under which it writes.
     pub(super) origin: Option<Origin>,
-    /// What it had when it last said so.
+    /// Its last reported version vector.
     pub(super) vector: Option<Arc<VersionVector>>,
-    /// What this replica lacked of that. It only gets more, so that nothing else can be
-    /// lacking; where it was set back, this is not known.
+    /// The writes in `vector` that this replica lacked at that time. The local vector only grows,
+    /// so nothing else can be missing. `None` after the local vector was rolled back.
     pub(super) lacks: Option<VersionVector>,
-    /// When that was.
+    /// When `vector` was received.
     pub(super) heard_at: Duration,
-    /// What it had when this replica was last known to lack something of it, and since
-    /// when; a newer word takes its place only when all of it is in.
+    /// A reported vector that this replica did not cover, and when it was received. A newer report
+    /// replaces it only once it is covered.
     pub(super) lacked: Option<(Arc<VersionVector>, Duration)>,
-    /// Up to where it has our writes on disk.
+    /// The sequence number up to which it has our writes on disk.
     pub(super) acked: Seq,
-    /// Up to where it has writes of other origins on disk, as it answered when the roll was
-    /// called for them.
+    /// How far it has other origins' writes on disk, according to roll calls.
     pub(super) present: Frontier,
-    /// How often in a row it said that it has something that we lack.
+    /// The number of consecutive vectors in which it reported writes that we lack.
     pub(super) behind_in_a_row: u32,
-    /// The last session of a pull that was begun for it. A request that comes again is
-    /// not answered again: chunks of two answers, taken for those of one, would bring the
-    /// claim of one without all of its changes.
+    /// The last pull session served to it. A duplicate request is ignored: chunks of two responses
+    /// could be mistaken for one, and deliver a claim without all of its changes.
     pub(super) served: Option<u64>,
-    /// It is not asked for a pull before this moment.
+    /// The end of the backoff for pulling from it.
     pub(super) pull_after: Duration,
-    /// Since its link came up we once had everything that it had.
+    /// Whether we have had all its writes at some point since the link came up.
     pub(super) caught_up: bool,
-    /// When it was last told how this replica stands, since its link came up.
+    /// When this replica's status was last sent to it, since the link came up.
     pub(super) told_at: Option<Duration>,
-    /// How it stood when it last said so, since its link came up.
+    /// Its last reported status, since the link came up.
     pub(super) stood: Option<Stood>,
-    /// Its cluster has a history of its own.
+    /// Whether it belongs to a cluster with a separate history.
     pub(super) foreign: bool,
-    /// It has all of the horizon. Kept, because each push asks for it.
+    /// Whether it has every write in the horizon. Cached, because every push checks it.
     pub(super) has_horizon: bool,
 }
 
 impl Peer {
-    /// Notes what the peer has said now to have, and whether we lack something of it.
+    /// Records the peer's version vector. Returns whether it has writes that we lack.
     pub(super) fn note_vector(
         &mut self,
         theirs: Arc<VersionVector>,
@@ -83,14 +81,14 @@ impl Peer {
         behind
     }
 
-    /// How many writes the peer has, as far as is known, that we lack. Asked for up to
-    /// twenty times a second, and not to cost more with each life that a replica has had.
+    /// How many of the peer's known writes we lack. This is called up to 20 times a second, so its
+    /// cost must not grow with the number of origins.
     fn behind(&self, own: &VersionVector) -> u64 {
         let lacking = self.lacks.as_ref().or(self.vector.as_deref());
         lacking.map_or(0, |lacking| own.missing_count(lacking))
     }
 
-    /// The peer as it is told of, where we have `own` and have made `written` writes.
+    /// The peer's status, given our vector `own` and our number of writes `written`.
     pub(super) fn status(
         &self,
         peer: &PeerId,
@@ -99,12 +97,12 @@ impl Peer {
         marks: &Marks,
     ) -> PeerStatus {
         let behind = self.behind(own);
-        // Who is not linked to tells nothing by itself.
+        // A peer without a direct link sends no acknowledgements on its own.
         let unacknowledged = match self.far && !self.linked {
             true => 0,
             false => written.saturating_sub(self.acked),
         };
-        // Once the goal is in, what is lacking was told of by the last word.
+        // Once the goal is covered, the writes that are still missing were first reported in the latest vector.
         let lacking_since = || {
             let goal = self.lacked.as_ref().filter(|(goal, _)| !own.covers(goal));
             goal.map_or(self.heard_at, |(_, since)| *since)
@@ -135,10 +133,10 @@ impl Peer {
     }
 }
 
-/// A replica at one moment.
+/// A point-in-time view of a replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Status {
-    /// Under which origin it writes.
+    /// The origin under which it writes.
     pub origin: Origin,
     /// How many writes it has made under it.
     pub written: Seq,
@@ -146,26 +144,27 @@ pub struct Status {
     pub feed: FeedEnds,
     /// Fingerprint of its entries.
     pub digest: Digest,
-    /// What it has.
+    /// Its version vector.
     pub vector: VersionVector,
     /// Its peers, by name.
     pub peers: Vec<PeerStatus>,
-    /// Who wrote with dates far ahead that have not come yet.
+    /// The writers whose timestamps are still far ahead.
     pub dated_ahead: Vec<DatedAhead>,
-    /// It makes no write with a date up to here.
+    /// Its low watermark: it makes no write with a timestamp at or below this.
     pub floor: Timestamp,
     /// The replicas that it knows of.
     pub roster: Vec<RosterLine>,
-    /// It takes over a snapshot.
+    /// Whether it is installing a snapshot.
     pub filling: bool,
     /// What it has done since it was opened.
     pub counters: Counters,
 }
 
 impl Status {
-    /// Whether a peer has a write, or one that supersedes it, on its disk. Of writes of this
-    /// life it says so at once, of those of earlier lives and of others every second. One that is
-    /// not [near](PeerStatus::near) says so only when it is [asked](super::Input::CallRoll).
+    /// Whether a peer has a write, or one that supersedes it, on disk.
+    ///
+    /// Peers acknowledge writes of this run immediately, and report all others every second. A peer that is not
+    /// [near](PeerStatus::near) reports only when it is [queried](super::Input::CallRoll).
     pub fn peer_has(&self, peer: &PeerId, write: Dot) -> bool {
         let known = self.peers.iter().find(|known| known.peer == *peer);
         known.is_some_and(|known| {
@@ -181,9 +180,8 @@ impl Status {
         })
     }
 
-    /// Whether everything up to a write is here that there is: the write itself, and of
-    /// those before it all that any peer has said to have. Without a word of those peers
-    /// that could be asked, it is not known, and the answer is no.
+    /// Whether this replica has the write `upto`, and every earlier write of its origin that any peer has reported.
+    /// Returns `false` until all linked peers, and at least one peer if there are any, have reported.
     pub fn has_all_there_is(&self, upto: Dot) -> bool {
         let Some(own) = self.vector.of(upto.origin) else {
             return false;
@@ -205,52 +203,51 @@ impl Status {
     }
 }
 
-/// One peer at one moment.
+/// A point-in-time view of a peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerStatus {
     /// Its name.
     pub peer: PeerId,
-    /// Messages to it can be sent.
+    /// Whether messages can be sent to it.
     pub linked: bool,
-    /// It is one of those that this replica links to: every peer, up to
-    /// [`Mesh::peers_max`](super::Mesh::peers_max). What the others have is known of them
-    /// only where a write has waited for them, or somebody has asked.
+    /// Whether it is an overlay neighbour, as all peers are up to [`Mesh::peers_max`](super::Mesh::peers_max). The
+    /// progress of other peers is known only from roll calls, made for a waiting write or on request.
     pub near: bool,
-    /// It is not pushed to, but told what there is, because it gets it sooner another way.
+    /// Whether it gets announcements instead of pushes, because writes reach it sooner by another path.
     pub lazy: bool,
-    /// It has told what it has.
+    /// Whether it has reported its version vector.
     pub heard: bool,
     /// How many writes it has, as far as is known, that this replica lacks.
     pub behind: u64,
-    /// How many of this replica's writes it has not acknowledged yet; 0 where nothing is
-    /// known because it is not linked to.
+    /// How many of this replica's writes it has not acknowledged yet; 0 if that is unknown because
+    /// there is no direct link.
     pub unacknowledged: u64,
-    /// Since its link came up this replica once had everything that it had.
+    /// Whether this replica has had all its writes at some point since the link came up.
     pub caught_up: bool,
-    /// Whether anything is taken from it.
+    /// Whether its data is accepted.
     pub trust: Trust,
-    /// How far it is, and since when.
+    /// Its replication progress.
     pub progress: Progress,
 }
 
-/// How far a peer is. Moments are those of [`Now::elapsed`](super::Now).
+/// A peer's replication progress. Times are on the scale of [`Now::elapsed`](super::Now).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Progress {
-    /// Under which origin it writes.
+    /// The origin under which it writes.
     pub origin: Option<Origin>,
-    /// What it had when it last said so, which it does every second.
+    /// Its last reported version vector. It reports every second.
     pub vector: Option<Arc<VersionVector>>,
-    /// When it did.
+    /// When `vector` was received.
     pub heard_at: Option<Duration>,
-    /// Up to where it has this replica's writes on disk.
+    /// The sequence number up to which it has this replica's writes on disk.
     pub acked: Seq,
-    /// The same of other origins, where it was asked about them.
+    /// How far it has other origins' writes on disk, according to roll calls.
     pub present: Frontier,
-    /// When the oldest write of this replica was made that it has not acknowledged. Not
-    /// known of writes of an earlier life.
+    /// When this replica made the oldest write that the peer has not acknowledged. Unknown for
+    /// writes of an earlier run.
     pub unacknowledged_since: Option<Duration>,
-    /// When the peer first told of the oldest of what this replica lacks; that was
-    /// written within a second or two before, if the two were linked.
+    /// When the peer first reported the oldest write that this replica lacks. If the two were
+    /// linked, the write was made at most a second or two earlier.
     pub behind_since: Option<Duration>,
 }
 
@@ -282,7 +279,7 @@ mod tests {
         vector
     }
 
-    /// A peer told at each of these seconds that it has so many writes, while we had so many.
+    /// Each element of `told` is one report: its time in seconds, the peer's number of writes, and ours.
     fn behind_since(told: &[(u64, Seq, Seq)], own_now: Seq) -> Option<u64> {
         let mut peer = Peer::default();
         for &(at, theirs, own) in told {
@@ -302,7 +299,7 @@ mod tests {
         assert_eq!(behind_since(&[(2, 6, 5), (3, 9, 5)], 9), None);
     }
 
-    /// It always lacks what was written in the last second, and never anything for long.
+    /// The replica always lacks the last second's writes, but no write for long.
     #[test]
     fn who_keeps_up_with_a_busy_peer_is_not_behind_for_long() {
         let busy: Vec<_> = (1..100).map(|at| (at, at + 1, at)).collect();
@@ -335,7 +332,7 @@ mod tests {
         elapsed: Duration::ZERO,
     };
 
-    /// A replica of three writes, all of which a peer has told to have.
+    /// A replica with three writes, all of which a peer has reported having.
     fn replica_with_what_a_peer_has(disk: &MemoryStorage) -> Replica {
         let config = Config::default();
         let mut replica = Replica::open(disk, config, ReplicaId([1; 16]), NOW, 1).unwrap();
@@ -366,7 +363,7 @@ mod tests {
     fn who_claims_nothing_any_more_is_behind_by_all_that_a_peer_has() {
         let disk = MemoryStorage::default();
         let mut replica = replica_with_what_a_peer_has(&disk);
-        // Of another peer it learns that it lacks what was let go of.
+        // Another peer's status shows that the replica is behind the horizon.
         let mut said = greeting("n3", ReplicaId([3; 16]), NOW);
         let Some(Input::Message(_, Message::Standing(stood))) = said.last_mut() else {
             panic!("a greeting tells how the peer stands");
@@ -440,7 +437,7 @@ mod tests {
             assert_eq!(has(&peer, "n2", write(1, seq)), expected, "{seq}");
         }
         assert!(!has(&peer, "n3", write(1, 1)), "nothing is known of it");
-        // What it acknowledged is not what was written in another life.
+        // Acknowledgements do not cover the writes of another run.
         assert!(!has(&peer, "n2", write(2, 1)));
         peer.vector = None;
         assert!(has(&peer, "n2", write(1, 6)) && !has(&peer, "n2", write(1, 9)));

@@ -9,12 +9,11 @@ use super::pull::Pulling;
 use crate::model::Key;
 use crate::model::document::{Document, Write};
 
-/// Bytes of a document that is taken over in pieces, at most. It must be more than any
-/// document has, or nobody could take over what comes after it; whoever has one holds it in
-/// memory whenever it is read.
+/// Maximum size in bytes of a reassembled document. It must exceed every real document, or no snapshot could proceed
+/// past that one. A replica already loads a whole document into memory for every read.
 const PIECES_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
-/// The writes of a document of which more are to come.
+/// The writes received so far of an incomplete document.
 #[derive(Clone, Debug)]
 pub(super) struct Pieces {
     key: Key,
@@ -22,8 +21,7 @@ pub(super) struct Pieces {
     bytes: usize,
 }
 
-/// Divides the writes of a document into pieces that fit a frame, in their order. A write
-/// always fits one.
+/// Splits a document's writes, in order, into pieces that fit a frame. A single write always fits.
 pub(super) fn in_pieces(key: &Key, writes: Vec<Write>, bytes_max: usize) -> Vec<Vec<Write>> {
     let mut pieces = vec![Vec::new()];
     let mut bytes = 0;
@@ -41,14 +39,14 @@ pub(super) fn in_pieces(key: &Key, writes: Vec<Write>, bytes_max: usize) -> Vec<
     pieces
 }
 
-/// What a write takes in a frame or in memory, whichever is more, about: each has its key.
+/// The approximate size of a write and its key, in a frame or in memory, whichever is larger.
 pub(super) fn weight_of(key: &Key, write: &Write) -> usize {
     write.weight() + key.collection().as_str().len() + key.name().len() + 64
 }
 
 impl Pulling {
-    /// Keeps a piece until the rest of its document comes, or puts the pieces before it into
-    /// a chunk. `false` if they do not belong together, or become too much.
+    /// Buffers a piece, or prepends the buffered pieces to the chunk that completes their document.
+    /// Returns `false` if the pieces do not match or exceed the size limit.
     pub(super) fn put_together(&mut self, chunk: &mut SnapshotChunk) -> bool {
         let before = self.pieces.take();
         let is_piece = chunk.is_piece();
@@ -66,7 +64,7 @@ impl Pulling {
         if pieces.key != *key {
             return false;
         }
-        // As a document has them: what is made of other writes takes time by their square.
+        // The writes must be in version order, as in a document. Merging unordered writes takes quadratic time.
         let last = pieces.writes.last().map(|write| write.version);
         let ascend = writes.is_sorted_by(|a, b| a.version < b.version);
         let follow = writes.first().map(|write| write.version) > last;
@@ -207,7 +205,7 @@ mod tests {
             assert!(pull.put_together(&mut chunk("k", first, true)));
             assert!(!pull.put_together(&mut chunk("k", second, false)));
         }
-        // Each of them is a document's, and both are not.
+        // Each piece is a valid document, but their combination is not.
         let mut later = write(2, 9);
         later.parts = write(1, 9).parts;
         let mut pull = pulling();

@@ -23,15 +23,15 @@ pub(super) struct Pulling {
     pub(super) session: u64,
     /// Number of the chunk that must come next.
     pub(super) next_index: u64,
-    /// When it is given up.
+    /// When the pull times out.
     pub(super) deadline: Duration,
-    /// It is a snapshot.
+    /// Whether it transfers a snapshot.
     pub(super) snapshot: bool,
-    /// Parts of a snapshot that have come and are still to be taken over, in order.
+    /// Received snapshot chunks that wait to be applied, in order.
     pub(super) parts: VecDeque<SnapshotChunk>,
-    /// What has come of a document that comes in pieces.
+    /// The pieces received so far of a large document.
     pub(super) pieces: Option<Pieces>,
-    /// The last part, of which all documents were taken over.
+    /// The last chunk, once all its documents are applied.
     pub(super) last: Option<SnapshotChunk>,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct Serving {
 }
 
 impl Serving {
-    /// Begins to serve a pull of an asker that has `asker`, with ours at `own`.
+    /// Starts serving a pull. `asker` is the requester's version vector, and `own` is this replica's.
     pub(super) fn begin(
         peer: PeerId,
         session: u64,

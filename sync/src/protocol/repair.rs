@@ -19,16 +19,16 @@ use crate::storage::repair::{self, Mend, Mended};
 use crate::storage::state::{self, Digest, Merging, Stored};
 use crate::storage::{StoreError, Table, Writer, records};
 
-/// Documents that one step of a sum takes in.
+/// Maximum number of documents per step of a digest recomputation.
 const STEP_ROWS: usize = 512;
-/// And about how many bytes.
+/// Approximate limit on the bytes per step.
 const STEP_BYTES: usize = 1024 * 1024;
 
-/// A sum under way.
+/// A digest recomputation in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Sum {
     id: u64,
-    /// The key with which it goes on.
+    /// The key at which the scan resumes.
     next: Vec<u8>,
     sum: Digest,
 }
@@ -47,7 +47,7 @@ impl Sum {
 }
 
 impl Replica {
-    /// Does pieces of work in order.
+    /// Applies repairs in order.
     pub(super) fn mend(
         &mut self,
         now: Now,
@@ -127,7 +127,7 @@ impl Replica {
         }
     }
 
-    /// Everything that a document rests on is in.
+    /// Adds all of a document's writes to the version vector.
     fn note_all(&mut self, now: Now, document: &Document) {
         for write in document.writes() {
             let Dot { origin, seq } = write.version.dot;
@@ -138,15 +138,14 @@ impl Replica {
         }
     }
 
-    /// A change has been given the next place in the feed.
+    /// Reports a change that was appended to the feed to watchers.
     fn tell(&mut self, key: &[u8], record: EntryRecord) -> Result<(), StoreError> {
         let ended = None;
         self.note_stored(records::decode_key(key)?, Stored { ended, record });
         Ok(())
     }
 
-    /// Stores what a write has made of its key, as [`state::store`], and keeps a sum that is
-    /// under way right.
+    /// Stores a merge result like [`state::store`], and updates any digest recomputation or indexing in progress.
     pub(super) fn store(
         &mut self,
         now: Now,
@@ -219,7 +218,7 @@ impl Replica {
     }
 }
 
-/// The requests for mending among inputs, to answer them if the commit fails.
+/// The ids of the repair requests in `inputs`, which need an error response if the commit fails.
 pub fn mend_requests(inputs: &[Input]) -> Vec<RequestId> {
     let id = |input: &Input| match input {
         Input::Mend(id, _) => Some(*id),

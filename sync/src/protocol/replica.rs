@@ -28,15 +28,14 @@ use crate::storage::records::EntryRecord;
 use crate::storage::state::{self, Digest, FeedEnds, Header};
 use crate::storage::{self, Finish, Storage, StoreError, Writer, count_past, expiries};
 
-/// Beyond a full mesh, how a replica stands is repeated once in `standing_every` rounds for
-/// so many lines of its roster.
+/// Beyond a full mesh, the status is repeated every `standing_every` intervals, multiplied by the
+/// roster's length in units of this many entries.
 const STANDING_LINES: u32 = 16;
 
-/// For how long pushes wait until they are durable, at most.
+/// The maximum backoff during which pushes wait for durability.
 const EARLY_PAUSE_MAX: Duration = Duration::from_secs(3600);
 
-/// The state of one replica that is not in its store, and the part of its store
-/// that it keeps at hand.
+/// A replica's in-memory state, including cached parts of its store.
 pub struct Replica {
     pub(super) config: Config,
     pub(super) header: Header,
@@ -44,18 +43,18 @@ pub struct Replica {
     pub(super) vector: VersionVector,
     pub(super) ahead: AheadRecord,
     pub(super) expiries: Expiries,
-    /// Under which origin it wrote before it was opened, or before a failure after which
-    /// it must not write under that origin again.
+    /// An origin that must not be used for new writes: that of the previous run, or one whose
+    /// pushed writes were lost in a failed commit.
     pub(super) opened_under: Origin,
-    /// The latest epoch that it has begun, whether or not that became durable.
+    /// The latest epoch started, whether or not it became durable.
     pub(super) latest_epoch: Epoch,
-    /// Origins whose part of the vector is not written yet.
+    /// Origins with unsaved changes in the vector.
     pub(super) dirty: BTreeSet<Origin>,
-    /// Origins whose part of the vector was written since the driver last asked.
+    /// Origins whose vector entries were saved since the last `take_advanced`.
     pub(super) advanced: BTreeSet<Origin>,
-    /// When it made its writes.
+    /// The approximate times of local writes.
     pub(super) marks: Marks,
-    /// Whether the transaction under way has changed anything.
+    /// Whether the current transaction has changed anything.
     pub(super) changed: bool,
     pub(super) peers: BTreeMap<PeerId, Peer>,
     pub(super) pulling: Option<Pulling>,
@@ -63,35 +62,35 @@ pub struct Replica {
     pub(super) snapshots: Vec<ServingSnapshot>,
     pub(super) settled: Stability,
     pub(super) indexing: Option<Indexing>,
-    /// The writes of backups that were kept aside, once this was asked for.
+    /// The dots of the quarantined writes, loaded on first use.
     pub(super) aside: Option<VersionVector>,
     /// The time, as of the latest input.
     pub(super) now: Now,
     vectors_told: u32,
-    /// What the transaction under way has changed, for watchers.
+    /// The current transaction's changes, for watchers.
     pub(super) changes: Vec<(Key, EntryRecord)>,
-    /// Of which documents that is of use to anybody.
+    /// The collections whose changes are collected.
     watched: Arc<Watched>,
-    /// Own writes of the transaction under way, to be pushed.
+    /// The current transaction's local writes, to be pushed.
     pub(super) pushes: Vec<Delta>,
-    /// Peers whose own writes were taken in in the transaction under way.
+    /// Peers that are owed an acknowledgement for writes applied in the current transaction.
     pub(super) acks_due: BTreeSet<PeerId>,
     pub(super) waiting: WaitingWrites,
     pub(super) tree: Tree,
-    /// A sum over all documents that is under way.
+    /// The digest recomputation in progress, if any.
     pub(super) sum: Option<Sum>,
-    /// The pushes of the transaction under way.
+    /// The current transaction's pushes.
     pub(super) early: Vec<Output>,
-    /// They were given out, and it is not durable yet.
+    /// Whether pushes were released for a transaction that is not yet durable.
     told_early: bool,
-    /// How long pushes waited after the last loss of such a transaction ...
+    /// The length of the latest backoff after losing a transaction that was already pushed.
     early_pause: Duration,
-    /// ... and until when.
+    /// The end of that backoff.
     early_from: Duration,
     pub(super) replies: Vec<Output>,
     pub(super) messages: Vec<Output>,
     pub(super) vector_due: Duration,
-    /// The vector is to be told to all at the end of the transaction under way.
+    /// Whether to broadcast the vector at the end of the current transaction.
     pub(super) vector_due_now: bool,
     pub(super) next_session: u64,
     pub(super) random: SplitMix64,
@@ -99,9 +98,10 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Opens the replica of a store; a store that was never begun gets `replica` as
-    /// its identity. `seed` feeds the jitter of timers and the numbers of sessions, and tells
-    /// the feed's new epoch from that of another copy.
+    /// Opens a store's replica. A new store gets `replica` as its identity.
+    ///
+    /// `seed` drives timer jitter and session ids, and distinguishes the feed's new epoch from that
+    /// of another copy of the store.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -186,8 +186,7 @@ impl Replica {
         Ok(replica)
     }
 
-    /// Takes in one input. What it changes is in `writer`'s transaction, which
-    /// [`Replica::flush`] must end.
+    /// Handles one input in `writer`'s transaction, which must end with [`Replica::flush`].
     ///
     /// # Errors
     /// [`StoreError`]: the transaction is lost, and [`Replica::reload`] must follow.
@@ -249,8 +248,7 @@ impl Replica {
         }
     }
 
-    /// Ends a transaction: writes what changed of vector and header, and makes the
-    /// pushes and acknowledgements that the transaction calls for.
+    /// Ends a transaction: saves the changes to the vector and header, and builds the pushes and acknowledgements.
     ///
     /// # Errors
     /// [`StoreError`]: as [`Replica::handle`].
@@ -276,7 +274,7 @@ impl Replica {
             self.broadcast_standing(self.now);
         }
         if std::mem::take(&mut self.vector_due_now) {
-            // After the pushes, so that it tells of nothing that is not on its way.
+            // Sent after the pushes, so that it announces no write that is not already in flight.
             let message = Message::Vector {
                 origin: self.header.origin,
                 vector: self.vector.clone(),
@@ -302,18 +300,16 @@ impl Replica {
         Ok(Finish::Commit)
     }
 
-    /// Takes the outputs that need not wait until the transaction is durable: the pushes.
-    /// Call it after [`Replica::flush`], when the transaction can fail no more but by a loss
-    /// of power or by a disk that breaks.
+    /// Takes the pushes, which need not wait until the transaction is durable. Call it after
+    /// [`Replica::flush`], when only a power loss or disk failure can still fail the transaction.
     ///
-    /// Whoever gets a push concludes nothing from it about its sender: it is a write, with
-    /// all that there is to know of it. So peers can bring it to their disks while this
-    /// replica does (as Raft's leaders may: Ongaro, "Consensus: Bridging Theory and
-    /// Practice", 2014, 10.2.1). If it is lost here all the same, peers have a write of this
-    /// replica that it does not have itself. It comes back like anybody's, as long as its
-    /// number is never used again: that is why the replica then goes on under a new origin
-    /// ([`Replica::reload`]), as it does in every new life.
-    /// After such a loss they wait for a while ([`Config::early_pause`]).
+    /// A push is a self-contained write and implies nothing about its sender's state. Peers can therefore persist it in
+    /// parallel with this replica (as Raft's leaders allow: Ongaro, "Consensus: Bridging Theory and Practice", 2014,
+    /// 10.2.1). If the transaction is lost here, peers have a write that its own writer lacks. It replicates back like
+    /// any other, provided that its sequence number is never reused. The replica therefore continues under a new origin
+    /// ([`Replica::reload`]), as it does in every new run.
+    ///
+    /// After such a loss, pushes wait for durability during a backoff ([`Config::early_pause`]).
     pub fn take_early(&mut self) -> Vec<Output> {
         if self.now.elapsed < self.early_from {
             return Vec::new();
@@ -334,8 +330,8 @@ impl Replica {
         outputs
     }
 
-    /// Of which documents the next transactions collect the changes. Of those that nobody
-    /// watches, that would only cost time: of a node that takes over a snapshot, a twentieth.
+    /// Sets the collections whose changes later transactions collect. Collecting unwatched changes
+    /// wastes time: 5% on a node that is installing a snapshot.
     pub fn collect_changes(&mut self, watched: Arc<Watched>) {
         self.watched = watched;
     }
@@ -346,7 +342,7 @@ impl Replica {
         }
     }
 
-    /// Makes the next pushes wait until they are durable.
+    /// Starts a backoff during which pushes wait for durability.
     fn pause_early(&mut self) {
         let first = self.config.early_pause;
         let good_for = self.now.elapsed.saturating_sub(self.early_from);
@@ -357,15 +353,13 @@ impl Replica {
         self.early_from = self.now.elapsed + self.early_pause;
     }
 
-    /// Takes what was changed since the last call, as far as it was collected: the end of the
-    /// feed, in order. Call it when the transaction is durable.
+    /// Takes the changes collected since the last call, in feed order. Call it when the transaction is durable.
     pub fn take_changes(&mut self) -> Vec<(Key, EntryRecord)> {
         std::mem::take(&mut self.changes)
     }
 
-    /// Goes back to what the store holds, after a transaction has failed. Replies and
-    /// messages that it called for are dropped; where writes of it have been pushed already,
-    /// the next one will be made under a new origin.
+    /// Rolls back to the stored state after a failed transaction, and drops its replies and
+    /// messages. If its writes were already pushed, the next write uses a new origin.
     ///
     /// # Errors
     /// [`StoreError`]; call it again before any other input.
@@ -408,7 +402,7 @@ impl Replica {
         self.waiting.forget_lost(&self.vector);
         self.vector_due_now = false;
         for known in self.peers.values_mut() {
-            // They may have been concluded from what was lost.
+            // These may have been derived from the lost transaction.
             known.caught_up = false;
             known.lacks = None;
         }
@@ -435,8 +429,8 @@ impl Replica {
         self.header.feed
     }
 
-    /// Of each origin of which anything was taken in since the last call: up to where
-    /// all of it is in. Call it when the transaction is durable.
+    /// The last contiguous write of each origin that has changed since the last call. Call it when
+    /// the transaction is durable.
     pub fn take_advanced(&mut self) -> Vec<Dot> {
         let origins = std::mem::take(&mut self.advanced).into_iter();
         let dot = |origin| {
@@ -446,7 +440,7 @@ impl Replica {
         origins.filter_map(dot).collect()
     }
 
-    /// The replica at this moment.
+    /// The replica's current status.
     pub fn status(&self) -> Status {
         let written = self.written();
         let peers = self.peers.iter();
@@ -469,7 +463,7 @@ impl Replica {
         }
     }
 
-    /// What it has, as [`Status::vector`].
+    /// Its version vector, as [`Status::vector`].
     pub fn vector(&self) -> &VersionVector {
         &self.vector
     }
@@ -484,14 +478,14 @@ impl Replica {
         self.counters
     }
 
-    /// How many writes it has made under its present origin.
+    /// How many writes it has made under its current origin.
     pub(super) fn written(&self) -> Seq {
         self.vector
             .of(self.header.origin)
             .map_or(0, |own| own.highest())
     }
 
-    /// Notes who the peers are; forgets all others.
+    /// Sets the member list, and removes all other peers.
     pub(super) fn set_members(&mut self, members: &[PeerId]) {
         let named: BTreeSet<&PeerId> = members.iter().collect();
         let gone: Vec<PeerId> = self
@@ -513,7 +507,7 @@ impl Replica {
         self.set_overlay(members);
     }
 
-    /// The record of a peer, begun where there is none; `None` if there are too many.
+    /// A peer's state, created if necessary; `None` if the peer limit is reached.
     pub(super) fn peer(&mut self, peer: &PeerId) -> Option<&mut Peer> {
         if !self.peers.contains_key(peer) && self.peers.len() >= self.config.peers_max {
             return None;
@@ -544,8 +538,8 @@ impl Replica {
             match self.tree.on {
                 true => {
                     self.tell_all();
-                    // Its length grows with the cluster, so it goes to one at a time, and the
-                    // more seldom.
+                    // The status grows with the cluster, so it goes to one peer at a time, and less
+                    // often in larger clusters.
                     let lines = u32::try_from(self.settled.roster.len()).unwrap_or(u32::MAX);
                     let every = every.saturating_mul(lines.div_ceil(STANDING_LINES).max(1));
                     if self.vectors_told.is_multiple_of(every) {
@@ -562,7 +556,7 @@ impl Replica {
     }
 }
 
-/// What a replica keeps at hand of its store.
+/// The parts of the store that a replica caches.
 struct Loaded {
     header: Header,
     vector: VersionVector,

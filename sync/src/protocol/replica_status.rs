@@ -30,35 +30,35 @@ use crate::storage::{Fill, RosterLine};
 /// The most replicas in the roster; beyond it none is admitted. Fenced ones are reclaimed (`reclaim.rs`).
 pub const ROSTER_MAX: usize = 4096;
 
-/// How a replica stands, as it tells its peers.
+/// The status that a replica reports to its peers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Standing {
     /// The origin under which it writes now.
     pub origin: Origin,
-    /// What it has.
+    /// Its version vector.
     pub vector: VersionVector,
     /// Its wall clock, in milliseconds since 1970.
     pub wall_ms: u64,
-    /// It will make no write with a date up to here.
+    /// Its low watermark: it will make no write with a timestamp at or below this.
     pub floor: Timestamp,
-    /// What everyone had when it last let go of something.
+    /// The writes that all replicas had at its last garbage collection.
     pub horizon: VersionVector,
-    /// Something may be taken from it; not while it takes over a snapshot.
+    /// Whether its data may be accepted; `false` while it must install a snapshot to become trusted.
     pub sound: bool,
-    /// It has not heard how the receiver stands, and takes nothing from it until it has.
+    /// Requests the receiver's status. The sender accepts no data from the receiver until it has that.
     pub asks: bool,
-    /// The replicas that it knows of; how long they were absent is for itself to know.
+    /// The replicas that it knows of. Absence times are local to each replica and are not shared.
     pub roster: Vec<RosterLine>,
 }
 
 impl Standing {
-    /// Whether it knows of a replica.
+    /// Whether its roster lists a replica.
     fn knows(&self, replica: ReplicaId) -> bool {
         self.roster.iter().any(|line| line.replica == replica)
     }
 }
 
-/// What a replica keeps of a peer's standing.
+/// The retained part of a peer's status.
 #[derive(Clone, Debug)]
 pub(super) struct Stood {
     pub(super) replica: ReplicaId,
@@ -73,25 +73,24 @@ pub(super) struct Stood {
     pub(super) members: Option<BTreeSet<ReplicaId>>,
 }
 
-/// Whether anything is taken from a peer.
+/// Whether a peer's data is accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Trust {
-    /// It has not said yet how it stands.
+    /// It has not reported its status yet.
     #[default]
     Unknown,
-    /// All that it has to say.
+    /// All its data is accepted.
     Full,
-    /// It was given up while it was away, or takes over a snapshot.
+    /// It was fenced while absent, or must finish installing a snapshot.
     Fenced,
-    /// It lacks what everyone had when deletions were let go of.
+    /// It lacks writes that all replicas had at the last garbage collection.
     Stale,
-    /// It belongs to a cluster with a history of its own.
+    /// It belongs to a cluster with a separate history.
     Foreign,
 }
 
 impl Stability {
-    /// Whether none of these replicas can have a write that a deletion has beaten which was
-    /// let go of here.
+    /// Whether none of these replicas can hold a write whose tombstone was garbage-collected here.
     fn are_fit(&self, told: &[RosterLine]) -> bool {
         let fit = |line: &RosterLine| {
             self.roster.contains_key(&line.replica) || line.fenced || line.born > self.floor
@@ -99,11 +98,11 @@ impl Stability {
         told.iter().all(fit)
     }
 
-    /// Takes what a peer knows of the replicas.
+    /// Merges a peer's roster.
     ///
-    /// Whom a member of the roster has taken in is taken in whatever it was born: that was
-    /// after all that the member had let go of, and this replica lets go of nothing beyond
-    /// what that member has told of together with this roster.
+    /// A replica that a member has admitted is admitted here regardless of its creation time. It
+    /// was created after everything that the member had garbage-collected, and this replica
+    /// collects nothing beyond the low watermark that the member reported with this roster.
     pub(super) fn learn(&mut self, told: &[RosterLine]) {
         let cutoff = self.cutoff();
         for line in told {
@@ -120,7 +119,7 @@ impl Stability {
         }
     }
 
-    /// Takes a replica in. What the same node had before is gone with its disk.
+    /// Adds a replica to the roster. Older replicas of the same node are fenced, because their disk is gone.
     pub(super) fn admit(&mut self, line: RosterLine) {
         let replica = line.replica;
         if !line.fenced {
@@ -140,7 +139,7 @@ impl Stability {
 }
 
 impl Replica {
-    /// How this replica stands; whether the receiver is to answer, too.
+    /// This replica's status message. `asks` requests the receiver's status in return.
     fn standing(&self, now: Now, asks: bool) -> Message {
         Message::Standing(Box::new(Standing {
             origin: self.header.origin,
@@ -168,8 +167,8 @@ impl Replica {
             if self.settled.roster.contains_key(&replica) {
                 if !self.settled.is_fenced(replica) {
                     self.settled.learn(&told.roster);
-                    // It was taken in here, and has let go of something since before it could
-                    // do the same: it takes in only who takes over its snapshot.
+                    // The peer was admitted here, but garbage-collected before it could admit this
+                    // replica. It now admits only replicas that install its snapshot.
                     if !knows_us && told.sound && self.is_late_for(&told) {
                         self.need_fill(now);
                     }
@@ -178,7 +177,7 @@ impl Replica {
                 self.settled.learn(&told.roster);
             } else if self.gives_way(&told) {
                 if told.sound {
-                    // What it let go of by itself nobody else ever had.
+                    // No other replica ever had the writes that this one garbage-collected alone.
                     self.settled.horizon = VersionVector::default();
                     self.look_for_horizon_everywhere();
                     self.need_fill(now);
@@ -216,21 +215,21 @@ impl Replica {
                     .collect()
             }),
         };
-        // What a cluster let go of that this replica was not of is nothing that it lacks.
+        // The horizon of a cluster that this replica never belonged to does not make it stale.
         let stale = knows_us && stood.sound && !self.vector.covers(&stood.horizon);
         if let Some(known) = self.peers.get_mut(&peer) {
             known.foreign = foreign;
             known.stood = Some(stood);
         }
         self.told_vector(now, peer.clone(), told.origin, told.vector);
-        // Of two that are stale to each other neither gives way: people must decide.
+        // If each is stale relative to the other, neither yields, and an operator must decide.
         let mutual = self.trust(&peer) == Trust::Stale;
         if stale && !mutual && !foreign {
             self.need_fill(now);
         }
         self.hear_floor(now);
         if !trusted && self.trust(&peer) == Trust::Full {
-            // What it was told before it was of no use to it, or it has forgotten it.
+            // The peer has ignored or forgotten any census that was sent earlier.
             self.tell_census_again(&peer);
         }
         if !self.settled.is_sound() && !foreign {
@@ -241,15 +240,16 @@ impl Replica {
         }
     }
 
-    /// Whether a peer can take in the replicas that this one knows of.
+    /// Whether a peer can admit all members of this replica's roster.
     fn are_fit_for(&self, told: &Standing) -> bool {
         let mut members = self.settled.members();
         members.all(|line| line.born > told.floor || told.knows(line.replica))
     }
 
-    /// Whether this replica, and those with it that a peer does not know, can no more be taken
-    /// in by that peer and are fewer than those that are with it. Else it is the peer that
-    /// gives way, or people decide: never both, and never many for the word of one.
+    /// Whether a peer can no longer admit the members that it does not know, and those are fewer than its own members.
+    ///
+    /// Otherwise the peer yields or an operator decides. The two sides never both yield, and a
+    /// larger group never yields to a single replica.
     fn is_late_for(&self, told: &Standing) -> bool {
         let members = self.settled.members();
         let unknown = members.filter(|line| !told.knows(line.replica)).count();
@@ -258,8 +258,8 @@ impl Replica {
         !self.are_fit_for(told) && unknown < theirs && !stale
     }
 
-    /// Whether this replica believes a peer that has given it up. Of two that have given each
-    /// other up the one with fewer members does, or the younger.
+    /// Whether this replica accepts being fenced by a peer. If each has fenced the other, the one
+    /// with fewer members yields, or the younger on a tie.
     fn gives_in(&self, told: &Standing) -> bool {
         let replica = told.origin.replica;
         if !self.settled.is_fenced(replica) && !self.settled.may_have_forgotten(replica) {
@@ -280,8 +280,8 @@ impl Replica {
         ours < theirs
     }
 
-    /// Whether this replica joins a cluster with a history, and not the other way round:
-    /// who has no past does, and who is alone with it; of two that are alone the younger.
+    /// Whether this replica joins the peer's cluster rather than the reverse. A replica joins if it
+    /// has no history or is alone. If both are alone, the younger joins.
     fn gives_way(&self, told: &Standing) -> bool {
         if self.settled.floor == Timestamp::default() {
             return true;
@@ -297,7 +297,7 @@ impl Replica {
         own.len() == 1 && (others.len() > 1 || others < own)
     }
 
-    /// Whether anything is taken from a peer.
+    /// Whether a peer's data is accepted.
     pub(super) fn trust(&self, peer: &PeerId) -> Trust {
         let known = self.peers.get(peer);
         known.map_or(Trust::Unknown, |known| self.trust_in(known))
@@ -321,7 +321,7 @@ impl Replica {
         }
     }
 
-    /// Looks again whether a peer has all of the horizon: its vector is another now.
+    /// Rechecks whether a peer covers the horizon, after its vector or the horizon has changed.
     pub(super) fn look_for_horizon(&mut self, peer: &PeerId) {
         if let Some(known) = self.peers.get_mut(peer) {
             let has = known.vector.as_deref();
@@ -329,7 +329,7 @@ impl Replica {
         }
     }
 
-    /// The same for all: the horizon is another.
+    /// Rechecks all peers after the horizon has changed.
     pub(super) fn look_for_horizon_everywhere(&mut self) {
         let peers: Vec<PeerId> = self.peers.keys().cloned().collect();
         for peer in peers {
@@ -337,8 +337,7 @@ impl Replica {
         }
     }
 
-    /// Gives up the replicas of a node. This one it does not: that its node was removed it
-    /// hears from the others.
+    /// Fences the replicas of a node. This replica never fences itself; it learns of its node's removal from its peers.
     pub(super) fn give_up(&mut self, node: &PeerId) {
         let own = self.header.origin.replica;
         for line in self.settled.roster.values_mut() {
@@ -351,9 +350,10 @@ impl Replica {
         }
     }
 
-    /// What is written here must be dated later. While this replica takes over a snapshot it
-    /// has no past that counts, and others have let go of things up to floors of theirs, which
-    /// it takes as its own only at the end.
+    /// The low watermark that local writes must exceed.
+    ///
+    /// An untrusted replica's own history does not count while it installs a snapshot. Its peers have garbage-collected
+    /// up to their own watermarks, which it adopts only at the end, so those apply too.
     pub(super) fn floor_for_writes(&self, now: Now) -> Timestamp {
         let own = self.settled.floor;
         if self.settled.is_sound() {
@@ -366,7 +366,7 @@ impl Replica {
             .fold(own.max(self.settled.heard), Timestamp::max)
     }
 
-    /// Remembers the floors that were heard of, over a restart too, as long as they are needed.
+    /// Persists the highest low watermark reported by peers, for as long as the bootstrap needs it.
     fn hear_floor(&mut self, now: Now) {
         let heard = match self.settled.is_sound() {
             true => Timestamp::default(),
@@ -378,11 +378,10 @@ impl Replica {
         }
     }
 
-    /// From now on nobody may take anything from this replica, until it has taken over a
-    /// snapshot.
+    /// Marks this replica as untrusted until it has installed a snapshot.
     ///
-    /// It claims nothing meanwhile. Of what it has some will be taken out, and that, or what
-    /// was beaten by it, may still come from somewhere else.
+    /// It claims no writes in the meantime. Some of its writes will be quarantined, and those, or
+    /// the writes that they superseded, may still arrive from other replicas.
     fn need_fill(&mut self, now: Now) {
         if self.settled.is_sound() {
             self.begin_epoch(now);
@@ -402,24 +401,24 @@ impl Replica {
         }
     }
 
-    /// Goes on as another replica: what this one was is given up.
+    /// Continues under a new replica id, after the old one was fenced.
     fn begin_replica(&mut self, now: Now, roster: &[RosterLine]) {
         let (high, low) = (self.random.next(), self.random.next());
         let replica = u128::from(high) << 64 | u128::from(low);
         self.header.origin.replica = ReplicaId(replica.to_be_bytes());
         self.begin_epoch(now);
-        // Of a cluster that goes on without what this one was: whom it had given up itself,
-        // that cluster has not.
+        // Adopt the roster of the cluster that fenced the old identity. That cluster has not fenced
+        // the replicas that the old identity had.
         self.settled.roster.clear();
         self.settled.learn(roster);
         self.enter_roster(now);
-        // A snapshot that was under way was that of another replica.
+        // Any snapshot in progress belonged to the old identity.
         self.settled.fill = None;
         self.need_fill(now);
         self.counters.fenced += 1;
     }
 
-    /// Puts this replica into its own roster, where a new store or a failed commit lacks it.
+    /// Adds this replica to its own roster if it is missing, as in a new store or after a failed commit.
     pub(super) fn stay_in_roster(&mut self, now: Now) {
         if !self
             .settled
@@ -438,7 +437,7 @@ impl Replica {
             .iter()
             .any(|(origin, _)| origin.replica == replica);
         let born = match wrote {
-            // A store from before there were rosters: nobody has let go of anything yet.
+            // The store predates rosters, so nothing has been garbage-collected yet.
             true => Timestamp(1),
             false => Timestamp::from_millis(now.wall_ms).max(self.clock.last().successor()),
         };
@@ -456,13 +455,13 @@ impl Replica {
             return;
         };
         known.told_at = Some(now.elapsed);
-        // What it said may have come before the link was up on this side, or been lost.
+        // The peer's status may have been lost, or have arrived before the link was up on this side.
         let asks = known.stood.is_none();
         let standing = self.standing(now, asks);
         self.messages.push(Output::Send(peer.clone(), standing));
     }
 
-    /// Tells all how this replica stands.
+    /// Sends this replica's status to all linked peers.
     pub(super) fn broadcast_standing(&mut self, now: Now) {
         for known in self.peers.values_mut().filter(|known| known.linked) {
             known.told_at = Some(now.elapsed);
@@ -471,8 +470,7 @@ impl Replica {
         self.messages.push(Output::Broadcast(standing));
     }
 
-    /// Tells the one how this replica stands that was not told for the longest time: what was
-    /// told to all may have been lost.
+    /// Resends the status to the peer that has gone longest without it, in case a broadcast was lost.
     pub(super) fn repeat_standing(&mut self, now: Now) {
         let linked = self.peers.iter().filter(|(_, known)| known.linked);
         let longest = linked.min_by_key(|(_, known)| known.told_at);
@@ -482,7 +480,7 @@ impl Replica {
         }
     }
 
-    /// Asks those how they stand that have not said it: the question was lost, or the answer.
+    /// Requests the status of linked peers that have not reported one, in case the request or response was lost.
     pub(super) fn ask_how_they_stand(&mut self, now: Now) {
         let silent = |(_, known): &(&PeerId, &Peer)| known.linked && known.stood.is_none();
         let silent = self.peers.iter().filter(silent);
@@ -493,7 +491,7 @@ impl Replica {
     }
 }
 
-/// What a peer with a new replica says first.
+/// The first inputs from a peer with a new replica.
 #[cfg(test)]
 pub(super) fn greeting(peer: &str, replica: ReplicaId, now: Now) -> Vec<super::Input> {
     let origin = Origin {

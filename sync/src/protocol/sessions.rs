@@ -50,8 +50,8 @@ impl Replica {
         self.messages.push(Output::Send(peer.clone(), request));
     }
 
-    /// Whether a snapshot is what it takes; also where it is only that most of all there is
-    /// is lacking.
+    /// Whether to request a snapshot instead of a pull: one is already pending, or this replica
+    /// lacks most of the peer's writes.
     fn wants_snapshot(&mut self, peer: &PeerId) -> bool {
         if self.settled.fill.is_some() {
             return true;
@@ -106,8 +106,8 @@ impl Replica {
             return Ok(());
         }
         self.note_pulled();
-        // The changes are good whatever became of the session: on a slow link a session
-        // that was given up has brought the next one forward. Only its claim needs all.
+        // The changes are valid even if the session was cancelled, so on a slow link each attempt
+        // makes progress. Only the claim requires all chunks.
         for change in chunk.changes {
             self.take_in(now, change, writer)?;
         }
@@ -143,9 +143,10 @@ impl Replica {
         Ok(())
     }
 
-    /// Takes in a part of a backup. A backup is a peer whose state has stood still: what
-    /// makes a pull right makes this right too. But a backup may be older than what is
-    /// settled, as a replica that was away for too long: `exported.rs` says what then.
+    /// Restores a part of a backup.
+    ///
+    /// A backup acts as a peer with frozen state, so this is correct for the same reasons as a pull. Like a replica
+    /// that was absent too long, a backup may predate the low watermark; `exported.rs` covers that case.
     pub(super) fn take_back(
         &mut self,
         now: Now,
@@ -190,7 +191,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Takes a vector as its own, when all that it covers is in.
+    /// Merges a claim into the version vector. All writes that it covers must be applied or superseded.
     pub(super) fn claim(&mut self, now: Now, claim: &VersionVector) {
         self.check_epoch(now, claim);
         let changed = self.vector.merge(claim);
@@ -198,8 +199,7 @@ impl Replica {
         self.dirty.extend(changed);
     }
 
-    /// Notes a completed pull, tells the peer what we have now, and names a peer from
-    /// which more is to be had.
+    /// Records a completed pull and sends the peer our new vector. Returns the next peer to pull from, if any.
     pub(super) fn caught_up_with(&mut self, peer: &PeerId) -> Option<PeerId> {
         for known in self.peers.values_mut() {
             let covered = known

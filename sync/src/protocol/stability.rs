@@ -1,5 +1,5 @@
 //! Causal stability: when tombstones can be garbage-collected, and how long-absent replicas are
-//! fenced (DESIGN §6, trap (d)).
+//! fenced.
 //!
 //! **Garbage collection.** Every replica reports its status ([`Standing`](super::Standing)): its
 //! version vector and a *low watermark* (`floor`), at or below which it will never stamp another
@@ -51,18 +51,18 @@ use crate::storage::{
     Fill, Placing, RosterLine, Settlement, StoreError, Unindexed, Writer, replace, rows_after,
 };
 
-/// Entries that are looked at in one transaction.
+/// Maximum number of entries examined per transaction.
 const SWEEP_STEP: usize = 1024;
-/// Bytes of documents that are taken up in one transaction, about.
+/// Approximate limit on the bytes of documents processed per transaction.
 pub(super) const STEP_BYTES: usize = 4 * 1024 * 1024;
-/// After a failed commit nothing is begun for so long.
+/// Backoff before the next round after a failed commit.
 const PAUSE: Duration = Duration::from_secs(1);
-/// A wall clock that goes on by so much more than time has passed has jumped.
+/// The wall clock has jumped if it gains more than this on monotonic time.
 const JUMP_MS: u64 = 60_000;
-/// Rounds in the time that a tombstone lives at least.
+/// The number of garbage-collection rounds per `tombstone_age`.
 pub(super) const ROUNDS: u32 = 24;
 
-/// A round of letting go.
+/// A garbage-collection pass over the store.
 #[derive(Clone, Debug)]
 pub(super) struct Sweep {
     upto: Timestamp,
@@ -70,22 +70,21 @@ pub(super) struct Sweep {
     after: Option<Key>,
 }
 
-/// What all replicas that count have agreed on.
+/// The causally stable state, as reported by all replicas that are not fenced.
 #[derive(Clone, Debug)]
 pub(super) struct Agreed {
-    /// None of them will make a write with a date up to here, and this replica has all that
-    /// they had when they said so.
+    /// The minimum low watermark. This replica has every write that the others had when they reported theirs.
     pub(super) upto: Timestamp,
-    /// Each of them has it.
+    /// The writes that every replica has.
     pub(super) all: VersionVector,
 }
 
-/// What a replica knows about what is settled.
+/// A replica's state for tracking causal stability.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stability {
     pub(super) roster: BTreeMap<ReplicaId, RosterLine>,
     pub(super) floor: Timestamp,
-    /// While this replica is not sound: the latest floor of a peer.
+    /// While this replica is untrusted: the highest low watermark that a peer has reported.
     pub(super) heard: Timestamp,
     pub(super) horizon: VersionVector,
     pub(super) fill: Option<Fill>,
@@ -94,10 +93,10 @@ pub(super) struct Stability {
     round_due: Duration,
     /// When the last round was.
     last_round: Option<Now>,
-    /// Up to where all was let go of, and of which writes.
+    /// The low watermark and the stable writes of the last completed pass.
     swept: Option<(Timestamp, Arc<VersionVector>)>,
     sweep: Option<Sweep>,
-    /// To be told to all at the end of the transaction under way.
+    /// Whether to broadcast the status at the end of the current transaction.
     pub(super) tell: bool,
 }
 
@@ -115,7 +114,7 @@ impl Stability {
         }
     }
 
-    /// What was read again after a commit that failed, of what was here before.
+    /// Carries the round schedule over to state that was reloaded after a failed commit, and adds a backoff.
     pub(super) fn after_failure(self, before: Self, now: Now) -> Self {
         Self {
             round_due: before.round_due.max(now.elapsed + PAUSE),
@@ -136,7 +135,7 @@ impl Stability {
         }
     }
 
-    /// Whether others may take something from this replica.
+    /// Whether other replicas may accept this replica's data.
     pub(super) fn is_sound(&self) -> bool {
         !self.fill.as_ref().is_some_and(|fill| fill.needed)
     }
@@ -151,7 +150,7 @@ impl Stability {
 }
 
 impl Replica {
-    /// What is due from time to time.
+    /// Performs the next step of background work: bootstrap, indexing or garbage collection.
     pub(super) fn settle_round(
         &mut self,
         now: Now,
@@ -176,7 +175,7 @@ impl Replica {
         }
         let round = self.config.tombstone_age / ROUNDS;
         self.settled.round_due = now.elapsed + round;
-        // The first comes when a clock that was wrong at the start has been set right.
+        // Skip the first round, so that a clock that was wrong at startup has time to be corrected.
         let Some(last) = self.settled.last_round.replace(now) else {
             return Ok(());
         };
@@ -194,7 +193,7 @@ impl Replica {
         if self.tree.on {
             self.begin_census(now);
         } else {
-            // Who takes over a snapshot is here, too, however long that lasts.
+            // A replica that is installing a snapshot counts as present, however long that takes.
             let here = self.heard_of(now, |trust| trust != Trust::Foreign);
             self.note_absence(&here, passed.min(2 * round));
             self.let_go_of_agreed(self.agreed_in_mesh());
@@ -213,10 +212,10 @@ impl Replica {
         }
     }
 
-    /// The replicas that are heard of here and are trusted as is asked for, and this one.
+    /// This replica, and the recently heard peers whose trust satisfies `is_fit`.
     pub(super) fn heard_of(&self, now: Now, is_fit: fn(Trust) -> bool) -> BTreeSet<ReplicaId> {
         let own = self.header.origin.replica;
-        // A connection can be up without anything behind it.
+        // A connection can be up while the peer is unresponsive.
         let within = 5 * self.config.vector_interval;
         let is_here = |known: &&Peer| {
             known.linked && known.heard_at + within >= now.elapsed && is_fit(self.trust_in(known))
@@ -226,7 +225,7 @@ impl Replica {
         here.chain([own]).collect()
     }
 
-    /// Counts for how long replicas have been away, and fences those that were so too long.
+    /// Accumulates each replica's absence, and fences those that were absent too long.
     pub(super) fn note_absence(&mut self, here: &BTreeSet<ReplicaId>, passed: Duration) {
         let members: Vec<ReplicaId> = self.settled.members().map(|line| line.replica).collect();
         let present = members
@@ -246,7 +245,7 @@ impl Replica {
                     self.settled.dirty = true;
                 }
             } else if let Some(line) = line {
-                // Where one counts by going round, it may have come when all had been asked.
+                // A replica that a census misses for the first time may have joined after the others were counted.
                 let is_new = self.tree.on && line.absent_ms == 0;
                 let counts = if is_new { 1 } else { passed };
                 line.absent_ms = line.absent_ms.saturating_add(counts);
@@ -260,12 +259,12 @@ impl Replica {
         }
     }
 
-    /// Promises not to date anything up to a moment that lies back far enough by all clocks.
+    /// Raises the low watermark to `tombstone_age` before the slowest known clock.
     fn raise_floor(&mut self, now: Now, round: Duration) {
         let own = self.header.origin.replica;
         let born = self.settled.roster.get(&own).map(|line| line.born);
-        // Whoever was never met may have been alone for as long as this replica, and both
-        // must be able to say that they have no past.
+        // Wait until all peers are in the roster. An unknown peer may have run alone for as long as
+        // this replica, and both must still be able to report that they have no history.
         let met = |name: &PeerId| self.settled.roster.values().any(|line| line.name == *name);
         if !self
             .peers
@@ -281,8 +280,8 @@ impl Replica {
             .filter(|stood| !self.settled.is_fenced(stood.replica))
             .map(|stood| now.wall_ms.saturating_add_signed(stood.ahead_ms))
             .collect();
-        // A clock that is wrong must not decide alone. Beyond a mesh there are those of the
-        // neighbours, and the lowest floor of all counts.
+        // Require a majority of clocks, so that one wrong clock cannot decide. Beyond a mesh, only
+        // the neighbours' clocks are known, and the cluster's lowest watermark applies.
         let is_near = |known: &&Peer| known.member && !known.far;
         let others = match self.tree.on {
             true => self.peers.values().filter(is_near).count(),
@@ -294,7 +293,7 @@ impl Replica {
         let earliest = clocks.into_iter().fold(now.wall_ms, u64::min);
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let floor_ms = earliest.saturating_sub(millis(self.config.tombstone_age));
-        // On a grid, so that all let go at about the same time.
+        // Round down to a grid, so that all replicas collect at about the same time.
         let grid = millis(round).max(1);
         let floor = Timestamp::from_millis(floor_ms / grid * grid);
         if floor > self.settled.floor && born.is_some_and(|born| born < floor) {
@@ -304,7 +303,7 @@ impl Replica {
         }
     }
 
-    /// What all have agreed on, where all are heard of.
+    /// The causally stable state in a full mesh, once every member has reported its status.
     fn agreed_in_mesh(&self) -> Option<Agreed> {
         let own = self.header.origin.replica;
         let mut upto = self.settled.floor;
@@ -341,7 +340,7 @@ impl Replica {
         Some(Agreed { upto, all })
     }
 
-    /// Begins to let go, if there may be more to let go of than the last time.
+    /// Starts a garbage-collection pass if the stable state has changed since the last one.
     fn let_go_of_agreed(&mut self, agreed: Option<Agreed>) {
         let Some(Agreed { upto, all }) = agreed.filter(|_| self.settled.is_sound()) else {
             return;
@@ -364,7 +363,7 @@ impl Replica {
         });
     }
 
-    /// Lets go of what is settled among the next entries.
+    /// Garbage-collects the next batch of entries.
     fn sweep(&mut self, now: Now, writer: &mut dyn Writer) -> Result<(), StoreError> {
         let Some(mut sweep) = self.settled.sweep.take() else {
             return Ok(());
@@ -374,7 +373,7 @@ impl Replica {
         let mut last = None;
         rows_after(writer, sweep.after.as_ref(), None, &mut |key, record| {
             seen += 1;
-            // What is damaged is for `verify` to find, and no reason to fail others' writes.
+            // Corrupt rows are left for `verify` to report, and must not fail other writes in this transaction.
             let settled = record
                 .ok()
                 .filter(|one| one.document.has_settled(sweep.upto));
@@ -431,7 +430,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Puts a document in the place of another, and tells watchers.
+    /// Replaces a document, and notifies watchers of any resulting change in the feed.
     pub(super) fn put_in_place(
         &mut self,
         now: Now,
@@ -445,7 +444,7 @@ impl Replica {
             let held = Some(&before.document).filter(|held| !held.is_empty());
             sum.note(&records::encode_key(&key), held, &after);
         }
-        // What is taken over of a range is gathered as it stays: nothing of it was before.
+        // Snapshot documents are buffered in their final state, so they have no earlier dots to remove.
         if placing.index
             && let Some(indexing) = &mut self.indexing
         {
@@ -462,7 +461,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Whether it falls to this replica to bury what that one has written.
+    /// Whether this replica is responsible for deleting `writer`'s expired documents. That is the
+    /// writer itself, or the first member if the writer is no longer one.
     fn buries(&self, writer: ReplicaId) -> bool {
         let mut members = self.settled.members().map(|line| line.replica);
         let there = self.settled.members().any(|line| line.replica == writer);
@@ -479,7 +479,7 @@ mod tests {
     use crate::protocol::{Config, Input, commit};
     use crate::storage::{Failing, MemoryStorage};
 
-    /// It may be years ahead, and what is written after such a floor beats all else.
+    /// The clock may be years ahead, and writes above such a low watermark would supersede all others.
     #[test]
     fn beyond_a_mesh_too_a_clock_that_is_alone_raises_no_floor() {
         let disk = MemoryStorage::default();

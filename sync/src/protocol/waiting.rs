@@ -17,7 +17,7 @@ struct Waiting {
     deadline: Duration,
 }
 
-/// All that wait, in the order of their sequence numbers.
+/// All waiting writes, in sequence number order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct WaitingWrites {
     waiting: Vec<Waiting>,
@@ -45,8 +45,8 @@ impl WaitingWrites {
         });
     }
 
-    /// Answers those that have waited long enough or have what they waited for.
-    /// `acked` holds, for each peer, up to where it has our writes.
+    /// Replies to the writes that have enough acknowledgements or have timed out. `acked` holds
+    /// each peer's highest acknowledged sequence number.
     pub(super) fn settle(&mut self, elapsed: Duration, acked: &[Seq], replies: &mut Vec<Output>) {
         self.waiting.retain(|write| {
             let acks = acked
@@ -70,21 +70,21 @@ impl WaitingWrites {
         });
     }
 
-    /// How many acknowledgements the most demanding of them waits for.
+    /// The most acknowledgements that any waiting write needs.
     pub(super) fn most_needed(&self) -> usize {
         let needed = self.waiting.iter().map(|write| write.needed);
         needed.max().unwrap_or(0)
     }
 
-    /// Waits no longer: each is answered, with what it has, when they are next settled.
+    /// Times out all writes, so that the next `settle` replies with the acknowledgements received so far.
     pub(super) fn expire(&mut self) {
         self.waiting
             .iter_mut()
             .for_each(|write| write.deadline = Duration::ZERO);
     }
 
-    /// Drops those that a failed transaction took back: they are answered as failed.
-    /// `vector` is what is left.
+    /// Drops the writes that a failed transaction rolled back; the driver reports them as failed.
+    /// `vector` is the version vector after the rollback.
     pub(super) fn forget_lost(&mut self, vector: &VersionVector) {
         self.waiting.retain(|write| vector.contains(write.dot));
     }

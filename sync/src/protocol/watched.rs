@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 
 use crate::model::Collection;
 
-/// The collections of which somebody watches the changes.
+/// The collections that have watchers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Watched {
-    /// All that there are.
+    /// All collections.
     All,
-    /// These.
+    /// Only these collections.
     Only(BTreeSet<Collection>),
 }
 
 impl Watched {
-    /// Whether a collection is among them; without one, whether all are.
+    /// Whether a collection is watched; for `None`, whether all are.
     pub fn includes(&self, collection: Option<&Collection>) -> bool {
         match self {
             Self::All => true,
@@ -23,7 +23,7 @@ impl Watched {
     }
 }
 
-/// Of what each watcher wants: a collection, or all.
+/// Combines the watchers' subscriptions, where `None` means all collections.
 impl FromIterator<Option<Collection>> for Watched {
     fn from_iter<I: IntoIterator<Item = Option<Collection>>>(wanted: I) -> Self {
         let only: Option<BTreeSet<Collection>> = wanted.into_iter().collect();

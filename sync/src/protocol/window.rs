@@ -5,17 +5,17 @@
 
 use std::collections::VecDeque;
 
-/// The chunks under way. An answer names none of them, and counts for the oldest.
+/// The chunks in flight. An acknowledgement identifies no chunk, and applies to the oldest.
 #[derive(Clone, Debug)]
 pub(super) struct Window {
-    /// The bytes of each, the oldest first.
+    /// The size of each chunk in bytes, oldest first.
     unanswered: VecDeque<usize>,
     chunks_max: usize,
     bytes_max: usize,
 }
 
 impl Window {
-    /// For so many chunks of the usual size.
+    /// A window for `chunks_max` chunks of the usual size, `chunk_bytes`.
     pub(super) fn new(chunks_max: usize, chunk_bytes: usize) -> Self {
         Self {
             unanswered: VecDeque::new(),
@@ -24,7 +24,7 @@ impl Window {
         }
     }
 
-    /// Whether another may be sent, however large it is.
+    /// Whether another chunk of any size may be sent.
     pub(super) fn is_open(&self) -> bool {
         self.unanswered.len() < self.chunks_max
             && self.unanswered.iter().sum::<usize>() < self.bytes_max
@@ -34,7 +34,7 @@ impl Window {
         self.unanswered.push_back(bytes);
     }
 
-    /// An answer for nothing makes no room.
+    /// Acknowledges the oldest chunk. A spurious acknowledgement adds no capacity.
     pub(super) fn answered(&mut self) {
         self.unanswered.pop_front();
     }
@@ -44,7 +44,7 @@ impl Window {
 mod tests {
     use super::*;
 
-    /// How many of a size are sent until it closes.
+    /// How many chunks of this size are sent before the window closes.
     fn fill(window: &mut Window, bytes: usize) -> usize {
         std::iter::from_fn(|| window.is_open().then(|| window.sent(bytes))).count()
     }

@@ -62,7 +62,7 @@ fn of_large_documents_few_are_under_way() {
 #[test]
 fn who_floods_with_chunks_is_left_before_memory_is_full() {
     for (value, most) in [(Bytes::from("1"), 130), (large(), 69)] {
-        // After the first chunk the index is to be written, and all others wait.
+        // The first chunk fills the index buffer, so all later chunks are queued.
         let (mut replica, disk) = open(Config {
             index_bytes: 1,
             ..Config::default()

@@ -79,7 +79,7 @@ impl Bench {
         self.commit(inputs);
     }
 
-    /// Time passes, and nothing happens but what is due.
+    /// Advances time, and ticks at each deadline.
     fn pass(&mut self, ms: u64) {
         let end = self.now.elapsed + Duration::from_millis(ms);
         loop {
@@ -108,7 +108,7 @@ impl Bench {
         items
     }
 
-    /// What a watcher is told since the last call.
+    /// The events that a watcher has received since the last call.
     fn told(&mut self) -> Vec<String> {
         let told = |item: &FeedItem| {
             let value = item.change.entry.value.as_ref();
@@ -144,10 +144,10 @@ fn a_watcher_is_told_once_when_a_document_expires_also_over_a_restart() {
     bench.restart();
     bench.pass(100_000);
     assert_eq!(bench.told(), [""; 0]);
-    // Other nodes have nothing to hear of it.
+    // Expiry is local: it changes no digest and pushes nothing.
     assert_eq!(bench.replica.status().digest, digest);
     assert_eq!(bench.pushed.len(), 2);
-    // Whoever reads it all afterwards sees the same.
+    // Replaying the feed yields the same events.
     bench.seen = 0;
     assert_eq!(
         bench.told(),
@@ -206,7 +206,7 @@ fn a_write_to_what_has_just_expired_comes_after_the_end() {
     let mut bench = Bench::new(1);
     bench.put("u1", "1", Some(1_000));
     bench.told();
-    // The write is taken in before the tick that was due.
+    // The write is handled before the overdue tick.
     bench.now.wall_ms += 1_500;
     bench.now.elapsed += Duration::from_millis(1_500);
     bench.put("u1", "2", Some(1_000));
@@ -231,7 +231,7 @@ fn what_comes_from_a_peer_when_its_time_is_over_is_never_told_as_there() {
 fn what_an_expiry_leaves_is_told_as_what_it_is() {
     let mut bench = Bench::new(1);
     bench.put("u1", r#"{"a":1}"#, Some(2_000));
-    // Another node, whose clock is a second behind, adds what it dates after the expiry.
+    // Another node, whose clock is a second past the expiry, adds a field.
     let mut other = Bench::new(2);
     other.pass(3_000);
     let mut policies = crate::protocol::Policies::default();

@@ -14,7 +14,7 @@ use crate::storage::{
     Fill, Finish, MemoryStorage, RosterLine, Settlement, Storage, read, settlement,
 };
 
-/// What is settled up to here.
+/// The low watermark, in milliseconds.
 const FLOOR: u64 = 500_000;
 
 struct Bench {
@@ -73,7 +73,7 @@ fn open(storage: &MemoryStorage) -> Replica {
 }
 
 impl Bench {
-    /// A replica that has settled all up to the floor, and has given up replica 9.
+    /// A replica whose low watermark is `FLOOR`, and that has fenced replica 9.
     fn new() -> Self {
         let storage = MemoryStorage::default();
         drop(open(&storage));
@@ -197,7 +197,7 @@ fn all_of_a_decision_is_done_or_nothing() {
         (bench.exported(), bench.value(&key("users", "u1"))),
         (vec![0, 1], None)
     );
-    // Somebody else has decided about one of them.
+    // Another operator has resolved one of them.
     bench.decide(&[0], false).unwrap();
     assert_eq!(
         bench.decide(&[0, 1], false),
@@ -212,12 +212,12 @@ fn a_backup_does_not_bring_back_what_was_deleted_and_let_go_of() {
     let put = delta(2, 1, 300_000, "u1", Some("1"));
     let mut claim = VersionVector::default();
     claim.insert_range(origin(2), SeqRange { first: 1, last: 2 });
-    // The deletion came and is forgotten: only the vector knows of both.
+    // The deletion was applied and garbage-collected. Only the vector records both writes.
     bench.restore(vec![], Some(claim)).unwrap();
     let taken = bench.restore(vec![put], None).unwrap();
     assert_eq!((taken.repeated, taken.deleted, taken.taken_in), (1, 1, 0));
     assert_eq!(bench.value(&key("users", "u1")), None);
-    // A document that is here is not deleted.
+    // A live document does not count as deleted.
     let kept = delta(2, 7, 600_000, "u2", Some("2"));
     bench.restore(vec![kept.clone()], None).unwrap();
     let taken = bench.restore(vec![kept], None).unwrap();
@@ -230,7 +230,7 @@ fn old_writes_of_a_replica_that_was_given_up_are_kept_aside_once() {
     let old = delta(9, 1, 300_000, "old", Some("1"));
     let young = delta(9, 2, FLOOR + 1, "young", Some("2"));
     let known = delta(2, 1, 300_000, "known", Some("3"));
-    // A cluster that lost all its disks knows nothing of the replicas it had.
+    // A cluster that lost all its disks does not know its former replicas.
     let strange = delta(77, 1, 300_000, "strange", Some("4"));
     let all = vec![old, young, known, strange];
     let taken = bench.restore(all.clone(), None).unwrap();
@@ -245,7 +245,8 @@ fn old_writes_of_a_replica_that_was_given_up_are_kept_aside_once() {
     assert_eq!(bench.exported(), [0]);
 }
 
-/// A node that lags lacks what others got before the writer was given up: it has to come from them.
+/// A lagging node lacks writes that its peers received before the writer was fenced, and must get
+/// them from those peers.
 #[test]
 fn what_was_kept_aside_is_not_claimed_and_comes_from_whoever_has_it() {
     let mut bench = Bench::new();
@@ -268,7 +269,7 @@ fn what_was_kept_aside_is_not_claimed_and_comes_from_whoever_has_it() {
     bench.commit(Input::Message(PeerId::new("n2"), push));
     let old = key("users", "old");
     assert_eq!(bench.value(&old), Some("1".into()));
-    // To make it again would change nothing but its date.
+    // Reapplying it would only change its timestamp.
     assert!(bench.decide(&[0], true).unwrap().revisions.is_empty());
     assert!(bench.exported().is_empty());
 }
@@ -279,7 +280,7 @@ fn what_was_decided_about_is_not_kept_aside_again_if_nobody_has_it() {
         let mut bench = Bench::new();
         let old = delta(9, 1, 300_000, "old", Some("1"));
         if is_known {
-            // All others are here, and lack it.
+            // All other members are connected and lack the write.
             for input in greeting("n2", ReplicaId([2; 16]), now()) {
                 bench.commit(input);
             }
@@ -321,7 +322,7 @@ fn the_replicas_of_a_node_are_given_up_and_all_are_told() {
     };
     let stored = read(&bench.storage, settlement).unwrap();
     assert_eq!(fenced(&stored), [false, true, true]);
-    // Again, itself, and nobody.
+    // An already fenced node, this node and an unknown node.
     for name in ["n2", "n1", "n77"] {
         let outputs = bench.commit(Input::GiveUp(PeerId::new(name)));
         assert!(!outputs.iter().any(told), "{name}");

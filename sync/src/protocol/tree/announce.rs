@@ -8,27 +8,27 @@ use crate::model::{PeerId, VersionVector};
 use crate::protocol::peers::Peer;
 use crate::protocol::{Now, Replica};
 
-/// Who is told at the end of the transaction under way.
+/// Which neighbours get an announcement at the end of the current transaction.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum AnnounceTo {
-    /// Those only who know nothing yet.
+    /// Only those whose link is individually marked as due.
     Nothing,
     /// Those on lazy links, if something has changed.
     Lazy,
     /// Everyone, if something has changed.
     Changed,
-    /// Everyone, also where nothing has changed: it shows that this replica lives.
+    /// Everyone, even if nothing has changed, as a heartbeat.
     All,
 }
 
 impl Replica {
-    /// The time has come to tell everyone.
+    /// Schedules the periodic announcement to all neighbours.
     pub(in crate::protocol) fn tell_all(&mut self) {
         self.tree.telling = AnnounceTo::All;
         self.tree.calls.wanted |= self.waiting.len() > 0;
     }
 
-    /// Does what is due by now.
+    /// Handles the tree's expired timers.
     pub(in crate::protocol) fn tend_tree(&mut self, now: Now) {
         let is_due = |due: Option<Duration>| due.is_some_and(|due| due <= now.elapsed);
         if is_due(self.tree.lazy_due) {
@@ -44,8 +44,8 @@ impl Replica {
         self.tree.calls.expire(now.elapsed);
     }
 
-    /// What the transaction under way has to say besides writes: after those, so that it
-    /// tells of nothing that is not on its way.
+    /// Sends the current transaction's announcements and roll call messages. They follow the
+    /// pushes, so that they announce no write that is not already in flight.
     pub(in crate::protocol) fn tell_neighbours(&mut self) {
         for origin in &self.dirty {
             self.tree.changes.note(*origin);
@@ -100,8 +100,8 @@ impl Replica {
         }
     }
 
-    /// What this replica has of the origins that have changed since, and up to which change
-    /// that is.
+    /// The vector entries of the origins that changed after change number `after`, and the number
+    /// of the last change included.
     fn changed_after(&self, after: u64) -> (u64, VersionVector) {
         let last = self.tree.changes.last();
         if after == 0 {
@@ -147,7 +147,7 @@ impl Replica {
         if whole {
             known.vector = Some(Arc::new(have.vector));
         } else {
-            // What it tells is true, whatever was told between.
+            // The entries are valid even if earlier announcements were lost.
             let vector = known.vector.get_or_insert_default();
             Arc::make_mut(vector).merge(&have.vector);
         }
@@ -166,7 +166,7 @@ impl Replica {
         } else if known.caught_up {
             self.look_by(now.elapsed + self.config.graft_timeout);
         } else {
-            // The link has just come up: nothing of what was written before is on its way.
+            // The link is new, so no earlier writes are in flight.
             self.begin_pull(now, peer);
             self.look_by(now.elapsed + self.config.graft_timeout);
         }

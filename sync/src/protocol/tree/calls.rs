@@ -21,46 +21,46 @@ use super::TreeMessage;
 use crate::model::{Dot, Origin, PeerId, Seq};
 use crate::protocol::Replica;
 
-/// Between two calls at least.
+/// Minimum time between two roll calls.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Questions of others that are open at once; a further one is not passed on.
+/// Maximum number of open queries. Further ones are not forwarded.
 const OPEN_MAX: usize = 256;
-/// How long a question is open.
+/// How long a query stays open.
 const LIFE: Duration = Duration::from_secs(5);
-/// Answers gathered for one question at most.
+/// Maximum number of responses buffered per query.
 const ANSWERS_MAX: usize = 4096;
 
-/// The questions.
+/// The state of this replica's roll calls and of those that it forwards.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Calls {
     open: BTreeMap<Origin, Call>,
-    /// Number of our own last question.
+    /// The round number of our last query.
     round: u64,
-    /// What it asked about.
+    /// The write that our last query asked about.
     asked: Option<(Origin, Seq)>,
-    /// When it was.
+    /// When our last query was sent.
     asked_at: Option<Duration>,
-    /// Another one is to be asked.
+    /// Whether a waiting write needs another query.
     pub(super) wanted: bool,
-    /// The same for somebody who has no write that waits.
+    /// Whether a query was requested without a waiting write.
     wanted_anyway: bool,
-    /// When it may.
+    /// When the rate limit allows the next query.
     pub(super) due: Option<Duration>,
 }
 
-/// A question of somebody.
+/// An open query.
 #[derive(Clone, Debug)]
 struct Call {
     round: u64,
     upto: Seq,
-    /// Who brought it; this replica, if it asks itself.
+    /// The peer that it came from, or this replica if it started the query.
     back: PeerId,
     until: Duration,
-    /// What was answered for this replica itself.
+    /// The sequence number that this replica has reported for itself.
     answered: Seq,
-    /// It has not been considered yet.
+    /// Whether it has yet to be processed.
     new: bool,
-    /// Answers of others that are still to be passed on.
+    /// Other replicas' responses that wait to be forwarded.
     gathered: BTreeMap<PeerId, Seq>,
 }
 
@@ -70,7 +70,7 @@ impl Calls {
         self.due = self.due.filter(|due| *due > now);
     }
 
-    /// Answers that were not durable are given anew.
+    /// Schedules responses to be sent again after a failed transaction.
     pub(super) fn forget(&mut self) {
         for call in self.open.values_mut() {
             call.answered = 0;
@@ -81,7 +81,7 @@ impl Calls {
 }
 
 impl Replica {
-    /// Asks who has our writes, if some wait for more than the neighbours say.
+    /// Queries who has our writes, if waiting writes need more acknowledgements than the neighbours provide.
     pub(super) fn call_roll(&mut self) {
         let upto = self.written();
         let question = (self.header.origin, upto);
@@ -113,7 +113,7 @@ impl Replica {
         }
     }
 
-    /// Asks who has a write, though none waits.
+    /// Queries who has a write that is not waiting for acknowledgements.
     pub(in crate::protocol) fn ask_who_has(&mut self, write: Dot) {
         if !self.tree.on {
             return;
@@ -128,7 +128,7 @@ impl Replica {
         self.called(own, write.origin, write.seq, round);
     }
 
-    /// Somebody asks.
+    /// Records a query and forwards it to the other neighbours.
     pub(super) fn called(&mut self, peer: PeerId, origin: Origin, upto: Seq, round: u64) {
         let calls = &mut self.tree.calls;
         let known = calls.open.get(&origin);
@@ -159,7 +159,7 @@ impl Replica {
         }
     }
 
-    /// Somebody answers: to us, or to one whose question we passed on.
+    /// Handles a response to our own query, or to one that we forwarded.
     pub(super) fn answered(
         &mut self,
         peer: PeerId,
@@ -167,7 +167,7 @@ impl Replica {
         own: Option<Seq>,
         others: Vec<(PeerId, Seq)>,
     ) {
-        // The peer for itself last: nobody else answers for it on this link.
+        // The peer's own response comes last. No relayed entry may respond for it on this link.
         let answers = others
             .into_iter()
             .filter(|(name, _)| *name != peer && *name != self.config.name);
@@ -195,8 +195,8 @@ impl Replica {
         }
     }
 
-    /// Answers what is asked, for this replica as soon as it has all that is asked about,
-    /// and at once for what it has already; and passes on what others have answered.
+    /// Responds to open queries and forwards other replicas' responses. This replica reports its
+    /// progress immediately, and again once it has all the queried writes.
     pub(super) fn answer_calls(&mut self) {
         let mut answers = Vec::new();
         let own = &self.config.name;

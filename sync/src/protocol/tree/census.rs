@@ -42,43 +42,43 @@ use crate::protocol::stability::{Agreed, ROUNDS};
 use crate::protocol::{Message, Now, Output, Replica, Trust};
 use crate::storage::RosterLine;
 
-/// Ranges of sequence numbers in a census that is told.
+/// Maximum number of sequence number ranges in a census message.
 const RANGES_MAX: usize = 48 * 1024;
-/// A replica tells its neighbours so many times in an interval of vectors at most, ...
+/// Maximum number of census messages per vector interval.
 const TELLINGS: u32 = 8;
-/// ... and a census lasts so many intervals at least.
+/// Minimum duration of a census, in vector intervals.
 const LASTS: u32 = 3;
 
-/// How those stand that were counted so far.
+/// The aggregated status of the replicas counted so far.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Census {
-    /// Which one it is; 0 is none. Of two the later one counts, in the arithmetic of serial
-    /// numbers (RFC 1982): none is the last.
+    /// The census number; 0 means none. The later census wins, by serial number arithmetic (RFC
+    /// 1982), so the numbers never run out.
     pub number: u64,
-    /// None of those that were counted will make a write with a date up to here.
+    /// The minimum low watermark of the counted replicas.
     pub floor: Timestamp,
-    /// What each of them has.
+    /// The writes that every counted replica has.
     pub all: VersionVector,
-    /// What some of them have and others lack.
+    /// The writes that only some counted replicas have.
     pub some: VersionVector,
     /// The replicas that any of them knows of.
     pub lines: BTreeMap<ReplicaId, Counted>,
 }
 
-/// What a census says of a replica.
+/// A replica's entry in a census.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counted {
-    /// How it stands is in.
+    /// Whether its status is included.
     pub counted: bool,
-    /// It lives: it was counted, or one of its neighbours that was has heard of it. Who takes
-    /// over a snapshot does, and is not counted.
+    /// Whether it is alive: it was counted, or a counted neighbour has heard from it. A replica
+    /// that is installing a snapshot is alive but not counted.
     pub here: bool,
-    /// All that were counted have given it up.
+    /// Whether all counted replicas have fenced it.
     pub fenced: bool,
 }
 
 impl Census {
-    /// Adds what was counted elsewhere. Both are of the same number.
+    /// Merges another census with the same number.
     pub fn merge(&mut self, other: &Census) {
         let floor = self.floor.min(other.floor);
         let all = self.all.intersection(&other.all);
@@ -100,14 +100,14 @@ impl Census {
         (self.floor, self.all, self.some) = (floor, all, some);
     }
 
-    /// What any of them has.
+    /// The writes that any counted replica has.
     pub fn anything(&self) -> VersionVector {
         let mut any = self.all.clone();
         any.merge(&self.some);
         any
     }
 
-    /// Whether all that it, or this roster, knows of were counted, or given up by all.
+    /// Whether every replica in the census or in `roster` was counted, or was fenced by all.
     fn is_complete(
         &self,
         roster: &BTreeMap<ReplicaId, RosterLine>,
@@ -128,7 +128,7 @@ impl Census {
             .all(is_settled)
     }
 
-    /// How its number stands to another.
+    /// Compares its number with `other`, using serial number arithmetic.
     fn is_to(&self, other: u64) -> Ordering {
         match (self.number, other) {
             (0, 0) => Ordering::Equal,
@@ -145,33 +145,33 @@ impl Census {
     }
 }
 
-/// What a replica keeps of the present census.
+/// A replica's state for the current census.
 #[derive(Default)]
 pub(super) struct Counting {
     census: Census,
     /// When it began here.
     began: Duration,
-    /// The neighbours that have all that this replica has of it.
+    /// The neighbours whose copy is up to date.
     same: BTreeSet<PeerId>,
-    /// Others are to be told.
+    /// Whether the census must be sent to some neighbours.
     waiting: bool,
-    /// It has been acted on as it is.
+    /// Whether its current state has been used for garbage collection.
     done: bool,
-    /// When it is looked at again.
+    /// When to check again whether it is complete.
     look_at: Duration,
-    /// When they may be told again.
+    /// When the rate limit allows it to be sent again.
     due: Duration,
-    /// Who was heard of in the census before.
+    /// The replicas that were alive in the previous census.
     before: BTreeSet<ReplicaId>,
 }
 
 impl Counting {
-    /// When somebody is to be told.
+    /// When the next census message is due.
     pub(super) fn deadline(&self) -> Option<Duration> {
         self.waiting.then_some(self.due)
     }
 
-    /// Whoever is at the other end may have missed what it was told.
+    /// Schedules a resend to a peer that may have missed the census.
     pub(super) fn tell_again(&mut self, peer: &PeerId) {
         self.same.remove(peer);
         self.waiting = true;
@@ -179,7 +179,7 @@ impl Counting {
 }
 
 impl Replica {
-    /// Begins a new census, if the present one is as old as a round.
+    /// Starts a new census if the current one is a round old.
     pub(in crate::protocol) fn begin_census(&mut self, now: Now) {
         let counting = &self.tree.counting;
         let is_young =
@@ -191,19 +191,19 @@ impl Replica {
         self.replace_census(now, number, None);
     }
 
-    /// How long a census is the present one.
+    /// How long a census stays current.
     fn census_lasts(&self) -> Duration {
         let round = self.config.tombstone_age / ROUNDS;
         round.max(LASTS * self.config.vector_interval)
     }
 
-    /// In the place of the present census begins another, which counts this replica alone.
-    /// Where it is one that was told, who was heard of in it is here, too.
+    /// Replaces the current census with one that counts only this replica. If a received census
+    /// (`told`) caused this, the replicas that are alive in it also count as present.
     fn replace_census(&mut self, now: Now, number: u64, told: Option<&Census>) {
         let heard_of = self.heard_of(now, |trust| matches!(trust, Trust::Full | Trust::Fenced));
         let lasts = self.census_lasts();
         let counting = &mut self.tree.counting;
-        // Of a process that was stopped nobody knows who was here meanwhile.
+        // Cap the duration: a suspended process cannot know who was present in the meantime.
         let lasted = now.elapsed.saturating_sub(counting.began).min(2 * lasts);
         let lines = std::mem::take(&mut counting.census.lines);
         let here = lines.into_iter().filter(|(_, line)| line.here);
@@ -248,17 +248,17 @@ impl Replica {
         counting.done = false;
     }
 
-    /// Something is let go of that these writes were deleted by, or that they delete.
+    /// Evicts cached writes that the coming garbage collection could affect.
     pub(in crate::protocol) fn forget_recent(&mut self, upto: Timestamp, settled: &VersionVector) {
         self.tree.recent.let_go(upto, settled);
     }
 
-    /// Forgets what was counted: this replica has not all any more that it has told to have.
+    /// Discards the census, which may include writes that this replica no longer claims.
     pub(in crate::protocol) fn forget_census(&mut self) {
         self.tree.counting = Counting::default();
     }
 
-    /// A neighbour may have missed what it was told.
+    /// Schedules a resend to a neighbour that may have missed the census.
     pub(in crate::protocol) fn tell_census_again(&mut self, peer: &PeerId) {
         self.tree.counting.tell_again(peer);
     }
@@ -269,7 +269,7 @@ impl Replica {
             return;
         }
         match told.is_to(self.tree.counting.census.number) {
-            // It is told of the later one.
+            // Send the peer the newer census.
             Ordering::Less => return self.tree.counting.tell_again(&peer),
             Ordering::Equal => {}
             Ordering::Greater => self.replace_census(now, told.number, Some(&told)),
@@ -279,7 +279,7 @@ impl Replica {
         merged.merge(&told);
         if merged != counting.census {
             if !merged.fits() {
-                // Nothing that either says of it helps the other.
+                // The merged census is too large for either side, so stop exchanging it.
                 counting.same.insert(peer);
                 return;
             }
@@ -295,7 +295,7 @@ impl Replica {
         }
     }
 
-    /// Tells those neighbours of the census that have not all of it.
+    /// Sends the census to the neighbours whose copy is out of date.
     pub(in crate::protocol) fn tell_census(&mut self) {
         let counting = &mut self.tree.counting;
         if !self.tree.on || !counting.waiting || counting.due > self.tree.now {
@@ -318,14 +318,16 @@ impl Replica {
             .push(Output::Multicast(to, Message::Tree(message)));
     }
 
-    /// What all have agreed on by the census, if it counts everyone, this replica has all that
-    /// anyone has, and its neighbours have still all that everyone had. Given once.
+    /// The causally stable state according to the census, returned once per census state.
+    ///
+    /// The census must be complete, this replica must have every write in it, and its neighbours
+    /// must still have the writes that all replicas had.
     pub(in crate::protocol) fn agreed_by_census(&mut self, now: Now) -> Option<Agreed> {
         let counting = &mut self.tree.counting;
         if counting.done || counting.census.number == 0 || counting.look_at > now.elapsed {
             return None;
         }
-        // It costs as much as a census is long.
+        // Rate-limited, because the check is linear in the size of the census.
         counting.look_at = now.elapsed + self.config.vector_interval / TELLINGS;
         let census = &self.tree.counting.census;
         let has_all = || self.vector.covers(&census.all) && self.vector.covers(&census.some);
@@ -378,7 +380,7 @@ mod tests {
         })
     }
 
-    /// How one replica stands, with the roster that it knows of.
+    /// A census that counts one replica, with that replica's roster.
     fn alone() -> impl Strategy<Value = Census> {
         let others = proptest::collection::btree_map(0_u8..6, any::<bool>(), 0..5);
         (0_u8..6, 0_u64..9, vector(), others).prop_map(|(own, floor, all, others)| {
@@ -489,13 +491,13 @@ mod tests {
             (2, true, false),
             (3, false, true)
         ]));
-        // Somebody has not given it up.
+        // One counted replica has not fenced it.
         assert!(!complete(&[
             (1, true, false),
             (2, true, false),
             (3, true, false)
         ]));
-        // One of this roster is missing, and one that only others know of.
+        // A replica in this roster is missing; then one that only other replicas know.
         assert!(!complete(&[(1, true, false), (3, false, true)]));
         let known = [
             (1, true, false),
@@ -504,7 +506,7 @@ mod tests {
             (4, false, false),
         ];
         assert!(!complete(&known));
-        // Given up by all others, and not here.
+        // Fenced by all other replicas, but not by this one.
         let known = [
             (1, true, false),
             (2, true, false),

@@ -27,7 +27,7 @@ impl Default for Changes {
 }
 
 impl Changes {
-    /// Something of this origin was taken in.
+    /// Records a change to this origin.
     pub(super) fn note(&mut self, origin: Origin) {
         self.last += 1;
         if let Some(before) = self.numbers.insert(origin, self.last) {

@@ -6,28 +6,28 @@ use super::{GRAFT_WRITES_MAX, TreeMessage};
 use crate::model::{PeerId, VersionVector};
 use crate::protocol::{Now, Replica};
 
-/// After so many timeouts since it could be asked for, what still lacks is pulled.
+/// Writes that are still missing this many timeouts after a graft became possible are pulled.
 const TIMEOUTS_MAX: u32 = 2;
 
-/// What was asked for and may still come, so that not everyone who tells of it is asked.
+/// Outstanding graft requests, tracked so that a write is not requested from every announcer.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Asked {
     writes: VersionVector,
     until: Duration,
-    /// How long this time is waited for what was told of; drawn when it is first needed.
+    /// The current randomized timeout for announced writes, chosen on first use.
     patience: Option<Duration>,
-    /// When it is looked whether anything lacks.
+    /// When to check for missing writes.
     pub(super) due: Option<Duration>,
 }
 
 impl Replica {
-    /// Looks for what lacks at this moment, if not before.
+    /// Schedules a check for missing writes no later than `moment`.
     pub(super) fn look_by(&mut self, moment: Duration) {
         let due = self.tree.asked.due.get_or_insert(moment);
         *due = moment.min(*due);
     }
 
-    /// Asks for what was told of long ago: a few writes by a graft, more by a pull.
+    /// Requests announced writes that are overdue: a few by a graft, many by a pull.
     pub(super) fn look_for_missing(&mut self, now: Now) {
         let timeout = self.config.graft_timeout;
         let patience = match self.tree.asked.patience {
@@ -47,7 +47,7 @@ impl Replica {
             let Some((lacked, since)) = known.lacked.clone() else {
                 continue;
             };
-            // If one write does not come, those after it do not either.
+            // If one write does not arrive, later ones will not either, so use the latest vector.
             let goal = known.vector.clone().unwrap_or(lacked);
             let missing = self.vector.missing_count(&goal);
             let overdue = now.elapsed.saturating_sub(since);
@@ -57,8 +57,8 @@ impl Replica {
             }
             self.look_by(now.elapsed + timeout);
             let many = missing > u64::try_from(GRAFT_WRITES_MAX).unwrap_or(u64::MAX);
-            // Who takes over a snapshot lacks writes whose deletion is forgotten where they are
-            // at hand still, and would not be told of it.
+            // A bootstrapping replica must not graft. A peer's cache may hold writes whose
+            // tombstones were garbage-collected, and the replica would never learn of the deletion.
             let pulls = many || !caught_up || !self.settled.is_sound();
             if pulls || overdue >= patience + timeout * TIMEOUTS_MAX {
                 self.begin_pull(now, &peer);
@@ -86,8 +86,7 @@ impl Replica {
         }
     }
 
-    /// The linked peers that told of something that lacks: first who was not asked for long,
-    /// then who told of it long ago.
+    /// The linked peers that have announced missing writes: least recently asked first, then by oldest announcement.
     fn who_told_of_missing(&mut self) -> Vec<PeerId> {
         let mut told = Vec::new();
         for peer in &self.tree.linked {
@@ -99,7 +98,7 @@ impl Replica {
             };
             let mut since = since;
             if self.vector.covers(&goal) {
-                // All of that has come; what it told of later may still lack.
+                // The goal has arrived, but writes that were announced later may still be missing.
                 let later = known.vector.clone();
                 let later = later.filter(|later| !self.vector.covers(later));
                 since = known.heard_at;
@@ -120,7 +119,7 @@ impl Replica {
         self.send_tree(peer, TreeMessage::Graft { wanted });
     }
 
-    /// A peer wants to be pushed to, and these writes first.
+    /// Handles a graft: makes the link eager and sends the wanted writes.
     pub(super) fn grafted(&mut self, peer: &PeerId, wanted: &VersionVector) {
         self.set_lazy(peer, false);
         let changes = self.tree.recent.wanted(wanted, GRAFT_WRITES_MAX);
@@ -135,7 +134,7 @@ impl Replica {
         }
     }
 
-    /// A peer cannot give what it was asked for.
+    /// Handles a peer's report that requested writes are no longer cached.
     pub(super) fn gone(&mut self, now: Now, peer: &PeerId) {
         let told = self.peers.get(peer).and_then(|known| known.vector.as_ref());
         if told.is_some_and(|told| !self.vector.covers(told)) {

@@ -6,59 +6,58 @@ use crate::model::{Delta, Origin, PeerId, Seq, VersionVector};
 /// A message along a link of the overlay.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TreeMessage {
-    /// Writes of anybody, passed on. Those of one origin are in order.
+    /// Forwarded writes of any origin. Those of one origin are in order.
     Forward {
         /// The writes.
         changes: Vec<Delta>,
     },
-    /// What the sender has on disk, as far as it has changed.
+    /// Announces the changes to the sender's durable version vector.
     Have(Have),
-    /// What the receiver pushes comes sooner another way: tell of it, and push no more.
+    /// Makes the link lazy, because the receiver's pushes arrive sooner by another path.
     Prune,
-    /// Push from now on, and these first, as far as they are still at hand.
+    /// Makes the link eager, and requests writes from the receiver's cache.
     Graft {
         /// Which writes the sender lacks.
         wanted: VersionVector,
     },
-    /// Not all of what the receiver has asked for is at hand: it is to be pulled.
+    /// Some of the requested writes are no longer cached, and must be pulled.
     Gone,
     /// Who has all writes of `origin` up to `upto` on disk?
     RollCall {
-        /// Whose writes: those of the one who asks, or of a replica that writes no more under
-        /// this origin.
+        /// The origin of the writes: the querying replica's, or one that is no longer in use.
         origin: Origin,
-        /// Up to which.
+        /// The highest sequence number in question.
         upto: Seq,
-        /// Number of the question. Of two of one origin the higher one counts.
+        /// The query's round number. A higher round replaces a lower one for the same origin.
         round: u64,
     },
-    /// Who has how many writes of `origin` on disk.
+    /// The response to a roll call: how far replicas have the writes of `origin` on disk.
     Present {
-        /// Whose writes were asked about.
+        /// The queried origin.
         origin: Origin,
-        /// Up to which the sender has them.
+        /// The sender's highest contiguous sequence number.
         own: Option<Seq>,
-        /// Up to which others have them, as they told the sender.
+        /// The same for other replicas, as reported to the sender.
         others: Vec<(PeerId, Seq)>,
     },
-    /// How those stand that the sender has counted.
+    /// The aggregated status of the replicas that the sender has counted.
     Census(Box<Census>),
 }
 
-/// What a replica has of the origins that have changed since it last told on this link.
+/// An announcement: the vector entries of the origins that have changed since the last one on this link.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Have {
     /// The origin under which the sender writes now.
     pub origin: Origin,
-    /// Chosen by the sender when it was opened: its changes are counted anew.
+    /// A random id of the sender's run. Change numbers restart with each run.
     pub life: u64,
-    /// All origins are in it that changed after this one of the sender's changes, counted
-    /// from 1; after 0, all origins there are, ...
+    /// The announcement covers the sender's changes after this number. Changes are numbered from 1,
+    /// and 0 means that it holds the whole vector.
     pub after: u64,
-    /// ... and up to this one.
+    /// The number of the last change covered.
     pub upto: u64,
-    /// Up to which of the receiver's changes the sender has heard of all.
+    /// Acknowledges all of the receiver's changes up to this number.
     pub heard: u64,
-    /// Of each of these origins, all that the sender has.
+    /// The sender's complete vector entry for each included origin.
     pub vector: VersionVector,
 }

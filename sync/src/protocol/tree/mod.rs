@@ -33,7 +33,7 @@
 //!
 //! This module owns link modes, announcement state and recent writes.
 //! [`Config::recent_bytes`](super::Config::recent_bytes) bounds the cache, [`GRAFT_WRITES_MAX`] the
-//! writes per request, and [`TELLING_RANGES_MAX`] the origins per announcement (the rest go in the
+//! writes per request, and [`TELLING_RANGES_MAX`] the ranges per announcement (the rest go in the
 //! next). Open roll calls are bounded in number and time. Crossing prunes or an undetected peer
 //! failure can split the tree; the next announcement then triggers a graft.
 
@@ -63,33 +63,33 @@ use super::{Message, Now, Output, Replica};
 use crate::model::{Delta, Dot, Origin, PeerId, VersionVector};
 use crate::storage::{StoreError, Writer};
 
-/// Writes that are asked for, and given, at once; who lacks more pulls.
+/// Maximum number of writes per graft. A replica that lacks more pulls instead.
 const GRAFT_WRITES_MAX: usize = 512;
-/// Ranges of numbers in one telling: less than a frame takes.
+/// Limit on the sequence number ranges per announcement, so that it fits a frame.
 const TELLING_RANGES_MAX: usize = 32 * 1024;
 
-/// What a replica keeps of a link.
+/// The tree state of one link.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Branch {
-    /// Writes are not pushed on it, but told of.
+    /// Whether writes are announced instead of pushed.
     pub(super) lazy: bool,
-    /// Up to which of our changes the peer was told; 0 when it is to be told all.
+    /// The number of our last change announced to the peer; 0 if it needs the whole vector.
     told: u64,
-    /// The same, a telling to all earlier: by now the peer should have heard of it.
+    /// The value of `told` before the last periodic announcement. The peer should have acknowledged it by now.
     told_before: u64,
-    /// It is to be told at the end of the transaction under way.
+    /// Whether an announcement is due at the end of the current transaction.
     pub(super) due: bool,
-    /// In which of its lives the peer told us last, ...
+    /// The peer's run id in its last announcement.
     life: u64,
-    /// ... and up to which of its changes we have heard all.
+    /// The number up to which we have received all of the peer's changes.
     heard: u64,
-    /// When it was last asked for writes that had not come.
+    /// When missing writes were last requested from it.
     asked_at: Duration,
 }
 
-/// What a replica keeps of the tree.
+/// A replica's broadcast tree state.
 pub(super) struct Tree {
-    /// The cluster is too large for a mesh.
+    /// Whether the tree is in use, because the cluster is too large for a mesh.
     pub(super) on: bool,
     /// The peers to which messages can be sent.
     linked: BTreeSet<PeerId>,
@@ -99,12 +99,12 @@ pub(super) struct Tree {
     asked: Asked,
     calls: Calls,
     counting: Counting,
-    /// When lazy links are told.
+    /// When the next announcement on lazy links is due.
     lazy_due: Option<Duration>,
     telling: AnnounceTo,
-    /// Something was taken in that is not passed on.
+    /// Whether writes were pulled. Those are not forwarded, so they must be announced on all links.
     pulled: bool,
-    /// Someone is to be told whatever the time.
+    /// Whether any link is marked as due, regardless of the timers.
     pub(super) some_due: bool,
     now: Duration,
 }
@@ -128,7 +128,7 @@ impl Tree {
         }
     }
 
-    /// When something is to be done that no message calls for.
+    /// When the tree's next timer expires.
     pub(super) fn deadline(&self) -> Option<Duration> {
         let census = self.counting.deadline().filter(|_| self.on);
         let due = [self.lazy_due, self.asked.due, self.calls.due, census];
@@ -139,21 +139,21 @@ impl Tree {
         self.now = now.elapsed;
     }
 
-    /// The transaction under way has failed.
+    /// Rolls back after the current transaction has failed.
     pub(super) fn forget(&mut self) {
         self.recent.forget();
         self.calls.forget();
         self.counting = Counting::default();
     }
 
-    /// The transaction under way is durable.
+    /// Notes that the current transaction is durable.
     pub(super) fn settle(&mut self, bytes_max: usize) {
         self.recent.settle(bytes_max);
     }
 }
 
 impl Replica {
-    /// Notes which peers are linked to, and whether there is a tree.
+    /// Recomputes the neighbours, and whether to use the tree.
     pub(super) fn set_overlay(&mut self, members: &[PeerId]) {
         let on = !self.config.mesh.is_full(members.len());
         if std::mem::replace(&mut self.tree.on, on) != on {
@@ -168,7 +168,7 @@ impl Replica {
         }
     }
 
-    /// A link has come up: whoever is at its other end may know nothing of us.
+    /// Resets a link that has come up. The peer may know nothing of our state.
     pub(super) fn begin_branch(&mut self, peer: &PeerId) {
         self.tree.linked.insert(peer.clone());
         self.tree.counting.tell_again(peer);
@@ -181,7 +181,7 @@ impl Replica {
         }
     }
 
-    /// A link has gone down. If it carried writes, a lazy one takes its place.
+    /// Handles a link going down. If it was eager, a lazy one replaces it.
     pub(super) fn end_branch(&mut self, peer: &PeerId) {
         if !self.tree.linked.remove(peer) || !self.tree.on {
             return;
@@ -220,8 +220,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Takes in what a peer has pushed, and in a tree notes what is to be passed on, or that
-    /// it need not have been pushed.
+    /// Applies a peer's push. In a tree, also queues new writes for forwarding, or prunes the link
+    /// if the push was redundant.
     pub(super) fn take_pushed(
         &mut self,
         now: Now,
@@ -262,9 +262,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Whether a write that `peer` has pushed came before by another link that carries
-    /// writes still, or is our own. Of two links that each brought something first, one
-    /// would otherwise be given up for the other and the other for the one.
+    /// Whether a write that `peer` pushed is our own, or arrived earlier over another link that is still eager. Without
+    /// the eager check, two links that each delivered some write first could both be pruned.
     fn came_by_tree(&self, dot: Dot, peer: &PeerId) -> bool {
         match self.tree.recent.brought_by(dot) {
             Some(Some(other)) => other != peer && self.is_eager(other),
@@ -278,7 +277,7 @@ impl Replica {
         known.is_some_and(|known| known.linked && !known.branch.lazy)
     }
 
-    /// The peer pushes no more. Who is left without anyone that does asks another.
+    /// Handles a prune. If no eager link remains, grafts another.
     fn pruned(&mut self, peer: &PeerId) {
         self.set_lazy(peer, self.tree.on);
         if self.tree.on && !self.tree.linked.iter().any(|other| self.is_eager(other)) {
@@ -286,7 +285,7 @@ impl Replica {
         }
     }
 
-    /// Makes some lazy link eager.
+    /// Makes a random lazy link eager.
     fn graft_another(&mut self, but: Option<&PeerId>) {
         let linked = self.tree.linked.iter().filter(|peer| Some(*peer) != but);
         let lazy = linked.filter(|peer| !self.is_eager(peer));
@@ -298,8 +297,8 @@ impl Replica {
         }
     }
 
-    /// Pushes what the transaction under way has brought, own writes and others', to all
-    /// eager peers but the one that brought it.
+    /// Pushes the current transaction's writes, local and remote, to all eager peers except the one
+    /// that each came from.
     pub(super) fn pass_on(&mut self) {
         for own in std::mem::take(&mut self.pushes) {
             self.tree.recent.note(own, None);
@@ -333,7 +332,7 @@ impl Replica {
         }
     }
 
-    /// Something has been taken in by a pull.
+    /// Notes that a pull has delivered writes.
     pub(super) fn note_pulled(&mut self) {
         self.tree.pulled = true;
     }
@@ -350,7 +349,7 @@ impl Replica {
     }
 }
 
-/// Divides writes into portions of at least `bytes`, but for the last.
+/// Splits writes into batches of at least `bytes`; the last may be smaller.
 fn split(changes: Vec<Delta>, bytes: usize) -> Vec<Vec<Delta>> {
     let mut portions = vec![Vec::new()];
     let mut weight = 0;

@@ -1,7 +1,7 @@
 //! A cache of recent writes in their original form, for forwarding and grafts.
 //!
 //! The store keeps each key's state, not each write. A superseded write exists only here, and may
-//! be sent to a peer only unmodified (DESIGN §6, trap (a)). The cache is bounded by bytes and
+//! be sent to a peer only unmodified. The cache is bounded by bytes and
 //! evicts the oldest writes first. A peer that needs an evicted write pulls.
 //!
 //! Writes that all replicas have, or that are old enough to be causally stable, are evicted before
@@ -15,11 +15,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::model::{Delta, Dot, PeerId, Timestamp, VersionVector};
 
-/// A write that is at hand.
+/// A cached write.
 #[derive(Clone, Debug)]
 struct Kept {
     delta: Delta,
-    /// Who pushed it here first; nobody for our own.
+    /// The peer that pushed it here first; `None` for a local write.
     from: Option<PeerId>,
     durable: bool,
 }
@@ -28,15 +28,15 @@ struct Kept {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Recent {
     kept: BTreeMap<Dot, Kept>,
-    /// Those that are durable, the oldest first.
+    /// The durable writes, oldest first.
     order: VecDeque<Dot>,
     bytes: usize,
-    /// Those of the transaction under way, in the order in which they came.
+    /// The current transaction's writes, in order of arrival.
     fresh: Vec<Dot>,
 }
 
 impl Recent {
-    /// Notes a write that the transaction under way has taken in.
+    /// Caches a write of the current transaction.
     pub(super) fn note(&mut self, delta: Delta, from: Option<PeerId>) {
         let dot = delta.dot();
         self.bytes += delta.weight();
@@ -52,13 +52,13 @@ impl Recent {
         self.fresh.push(dot);
     }
 
-    /// What the transaction under way has taken in, and who brought it.
+    /// The current transaction's writes, each with the peer that pushed it.
     pub(super) fn fresh(&self) -> impl Iterator<Item = (&Delta, Option<&PeerId>)> {
         let kept = self.fresh.iter().filter_map(|dot| self.kept.get(dot));
         kept.map(|kept| (&kept.delta, kept.from.as_ref()))
     }
 
-    /// The transaction is durable. Makes room: at most `bytes_max` are kept.
+    /// Marks the current transaction's writes as durable, and evicts the oldest down to `bytes_max`.
     pub(super) fn settle(&mut self, bytes_max: usize) {
         for dot in self.fresh.drain(..) {
             if let Some(kept) = self.kept.get_mut(&dot) {
@@ -75,8 +75,8 @@ impl Recent {
         }
     }
 
-    /// Deletions up to this date of what everyone has may be forgotten from now on: nobody must
-    /// be given what they have beaten without them.
+    /// Evicts writes that are in `settled`, or at or below `upto`. Their tombstones may now be
+    /// garbage-collected, and no peer may receive a deleted write without its tombstone.
     pub(super) fn let_go(&mut self, upto: Timestamp, settled: &VersionVector) {
         let Self {
             kept, order, bytes, ..
@@ -94,7 +94,7 @@ impl Recent {
         });
     }
 
-    /// The transaction has failed.
+    /// Drops the writes of a failed transaction.
     pub(super) fn forget(&mut self) {
         for dot in self.fresh.drain(..) {
             if let Some(gone) = self.kept.remove(&dot) {
@@ -103,13 +103,12 @@ impl Recent {
         }
     }
 
-    /// Who pushed this write here first, `Some(None)` if it is our own; `None` where it came
-    /// otherwise, or long ago.
+    /// The peer that first pushed this write: `Some(None)` for a local write, and `None` if it was pulled or evicted.
     pub(super) fn brought_by(&self, dot: Dot) -> Option<Option<&PeerId>> {
         self.kept.get(&dot).map(|kept| kept.from.as_ref())
     }
 
-    /// Those of the wanted writes that are at hand, in order, at most `most` of them.
+    /// Up to `most` of the wanted writes that are cached and durable, in order.
     pub(super) fn wanted(&self, wanted: &VersionVector, most: usize) -> Vec<Delta> {
         let ranges = wanted
             .iter()
@@ -180,7 +179,7 @@ mod tests {
         assert_eq!((recent.bytes, recent.kept.len()), (0, 0));
     }
 
-    /// The number of a write that was lost with its transaction goes to another.
+    /// The sequence number of a write that was lost with its transaction can be reused.
     #[test]
     fn what_is_not_durable_is_given_to_nobody_and_goes_with_its_transaction() {
         let mut recent = Recent::default();

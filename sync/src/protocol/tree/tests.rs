@@ -68,7 +68,7 @@ struct Rig {
 type Sent = Vec<(PeerId, Message)>;
 
 impl Rig {
-    /// Peers 1, 2 and 3 are linked to, and a dozen others are not.
+    /// A replica with links to peers 1, 2 and 3, and a dozen other peers without links.
     fn new() -> Self {
         let disk = MemoryStorage::default();
         let config = Config {
@@ -95,7 +95,7 @@ impl Rig {
             let name = peer(number);
             rig.take(replica_status::greeting(name.as_str(), replica, rig.time()));
         }
-        // They are level.
+        // The peers are in sync with the replica.
         for number in 1..=3 {
             rig.tree(
                 number,
@@ -157,7 +157,7 @@ impl Rig {
     }
 }
 
-/// To whom a message of a kind was sent, and which.
+/// The sent messages of one kind, with their recipients.
 fn sent(sent: &Sent, kind: impl Fn(&TreeMessage) -> bool) -> Vec<(&str, &TreeMessage)> {
     let sent = sent.iter().filter_map(|(peer, message)| match message {
         Message::Tree(message) if kind(message) => Some((peer.as_str(), message)),
@@ -206,7 +206,7 @@ fn a_push_that_came_sooner_by_another_link_is_the_last_on_its_own() {
         sent(&passed, is_forward),
         [("n2", &forward(&[delta(5, 3)]))]
     );
-    // It is told instead, soon.
+    // The lazy peer soon gets an announcement instead.
     let told = rig.after(100);
     let told = sent(&told, is_have);
     let [("n3", TreeMessage::Have(told))] = told.as_slice() else {
@@ -307,7 +307,7 @@ fn who_is_pruned_by_all_asks_one_of_them() {
     assert_ne!(asked[0].0, "n3", "it has just said no");
 }
 
-/// Each of two links brought something first: one of them stays.
+/// Two links each delivered some write first. One of them must stay eager.
 #[test]
 fn a_push_is_not_in_vain_because_of_a_link_that_has_been_given_up() {
     let mut rig = Rig::new();
@@ -336,7 +336,7 @@ fn what_a_peer_did_not_hear_is_told_again() {
     assert_eq!((news.after, &news.vector), (first.upto, &upto(5, 1)));
     let nothing = told(&mut rig);
     assert_eq!(nothing.vector, VersionVector::default());
-    // It heard the first, and not the news.
+    // The peer acknowledges the first announcement but not the second.
     let mut answer = have(1, 1, VersionVector::default());
     answer.heard = first.upto;
     rig.tree(1, TreeMessage::Have(answer));
@@ -411,8 +411,7 @@ fn a_write_that_asks_for_more_than_the_neighbours_calls_the_roll_and_counts_name
         others: others.iter().map(|number| (peer(*number), 1)).collect(),
     };
     rig.tree(1, present(Some(1), &[4, 5, 4]));
-    // Nobody answers for the one that asks, for one that brings the answer, or for one who
-    // is not known.
+    // Relayed responses are ignored for the querying replica, the relaying peer and unknown peers.
     rig.tree(2, present(None, &[0, 2, 4, 5, 77]));
     assert!(rig.replies.is_empty());
     rig.tree(2, present(Some(1), &[6]));
@@ -426,7 +425,7 @@ fn who_has_a_write_that_does_not_wait_is_known_once_somebody_asks() {
     let is_call = |message: &TreeMessage| matches!(message, TreeMessage::RollCall { .. });
     assert_eq!(sent(&rig.write(AckTarget::Local), is_call), []);
     let own = rig.replica.status().origin;
-    // One of this life, and one of a writer that is gone.
+    // A write of this run, and one of a departed writer.
     for author in [own, origin(5)] {
         let write = Dot {
             origin: author,
@@ -481,7 +480,7 @@ fn a_question_is_passed_on_once_and_answered_when_the_writes_are_here() {
     let passed = rig.tree(3, present(Some(2), vec![(peer(8), 2)]));
     let both = present(None, vec![(peer(3), 2), (peer(8), 2)]);
     assert_eq!(sent(&passed, is_present), [("n1", &both)]);
-    // Another round goes another way, and is answered there anew.
+    // A new round arrives over another link, and gets a new response there.
     let answered = rig.tree(2, call(2, 2));
     assert_eq!(
         sent(&answered, is_present),
@@ -493,7 +492,7 @@ fn is_census(message: &TreeMessage) -> bool {
     matches!(message, TreeMessage::Census(_))
 }
 
-/// What peer `number` knows when it has counted itself alone.
+/// The census of peer `number` when it has counted only itself.
 fn counted_alone(census: u64, number: u8) -> Census {
     let replicas = (1..=3).map(|number| ReplicaId([200 + number; 16]));
     let line = |replica: ReplicaId| {
@@ -511,7 +510,7 @@ fn counted_alone(census: u64, number: u8) -> Census {
     }
 }
 
-/// The censuses that are told, and to whom.
+/// The sent censuses, with their recipients.
 fn told(outputs: &Sent) -> Vec<(String, Census)> {
     let told = sent(outputs, is_census);
     let told = told
@@ -523,14 +522,14 @@ fn told(outputs: &Sent) -> Vec<(String, Census)> {
     told.collect()
 }
 
-/// Takes a census from a peer, and what is told after it, at once or a little later.
+/// Delivers a peer's census, and returns those sent in response, immediately or shortly after.
 fn hear(rig: &mut Rig, from: u8, census: Census) -> Vec<(String, Census)> {
     let mut outputs = rig.tree(from, TreeMessage::Census(Box::new(census)));
     outputs.append(&mut rig.after(200));
     told(&outputs)
 }
 
-/// Lets it tell what it has counted by itself.
+/// Runs until the replica has sent its own census.
 fn tell_all(rig: &mut Rig) {
     while !told(&rig.after(200)).is_empty() {}
 }
@@ -585,8 +584,7 @@ fn of_two_censuses_the_later_one_is_told_and_that_of_a_stranger_counts_for_nothi
     assert_eq!(counted.count(), 2, "peer 1 has not been counted again");
 }
 
-/// One round of a census may last longer than a replica may be away: one that joined in the
-/// middle of a round has been missed in all of it.
+/// One census may last longer than the absence limit, and a replica that joins partway through is missed for all of it.
 #[test]
 fn who_is_missed_in_one_census_is_marked_and_given_up_by_the_next() {
     let mut rig = Rig::new();
