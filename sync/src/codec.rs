@@ -34,52 +34,53 @@ pub const LENGTH_BYTES: usize = 4;
 /// Largest first frame of a connection, in bytes: the peer is not known yet.
 pub const HELLO_BYTES_MAX: usize = 1024;
 
-/// The codec that this program speaks: bincode 2, standard configuration.
+/// The codec that this build uses: bincode 2, standard configuration.
 const CODEC_BINCODE: u8 = 1;
-/// Room that every frame begins with.
+/// Minimum initial capacity of a frame buffer, in bytes.
 const FRAME_MIN: usize = 64;
 /// Newest version of the replication protocol that this build speaks.
 pub const PROTOCOL: u16 = 5;
 /// Oldest version that it speaks. Rolling upgrades need this to cover the previous release.
 pub(crate) const PROTOCOL_MIN: u16 = 5;
 
-/// Bytes that the vectors of a message may take. The end of a snapshot needs the rest of its
-/// frame for the largest write there is and for the roster.
+/// Maximum encoded size of a message's vectors, in bytes. The last chunk of a snapshot needs the
+/// rest of its frame for the largest possible write and the roster.
 pub const VECTORS_BYTES_MAX: usize = FRAME_BYTES_MAX - 3 * 512 * 1024;
 
-/// A message fits no frame, and cannot be sent. Only vectors grow so large, by an origin with
-/// each life of a replica. Told in part they would be wrong: who reads half a horizon does not
-/// see what it lacks of the rest.
+/// A message is too large for a frame and cannot be sent.
+///
+/// Only vectors grow this large, because each run of a replica adds an origin. They cannot be truncated: a peer that
+/// received part of a horizon would not detect that it lacks writes in the rest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[error(
     "a message of {bytes} bytes is too large for a frame; at most {FRAME_BYTES_MAX} are allowed"
 )]
 pub struct Oversize {
-    /// How large the frame would be, without its length.
+    /// The size that the frame would have, without its length prefix.
     pub bytes: usize,
 }
 
-/// A frame cannot be understood. It is the peer's fault; nothing was changed.
+/// A frame cannot be decoded. The peer is at fault; nothing was changed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum DecodeError {
     /// The length is out of bounds.
     #[error("a frame of {length} bytes; at most {most} are allowed")]
     Length {
-        /// What was announced.
+        /// The announced length.
         length: usize,
-        /// What is allowed.
+        /// The maximum length.
         most: usize,
     },
-    /// The codec is not known here.
+    /// The codec number is unknown.
     #[error("the frame uses codec {0}, which this version does not support")]
     Codec(u8),
-    /// The body is not what the codec says.
+    /// The body is not valid in its codec.
     #[error("the frame cannot be decoded: {0}")]
     Body(String),
-    /// Something follows the body.
+    /// Trailing bytes follow the body.
     #[error("{0} bytes follow the end of the message")]
     Trailing(usize),
-    /// A name or number in it breaks the rules.
+    /// A name or number in the message is invalid.
     #[error("the message is invalid: {0}")]
     Unsound(&'static str),
 }
@@ -89,10 +90,10 @@ pub enum DecodeError {
 pub enum Lane {
     /// Pushes, vectors, acknowledgements: small and urgent.
     Live,
-    /// The chunks of pulls, which must not stand in the way of the others.
+    /// Pull chunks, kept separate so that they do not delay urgent messages.
     Bulk,
-    /// Questions and answers about what a store holds (`verify`); unlike the others it
-    /// carries both ways. Versions from before it do not answer its greeting.
+    /// `verify` requests and responses. Unlike the other lanes, it is bidirectional. Versions that
+    /// predate it do not respond to its handshake.
     Verify,
 }
 
@@ -105,16 +106,16 @@ pub struct Hello {
     pub cluster: String,
     /// The sender's node name.
     pub node: String,
-    /// What the connection is for; the answer repeats it.
+    /// What the connection is for; the response repeats it.
     pub lane: Lane,
 }
 
-/// Encodes a greeting as a whole frame.
+/// Encodes a handshake as a complete frame.
 pub fn encode_hello(hello: &Hello) -> Bytes {
     frame(hello)
 }
 
-/// Decodes a greeting from a frame without its length.
+/// Decodes a handshake from a frame without its length prefix.
 ///
 /// # Errors
 /// [`DecodeError`].
@@ -141,7 +142,7 @@ pub fn encode_message(message: &Message) -> Result<Bytes, Oversize> {
     }
 }
 
-/// How many bytes a vector takes in a message, of [`VECTORS_BYTES_MAX`].
+/// The encoded size of a vector in bytes, which counts towards [`VECTORS_BYTES_MAX`].
 pub fn vector_bytes(vector: &VersionVector) -> usize {
     vector_to_wire(vector).len()
 }
@@ -154,8 +155,8 @@ pub fn decode_message(frame: &[u8]) -> Result<Message, DecodeError> {
     decode::<WireMessage<'_>, FRAME_BYTES_MAX>(frame)?.into_message(&Bytes::copy_from_slice)
 }
 
-/// The same; the documents of a snapshot share the memory of the frame, since they are
-/// let go of together. What else comes may be kept, and must not keep a whole frame.
+/// Like `decode_message`, but snapshot documents share the frame's memory, because they are dropped
+/// together. Other data is copied: it may be retained, and must not keep a whole frame alive.
 ///
 /// # Errors
 /// [`DecodeError`].
@@ -181,12 +182,11 @@ fn frame(body: &impl Encode) -> Bytes {
     frame_of_about(0, body)
 }
 
-/// A frame with room for so many bytes from the beginning, since making room again and
-/// again costs more than the encoding.
+/// Encodes a frame into a buffer preallocated for `bytes`. Repeated reallocation would cost more than the encoding.
 fn frame_of_about(bytes: usize, body: &impl Encode) -> Bytes {
     let mut frame = Vec::with_capacity(FRAME_MIN + bytes);
     frame.extend_from_slice(&[0, 0, 0, 0, CODEC_BINCODE]);
-    // A Vec takes any number of bytes.
+    // Writing to a Vec cannot fail.
     bincode::encode_into_std_write(body, &mut frame, bincode::config::standard())
         .expect("a message of ours can always be encoded");
     let length = u32::try_from(frame.len() - LENGTH_BYTES).expect("a message of ours fits a frame");
@@ -207,14 +207,14 @@ fn decode<'f, T: BorrowDecode<'f, ()>, const BYTES_MAX: usize>(
         let (length, most) = (frame.len(), BYTES_MAX);
         return Err(DecodeError::Length { length, most });
     }
-    // A limit is a constant of its decoder, so there is one for each of some lengths.
+    // The limit is a const generic of the decoder, so there is one decoder per size class.
     let (message, used) = match body.len().div_ceil(KIB) {
         0..=1 => decode_within::<T, { KIB * GROWTH_MAX }>(body),
         2..=4 => decode_within::<T, { 4 * KIB * GROWTH_MAX }>(body),
         5..=16 => decode_within::<T, { 16 * KIB * GROWTH_MAX }>(body),
         17..=64 => decode_within::<T, { 64 * KIB * GROWTH_MAX }>(body),
-        // Names and vectors are borrowed, and count all the same: whatever fits a frame must
-        // pass, a full roster beside the longest vectors too.
+        // Borrowed names and vectors also count towards the limit. Anything that fits a frame must
+        // pass, including a full roster with the longest vectors.
         _ => decode_within::<T, { 2 * FRAME_BYTES_MAX }>(body),
     }?;
     match body.len() - used {
@@ -223,12 +223,11 @@ fn decode<'f, T: BorrowDecode<'f, ()>, const BYTES_MAX: usize>(
     }
 }
 
-/// How much larger than its bytes in a frame an element of a list is in memory, at most.
+/// Maximum ratio of a list element's size in memory to its size in a frame.
 const GROWTH_MAX: usize = 32;
 const KIB: usize = 1024;
 
-/// Decodes with a bound on the memory for lists, each of which is taken at once, by the
-/// count that stands before it.
+/// Decodes with a memory limit for lists, which are allocated up front from their length prefix.
 fn decode_within<'f, T: BorrowDecode<'f, ()>, const LIST_BYTES_MAX: usize>(
     body: &'f [u8],
 ) -> Result<(T, usize), DecodeError> {
@@ -237,7 +236,7 @@ fn decode_within<'f, T: BorrowDecode<'f, ()>, const LIST_BYTES_MAX: usize>(
         .map_err(|error| DecodeError::Body(error.to_string()))
 }
 
-/// The fewest bytes of each element of a list: `(in a frame, in memory)`.
+/// The minimum size in bytes of each kind of list element: `(in a frame, in memory)`.
 const ELEMENTS: [(usize, usize); 5] = [
     (24, size_of::<WireDelta<'_>>()),
     (19, size_of::<WireLine<'_>>()),

@@ -18,7 +18,7 @@ use crate::model::{Collection, Key, Version};
 use crate::net::Cursor;
 pub use crate::storage::fuzzing::{record, segment};
 
-/// One kind of input: the name of its target and of its corpus, and what must hold.
+/// One kind of input: the name of its fuzz target and corpus, and the function that checks it.
 pub type Property = (&'static str, fn(&[u8]));
 
 /// All kinds of input that this crate decodes.
@@ -30,25 +30,24 @@ pub const PROPERTIES: [Property; 5] = [
     ("text", text),
 ];
 
-/// How much memory a property may hold at any moment for an input of this length, in
-/// bytes. What is decoded is compared with what it becomes when it is encoded and decoded
-/// again, so all of it is there twice.
+/// The peak memory, in bytes, that a property may use for an input of this length. The decoded
+/// value is compared with its round-tripped copy, so it is in memory twice.
 pub fn bytes_max(length: usize) -> u64 {
     const FIXED: u64 = 64 * 1024;
     const PER_BYTE: u64 = 256;
     FIXED + PER_BYTE * length as u64
 }
 
-/// A frame without its length: a message, or the greeting of a connection.
+/// Checks a frame without its length prefix, as a message and as a handshake.
 pub fn frame(bytes: &[u8]) {
     if let Ok(message) = codec::decode_message(bytes) {
         let frame = codec::encode_message(&message).expect("it came in a frame");
-        // Not kept: it may be much larger than its bytes.
+        // Dropped immediately: the decoded copy may be much larger than its encoding.
         assert_eq!(
             frame_body(&frame, FRAME_BYTES_MAX, codec::decode_message),
             message
         );
-        // As a connection does it, where documents share the memory of the frame.
+        // Connections use this decoder, in which documents share the frame's memory.
         let shared = codec::decode_message_of(&Bytes::copy_from_slice(bytes));
         assert_eq!(shared.ok(), Some(message));
     }
@@ -59,7 +58,7 @@ pub fn frame(bytes: &[u8]) {
     }
 }
 
-/// A frame without its length of two stores that are compared: a question, or an answer.
+/// Checks a `verify` frame without its length prefix, as a request and as a response.
 pub fn comparison(bytes: &[u8]) {
     if let Ok(request) = codec::decode_request(bytes) {
         let frame = codec::encode_request(&request);
@@ -73,7 +72,7 @@ pub fn comparison(bytes: &[u8]) {
     }
 }
 
-/// Decodes a frame of ours, which must be whole and exact.
+/// Decodes a frame that we encoded, and asserts that its length is exact.
 fn frame_body<T: Debug, E: Debug>(
     frame: &[u8],
     most: usize,
@@ -86,7 +85,7 @@ fn frame_body<T: Debug, E: Debug>(
     exact(body, decode)
 }
 
-/// Decodes bytes of ours, of which none may lack and after which none may follow.
+/// Decodes bytes that we encoded, and asserts that one byte more or less is rejected.
 pub(crate) fn exact<T: Debug, E: Debug>(bytes: &[u8], decode: impl Fn(&[u8]) -> Result<T, E>) -> T {
     let longer = [bytes, &[0]].concat();
     assert!(decode(&longer).is_err(), "a byte after the end was taken");
@@ -96,7 +95,7 @@ pub(crate) fn exact<T: Debug, E: Debug>(bytes: &[u8], decode: impl Fn(&[u8]) -> 
     decode(bytes).expect("what was encoded can be decoded")
 }
 
-/// What clients give back that they were given as text, and the names that they choose.
+/// Checks text from clients: cursors, versions, revisions and key names.
 pub fn text(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;

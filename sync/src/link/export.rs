@@ -21,7 +21,7 @@ pub struct Export {
     filter: Filter,
     /// What the receiver is known to have.
     remote: VersionVector,
-    /// That, and the local ranges that were examined.
+    /// `remote`, plus the local ranges that were scanned.
     scanned: VersionVector,
     /// The rest of the current pass.
     pass: VecDeque<(Origin, SeqRange)>,
@@ -38,7 +38,7 @@ impl Export {
         }
     }
 
-    /// Notes more that the receiver has, so that it is not sent.
+    /// Records further writes that the receiver has, so that they are not sent.
     pub fn learn(&mut self, remote: &VersionVector) {
         self.remote.merge(remote);
         self.scanned.merge(remote);
@@ -95,7 +95,7 @@ impl Export {
         }
         let none = SeqSet::default();
         for (alias, (origin, twin)) in twins {
-            // A write that is stored under both names lives under one, which may not have been scanned yet.
+            // A write that is known under both names is stored under only one, which may not have been scanned yet.
             let mut pending = SeqSet::default();
             let scanned = |origin| self.scanned.of(origin).unwrap_or(&none);
             for range in scanned(twin).missing_from(local.of(twin).unwrap_or(&none)) {

@@ -26,7 +26,7 @@ pub struct Hold {
     pending: (Checkpoint, u64),
 }
 
-/// What a replica had at one time.
+/// A replica's version vector at a point in time.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Checkpoint {
     /// Its vector.
@@ -89,7 +89,7 @@ impl Spread {
 pub(crate) struct Holds(Vec<Hold>);
 
 impl Holds {
-    /// A hold that cannot be read holds everything.
+    /// Reads all holds. An unreadable hold blocks garbage collection in every scope.
     pub(crate) fn read(reader: &dyn Reader) -> Self {
         let everything = || Hold::new(Filter(vec!["*".to_owned()]));
         let read = || {
@@ -111,7 +111,7 @@ impl Holds {
         Self(read().unwrap_or_else(|_| vec![everything()]))
     }
 
-    /// The latest date in `key` that may be collected, and a test for the dots that may.
+    /// The latest timestamp in `key` that may be collected, and a predicate for the dots that may.
     pub(crate) fn limit<'h>(
         &'h self,
         key: &Key,

@@ -24,7 +24,7 @@ pub struct Filter(pub Vec<String>);
 /// Writes for another cluster, and what it may claim once it has them and all earlier batches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
-    /// Under their aliases.
+    /// The writes, under their aliases.
     pub changes: Vec<Delta>,
     /// Ranges of those aliases.
     pub claim: VersionVector,

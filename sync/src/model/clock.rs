@@ -19,9 +19,8 @@ const COUNTER_BITS: u32 = 16;
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
-    /// The last date that a write may bear: in the year 8659. A clock issues none after
-    /// half the range (the year 6429), so that between the two there is room for more
-    /// successors than can ever be written.
+    /// The maximum timestamp of a write, in the year 8659. Clocks ignore wall-clock time beyond half the range (the
+    /// year 6429), which leaves space for more successors than can ever be written.
     pub const LAST: Self = Self(3 << 62);
     const ISSUED_MAX: Self = Self(1 << 63);
 
@@ -65,19 +64,20 @@ pub struct HybridClock {
 }
 
 impl HybridClock {
-    /// Continues from what [`Self::last`] said earlier.
+    /// Resumes from an earlier result of [`Self::last`].
     pub fn resume(last: Timestamp) -> Self {
         Self { last }
     }
 
-    /// The latest timestamp issued or taken over.
+    /// The latest timestamp issued or adopted.
     pub fn last(&self) -> Timestamp {
         self.last
     }
 
-    /// Issues a timestamp: greater than all that were issued or taken over, and not less
-    /// than the wall clock; but where those lie more than `bound_ms` ahead of it, the
-    /// wall clock was wrong then, and the clock begins anew from it.
+    /// Issues a timestamp that is greater than all those issued or adopted, and not less than the wall clock.
+    ///
+    /// If the last timestamp is more than `bound_ms` ahead of the wall clock, the wall clock was
+    /// wrong earlier, and the clock restarts from its current reading.
     pub fn tick(&mut self, wall_ms: u64, bound_ms: u64) -> Timestamp {
         let wall = Timestamp::from_millis(wall_ms).min(Timestamp::ISSUED_MAX);
         self.last = if self.last.is_ahead(wall_ms, bound_ms) {
@@ -88,8 +88,8 @@ impl HybridClock {
         self.last
     }
 
-    /// Takes over another replica's timestamp, and says whether it did: not if it lies
-    /// more than `bound_ms` after this node's wall clock.
+    /// Adopts another replica's timestamp, unless it is more than `bound_ms` ahead of this node's
+    /// wall clock. Returns whether it was adopted.
     pub fn observe(&mut self, seen: Timestamp, wall_ms: u64, bound_ms: u64) -> bool {
         let ahead = seen.is_ahead(wall_ms, bound_ms);
         if !ahead {

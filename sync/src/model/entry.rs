@@ -5,22 +5,22 @@ use bytes::Bytes;
 use super::document::{Document, Revision, Write};
 use super::{Dot, Key};
 
-/// One write as it travels between replicas: what it still has to say.
+/// One write as it is replicated: its key and its live parts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Delta {
-    /// Which key.
+    /// The document's key.
     pub key: Key,
     /// What was written to it.
     pub write: Write,
 }
 
 impl Delta {
-    /// Which write it is.
+    /// The write's dot.
     pub fn dot(&self) -> Dot {
         self.write.version.dot
     }
 
-    /// About how many bytes it takes in a frame; never less than it does.
+    /// An upper estimate of its size in a frame, in bytes.
     pub fn weight(&self) -> usize {
         self.key.weight() + self.write.weight()
     }
@@ -29,7 +29,7 @@ impl Delta {
 /// A key as a reader sees it at one moment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// Which state of it.
+    /// The document's revision.
     pub revision: Revision,
     /// The document as JSON text, or `None` where it was deleted or has expired.
     pub value: Option<Bytes>,
@@ -38,12 +38,12 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// What a reader sees of a document at `now_ms`; `None` where nothing was ever written.
+    /// The entry that a reader sees at `now_ms`; `None` if the document is empty.
     pub fn of(document: &Document, now_ms: u64) -> Option<Self> {
         Some(Self::new(document.revision()?, document, now_ms))
     }
 
-    /// The same, with the original versions of writes that came through a link.
+    /// Like `of`, but with the original versions of writes that came through a link.
     pub(crate) fn at(key: &Key, document: &Document, now_ms: u64) -> Option<Self> {
         Some(Self::new(document.revision_at(key)?, document, now_ms))
     }
@@ -56,23 +56,23 @@ impl Entry {
         }
     }
 
-    /// Whether there is no document.
+    /// Whether the document was deleted or has expired.
     pub fn is_tombstone(&self) -> bool {
         self.value.is_none()
     }
 }
 
-/// A key and what a reader sees of it.
+/// A key and its entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Change {
-    /// Which key.
+    /// The document's key.
     pub key: Key,
-    /// What it is.
+    /// The document as a reader sees it.
     pub entry: Entry,
 }
 
 impl Change {
-    /// About how many bytes it takes.
+    /// Its approximate size in bytes.
     pub fn weight(&self) -> usize {
         self.key.weight() + self.entry.value.as_ref().map_or(0, Bytes::len)
     }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use super::{Dot, Origin, Seq, VersionVector};
 
-/// All writes of each origin up to a number: a version vector without its gaps.
+/// All writes of each origin up to a sequence number: a version vector without gaps.
 ///
-/// It says what a reader rests on, or what a replica has. Who has seen one write of an
-/// origin rests on that one alone; a frontier asks for those before it too, which is
-/// more than is needed, never less, and one number instead of a list.
+/// A frontier describes what a read depends on, or what a replica has. A reader depends only on the
+/// writes that it saw, but a frontier also includes their predecessors. That over-approximation is
+/// safe, and needs one number per origin instead of a list.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Frontier {
     /// Each number is 1 or more.
@@ -16,7 +16,7 @@ pub struct Frontier {
 }
 
 impl Frontier {
-    /// What a vector has without a gap.
+    /// The contiguous prefix of each origin in a vector.
     pub fn of_vector(vector: &VersionVector) -> Self {
         let mut frontier = Self::default();
         for (origin, set) in vector.iter() {
@@ -26,7 +26,7 @@ impl Frontier {
         frontier
     }
 
-    /// Reaches up to this write too; whether it did not before.
+    /// Extends the frontier to include `dot`. Returns whether it advanced.
     pub fn note(&mut self, dot: Dot) -> bool {
         if self.of(dot.origin) >= dot.seq {
             return false;
@@ -35,14 +35,14 @@ impl Frontier {
         true
     }
 
-    /// Reaches as far as `other` too.
+    /// Extends the frontier to include `other`.
     pub fn merge(&mut self, other: &Frontier) {
         for dot in other.iter() {
             self.note(dot);
         }
     }
 
-    /// Up to which write of one origin; 0 for none.
+    /// The highest sequence number of an origin; 0 if there is none.
     pub fn of(&self, origin: Origin) -> Seq {
         self.upto.get(&origin).copied().unwrap_or(0)
     }
@@ -56,17 +56,17 @@ impl Frontier {
         self.upto.iter().map(dot)
     }
 
-    /// How many origins it knows of.
+    /// The number of origins.
     pub fn len(&self) -> usize {
         self.upto.len()
     }
 
-    /// Whether it asks for nothing.
+    /// Whether it includes no writes.
     pub fn is_empty(&self) -> bool {
         self.upto.is_empty()
     }
 
-    /// Forgets the origins whose last write is not to be kept.
+    /// Keeps only the origins whose last write satisfies `keep`.
     pub fn retain(&mut self, mut keep: impl FnMut(Dot) -> bool) {
         self.upto.retain(|origin, seq| {
             keep(Dot {
@@ -76,7 +76,7 @@ impl Frontier {
         });
     }
 
-    /// The last writes that `other` does not reach, ascending by origin.
+    /// Each origin's last write that `other` does not include, ascending by origin.
     pub fn beyond(&self, other: &Frontier) -> Vec<Dot> {
         self.iter()
             .filter(|dot| other.of(dot.origin) < dot.seq)

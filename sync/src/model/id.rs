@@ -10,8 +10,8 @@ use std::sync::Arc;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplicaId(pub [u8; 16]);
 
-/// 32 digits in lower-case hexadecimal. They are in every version that is told, and to have them
-/// made of a `u128` took half a percent of what a write costs.
+/// 32 lower-case hexadecimal digits. Every formatted version contains them, and formatting through
+/// `u128` took 0.5% of the cost of a write.
 impl fmt::Display for ReplicaId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
@@ -29,11 +29,11 @@ impl fmt::Debug for ReplicaId {
     }
 }
 
-/// One life of a store: 48 bits of milliseconds since 1970 when it began, 16 random
-/// bits, and always greater than the life before.
+/// One run of a store: 48 bits for its start in milliseconds since 1970, and 16 random bits. It is
+/// always greater than the previous epoch.
 ///
-/// The random bits keep two processes apart that began with copies of one store in
-/// the same millisecond, or with a clock that was set back since the life before.
+/// The random bits distinguish two processes that started from copies of one store, either in the
+/// same millisecond or after the clock was set back.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Epoch(pub u64);
 
@@ -47,12 +47,12 @@ impl Epoch {
     }
 }
 
-/// A source of writes: one life of one store. Sequence numbers are dense within it.
+/// A source of writes: one run of one store. Its sequence numbers have no gaps.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Origin {
     /// The store.
     pub replica: ReplicaId,
-    /// Its life.
+    /// The run.
     pub epoch: Epoch,
 }
 
@@ -71,8 +71,7 @@ impl fmt::Debug for Origin {
 /// Number of a write within its origin, counted from 1 without gaps, at most [`SEQ_MAX`].
 pub type Seq = u64;
 
-/// The highest number there can be: half the range, so that the number after it and
-/// the length of any range are numbers too.
+/// The maximum sequence number. It is half the range, so neither its successor nor the length of a range overflows.
 pub const SEQ_MAX: Seq = u64::MAX >> 1;
 
 /// Name under which a connected peer is known: the node id that its certificate

@@ -2,7 +2,7 @@
 //!
 //! Per origin the set of sequence numbers is kept as disjoint, non-adjacent
 //! ranges; without losses that is one range from 1. To *have* a write means that
-//! it, or a write that supersedes it, is in the store (DESIGN §6, trap (a)).
+//! it, or a write that supersedes it, is in the store.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ pub struct SeqRange {
 }
 
 impl SeqRange {
-    /// The range, if these are its ends.
+    /// The range `first..=last`, if its bounds are valid.
     pub fn checked(first: Seq, last: Seq) -> Option<Self> {
         (1 <= first && first <= last && last <= SEQ_MAX).then_some(Self { first, last })
     }
@@ -60,7 +60,7 @@ impl SeqSet {
 
     /// Adds all numbers of a range.
     pub fn insert(&mut self, range: SeqRange) {
-        // As a rule it is the next number, and nothing lies behind it.
+        // Fast path: the range usually extends the last one.
         if let Some((_, end)) = self.ranges.iter_mut().next_back()
             && end.checked_add(1) == Some(range.first)
         {
@@ -71,7 +71,7 @@ impl SeqSet {
             mut first,
             mut last,
         } = range;
-        // Swallow every range that overlaps or touches this one.
+        // Absorb every range that overlaps or touches this one.
         let touching: Vec<(Seq, Seq)> = self
             .ranges
             .range(..=last + 1)
@@ -112,7 +112,7 @@ impl SeqSet {
         }
     }
 
-    /// The first number from this one on that is not in it, if there is one.
+    /// The first number at or after `from` that is not in the set, if any.
     pub fn next_missing(&self, from: Seq) -> Option<Seq> {
         match self.ranges.range(..=from).next_back() {
             Some((_, &last)) if last >= from => last.checked_add(1),
@@ -127,7 +127,7 @@ impl SeqSet {
             .map(|(&first, &last)| SeqRange { first, last })
     }
 
-    /// What is in both.
+    /// The numbers that are in both sets.
     pub fn intersection(&self, other: &SeqSet) -> SeqSet {
         let mut both = SeqSet::default();
         for range in self.ranges() {
@@ -176,21 +176,21 @@ impl SeqSet {
     }
 }
 
-/// Which writes of every origin a replica has taken in.
+/// The writes of each origin that a replica has applied.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct VersionVector {
     origins: BTreeMap<Origin, SeqSet>,
 }
 
 impl VersionVector {
-    /// Whether the write is in.
+    /// Whether the vector contains the write.
     pub fn contains(&self, dot: Dot) -> bool {
         self.origins
             .get(&dot.origin)
             .is_some_and(|set| set.contains(dot.seq))
     }
 
-    /// The writes of one origin that are in.
+    /// The sequence numbers of one origin.
     pub fn of(&self, origin: Origin) -> Option<&SeqSet> {
         self.origins.get(&origin)
     }
@@ -200,7 +200,7 @@ impl VersionVector {
         self.origins.iter().map(|(origin, set)| (*origin, set))
     }
 
-    /// Takes in one write.
+    /// Adds one write.
     pub fn insert(&mut self, dot: Dot) {
         self.insert_range(
             dot.origin,
@@ -211,7 +211,7 @@ impl VersionVector {
         );
     }
 
-    /// Takes in a range of writes of one origin.
+    /// Adds a range of writes of one origin.
     pub fn insert_range(&mut self, origin: Origin, range: SeqRange) {
         self.origins.entry(origin).or_default().insert(range);
     }
@@ -226,7 +226,7 @@ impl VersionVector {
         }
     }
 
-    /// Takes one write out.
+    /// Removes one write.
     pub fn remove(&mut self, dot: Dot) {
         let Some(set) = self.origins.get_mut(&dot.origin) else {
             return;
@@ -237,18 +237,18 @@ impl VersionVector {
         }
     }
 
-    /// Whether nothing is in.
+    /// Whether the vector contains no writes.
     pub fn is_empty(&self) -> bool {
         self.origins.is_empty()
     }
 
-    /// How many writes are in.
+    /// The number of writes.
     pub fn count(&self) -> u64 {
         let ranges = self.origins.values().flat_map(SeqSet::ranges);
         ranges.fold(0, |sum: u64, range| sum.saturating_add(range.count()))
     }
 
-    /// What is in both.
+    /// The writes that are in both vectors.
     pub fn intersection(&self, other: &VersionVector) -> VersionVector {
         let mut both = VersionVector::default();
         for (origin, set) in &self.origins {
@@ -263,7 +263,7 @@ impl VersionVector {
         both
     }
 
-    /// Takes in everything that `other` has; returns the origins that changed.
+    /// Adds all writes of `other`. Returns the origins that changed.
     pub fn merge(&mut self, other: &VersionVector) -> Vec<Origin> {
         let mut changed = Vec::new();
         for (origin, set) in other.iter() {
@@ -298,14 +298,13 @@ impl VersionVector {
             .fold(0, |sum: u64, (_, range)| sum.saturating_add(range.count()))
     }
 
-    /// Whether everything that `other` has is in.
+    /// Whether this vector contains every write of `other`.
     pub fn covers(&self, other: &VersionVector) -> bool {
         self.missing_from(other).is_empty()
     }
 }
 
-/// Of origins that are told once each. Where they are in order it takes less time and room
-/// than to insert them.
+/// Each origin must occur once. For sorted input, this takes less time and memory than repeated insertion.
 impl FromIterator<(Origin, SeqSet)> for VersionVector {
     fn from_iter<I: IntoIterator<Item = (Origin, SeqSet)>>(sets: I) -> Self {
         let sets = sets.into_iter().filter(|(_, set)| set.highest() > 0);

@@ -10,9 +10,9 @@ use super::{Epoch, Origin, ReplicaId, Seq, Timestamp};
 /// One write: the `seq`-th of its origin.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Dot {
-    /// Who wrote it.
+    /// The origin that made the write.
     pub origin: Origin,
-    /// As which of its writes.
+    /// The write's sequence number within its origin.
     pub seq: Seq,
 }
 

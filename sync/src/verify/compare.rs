@@ -13,35 +13,35 @@ use crate::model::{Version, VersionVector};
 /// A key that differs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Difference {
-    /// Which, as a key of `entries`.
+    /// The raw key in `entries`.
     pub key: Bytes,
-    /// In which parts; never empty.
+    /// The parts that differ; never empty.
     pub parts: Vec<PartDifference>,
 }
 
 /// A part that differs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PartDifference {
-    /// Which part; `None` where a node cannot read its row at all.
+    /// The part; `None` if a node cannot decode its row.
     pub part: Option<Part>,
-    /// What each node says of it, in the order of the nodes; `None` for a node that is not
-    /// in conflict with any other, because it waits for one or one for it.
+    /// Each node's state of the part, in node order. `None` for a node that conflicts with no
+    /// other, for example because writes are still in flight between them.
     pub states: Vec<Option<PartState>>,
 }
 
 /// What a node holds for a part.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum PartState {
-    /// Nothing.
+    /// The node has no such part.
     Absent,
-    /// A row that cannot be read.
+    /// The row is corrupt.
     Damaged,
-    /// The value that a write gave it, or took from it.
+    /// The version that wrote the part, and its value; `None` for a tombstone.
     Is(Version, Option<Bytes>),
 }
 
-/// The parts in which a key differs between nodes of which none waits for another; `held` and
-/// `vectors` are of the same nodes at the same moments.
+/// The parts of a key that differ between nodes, ignoring differences that in-flight writes
+/// explain. Each node's elements of `held` and `vectors` must come from the same read snapshot.
 pub fn parts(held: &[Held], vectors: &[VersionVector]) -> Vec<PartDifference> {
     let documents: Vec<Option<Cow<'_, Document>>> = held.iter().map(settled).collect();
     let mut parts: BTreeSet<&Part> = BTreeSet::new();
@@ -62,7 +62,7 @@ pub fn parts(held: &[Held], vectors: &[VersionVector]) -> Vec<PartDifference> {
     .collect()
 }
 
-/// The document without what only remembers a deletion, as its digest has it.
+/// The document without collectable tombstones, as it is hashed for its digest.
 fn settled(held: &Held) -> Option<Cow<'_, Document>> {
     let document = held.document()?;
     Some(match held.loose.is_empty() {
@@ -71,7 +71,7 @@ fn settled(held: &Held) -> Option<Cow<'_, Document>> {
     })
 }
 
-/// Pairs of nodes that hold different rows and do not wait for each other.
+/// Pairs of nodes whose rows differ for a reason other than in-flight writes.
 fn conflicts(held: &[Held], vectors: &[VersionVector]) -> Vec<(usize, usize)> {
     let mut pairs = Vec::new();
     for a in 0..held.len() {
@@ -87,8 +87,8 @@ fn conflicts(held: &[Held], vectors: &[VersionVector]) -> Vec<(usize, usize)> {
     pairs
 }
 
-/// Whether a vector has all that a document rests on. Writes that its own node does not know
-/// of are not on their way anywhere.
+/// Whether `vector` contains all of a document's writes. Writes that the document's own node has
+/// not indexed or claimed are ignored, because they will never replicate.
 fn rests_on(held: &Held, vector: &VersionVector) -> bool {
     let writes = held.document().map_or(&[][..], Document::writes).iter();
     let mut dots = writes.map(|write| write.version.dot);
@@ -100,7 +100,7 @@ fn difference(
     states: Vec<PartState>,
     conflicts: &[(usize, usize)],
 ) -> Option<PartDifference> {
-    // Of a row that cannot be read nothing is known of any part but that.
+    // A corrupt row is reported once, not for each part.
     let readable = |node: usize| part.is_none() || states[node] != PartState::Damaged;
     let mut shown = vec![None; states.len()];
     for (a, b) in conflicts {
@@ -128,7 +128,7 @@ fn state(part: Option<&Part>, held: &Held, document: Option<&Document>) -> PartS
     }
 }
 
-/// The differences that are there in both looks, between nodes that hold the same in both.
+/// The differences that persist across both checks, among nodes whose state did not change.
 pub fn lasting(first: &[PartDifference], second: Vec<PartDifference>) -> Vec<PartDifference> {
     let seen_before = |mut now: PartDifference| {
         let before = first.iter().find(|before| before.part == now.part)?;

@@ -21,10 +21,10 @@ use crate::storage::records::{self, EntryRecord};
 use crate::storage::state::Digest;
 use crate::storage::{Reader, StoreError};
 
-/// Where a row's feed position is.
+/// The byte range of a row's feed position.
 const POSITION: std::ops::Range<usize> = 40..48;
 
-/// What is left of a document once all that is in it is settled.
+/// What remains of a document once all its writes are causally stable and garbage-collected.
 pub fn lasting(document: &Document) -> Cow<'_, Document> {
     if !document.has_settled(Timestamp::LAST) {
         return Cow::Borrowed(document);
@@ -39,7 +39,7 @@ pub fn lasting(document: &Document) -> Cow<'_, Document> {
 /// # Errors
 /// [`StoreError`].
 pub fn of_entry(reader: &dyn Reader, key: &[u8], row: &[u8]) -> Result<Digest, StoreError> {
-    // Most rows are one root that is there.
+    // Fast path: most rows are a single live root.
     if row.get(POSITION.end) == Some(&records::KIND_DOCUMENT) {
         return Ok(of_row(key, row));
     }
@@ -58,7 +58,7 @@ pub fn of_entry(reader: &dyn Reader, key: &[u8], row: &[u8]) -> Result<Digest, S
     Ok(of_document(key, &document))
 }
 
-/// The digest of a key and a row, both as they are.
+/// The digest of a key and its raw row, including tombstones.
 fn of_row(key: &[u8], row: &[u8]) -> Digest {
     let (before, after) = match (row.get(..POSITION.start), row.get(POSITION.end..)) {
         (Some(before), Some(after)) => (before, after),
@@ -68,7 +68,7 @@ fn of_row(key: &[u8], row: &[u8]) -> Digest {
     hasher.update(&(key.len() as u64).to_be_bytes());
     hasher.update(key);
     hasher.update(before);
-    // What a node has told its own watchers is no difference.
+    // Whether a node has notified its watchers of an expiry is local state, and not a difference.
     match after.split_first() {
         Some((&records::KIND_PARTS_EXPIRED, rest)) => {
             hasher.update(&[records::KIND_PARTS]);
@@ -81,7 +81,7 @@ fn of_row(key: &[u8], row: &[u8]) -> Digest {
     Digest::from_bytes(hasher.finalize().as_bytes())
 }
 
-/// The digest of a key and what it is to hold.
+/// The digest that a key would have if it held `document`.
 pub fn of_document(key: &[u8], document: &Document) -> Digest {
     let document = lasting(document);
     if document.is_empty() {

@@ -18,73 +18,72 @@ use crate::storage::repair::Mend;
 use crate::storage::state::{self, FeedEnds, each};
 use crate::storage::{self, Reader, StoreError, Table, Unindexed, records};
 
-/// Look-ups of one stretch, about.
+/// Approximate limit on the lookups per batch.
 const LOOKS_MAX: usize = 256;
-/// Faults told of one stretch at most; those that are left over are found again once these
-/// are mended.
+/// A batch ends once it has this many faults. Any others are found after these are repaired.
 pub const FAULTS_MAX: usize = 256;
 
-/// Where a check goes on.
+/// The position at which a check resumes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Place {
-    /// In which table.
+    /// The table.
     pub stage: Stage,
-    /// From which row on.
+    /// The first row to check.
     pub row: Bytes,
 }
 
 /// The tables in the order in which they are checked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Stage {
-    /// Documents: what index, vector and feed say of them.
+    /// The documents, checked against the index, the vector and the feed.
     #[default]
     Entries,
-    /// The dot index: what the documents say of it.
+    /// The dot index, checked against the documents.
     Dots,
-    /// The feed: the same, and that no position is missing.
+    /// The feed, checked against the documents and for missing positions.
     Feed,
 }
 
-/// Something wrong in a store's own tables.
+/// An inconsistency between a store's tables.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fault {
-    /// What.
+    /// The kind of fault.
     pub kind: FaultKind,
-    /// About which key of `entries`; empty where about none.
+    /// The affected key of `entries`; empty if there is none.
     pub key: Bytes,
-    /// About which write.
+    /// The affected write, if any.
     pub dot: Option<Dot>,
-    /// About which position of the feed; 0 where about none.
+    /// The affected feed position; 0 if there is none.
     pub position: u64,
 }
 
 /// What is wrong.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum FaultKind {
-    /// A key that is no name of a document.
+    /// A key that is not a valid document name.
     KeyUnreadable,
     /// A document that cannot be decoded.
     EntryUnreadable,
     /// A write of a document is not in the index.
     DotMissing,
-    /// The index has a write that the document has nothing of.
+    /// The index lists a write that is not in the document.
     DotStray,
     /// A write of a document is not in the version vector.
     VectorLacks,
     /// A document's last change is not in the feed.
     FeedMissing,
-    /// The feed has a last change that is not the document's.
+    /// The feed lists a position as a document's last change, but the document disagrees.
     FeedStray,
-    /// A position of the feed has neither a document nor a past one.
+    /// A feed position has neither a current nor a past version of a document.
     FeedHole,
     /// A row of the index or of the feed cannot be decoded.
     RowUnreadable,
-    /// The digest that the store keeps is not that of its documents.
+    /// The stored digest does not match the documents.
     Digest,
 }
 
 impl Fault {
-    /// What mends it, if anything short of a backup does.
+    /// The repair for this fault, if it can be fixed without a backup.
     pub fn remedy(&self) -> Option<Mend> {
         let key = self.key.clone();
         match (self.kind, self.dot) {
@@ -106,7 +105,7 @@ impl Fault {
     }
 }
 
-/// Whether the index says that this write has a say in this key.
+/// Whether the dot index maps this write to this key.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -120,7 +119,7 @@ pub fn names(reader: &dyn Reader, dot: Dot, key: &[u8]) -> Result<bool, StoreErr
     Ok(found.is_some_and(|(_, named)| named == key))
 }
 
-/// Whether the feed says that this position is the last change of this key.
+/// Whether the feed lists this position as the last change of this key.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -128,7 +127,7 @@ pub fn is_last(reader: &dyn Reader, position: u64, key: &[u8]) -> Result<bool, S
     Ok(last_at(reader, position)?.is_some_and(|named| named == key))
 }
 
-/// The key whose last change the feed says that this position is.
+/// The key whose last change is at this position, according to the feed.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -142,18 +141,18 @@ pub fn last_at(reader: &dyn Reader, position: u64) -> Result<Option<Vec<u8>>, St
     Ok(found.map(|(_, named)| named.to_vec()))
 }
 
-/// What a stretch came to.
+/// The result of checking one batch.
 #[derive(Clone, Debug, Default)]
 pub struct Checked {
-    /// Rows that were looked at.
+    /// The number of rows checked.
     pub rows: u64,
-    /// What is wrong.
+    /// The faults found.
     pub faults: Vec<Fault>,
-    /// Where to go on.
+    /// Where to resume; `None` when all tables are done.
     pub next: Option<Place>,
 }
 
-/// Checks a stretch of one table.
+/// Checks one batch of rows of one table.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -196,7 +195,7 @@ impl Place {
 struct Check<'r> {
     reader: &'r dyn Reader,
     vector: VersionVector,
-    /// A snapshot is being taken over.
+    /// Whether a snapshot is being installed.
     fills: bool,
     unindexed: Option<Unindexed>,
     ends: FeedEnds,
@@ -206,7 +205,7 @@ struct Check<'r> {
 }
 
 impl Check<'_> {
-    /// Looks at the rows of a table, as many as make a stretch; where to go on.
+    /// Checks one batch of a table's rows. Returns where to resume.
     fn walk(
         &mut self,
         table: Table,
@@ -260,8 +259,7 @@ impl Check<'_> {
             self.found(FaultKind::EntryUnreadable, key, None, 0);
             return Ok(());
         };
-        // What a snapshot has just brought is not indexed yet, and not claimed before all of
-        // it is.
+        // Documents from a snapshot in progress are not indexed yet, and are not claimed until all of them are.
         let is_to_be_indexed = |one: &Unindexed| Some(&name) > one.after.as_ref();
         let indexed = !self.unindexed.as_ref().is_some_and(is_to_be_indexed);
         for write in record.document.writes().iter().filter(|_| indexed) {
@@ -304,7 +302,7 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Looks at the rows of the feed by number, since one may be missing; where to go on.
+    /// Checks feed rows by number, so that a missing row is detected. Returns where to resume.
     fn feed(&mut self, from: &[u8]) -> Result<Option<Place>, StoreError> {
         let FeedEnds { head, floor, .. } = self.ends;
         let from = from.try_into().map_or(0, u64::from_be_bytes);
@@ -357,7 +355,7 @@ impl Check<'_> {
     }
 }
 
-/// Whether a document has anything of a write.
+/// Whether a document contains any part of a write.
 pub fn has(document: &Document, dot: Dot) -> bool {
     let mut writes = document.writes().iter();
     writes.any(|write| write.version.dot == dot)

@@ -9,52 +9,52 @@ use crate::model::{Dot, VersionVector};
 use crate::storage::repair::{Mend, Mended};
 use crate::storage::state::Digest;
 
-/// Ranges in one question at most.
+/// Maximum number of ranges per request.
 pub const RANGES_MAX: usize = 64;
-/// Keys in one question at most.
+/// Maximum number of keys per request.
 pub const KEYS_MAX: usize = 64;
 
-/// A question.
+/// A verification request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request {
-    /// The digests of consecutive ranges of keys: the first begins at `from`, each ends
-    /// before one of `bounds`, and with `to_end` another one reaches from there to the end.
+    /// Requests the digests of consecutive key ranges. The first starts at `from`, and each ends
+    /// before one of `bounds`. With `to_end`, a final range covers the remaining keys.
     Digests {
         /// Where the first range begins.
         from: Bytes,
-        /// Where each ends, ascending.
+        /// The exclusive end of each range, ascending.
         bounds: Vec<Bytes>,
-        /// Whether there is one more, to the end.
+        /// Whether a final range covers the remaining keys.
         to_end: bool,
     },
-    /// The keys of a range with the digests of what they hold.
+    /// Requests the keys of a range with their content digests.
     Items {
         /// Where the range begins.
         from: Bytes,
-        /// Before which key it ends, if it does.
+        /// The exclusive end of the range, if any.
         to: Option<Bytes>,
     },
-    /// What these keys hold, and the node's vector at the same moment.
+    /// Requests documents, and the node's vector from the same read snapshot.
     Documents {
-        /// Which keys; none asks for the vector alone.
+        /// The keys; an empty list requests only the vector.
         keys: Vec<Bytes>,
     },
-    /// A stretch of the node's own tables, checked against each other.
+    /// Checks one batch of the node's tables against each other.
     Check {
         /// Where to begin.
         from: Place,
     },
-    /// Mend this, in the order given.
+    /// Applies repairs in order.
     Mend {
-        /// What.
+        /// The repairs.
         work: Vec<Mend>,
     },
 }
 
-/// An answer; each belongs to the [`Request`] of the same place in the list.
+/// A response. Each variant corresponds to the [`Request`] variant in the same position, or reports a failure.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// Of each range.
+    /// The digest of each range.
     Digests(Vec<RangeDigest>),
     /// The first keys of the range, in order.
     Items {
@@ -63,41 +63,41 @@ pub enum Answer {
         /// Whether there are more after them.
         more: bool,
     },
-    /// What the first of the keys hold, at least one if any was named.
+    /// The documents for a prefix of the requested keys; at least one if any were requested.
     Documents {
-        /// What the node has taken in.
+        /// The node's version vector.
         vector: VersionVector,
-        /// In the order of the question.
+        /// The documents, in request order.
         held: Vec<Held>,
     },
-    /// What a stretch of tables came to.
+    /// The result of checking one batch.
     Checked {
-        /// Rows that were looked at.
+        /// The number of rows checked.
         rows: u64,
-        /// What is wrong.
+        /// The faults found.
         faults: Vec<Fault>,
-        /// Where to go on, if that was not all.
+        /// Where to resume, if rows remain.
         next: Option<Place>,
     },
-    /// What became of each piece of work.
+    /// The result of each repair.
     Mended(Vec<Mended>),
-    /// As many comparisons as this node allows are under way.
+    /// The node is at its limit of concurrent comparisons.
     Busy,
-    /// The node could not do it, for this reason.
+    /// The request failed for this reason.
     Failed(String),
 }
 
-/// The sum of a range.
+/// The digest of a key range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RangeDigest {
-    /// Of the contents of all its keys, mod 2^256.
+    /// The sum of the content digests of its keys, mod 2^256.
     pub sum: Digest,
-    /// How many keys those are; deleted ones are none.
+    /// The number of keys, excluding deleted ones.
     pub count: u64,
 }
 
 impl RangeDigest {
-    /// Adds a key's content; what counts as nothing adds nothing.
+    /// Adds a key's content digest. The zero digest of an absent or deleted key is ignored.
     pub fn add(&mut self, content: Digest) {
         if content != Digest::default() {
             self.sum.add(content);
@@ -106,36 +106,36 @@ impl RangeDigest {
     }
 }
 
-/// A key and the digest of what it holds.
+/// A key and its content digest.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Item {
-    /// Which key.
+    /// The raw key.
     pub key: Bytes,
-    /// What it holds.
+    /// The content digest.
     pub content: Digest,
 }
 
 /// What a node holds for a key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Held {
-    /// Its digest as it lies on the node's disk.
+    /// The content digest of the row on the node's disk.
     pub digest: Digest,
     /// The document.
     pub content: Content,
-    /// Writes of the document that the node's own index or vector knows nothing of: no write
-    /// of this name ever came to this key here.
+    /// The document's writes that are missing from the node's own index or vector. The node never
+    /// applied these dots to this key.
     pub loose: Vec<Dot>,
 }
 
 /// A document, or why there is none.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Content {
-    /// Nothing was ever written.
+    /// The key has no row.
     #[default]
     Nothing,
-    /// Something was, and cannot be read.
+    /// The row is corrupt.
     Damaged,
-    /// This.
+    /// A readable document.
     Document(Document),
 }
 

@@ -25,35 +25,34 @@ use super::message::{Content, Held};
 use crate::model::document::{Document, Part, PartWrite, Write};
 use crate::model::{Dot, Timestamp, Version};
 
-/// What a key is to hold.
+/// The planned repair of one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
-    /// The document.
+    /// The document that the key should hold.
     pub document: Document,
-    /// Which nodes are to take it, by their place in the list.
+    /// The nodes that need it, as indexes into the list of copies.
     pub nodes: Vec<usize>,
-    /// Why it is this one: the least certain reason of all that were needed.
+    /// Why this document was chosen: the least certain of the rules that were needed.
     pub reason: Reason,
 }
 
-/// Why a plan is what it is, the most certain first.
+/// The rule that decided a plan, from most to least certain.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Reason {
-    /// All that the nodes hold was merged; nothing contradicts.
+    /// All copies merged without conflict.
     Merged,
-    /// Copies that cannot be read or break the rules yielded to those that can.
+    /// Corrupt or invalid copies were discarded in favour of valid ones.
     Sound,
-    /// Of contradicting copies of a write the one that most nodes hold.
+    /// Copies of a write conflicted, and the most common one was chosen.
     Majority,
-    /// Of contradicting copies of a write the one with the greater hash, for want of a
-    /// majority.
+    /// Copies of a write conflicted without a majority, and the one with the greater hash was chosen.
     Hash,
-    /// It is not to be carried out: it would bring back what may have been deleted.
+    /// The plan must not be applied, because it could resurrect deleted data.
     Forgotten,
 }
 
-/// What to do about a key; `None` where no node holds a document that can be read. Deletions
-/// dated up to `floor` may have been let go of.
+/// Plans the repair of a key; `None` if no node has a readable document. Tombstones at or below
+/// `floor` may have been garbage-collected.
 pub fn plan(key: &[u8], held: &[Held], floor: Timestamp) -> Option<Plan> {
     let mut reason = Reason::Merged;
     if held.iter().any(|held| held.content == Content::Damaged) {
@@ -84,7 +83,7 @@ pub fn plan(key: &[u8], held: &[Held], floor: Timestamp) -> Option<Plan> {
     })
 }
 
-/// Whether a document has parts that may have been deleted, and the deletion let go of.
+/// Whether a document has parts that may have been deleted by a tombstone that was since garbage-collected.
 fn is_forgotten(document: &Document, held: &[Held], floor: Timestamp) -> bool {
     let lacks = |held: &&Held, part: &Part| match &held.content {
         Content::Nothing => true,
@@ -120,7 +119,7 @@ fn copies<'h>(held: &'h [Held], reason: &mut Reason) -> BTreeMap<Dot, Vec<&'h Wr
     copies
 }
 
-/// One write out of its copies, each of which may lack parts that have been beaten.
+/// Reconstructs one write from its copies, each of which may lack superseded parts.
 fn settle(dot: Dot, copies: &[&Write], reason: &mut Reason) -> Option<Write> {
     let clocks = copies.iter().map(|write| write.version.clock);
     let in_range = |clock: &Timestamp| *clock <= Timestamp::LAST;
@@ -148,8 +147,8 @@ fn settle(dot: Dot, copies: &[&Write], reason: &mut Reason) -> Option<Write> {
     (!parts.is_empty()).then_some(Write { version, parts })
 }
 
-/// The sound one, else the most frequent, else the one with the greater hash; notes what it
-/// took to decide. `None` where none is sound.
+/// Picks the most frequent valid value, with the greater hash breaking ties, and records the
+/// deciding rule in `reason`. `None` if no value is valid.
 fn elect<T: Copy + Ord>(
     ballots: impl IntoIterator<Item = T>,
     is_sound: impl Fn(&T) -> bool,

@@ -12,17 +12,17 @@ use super::{content, indexes};
 use crate::storage::state::{self, Digest, each};
 use crate::storage::{Reader, StoreError, Table, records};
 
-/// Rows of one stretch at most, ...
+/// Maximum number of rows per batch.
 pub const STRETCH_ROWS: usize = 512;
-/// ... and about how many bytes.
+/// Approximate limit on the bytes per batch.
 pub const STRETCH_BYTES: usize = 1024 * 1024;
 
-/// A stretch of a range, summed.
+/// The digest of one batch of a key range.
 #[derive(Clone, Debug, Default)]
 pub struct Stretch {
     /// Its digest.
     pub digest: RangeDigest,
-    /// The key after it, unless the range ends here.
+    /// The next key, unless the range ends here.
     pub next: Option<Bytes>,
 }
 
@@ -86,7 +86,7 @@ pub fn items(
     outcome.map(|()| (items, more))
 }
 
-/// What the first of these keys hold: one at least, and about [`STRETCH_BYTES`].
+/// Reads the documents for a prefix of `keys`: at least one, and up to about [`STRETCH_BYTES`].
 ///
 /// # Errors
 /// [`StoreError`].
@@ -121,7 +121,7 @@ pub fn documents(reader: &dyn Reader, keys: &[Bytes]) -> Result<Vec<Held>, Store
     Ok(all)
 }
 
-/// All readable documents of a store: for comparison in tests.
+/// The digest of a whole store, for comparisons in tests.
 ///
 /// # Errors
 /// [`StoreError`].

@@ -65,7 +65,7 @@ impl World {
         world
     }
 
-    /// All tell each other how they stand, so that each takes what the others push.
+    /// Exchanges replica status between all nodes, so that they accept each other's pushes.
     fn introduce(&mut self) {
         let pairs = (0..NODES).flat_map(|from| (0..NODES).map(move |to| (from, to)));
         let mut standings = Vec::new();
@@ -91,7 +91,7 @@ impl World {
         commit(replica, storage, now(self.wall_ms), vec![input]).unwrap()
     }
 
-    /// Writes on one node; the others learn of it, but for those in `deaf`.
+    /// Writes on one node and pushes to all others, except those in `deaf`.
     fn write(&mut self, node: usize, key: &Key, action: Action, deaf: &[usize]) {
         let request = WriteRequest {
             id: RequestId(1),
@@ -143,7 +143,7 @@ impl World {
         self.nodes.iter().map(one).unzip()
     }
 
-    /// The keys that differ truly.
+    /// The keys that diverge, ignoring in-flight writes.
     fn found(&self) -> BTreeMap<Bytes, Vec<PartDifference>> {
         let judged = self.differing().into_iter().map(|key| {
             let (held, vectors) = self.look(&key);
@@ -163,7 +163,7 @@ impl World {
         mended.unwrap()
     }
 
-    /// Mends documents as planned; returns the reasons.
+    /// Repairs documents as planned, and returns the plans' reasons.
     fn repair(&mut self) -> Vec<Reason> {
         let mut reasons = Vec::new();
         for key in self.found().into_keys() {
@@ -236,7 +236,7 @@ impl World {
         storage::read(&self.nodes[node].storage, state::dump).unwrap()
     }
 
-    /// All that must hold of every node once nothing is wrong.
+    /// Asserts that all nodes agree and are internally consistent.
     fn assert_sound(&mut self) {
         assert_eq!(self.differing(), Vec::<Bytes>::new());
         for node in 0..NODES {
@@ -276,7 +276,7 @@ fn row_key(key: &Key) -> Bytes {
     records::encode_key(key).into()
 }
 
-/// A write of some collection with what fits its rule.
+/// A write to a random collection that is valid under its merge rule.
 fn step() -> impl Strategy<Value = (usize, Key, Action)> {
     (0..NODES, 0..4_usize, 0..5_u8, 0..4_u8, any::<bool>()).prop_map(
         |(node, rule, number, what, patch)| {
@@ -301,17 +301,17 @@ fn step() -> impl Strategy<Value = (usize, Key, Action)> {
     )
 }
 
-/// A way in which a row can be damaged; `None` where it does not apply.
+/// Corrupts a row in one of several ways; `None` if that way does not apply.
 fn damaged(way: u8, row: &[u8]) -> Option<Vec<u8>> {
     let mut row = row.to_vec();
     match way {
         // Garbage.
         0 => row.truncate(30),
-        // The last byte, which is of a value if there is one.
+        // The last byte, which belongs to a value if there is one.
         1 => *row.last_mut()? ^= 1,
         // The clock.
         2 => row[7] ^= 0x10,
-        // The number of the greatest write.
+        // The sequence number of the greatest write.
         3 => row[39] = row[39].wrapping_add(77),
         // The kind.
         _ => row[48] ^= 0x40,
@@ -339,14 +339,14 @@ proptest! {
             let (key, _) = &before[index.index(before.len())];
             let key = row_key(key);
             if hit.get(&key).is_some_and(|nodes| nodes.contains(&node)) {
-                // Twice may be as if never.
+                // A second corruption could undo the first.
                 continue;
             }
             let Some(row) = world.row(node, Table::Entries, &key) else { continue };
             let row = way.map(|way| damaged(way, &row)).unwrap_or_default();
             let held = world.look(&key).0[node].digest;
             world.damage(node, Table::Entries, &key, row);
-            // What only remembers a deletion may be damaged without a difference.
+            // A corrupt tombstone may leave the digest unchanged.
             if world.look(&key).0[node].digest != held {
                 hit.entry(key).or_default().insert(node);
             }
@@ -355,8 +355,7 @@ proptest! {
         let differing = world.differing();
         prop_assert!(differing.iter().all(|key| alike.contains(key)));
         let found: Vec<Bytes> = world.found().into_keys().collect();
-        // Where every node was hit there may be nothing left to mend from, or they may have
-        // been hit alike.
+        // If every node was corrupted, there may be no good copy, or all may be corrupt in the same way.
         let lost: Vec<&Bytes> = hit.iter().filter(|(_, nodes)| nodes.len() == NODES).map(|(key, _)| key).collect();
         prop_assume!(lost.is_empty());
         prop_assert_eq!(&found, &alike, "what was damaged, and nothing else");
@@ -365,7 +364,7 @@ proptest! {
             mend_tables(&mut world, node);
         }
         world.assert_sound();
-        // Where one node of three was hit, nothing is lost.
+        // No data is lost if only one of three nodes was corrupted.
         for (key, document) in before {
             let row = row_key(&key);
             if hit.get(&row).is_none_or(|nodes| nodes.len() == 1) {
@@ -409,7 +408,7 @@ proptest! {
                 row.truncate(at.max(1) + 1);
                 row
             });
-            // What the past held is not compared with anything; that it is there is.
+            // Past versions are checked for presence only, not for content.
             if table != Table::Past || row.is_none() {
                 world.damage(1, table, &key, row);
             }
@@ -432,7 +431,7 @@ fn rows(world: &World, node: usize, table: Table) -> Vec<(Vec<u8>, Vec<u8>)> {
     rows
 }
 
-/// Goes through a node's tables and mends what is wrong, as often as a repair does.
+/// Checks and repairs a node's tables, in as many passes as a real repair.
 fn mend_tables(world: &mut World, node: usize) {
     for _ in 0..4 {
         let faults = world.faults(node);
@@ -535,7 +534,7 @@ fn a_sum_is_right_while_documents_change_under_it() {
         settle: false,
     };
     assert_eq!(world.mend(1, begin), Mended::More);
-    // Before the place where the sum stands, and after it.
+    // Change keys both before and after the scan position.
     for collection in ["lww", "fields", "counter"] {
         for number in [0, 249] {
             world.write(0, &key(collection, number), Action::Delete, &[]);
@@ -560,7 +559,7 @@ fn a_sum_is_right_while_documents_change_under_it() {
     assert_eq!(world.mend(1, on), Mended::Lost, "it is over");
 }
 
-/// Lets go, on one node, of all deletions of a document, as when they are settled.
+/// Garbage-collects all of a document's tombstones on one node, as if they were causally stable.
 fn let_go(world: &mut World, node: usize, key: &Key) {
     let Node { storage, replica } = &mut world.nodes[node];
     let work = &mut |writer: &mut dyn storage::Writer| {
@@ -592,7 +591,7 @@ fn let_go(world: &mut World, node: usize, key: &Key) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// Some nodes have let go of what is settled, and others have not.
+    /// Some nodes have garbage-collected stable tombstones, and others have not.
     #[test]
     fn when_a_node_lets_go_of_deletions_is_no_difference(
         steps in proptest::collection::vec((step(), proptest::option::of(0..NODES)), 1..60),
@@ -621,16 +620,16 @@ fn a_deleted_document_that_is_there_on_one_node_is_found_and_does_not_come_back(
         let_go(&mut world, node, &user);
         assert_eq!(world.row(node, Table::Entries, &row), None);
     }
-    // It came back with an old disk.
+    // The document returns with an old disk.
     world.damage(2, Table::Entries, &row, Some(old));
     let found = world.found();
     assert_eq!(found.keys().collect::<Vec<_>>(), [&row]);
     let (held, _) = world.look(&row);
     let reason = |held: &[Held], floor| plan::plan(&row, held, floor).unwrap().reason;
-    // Before anything can have been let go of, those that lack it have lost it.
+    // Before any garbage collection, the nodes that lack it must have lost it.
     assert_eq!(reason(&held, Timestamp::default()), Reason::Merged);
     assert_eq!(reason(&held, Timestamp::LAST), Reason::Forgotten);
-    // Most nodes have it: it is the other one that has lost it.
+    // Most nodes have it, so the remaining one has lost it.
     let most = [held[0].clone(), held[2].clone(), held[2].clone()];
     assert_eq!(reason(&most, Timestamp::LAST), Reason::Merged);
     let half = [held[0].clone(), held[2].clone()];
@@ -647,7 +646,7 @@ fn a_deletion_that_one_node_remembers_wins_over_a_document_that_another_has() {
     world.write(0, &user, Action::Delete, &[]);
     let_go(&mut world, 1, &user);
     world.damage(2, Table::Entries, &row, Some(old));
-    // The index of the node that has it knows nothing of it.
+    // The document is missing from its own node's index.
     assert_eq!(world.repair(), [Reason::Sound]);
     for node in 0..NODES {
         let (held, _) = world.look(&row);

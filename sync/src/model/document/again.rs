@@ -15,18 +15,17 @@ use bytes::Bytes;
 use super::json::Members;
 use super::{Action, Amount, Document, Part, Write};
 
-/// What a write comes to when it is made again.
+/// The operation that reapplies a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Again {
-    /// What to do.
+    /// The action to perform.
     pub action: Action,
-    /// How long the document is to live, where the write said so.
+    /// The remaining time to live, if the write set an expiry.
     pub ttl: Option<Duration>,
 }
 
 impl Document {
-    /// The operation that does to this document what a write wanted; `None` where it has
-    /// nothing to do here, or its time is over.
+    /// The operation that reapplies `write` to this document; `None` if it would have no effect or has expired.
     pub fn again(&self, write: &Write, now_ms: u64) -> Option<Again> {
         let written = Document {
             writes: vec![write.clone()],
@@ -81,7 +80,7 @@ impl Document {
             return Some(Action::Patch(patch.into()));
         }
         match (root, set) {
-            // With all that the same write laid over it.
+            // The value includes the fields that the same write set on top of the root.
             (Some(Some(_)), _) => written.value(0).map(Action::Put),
             (_, Some(_)) => Some(Action::Patch(Bytes::from_static(b"{\"add\":[]}"))),
             _ if fields.iter().next().is_some() => Some(Action::Patch(fields.to_text().into())),
@@ -89,7 +88,7 @@ impl Document {
         }
     }
 
-    /// What this document lacks of a tally.
+    /// The amount of `written`'s tally that this document lacks.
     fn missing(&self, written: &Document, part: &Part) -> Option<i128> {
         let amount = |document: &Document| {
             let (_, value) = document.part(part)?;

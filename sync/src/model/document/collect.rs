@@ -28,28 +28,29 @@ use super::tally::Tally;
 use super::{Document, Part, PartWrite};
 use crate::model::{Dot, Timestamp, Version};
 
-/// What became of a document that was to let go.
+/// The result of garbage-collecting a document.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Collected {
-    /// Whether anything was let go of.
+    /// Whether anything was removed.
     pub changed: bool,
     /// Writes that have no part left in the document.
     pub died: Vec<Dot>,
 }
 
 impl Document {
-    /// Lets go of all that only remembers a deletion. What is dated up to `upto` and of a
-    /// write that is `settled` counts: this node must have every write that any node ever
-    /// made or will make with such a date, and every node the settled ones.
+    /// Garbage-collects the tombstones of writes that are `settled` and have a timestamp at or below `upto`.
     ///
-    /// If nothing is left, the document [is empty](Self::is_empty).
+    /// This node must have every write that any node has made or will make with such a timestamp,
+    /// and every node must have the `settled` writes.
+    ///
+    /// If nothing remains, the document [is empty](Self::is_empty).
     pub fn collect(&mut self, upto: Timestamp, settled: &dyn Fn(Dot) -> bool) -> Collected {
         let Some(greatest) = self.version() else {
             return Collected::default();
         };
         let is_settled = |version: &Version| version.clock <= upto && settled(version.dot);
         let all_settled = self.writes.iter().all(|write| is_settled(&write.version));
-        // What is written from now on is later than such an expiry, which says nothing of it.
+        // All future writes are later than an expiry at or below `upto`, so it cannot affect them.
         let horizon = self.horizon(upto.millis());
         let expires = self.expires_at().is_some() && horizon.is_none();
         if all_settled && !expires && self.speaking(None).next().is_none() {
@@ -64,7 +65,7 @@ impl Document {
             _ => false,
         };
         let hides = |version: &Version| horizon.is_some_and(|horizon| horizon.hides(version));
-        // What goes now cannot come to light.
+        // Parts that are removed in this pass cannot become visible again.
         let hides_something = self
             .speaking(None)
             .any(|(version, write)| hides(version) && !is_needless(version, write));
@@ -83,7 +84,7 @@ impl Document {
             (may_go(version) || beside_another)
                 && match (&write.part, &write.value) {
                     (Part::Tally(origin), _) => find(*origin).is_none(),
-                    // Of a tally that stays, what was taken off must be known.
+                    // A remaining tally needs the reset that records how much was subtracted.
                     (Part::Reset(origin), _) => !find(*origin).is_some_and(Tally::is_less),
                     (Part::Expiry, Some(_)) => !expires && !hides_something,
                     (Part::Field(_), _) | (_, Some(_)) => false,
@@ -106,15 +107,14 @@ impl Document {
         collected
     }
 
-    /// The fields whose removal makes no difference to any reader: the root has none of that
-    /// name, and a later field is there.
+    /// The fields whose tombstones no reader can observe: the root has no such field, and a later field exists.
     fn needless_removals(&self) -> BTreeSet<Box<str>> {
         let fields = self.iter().filter_map(|(_, write)| match &write.part {
             Part::Field(name) => Some((name, write.value.is_none())),
             _ => None,
         });
         let mut fields: Vec<_> = fields.collect();
-        // They ascend, so this one is the latest.
+        // Fields are in version order, so this skips the latest.
         fields.pop();
         fields.retain(|(_, removed)| *removed);
         if fields.is_empty() {
@@ -127,8 +127,8 @@ impl Document {
         needless.cloned().collect()
     }
 
-    /// Whether [`Self::collect`] up to this date, or a [burial](Self::burial), may find
-    /// something: quick, and true rather too often.
+    /// Whether [`Self::collect`] or a [burial](Self::burial) up to `upto` may find work. This is a
+    /// fast check with false positives.
     pub fn has_settled(&self, upto: Timestamp) -> bool {
         let remembers = |write: &PartWrite| match &write.part {
             Part::Reset(_) | Part::Expiry => true,
@@ -138,10 +138,11 @@ impl Document {
             .any(|(version, write)| version.clock <= upto && remembers(write))
     }
 
-    /// What deletes a document of which nothing is to be seen at `now_ms` because it has
-    /// expired, and the date that it must bear: later than all that the document holds, and
-    /// not later than that and the expiry call for, so that it ends nothing that is written
-    /// after. `None` where there is nothing to bury.
+    /// The timestamp and parts of a write that deletes an expired document with nothing visible at
+    /// `now_ms`; `None` if there is nothing to delete.
+    ///
+    /// The timestamp is the earliest that is later than every write in the document and not before
+    /// the expiry, so the deletion supersedes no later write.
     pub fn burial(&self, now_ms: u64) -> Option<(Timestamp, Vec<PartWrite>)> {
         let expired = self.is_expired(now_ms) && self.is_tombstone(now_ms);
         if !expired || self.speaking(None).next().is_none() {

@@ -35,49 +35,48 @@ pub use view::Kind;
 
 use super::{Dot, Frontier, Version};
 
-/// The state of one key: every write that still has a say, with what it still says.
+/// The state of one key: its live writes, each with the parts that have not been superseded.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Document {
-    /// Ascending by version. No part is in two of them, none is empty, and none has
-    /// a part that the root covers.
+    /// Ascending by version. No write is empty, no part occurs twice, and no part is superseded by the root.
     writes: Vec<Write>,
 }
 
-/// What became of a write that was merged.
+/// The result of merging a write.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Merged {
-    /// Whether something of it is in the document now that was not before.
+    /// Whether the merge added any part to the document.
     pub taken: bool,
     /// Writes that have no part left in the document.
     pub died: Vec<Dot>,
 }
 
-/// Writes that are not the state of a document.
+/// A list of writes is not a valid document state.
 #[derive(Debug, Error)]
 pub enum InvalidDocument {
-    /// One of them breaks the rules on its own.
+    /// One of the writes is invalid.
     #[error("one of the writes is not valid")]
     Write(#[source] InvalidWrite),
     /// They are not strictly ascending by version.
     #[error("the writes are out of order")]
     Order,
-    /// A part is there twice, or was ended by the root.
+    /// A part occurs twice, or is superseded by the root.
     #[error("a write holds a superseded part")]
     Beaten,
 }
 
 impl Document {
-    /// Puts a document together again from its [`writes`](Self::writes). Values are
-    /// taken as they are; [`Write::check`] judges those that came from a peer.
+    /// Rebuilds a document from its [`writes`](Self::writes). Values are not validated; use
+    /// [`Write::check`] for those from a peer.
     ///
     /// # Errors
-    /// [`InvalidDocument`] where they cannot be what [`Self::writes`] returned.
+    /// [`InvalidDocument`] if [`Self::writes`] cannot have returned this list.
     pub fn from_writes(writes: Vec<Write>) -> Result<Self, InvalidDocument> {
         Self::are_whole(&writes)?;
         Ok(Self { writes })
     }
 
-    /// The same, or the writes merged as any other writes, where they are not a document's.
+    /// Like `from_writes`, but merges the writes one by one if they are not a valid document state.
     pub fn merged(writes: Vec<Write>) -> Self {
         match Self::are_whole(&writes) {
             Ok(()) => Self { writes },
@@ -94,7 +93,7 @@ impl Document {
     /// Whether these can be a document's [`writes`](Self::writes).
     pub(crate) fn are_whole(writes: &[Write]) -> Result<(), InvalidDocument> {
         if let [write] = writes {
-            // Most documents are one: its parts ascend, and its root ends none of them.
+            // Most documents have one write. Its root cannot supersede its own parts, so only their order matters.
             return write.check_order().map_err(InvalidDocument::Write);
         }
         if !writes.is_sorted_by(|a, b| a.version < b.version) {
@@ -113,18 +112,18 @@ impl Document {
         Ok(())
     }
 
-    /// The writes that still have a say, ascending by version, each with only those
-    /// of its parts that do. Merging them all elsewhere brings all that is here.
+    /// The live writes, ascending by version, each with only its live parts. Merging all of them
+    /// elsewhere transfers the whole state.
     pub fn writes(&self) -> &[Write] {
         &self.writes
     }
 
-    /// The same, where the document is needed no more.
+    /// Consumes the document and returns its writes.
     pub fn into_writes(self) -> Vec<Write> {
         self.writes
     }
 
-    /// A document that is one write of a root.
+    /// A document that consists of one write of the root.
     pub fn of_root(version: Version, value: Option<Bytes>) -> Self {
         let root = PartWrite {
             part: Part::Root,
@@ -135,7 +134,7 @@ impl Document {
         Self { writes }
     }
 
-    /// The value of the root, where one write of it is all there is.
+    /// The root's value, if the root is the document's only part.
     pub fn only_root(&self) -> Option<Option<&Bytes>> {
         match self.writes.as_slice() {
             [write] => match write.parts.as_slice() {
@@ -146,14 +145,14 @@ impl Document {
         }
     }
 
-    /// What the write with this dot still has to say.
+    /// The live parts of the write with this dot.
     pub fn into_write(self, dot: Dot) -> Option<Write> {
         let mut writes = self.writes.into_iter();
         writes.find(|write| write.version.dot == dot)
     }
 
-    /// About how many bytes clients wrote of it: as many as the document has or more, but for
-    /// the commas, and for what was counted.
+    /// The approximate size of the client data in bytes. It is at least the size of the visible
+    /// document, not counting commas and counter tallies.
     pub fn value_bytes(&self) -> usize {
         self.iter().map(|(_, write)| write.value_bytes()).sum()
     }
@@ -163,19 +162,19 @@ impl Document {
         self.writes.last().map(|write| write.version)
     }
 
-    /// Notes every write that what is read here rests on, deletions included.
+    /// Adds every write that a read of this document depends on to `seen`, including deletions.
     pub fn note_writes(&self, seen: &mut Frontier) {
         for write in &self.writes {
             seen.note(write.version.dot);
         }
     }
 
-    /// Whether it was never written.
+    /// Whether the document has no writes: it was never written, or was garbage-collected.
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }
 
-    /// The write and the value of a part.
+    /// The version and value of a part.
     pub fn part(&self, part: &Part) -> Option<(&Version, Option<&Bytes>)> {
         self.writes.iter().find_map(|write| {
             let at = write.find(part).ok()?;
@@ -183,15 +182,15 @@ impl Document {
         })
     }
 
-    /// About how many bytes it takes; never less than it does.
+    /// An upper estimate of its size in bytes.
     pub fn weight(&self) -> usize {
         self.writes.iter().map(Write::weight).sum()
     }
 
-    /// Takes in what `incoming` still has to say.
+    /// Merges the parts of `incoming` that are not superseded.
     pub fn merge(&mut self, incoming: &Write) -> Merged {
         if self.is_empty() && !incoming.parts.is_empty() {
-            // Nothing stands against any of it, which is so for most writes.
+            // Fast path for most writes: an empty document has nothing to conflict with.
             self.writes = vec![incoming.clone()];
             return Merged {
                 taken: true,
@@ -252,7 +251,7 @@ impl Document {
 }
 
 fn root_of(write: &Write) -> Option<Version> {
-    // The first part there is.
+    // The root sorts first.
     let root = write.parts.first()?.part == Part::Root;
     root.then_some(write.version)
 }
@@ -261,8 +260,8 @@ fn is_ended(part: &Part, version: Version, root: Option<Version>) -> bool {
     part.is_covered_by_root() && root.is_some_and(|root| version < root)
 }
 
-/// Whether `own` stays when `incoming` comes. Takes the win from an incoming part
-/// that does not beat it, which one that is there already does not.
+/// Whether `own` survives the merge of `incoming`. Clears the entry in `wins` for an incoming part
+/// that does not outrank it, including a duplicate.
 fn outlives(
     own: &PartWrite,
     version: Version,

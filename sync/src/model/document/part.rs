@@ -6,26 +6,24 @@ use thiserror::Error;
 use super::json;
 use crate::model::{Dot, Origin, SEQ_MAX, Seq, Version};
 
-/// Longest name of a field that is a part of its own, in bytes.
+/// Maximum length in bytes of the name of a field that is stored as a separate part.
 pub const FIELD_BYTES_MAX: usize = 512;
 
-/// One register of a document. Their order is the order within a write.
+/// One register of a document. The parts of a write are sorted in this type's order.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Part {
-    /// The whole document as JSON text; no value: deleted. It puts an end to every
-    /// older part that it [covers](Part::is_covered_by_root).
+    /// The whole document as JSON text, or no value if deleted. It supersedes every older part that
+    /// it [covers](Part::is_covered_by_root).
     Root,
-    /// One top-level field, laid over the root's object: its JSON text; no value:
-    /// removed.
+    /// One top-level field, applied on top of the root's object: its JSON text, or no value if removed.
     Field(Box<str>),
-    /// All that one origin ever added to a counter: an [`Amount`]. Only that origin
-    /// writes it.
+    /// The running total of one origin's additions to a counter: an [`Amount`]. Only that origin writes it.
     Tally(Origin),
-    /// What a deletion had seen of that origin's tally: an [`Amount`].
+    /// How much of that origin's tally a deletion had observed: an [`Amount`].
     Reset(Origin),
-    /// A set is here, even if it is empty (an empty value), or was deleted (none).
+    /// Marks that a set exists, even without elements (an empty value), or was deleted (no value).
     Set,
-    /// One addition of an element: its canonical JSON; no value: removed again.
+    /// One addition of an element: its canonical JSON, or no value if removed.
     Element(Tag),
     /// When the document expires: milliseconds since 1970 as a big-endian `u64`; no
     /// value: never.
@@ -33,13 +31,12 @@ pub enum Part {
 }
 
 impl Part {
-    /// Whether a root puts an end to it.
+    /// Whether a newer root supersedes this part.
     ///
-    /// A tally and its reset are spared. A tally is a running total, and a total
-    /// only means something beside the amount that was taken off it: a deletion of
-    /// a counter must not take along additions it has not seen, and which reset
-    /// counts depends on what it saw rather than on when, so that a root which cut
-    /// one off by time would make the outcome depend on the order of arrival.
+    /// Tallies and resets are exempt. A tally is a running total, which is meaningful only together
+    /// with the amount subtracted from it. Deleting a counter must not remove additions that the
+    /// deletion has not observed. Resets are also ranked by what they observed, not by time, so
+    /// superseding them by time would make the result depend on the order of arrival.
     pub fn is_covered_by_root(&self) -> bool {
         match self {
             Self::Field(_) | Self::Set | Self::Element(_) | Self::Expiry => true,
@@ -48,32 +45,31 @@ impl Part {
     }
 }
 
-/// Which addition of an element: the write, and the position within it.
+/// Identifies one addition of a set element.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Tag {
     /// The write that added it.
     pub dot: Dot,
-    /// As which of its additions.
+    /// The position among that write's additions.
     pub index: u16,
 }
 
 /// An amount as of a write: 8 bytes of [`Seq`] and 8 of `i64`, both big-endian.
 ///
-/// In a tally `seq` is the write that began the count. In a reset it is the last
-/// write of the tally that the deletion had seen, and `total` what the tally came to
-/// then. A reset says nothing about a count that began after it: an origin whose
-/// tally was collected with a tombstone begins anew from nothing, while a reset of
-/// the old one may still be about.
+/// In a tally, `seq` is the write that started the count. In a reset, it is the tally's last write
+/// that the deletion observed, and `total` is the tally's value at that write. A reset does not
+/// apply to a count that started after it: an origin whose tally was garbage-collected restarts
+/// from zero, while other nodes may still hold a reset of the old count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Amount {
-    /// The write that it is as of, or that began it.
+    /// The first write of a tally, or the last write that a reset observed.
     pub seq: Seq,
-    /// How much.
+    /// The running total.
     pub total: i64,
 }
 
 impl Amount {
-    /// The value of a part.
+    /// Encodes it as the value of a part.
     pub fn encode(self) -> Bytes {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&self.seq.to_be_bytes());
@@ -81,7 +77,7 @@ impl Amount {
         Bytes::copy_from_slice(&bytes)
     }
 
-    /// Reads the value of a part; `None` where it is no amount.
+    /// Decodes the value of a part; `None` if it is not an amount.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (seq, total) = bytes.split_first_chunk()?;
         Some(Self {
@@ -91,20 +87,19 @@ impl Amount {
     }
 }
 
-/// What a write makes of one part.
+/// A write's assignment to one part.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PartWrite {
-    /// Which part.
+    /// The part.
     pub part: Part,
-    /// Its value; what none means is said with each [`Part`].
+    /// Its value. Each [`Part`] variant documents the meaning of `None`.
     pub value: Option<Bytes>,
 }
 
-/// What decides between two writes of one part; the greater wins.
+/// Orders two writes of one part; the greater wins.
 ///
-/// For all but resets it is the version. Between resets the one wins that saw more,
-/// whenever it was: a late deletion that had seen little must not bring back what an
-/// earlier one took off.
+/// Parts other than resets are ranked by version. Among resets, the one that observed more wins regardless of time: a
+/// late deletion that observed little must not restore what an earlier one subtracted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Rank {
     seen: Seq,
@@ -112,7 +107,7 @@ pub(super) struct Rank {
 }
 
 impl PartWrite {
-    /// About how many bytes it takes; never less than it does.
+    /// An upper estimate of its size in bytes.
     pub fn weight(&self) -> usize {
         const FIXED: usize = 64;
         let name = match &self.part {
@@ -122,9 +117,10 @@ impl PartWrite {
         FIXED + name + self.value.as_ref().map_or(0, Bytes::len)
     }
 
-    /// About how many bytes it is of what clients wrote. A deletion is none. Nor is what replicas
-    /// note down beside it: a counter has a tally of each start of a node that added to it, and
-    /// a deletion a reset of each, whatever anybody wrote.
+    /// The approximate size of the client data in bytes.
+    ///
+    /// Deletions and replication metadata count as zero. A counter has one tally per node run that
+    /// added to it, and a deletion has one reset per tally, regardless of what clients wrote.
     pub fn value_bytes(&self) -> usize {
         let Some(value) = &self.value else {
             return 0;
@@ -137,8 +133,7 @@ impl PartWrite {
         }
     }
 
-    /// Whether the value is of the shape that the part asks for, in a write of
-    /// `version`.
+    /// Checks that the value is valid for its part in a write with this `version`.
     ///
     /// # Errors
     /// [`InvalidWrite`] says what is wrong.
@@ -186,20 +181,19 @@ fn check_amount(value: Option<&Bytes>, seq_max: Seq) -> Result<(), InvalidWrite>
     }
 }
 
-/// One write of a document: what a client's operation came to.
+/// One write to a document: the result of a client operation.
 ///
-/// A dot always means the same parts with the same values. A copy may lack parts
-/// that have been beaten since.
+/// A dot always identifies the same parts with the same values. A copy may omit parts that have since been superseded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Write {
-    /// Which write, and when.
+    /// The write's identity and timestamp.
     pub version: Version,
-    /// What it says, strictly ascending by part and never empty.
+    /// The assignments, strictly ascending by part and never empty.
     pub parts: Vec<PartWrite>,
 }
 
 impl Write {
-    /// Whether it may be merged: what must hold for bytes that came from a peer.
+    /// Validates a write from a peer before it is merged.
     ///
     /// # Errors
     /// [`InvalidWrite`] says what is wrong.
@@ -224,14 +218,14 @@ impl Write {
         self.parts.binary_search_by(|probe| probe.part.cmp(part))
     }
 
-    /// About how many bytes it takes in a frame; never less than it does.
+    /// An upper estimate of its size in a frame, in bytes.
     pub fn weight(&self) -> usize {
         const FIXED: usize = 64;
         FIXED + self.parts.iter().map(PartWrite::weight).sum::<usize>()
     }
 }
 
-/// A write that breaks the rules. Nothing was changed; whoever sent it is at fault.
+/// A write is invalid. Nothing was changed; the sender is at fault.
 #[derive(Debug, Error)]
 pub enum InvalidWrite {
     /// It has no part.
@@ -243,16 +237,16 @@ pub enum InvalidWrite {
     /// A field's name is too long.
     #[error("the name of a field has {0} bytes; at most {FIELD_BYTES_MAX} are allowed")]
     FieldName(usize),
-    /// A value that is to be JSON is not, or nests too deep.
+    /// A value is not valid JSON, or nests too deep.
     #[error("the value of a part is not JSON")]
     Json(#[source] serde_json::Error),
     /// A value is missing or has the wrong length.
     #[error("the value of a part has the wrong length")]
     Length,
-    /// A sequence number that no write can have.
+    /// A counter amount has an impossible sequence number.
     #[error("a counter amount has an invalid sequence number")]
     Seq,
-    /// It writes what only another origin, or another write, may.
+    /// It contains a part that belongs to another origin or write.
     #[error("a write contains a part that belongs to another write or origin")]
     Foreign,
 }

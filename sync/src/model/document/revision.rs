@@ -8,17 +8,15 @@ use thiserror::Error;
 use super::{Document, Part, Write};
 use crate::model::{Epoch, Key, Origin, Version};
 
-/// Which state of a document: two states of one key with the same revision are the
-/// same state.
+/// Identifies a state of a document: two states of one key with the same revision are equal.
 ///
-/// Where one write says everything, its version says everything too. Else two nodes
-/// may hold the same greatest version above different older parts, so a fingerprint
-/// of all parts is added.
+/// The version is enough if the root is the only part. Otherwise two nodes may have the same
+/// greatest version but different older parts, so a fingerprint of all parts is added.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Revision {
     /// The greatest version in the document.
     pub version: Version,
-    /// The document's fingerprint, unless it is one write of a root and nothing else.
+    /// The document's fingerprint, unless the root is its only part.
     pub fingerprint: Option<u64>,
 }
 
@@ -63,7 +61,7 @@ fn parse_fingerprint(digits: &str) -> Result<u64, ParseRevisionError> {
 }
 
 impl Document {
-    /// The name of this state; `None` where nothing was ever written.
+    /// The revision of this state; `None` if the document is empty.
     pub fn revision(&self) -> Option<Revision> {
         let plain = self.only_root().is_some();
         Some(Revision {
@@ -85,8 +83,8 @@ impl Document {
         Self { writes }.revision()
     }
 
-    /// Hashes all parts and their versions; values need not go in, since a version means
-    /// its values. Of a single root only the version goes in.
+    /// Hashes all parts and their versions. Values are omitted, because a version determines its
+    /// values. If the root is the only part, only its version is hashed.
     pub fn hash_into(&self, hasher: &mut blake3::Hasher) {
         let plain = self.only_root().is_some();
         for (version, write) in self.iter() {
@@ -99,7 +97,7 @@ impl Document {
         }
     }
 
-    /// 64 bits over all parts and their versions, which tell states apart.
+    /// A 64-bit hash of all parts and their versions, which distinguishes states.
     pub fn fingerprint(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
         self.hash_into(&mut hasher);
@@ -109,8 +107,8 @@ impl Document {
     }
 }
 
-/// Each sort of part begins with a byte of its own and says how long it is, so that no
-/// two lists of parts read the same.
+/// Each kind of part has its own tag byte and a fixed or prefixed length, so different lists of
+/// parts never produce the same input.
 fn hash_part(hasher: &mut blake3::Hasher, part: &Part) {
     match part {
         Part::Root => {

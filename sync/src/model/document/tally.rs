@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Amount, Document, Part};
 use crate::model::{Origin, Seq, Version};
 
-/// What one origin has counted, and how much of that was taken off.
+/// One origin's running total, and its reset if any.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tally {
     pub(super) origin: Origin,
@@ -19,18 +19,18 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    /// Whether a deletion has seen all of it.
+    /// Whether a deletion has observed all of the additions.
     pub(super) fn is_reset(&self) -> bool {
         self.reset
             .is_some_and(|reset| reset.seq >= self.version.dot.seq)
     }
 
-    /// Whether a deletion has seen some of it.
+    /// Whether a deletion has observed any of the additions.
     pub(super) fn is_less(&self) -> bool {
         self.reset.is_some_and(|reset| reset.seq >= self.since)
     }
 
-    /// What no deletion has seen.
+    /// The sum of the additions that no deletion has observed.
     pub(super) fn remainder(&self) -> i128 {
         match self.reset {
             Some(_) if self.is_reset() => 0,
@@ -39,7 +39,7 @@ impl Tally {
         }
     }
 
-    /// What a deletion writes down that has seen it.
+    /// The reset that a deletion writes for this tally.
     pub(super) fn seen(&self) -> Amount {
         Amount {
             seq: self.version.dot.seq,

@@ -8,10 +8,10 @@ use super::json::{self, Members};
 use super::{Document, Part, PartWrite, Tag};
 use crate::model::Version;
 
-/// What a document is read as.
+/// The type of a document's visible value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    /// A JSON text, perhaps with fields laid over it.
+    /// JSON text, possibly with fields applied on top.
     Plain,
     /// A counter.
     Counter,
@@ -19,11 +19,11 @@ pub enum Kind {
     Set,
 }
 
-/// What a document's expiry has put out of sight.
+/// Determines which writes a document's expiry hides.
 ///
-/// It is as if a deletion lay at the moment of expiry. Whatever is older is out of
-/// sight, and so is all that is not newer than the expiry itself, or a time to live
-/// shorter than the skew of the writer's clock would never end.
+/// An expiry acts like a deletion at the expiry time, and hides all older writes. It also hides
+/// every write that is not newer than the one that set it. Otherwise a time to live shorter than
+/// the writer's clock skew would never take effect.
 #[derive(Clone, Copy)]
 pub(super) struct Horizon {
     at_ms: u64,
@@ -37,9 +37,10 @@ impl Horizon {
 }
 
 impl Document {
-    /// What the document is read as: what the newest part makes it that has something
-    /// to say. Deletions and resets have not, so that what a deletion had not seen
-    /// comes out under it as what it is. A function of the state alone: all nodes agree.
+    /// The document's type, determined by its newest part that contributes to the value.
+    ///
+    /// Deletions and resets do not contribute, so data that a deletion had not observed keeps its
+    /// type. The result depends only on the state, so all nodes agree.
     pub fn kind(&self) -> Kind {
         let newest = self
             .speaking(None)
@@ -53,7 +54,7 @@ impl Document {
 
     /// The JSON text that a reader sees at `now_ms`, or `None` where there is none.
     pub fn value(&self, now_ms: u64) -> Option<Bytes> {
-        // Most documents are this, and a root alone cannot expire.
+        // Fast path for most documents. A lone root has no expiry.
         if let Some(root) = self.only_root() {
             return root.cloned();
         }
@@ -64,7 +65,7 @@ impl Document {
         }
     }
 
-    /// Whether there is nothing to see at `now_ms`.
+    /// Whether no value is visible at `now_ms`.
     pub fn is_tombstone(&self, now_ms: u64) -> bool {
         if let Some(root) = self.only_root() {
             return root.is_none();
@@ -78,8 +79,7 @@ impl Document {
         Some(u64::from_be_bytes(moment?.as_ref().try_into().ok()?))
     }
 
-    /// Whether it has expired at `now_ms`. What was written later, by someone who did
-    /// not know of the expiry, is seen even so.
+    /// Whether it has expired at `now_ms`. Later writes by a node that was unaware of the expiry remain visible.
     pub fn is_expired(&self, now_ms: u64) -> bool {
         self.horizon(now_ms).is_some()
     }
@@ -91,7 +91,7 @@ impl Document {
         (at_ms <= now_ms).then_some(Horizon { at_ms, set_by })
     }
 
-    /// The parts in sight that make the document exist.
+    /// The visible parts that make the document exist.
     pub(super) fn speaking(
         &self,
         horizon: Option<Horizon>,
@@ -115,7 +115,7 @@ impl Document {
             .filter(move |(version, _)| !horizon.is_some_and(|horizon| horizon.hides(version)))
     }
 
-    /// The root's text, if it is in sight and not a deletion.
+    /// The root's text, if it is visible and not a deletion.
     pub(super) fn root(&self, now_ms: u64) -> Option<&Bytes> {
         let (version, text) = self.part(&Part::Root)?;
         let horizon = self.horizon(now_ms);
@@ -143,7 +143,7 @@ impl Document {
         Some(members.to_text().into())
     }
 
-    /// What the document comes to as a counter; `None` where there is nothing.
+    /// The document's value as a counter; `None` if no root or tally is visible.
     pub(super) fn count(&self, now_ms: u64) -> Option<i128> {
         let root = self.root(now_ms);
         let horizon = self.horizon(now_ms);
@@ -159,7 +159,7 @@ impl Document {
         Some(i128::from(base) + counted)
     }
 
-    /// The elements in sight, each with the additions that made it be there.
+    /// The visible elements, each with the tags of its additions.
     pub(super) fn elements(&self, now_ms: u64) -> BTreeMap<Bytes, Vec<Tag>> {
         let mut elements: BTreeMap<Bytes, Vec<Tag>> = BTreeMap::new();
         for (_, write) in self.in_sight(self.horizon(now_ms)) {
@@ -170,7 +170,7 @@ impl Document {
         elements
     }
 
-    /// Whether a set is in sight, even one without elements.
+    /// Whether a set is visible, even an empty one.
     pub(super) fn has_set(&self, now_ms: u64) -> bool {
         self.in_sight(self.horizon(now_ms))
             .any(|(_, write)| write.part == Part::Set && write.value.is_some())

@@ -15,31 +15,29 @@ use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visit
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-/// How deep lists and objects may nest: as deep as `serde_json` reads.
+/// Maximum nesting depth of lists and objects, which is `serde_json`'s limit.
 pub(super) const DEPTH_MAX: u8 = 127;
-/// What is said of a text that nests deeper than was asked for.
+/// The error message for text that exceeds the requested depth.
 const TOO_DEEP: &str = "lists and objects nest too deep";
 
-/// Whether `text` is one JSON value in which lists and objects nest at most `depth`
-/// deep.
+/// Checks that `text` is one JSON value whose lists and objects nest at most `depth` deep.
 ///
-/// It visits every value, because skipping over text (as [`RawValue`] does) lets
-/// through what cannot be read afterwards: half of a surrogate pair, a number out
-/// of range, lists nested a million deep.
+/// This visits every value, because skipping text (as [`RawValue`] does) accepts input that cannot
+/// be parsed later: an unpaired surrogate, a number out of range, or lists nested a million deep.
 pub(super) fn check(text: &[u8], depth: u8) -> Result<(), serde_json::Error> {
     let mut reader = serde_json::Deserializer::from_slice(text);
     Sound { depth }.deserialize(&mut reader)?;
     reader.end()
 }
 
-/// Whether [`check`] refused a text for how deep it nests. Where `serde_json` itself reads no
-/// deeper, its words are all that tells.
+/// Whether [`check`] rejected a text for its nesting depth. `serde_json` identifies its own
+/// recursion limit only in the error message.
 pub(super) fn is_too_deep(error: &serde_json::Error) -> bool {
     let text = error.to_string();
     text.starts_with("recursion limit exceeded") || text.starts_with(TOO_DEEP)
 }
 
-/// Reads a value and keeps nothing of it.
+/// A visitor that validates a value and discards it.
 #[derive(Clone, Copy)]
 struct Sound {
     depth: u8,
@@ -101,7 +99,7 @@ impl<'de> Visitor<'de> for Sound {
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<(), A::Error> {
         let inner = self.deeper()?;
-        // A name is a string, which takes no depth.
+        // Names are strings and do not nest.
         while object.next_key_seed(Sound { depth: 0 })?.is_some() {
             object.next_value_seed(inner)?;
         }
@@ -109,9 +107,9 @@ impl<'de> Visitor<'de> for Sound {
     }
 }
 
-/// The members of an object, each value as its text, in the order of the text.
+/// The members of an object in source order, with unparsed values.
 ///
-/// Where a name comes twice, the last value counts, in the place of the first.
+/// A duplicate name keeps its first position and its last value.
 #[derive(Default)]
 pub(super) struct Members<'a> {
     /// `None` where a member was removed.
@@ -122,7 +120,7 @@ pub(super) struct Members<'a> {
 type Text<'a> = Cow<'a, str>;
 
 impl<'a> Members<'a> {
-    /// Opens an object; `None` where the text is none.
+    /// Parses one level of an object; `None` if the text is not an object.
     pub(super) fn parse(text: &'a str) -> Option<Self> {
         let mut reader = serde_json::Deserializer::from_str(text);
         let members = reader.deserialize_map(ReadMembers).ok()?;
@@ -130,7 +128,7 @@ impl<'a> Members<'a> {
         Some(members)
     }
 
-    /// The same for bytes that may not even be text.
+    /// Like `parse`, for bytes that may not be UTF-8.
     pub(super) fn of(bytes: &'a [u8]) -> Option<Self> {
         Self::parse(std::str::from_utf8(bytes).ok()?)
     }
@@ -140,7 +138,7 @@ impl<'a> Members<'a> {
         self.list.get(place)?.1.as_deref()
     }
 
-    /// Gives a member its text: in its place if it has one, else at the end.
+    /// Replaces a member's value in place, or appends a new member.
     pub(super) fn set(&mut self, name: &str, text: impl Into<Text<'a>>) {
         let next = self.list.len();
         let place = *self.places.entry(name.to_owned()).or_insert(next);
@@ -196,8 +194,7 @@ impl<'de> Visitor<'de> for ReadMembers {
     }
 }
 
-/// What `patch` makes of `target` (RFC 7396). Both are texts that were checked, which
-/// bounds how deep this goes.
+/// Applies `patch` to `target` (RFC 7396). Both must have been validated, which bounds the recursion depth.
 pub(super) fn merge_patch(target: Option<&str>, patch: &str) -> String {
     let Some(changes) = Members::parse(patch) else {
         return patch.trim().to_owned();
@@ -220,12 +217,12 @@ pub(super) fn same(a: &str, b: &str) -> bool {
     a == b || matches!((read(a), read(b)), (Ok(a), Ok(b)) if a == b)
 }
 
-/// The integer that the text is, if it is one.
+/// Parses the text as an integer.
 pub(super) fn integer(text: &[u8]) -> Option<i64> {
     serde_json::from_slice(text).ok()
 }
 
-/// What sort of value a text is, to tell a user.
+/// The JSON type of a text, for error messages.
 pub(super) fn sort_of(text: &[u8]) -> &'static str {
     match text.trim_ascii().first() {
         Some(b'{') => "an object",

@@ -37,8 +37,8 @@ pub(super) fn patch(
     add(i128::from(step), current, context)
 }
 
-/// What the counter stands at, as it is read once a tally is its newest part: additions
-/// that a later root has hidden count in.
+/// The counter's value as it will be read once a tally is its newest part. This includes additions
+/// that a later root currently hides.
 fn seen(current: &Document, context: Context) -> Result<i128, PlanError> {
     if current.kind() != Kind::Counter
         && let Some(value) = current.value(context.now_ms)
@@ -51,8 +51,8 @@ fn seen(current: &Document, context: Context) -> Result<i128, PlanError> {
 
 fn add(step: i128, current: &Document, context: Context) -> Result<Vec<PartWrite>, PlanError> {
     let origin = context.dot.origin;
-    // A count of which a deletion has seen all begins anew: where the deletion was collected
-    // already, nobody knows any more what to take off the old one.
+    // A fully reset tally restarts from zero, because nodes that have garbage-collected the reset
+    // no longer know how much to subtract from the old total.
     let counting = tally_of(current, origin).filter(|tally| !tally.is_reset());
     let count = match counting {
         Some(tally) => Amount {
@@ -72,7 +72,7 @@ fn add(step: i128, current: &Document, context: Context) -> Result<Vec<PartWrite
     Ok(parts)
 }
 
-/// What takes an expired counter out of the way.
+/// The parts that clear an expired counter.
 fn expired(current: &Document, context: Context) -> Vec<PartWrite> {
     let Some(horizon) = current.horizon(context.now_ms) else {
         return Vec::new();

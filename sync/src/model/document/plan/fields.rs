@@ -59,8 +59,7 @@ pub(super) fn patch(
     finish(parts, &seen, current, context)
 }
 
-/// Whether fields can be laid over what is there. Over a counter or a set, and over
-/// what has expired, the document is written as a whole.
+/// Whether fields can be written individually. A counter, a set or an expired document must be replaced as a whole.
 fn takes_fields(current: &Document, context: Context) -> bool {
     current.kind() == Kind::Plain && !current.is_expired(context.now_ms)
 }
@@ -84,8 +83,7 @@ fn finish(
     }
 }
 
-/// What to write where nothing differs: as little as there is, since every part that
-/// is written may win over somebody else's.
+/// The smallest write for an operation that changes nothing. Every written part may override a concurrent write.
 fn touch(wanted: &Members<'_>, current: &Document, context: Context) -> Vec<PartWrite> {
     if let Some((name, text)) = wanted.iter().next() {
         return vec![field(name, Some(text))];

@@ -34,10 +34,9 @@ pub enum Merge {
     Lww,
     /// The last write of each top-level field wins.
     Fields,
-    /// Additions add up.
+    /// Concurrent additions are summed.
     Counter,
-    /// Elements come and go one by one; of an addition and a removal at the same
-    /// time, the addition wins.
+    /// Elements are added and removed individually. An addition wins over a concurrent removal.
     Set,
 }
 
@@ -52,7 +51,7 @@ impl fmt::Display for Merge {
     }
 }
 
-/// The text names no merge rule.
+/// The text is not the name of a merge rule.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[error("no such merge rule; use \"lww\", \"fields\", \"counter\" or \"set\"")]
 pub struct ParseMergeError;
@@ -68,37 +67,35 @@ impl FromStr for Merge {
     }
 }
 
-/// What a client asks for. Bodies are JSON text.
+/// A client's operation on a document. Bodies are JSON text.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// Make the document this.
+    /// Replace the document.
     Put(Bytes),
-    /// Change the document by this.
+    /// Apply a patch to the document.
     Patch(Bytes),
     /// Delete the document.
     Delete,
 }
 
-/// What else a plan depends on.
+/// The inputs of a plan besides the action and the current document.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Context {
-    /// Milliseconds of the writer's clock (not of its wall clock, which may be behind it):
-    /// a document that has expired by it is written over, not added to.
+    /// The writer's hybrid logical clock in milliseconds, which may be ahead of its wall clock. A
+    /// document that has expired by then is overwritten, not modified.
     pub now_ms: u64,
-    /// Milliseconds of the date of the write to be: later than `now_ms` over a document
-    /// that bears a date far ahead.
+    /// The new write's timestamp in milliseconds. It is later than `now_ms` if the document's timestamp is far ahead.
     pub dated_ms: u64,
-    /// The dot of the write to be.
+    /// The new write's dot.
     pub dot: Dot,
-    /// When the document is to expire, in milliseconds since 1970. Without it a put
-    /// makes it last, and a patch leaves it as it is.
+    /// When the document expires, in milliseconds since 1970. If `None`, a put clears the expiry and a patch keeps it.
     pub expires_at: Option<u64>,
 }
 
-/// What a client asked for cannot be done. Nothing was changed; the client is at fault.
+/// A client's operation is invalid. Nothing was changed; the client is at fault.
 #[derive(Debug, Error)]
 pub enum PlanError {
-    /// The body is no JSON.
+    /// The body is not valid JSON.
     #[error("the body is not valid JSON; send one JSON value")]
     NotJson(#[source] serde_json::Error),
     /// The body nests too deep.
@@ -107,7 +104,7 @@ pub enum PlanError {
         json::DEPTH_MAX
     )]
     TooDeep,
-    /// A field's name is too long to be a part of its own.
+    /// A field's name is too long for a separate part.
     #[error(
         "a field has a name of {0} bytes; at most {FIELD_BYTES_MAX} are allowed where fields are merged one by one"
     )]
@@ -115,21 +112,21 @@ pub enum PlanError {
     /// A put to a counter is not an integer.
     #[error("a counter holds an integer from -2^63 to 2^63-1; send one, as in 42")]
     CounterPut,
-    /// A patch of a counter is of another shape.
+    /// A counter patch is malformed.
     #[error("to add to a counter send {{\"add\": 5}}, with an integer; a negative one subtracts")]
     CounterPatch,
-    /// A counter would leave the range of its integers.
+    /// The counter would overflow.
     #[error(
         "the counter would overflow the range -2^63 to 2^63-1; send a smaller step, or delete the counter to reset it"
     )]
     CounterOverflow,
-    /// What the key holds cannot be counted on.
+    /// The key's current value is not an integer.
     #[error("the key holds {0}, which is not a 64-bit integer; delete it first")]
     NotACounter(&'static str),
     /// A put to a set is not a list.
     #[error("a set is written as a list; send one, as in [\"a\", \"b\"]")]
     SetPut,
-    /// A patch of a set is of another shape.
+    /// A set patch is malformed.
     #[error(
         "to change a set send {{\"add\": [\"a\"], \"remove\": [\"b\"]}}; either field may be omitted"
     )]
@@ -145,16 +142,15 @@ pub enum PlanError {
         "the key holds {0} elements that must be rewritten, and the limit is 65536; delete it first"
     )]
     SetTooLarge(usize),
-    /// What the key holds cannot become a set.
+    /// The key's current value cannot be converted to a set.
     #[error("the key holds {0}, which is not a list; delete it first")]
     NotASet(&'static str),
 }
 
-/// Which parts a client's operation writes over `current`: never none, in order, each
-/// once.
+/// The parts that a client's operation writes over `current`: sorted, unique and never empty.
 ///
-/// The result may be large, since a put can remove all that was there; the caller
-/// weighs it before it becomes a [`Write`](super::Write).
+/// The result may be large, because a put can remove every existing part. The caller checks its
+/// size before making it a [`Write`](super::Write).
 ///
 /// # Errors
 /// [`PlanError`] tells the client what to send instead.
@@ -189,8 +185,7 @@ pub fn plan(
     Ok(parts)
 }
 
-/// One root that is all there is afterwards. Since roots spare tallies, those that
-/// are there are reset.
+/// The parts that replace the whole document: a root, and a reset for each tally, which a root does not supersede.
 fn whole(text: Option<Bytes>, current: &Document) -> Vec<PartWrite> {
     let counted = current.tallies();
     let counted = counted.iter().filter(|tally| !tally.is_reset());
@@ -199,13 +194,13 @@ fn whole(text: Option<Bytes>, current: &Document) -> Vec<PartWrite> {
     parts
 }
 
-/// What a merge patch makes of what is in sight.
+/// Applies a merge patch to the visible value.
 fn patched(current: &Document, patch: &[u8], now_ms: u64) -> Bytes {
     let seen = current.value(now_ms);
     json::merge_patch(seen.as_deref().map(text), text(patch)).into()
 }
 
-/// The expiry that has to be written beside `parts`, if any.
+/// The expiry part that must be written along with `parts`, if any.
 fn expiry(
     action: &Action,
     parts: &[PartWrite],
@@ -217,7 +212,7 @@ fn expiry(
         .expires_at()
         .filter(|_| !current.is_expired(context.now_ms));
     let ends_it = parts.iter().any(|write| write.part == Part::Root);
-    // What is dated after the expiry would outlive it, unless it sets it again.
+    // A write with a timestamp after the expiry would outlive it, unless it sets the expiry again.
     let outlives = alive.is_some_and(|ms| context.dated_ms >= ms);
     let value = match (action, context.expires_at, alive) {
         (Action::Put(_) | Action::Patch(_), Some(ms), _) => moment(ms),
@@ -241,8 +236,7 @@ fn tally_of(current: &Document, origin: Origin) -> Option<Tally> {
     tallies.find(|tally| tally.origin == origin)
 }
 
-/// The text of a value that was checked; of one that was not, nothing that could be
-/// taken for JSON.
+/// Converts a validated value to text. Invalid UTF-8 yields an empty string, which is not valid JSON.
 pub(super) fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).unwrap_or_default()
 }

@@ -14,14 +14,14 @@ use super::{Context, PlanError, whole, write};
 
 /// How many elements one operation may name.
 pub const ELEMENTS_MAX: usize = 4096;
-/// How many additions can be told apart within a write.
+/// Maximum number of distinct tags in one write.
 const TAGS_MAX: usize = 1 << u16::BITS;
 
 /// The set as the writer sees it.
 struct Seen {
-    /// Its elements and the additions of each.
+    /// Its elements, each with the tags of its additions.
     elements: BTreeMap<Bytes, Vec<Tag>>,
-    /// Whether a root goes before the write, so that what stays is written again.
+    /// Whether the write includes a root, so the remaining elements must be rewritten.
     afresh: bool,
 }
 
@@ -94,8 +94,8 @@ pub(super) fn patch(
     )
 }
 
-/// Removes what was seen: the tags of each element, so that additions that were not
-/// seen stay. With anything beside the set in the document, all of it.
+/// Removes the observed tags of every element, so that concurrent additions survive. If the
+/// document has expired or holds more than the set, deletes it as a whole.
 pub(super) fn delete(current: &Document, context: Context) -> Vec<PartWrite> {
     let is_set = |part: &Part| matches!(part, Part::Set | Part::Element(_));
     let is_other = current
@@ -110,8 +110,8 @@ pub(super) fn delete(current: &Document, context: Context) -> Vec<PartWrite> {
     parts
 }
 
-/// Adds and removes elements. One that is there already gets a fresh tag in place of
-/// those that were seen, so that it outlasts a removal at the same time.
+/// Adds and removes elements. Adding an existing element replaces its observed tags with a new one,
+/// so that it survives a concurrent removal.
 fn change(
     seen: &Seen,
     added: BTreeSet<Bytes>,

@@ -101,7 +101,7 @@ fn a_counter_stays_within_its_integers() {
         Action::Patch(bytes("{\"add\":1}")),
     );
     assert!(said.contains("send a smaller step"), "{said}");
-    // The running total of an origin has to stay within them as well.
+    // An origin's running total must not overflow either.
     let put = Action::Put(bytes(&i64::MIN.to_string()));
     world.act(0, Merge::Counter, &put, None).unwrap();
     world.patch(0, Merge::Counter, "{\"add\":1}");

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// What node 1 reads when it makes a write of node 0 again; `None` if there is nothing to do.
+/// The value on node 1 after it reapplies a write of node 0; `None` if the write is obsolete.
 fn read_again(world: &mut World, merge: Merge, write: &Write) -> Option<String> {
     let again = world.nodes[1].doc.again(write, world.now_ms)?;
     let ttl = again.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap());
@@ -64,7 +64,7 @@ fn of_a_count_only_what_is_missing_is_added() {
         .unwrap();
     let again = read_again(&mut world, Merge::Counter, &more);
     assert_eq!(again.as_deref(), Some("17"));
-    // Where the write itself has come meanwhile, there is nothing to add.
+    // If the original write has arrived in the meantime, there is nothing to add.
     world.send(0, 1);
     assert_eq!(read_again(&mut world, Merge::Counter, &more), None);
 }

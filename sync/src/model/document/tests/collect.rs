@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// What happened so far is settled: everybody has it, and everybody's clock is past it.
+/// Makes all writes so far causally stable: every node has them, and every clock is past them.
 fn settle_all(world: &mut World) -> (Timestamp, BTreeSet<Dot>) {
     world.settle();
     let dates = world.nodes.iter().map(|node| node.clock.last());
@@ -24,14 +24,14 @@ fn live(document: &Document) -> BTreeSet<Dot> {
     writes.map(|write| write.version.dot).collect()
 }
 
-/// What is left once everything is settled.
+/// What remains once all writes are causally stable and garbage-collected.
 fn at_the_end(document: &Document) -> Document {
     let mut document = document.clone();
     document.collect(Timestamp::LAST, &|_| true);
     document
 }
 
-/// Lets go, and checks that nothing else changes by it.
+/// Garbage-collects a document, and checks that its value and version do not change.
 fn collect(document: &mut Document, upto: Timestamp, settled: &BTreeSet<Dot>) {
     let before = document.clone();
     let Collected { changed, died } = document.collect(upto, &|dot| settled.contains(&dot));
@@ -50,7 +50,7 @@ fn collect(document: &mut Document, upto: Timestamp, settled: &BTreeSet<Dot>) {
     assert_eq!(again, Collected::default(), "once is enough");
 }
 
-/// Steps of clients of a collection whose fields are merged one by one.
+/// Client steps for a collection with the `fields` merge rule.
 fn steps_on_fields(len: usize) -> impl Strategy<Value = Vec<Step>> {
     steps(len).prop_map(|mut steps| {
         for step in &mut steps {
@@ -62,8 +62,7 @@ fn steps_on_fields(len: usize) -> impl Strategy<Value = Vec<Step>> {
     })
 }
 
-/// Puts what one node has in the place of what another has, but for what only that one knows
-/// of: what a snapshot does.
+/// Simulates a snapshot: replaces `to`'s document with `from`'s, keeping the writes that `from` has not seen.
 fn take_over(world: &mut World, from: usize, to: usize) {
     let server = world.nodes[from].clone();
     let to = &mut world.nodes[to];
@@ -81,7 +80,7 @@ fn take_over(world: &mut World, from: usize, to: usize) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
-    /// Some nodes let go at once, some later, and they go on writing meanwhile.
+    /// Some nodes garbage-collect immediately and some later, while all keep writing.
     #[test]
     fn when_each_node_lets_go_makes_no_difference(
         before in steps(16),
@@ -127,7 +126,7 @@ proptest! {
         }
     }
 
-    /// One node has let go, others have not, and one of them takes over a snapshot.
+    /// Only one node has garbage-collected when a snapshot is installed.
     #[test]
     fn removed_fields_that_were_let_go_of_do_not_come_back(
         before in steps_on_fields(16),
@@ -264,7 +263,7 @@ fn an_expired_counter_is_buried_and_then_gone() {
     assert!(document.is_empty());
 }
 
-/// Node 2 was away while the others let go of a deletion, and deletes what it still has.
+/// Node 2 was absent while a tombstone was garbage-collected, and deletes its stale copy.
 #[test]
 fn a_late_deletion_leaves_the_same_whether_an_earlier_one_is_still_remembered() {
     let mut world = World::new();

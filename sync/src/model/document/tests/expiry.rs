@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Lets the time pass, and every clock see it.
+/// Advances time and ticks every clock.
 fn pass(world: &mut World, ms: u64) -> u64 {
     world.now_ms += ms;
     let wall_ms = world.now_ms;
@@ -100,8 +100,7 @@ fn what_was_written_late_without_knowing_of_the_expiry_is_kept() {
     assert_eq!(world.outcome(), "[3,4]");
 }
 
-/// Over a document that bears a date far ahead the date of a write says nothing about when it
-/// was made.
+/// If a document's timestamp is far ahead, a write's timestamp does not show when it was made.
 #[test]
 fn what_is_added_to_a_live_document_under_a_date_after_its_expiry_expires_with_it() {
     for (merge, put, patch, sum) in [
@@ -140,8 +139,8 @@ fn what_is_added_to_a_live_document_under_a_date_after_its_expiry_expires_with_i
     }
 }
 
-/// Why values of expired documents are not dropped: a node that had done so would not have
-/// what a write brings back that was made in time and came late.
+/// Shows why expired values are kept: a write made before the expiry can arrive late and make them
+/// visible again, and a node that had dropped them would diverge.
 #[test]
 fn what_was_put_off_in_time_brings_back_what_had_expired() {
     let mut world = World::new();

@@ -15,7 +15,7 @@ fn union(a: &Document, b: &Document) -> Document {
     merged(a.writes().iter().chain(b.writes()))
 }
 
-/// All that depends on the state alone is the same, and the state is a valid one.
+/// Checks that two documents and everything derived from them are equal, and that the state is valid.
 fn check_same(a: &Document, b: &Document) -> Result<(), TestCaseError> {
     prop_assert_eq!(a, b);
     prop_assert_eq!(a.kind(), b.kind());
@@ -39,7 +39,7 @@ fn check_laws(
     // Any order, any repetition.
     let picked = picks.iter().map(|pick| pick.get(writes));
     check_same(&merged(picked.chain(writes.iter().rev())), &whole)?;
-    // Any grouping: of each group only what is still alive travels on.
+    // Any grouping. Each group passes on only its live parts.
     let on = |bit: u64| {
         let side = writes.iter().enumerate();
         let side = side.filter(move |(at, _)| sides >> (at % 32) & 1 == bit);
@@ -58,7 +58,7 @@ fn check_laws(
     check_same(&union(&whole, &whole), &whole)
 }
 
-/// A merge reports exactly what came and went.
+/// Checks that a merge reports exactly which writes were added and removed.
 fn check_reports(writes: &[Write], picks: &[prop::sample::Index]) -> Result<(), TestCaseError> {
     let mut doc = Document::default();
     let mut dots: BTreeSet<Dot> = BTreeSet::new();

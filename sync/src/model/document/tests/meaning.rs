@@ -27,7 +27,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
     prop::collection::vec(op, 0..40)
 }
 
-/// What a node knows, as a list of events: each addition, and which were taken back.
+/// The reference model of a node: every addition that it has seen, and which were removed.
 #[derive(Clone, Default)]
 struct Known {
     added: BTreeMap<u32, i64>,
@@ -55,7 +55,7 @@ impl Known {
     }
 }
 
-/// Runs the model and the documents side by side, and then brings all together.
+/// Runs the model and the documents side by side, then synchronizes all nodes.
 fn check_against_events(
     ops: &[Op],
     step: impl Fn(&mut World, &mut Known, u32, &Op),

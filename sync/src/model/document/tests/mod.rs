@@ -31,13 +31,13 @@ pub(super) struct Node {
     pub(super) doc: Document,
     pub(super) clock: HybridClock,
     seq: u64,
-    /// What it has taken in, whether there is something left of it or not.
+    /// The writes that it has applied, including superseded ones.
     pub(super) had: BTreeSet<Dot>,
-    /// How far its wall clock is ahead of that of the world.
+    /// How far its wall clock is ahead of the world's.
     skew_ms: u64,
 }
 
-/// All of them.
+/// All replicas, and every write made so far.
 #[derive(Clone)]
 pub(super) struct World {
     pub(super) nodes: Vec<Node>,
@@ -96,8 +96,7 @@ impl World {
         }
     }
 
-    /// Does what a client asks a node for, and sees to it that the client reads what
-    /// it wrote.
+    /// Performs a client operation on a node, and asserts that the client reads its own write.
     pub(super) fn act(
         &mut self,
         node: usize,
@@ -151,7 +150,7 @@ impl World {
         }
     }
 
-    /// Brings everything everywhere.
+    /// Replicates all writes to all nodes.
     pub(super) fn settle(&mut self) {
         for node in 1..NODES {
             self.send(node, 0);
@@ -180,7 +179,7 @@ impl World {
         shown(self.nodes[node].doc.value(self.now_ms))
     }
 
-    /// What they see everywhere in the end.
+    /// The value that all nodes converge to.
     pub(super) fn outcome(&mut self) -> String {
         self.settle();
         for node in 1..NODES {
@@ -275,8 +274,7 @@ fn actions(bodies: &'static [&'static str]) -> impl Strategy<Value = Action> {
     ]
 }
 
-/// Steps of clients and of the network. Most worlds keep to one merge rule; in the
-/// others it changes under the document.
+/// Client and network steps. Most runs use one merge rule; in the others it changes between operations.
 pub(super) fn steps(len: usize) -> impl Strategy<Value = Vec<Step>> {
     let all = vec![Merge::Lww, Merge::Fields, Merge::Counter, Merge::Set];
     let one = prop::sample::select(all.clone()).prop_map(|merge| vec![merge]);
@@ -300,7 +298,7 @@ pub(super) fn steps(len: usize) -> impl Strategy<Value = Vec<Step>> {
     })
 }
 
-/// It was told of as one byte more, so that one of the largest size allowed was refused.
+/// Regression test: the size was one byte too large, so a document of the maximum size was refused.
 #[test]
 fn a_document_of_one_root_takes_as_many_bytes_as_its_text() {
     let dot = Dot {

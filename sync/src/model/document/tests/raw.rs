@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Few versions and few parts, so that they meet often.
+/// Uses few versions and parts, so that they collide often.
 pub(super) fn raw_writes() -> impl Strategy<Value = Vec<Write>> {
     let part = (0u8..10, 0u8..3, 1u64..6, 0i64..20);
     let parts = prop::collection::vec(part, 1..6);
@@ -22,7 +22,7 @@ pub(super) fn raw_writes() -> impl Strategy<Value = Vec<Write>> {
         Write { version, parts }
     });
     prop::collection::vec(write, 1..16).prop_map(|mut writes| {
-        // A dot means one write.
+        // A dot identifies one write.
         let mut dots = BTreeSet::new();
         writes.retain(|write| dots.insert(write.version.dot));
         writes
@@ -73,7 +73,7 @@ fn bytes_of(ms: u64) -> Bytes {
     Bytes::copy_from_slice(&ms.to_be_bytes())
 }
 
-/// The same writes with values that mean nothing.
+/// The same writes with garbage values.
 fn garbled() -> impl Strategy<Value = Vec<Write>> {
     let junk = prop_oneof![
         prop::collection::vec(any::<u8>(), 0..20),
