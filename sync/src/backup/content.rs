@@ -8,7 +8,7 @@ use crate::model::{Delta, Origin, SeqRange, Timestamp, VersionVector};
 use crate::storage::records::{self, Cursor};
 use crate::storage::{StoreError, Table};
 
-/// Why a content makes no sense.
+/// Why a frame's content is invalid.
 pub(super) type Fault = String;
 
 /// Whether a write deletes a whole document.
@@ -51,7 +51,7 @@ fn decode_write(cursor: &mut Cursor<'_>) -> Result<Delta, StoreError> {
     Ok(Delta { key, write })
 }
 
-/// The vector as contents of about `most` bytes or less each.
+/// Encodes a vector as frame contents of at most about `most` bytes each.
 pub(super) fn encode_claim(vector: &VersionVector, most: usize) -> Vec<Vec<u8>> {
     const RANGE_BYTES: usize = 16;
     let mut contents = Vec::new();
@@ -99,7 +99,7 @@ fn decode_ranges(cursor: &mut Cursor<'_>) -> Result<(Origin, Vec<Option<SeqRange
 }
 
 pub(super) fn encode_text(text: &impl Serialize) -> Vec<u8> {
-    // Structs of texts and numbers have a JSON form.
+    // Serializing a struct of strings and numbers cannot fail.
     serde_json::to_vec(text).unwrap_or_default()
 }
 

@@ -2,13 +2,13 @@
 
 use thiserror::Error;
 
-/// The bytes are not a whole, undamaged backup. `at` counts bytes from the file's beginning.
+/// The input is not a complete, intact backup. `at` is a byte offset from the start of the file.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum BackupError {
-    /// Something else altogether.
+    /// The file signature does not match.
     #[error("not a Basic Agent backup: the file signature does not match")]
     NotABackup,
-    /// A later version wrote it.
+    /// The backup was written in a newer format.
     #[error(
         "this backup has format {found}, and this version reads formats up to 1; use the newer version"
     )]
@@ -16,21 +16,21 @@ pub enum BackupError {
         /// Its format.
         found: u16,
     },
-    /// The first bytes are not as they were written.
+    /// The header is corrupt.
     #[error("the backup's header is corrupt")]
     Header,
-    /// It is sealed, and no key was given.
+    /// The backup is encrypted, and no key was given.
     #[error("the backup is encrypted; pass its key with --key-file")]
     KeyNeeded,
-    /// A key was given, and it is not sealed: it may have been put in the place of one that is.
+    /// A key was given, but the backup is not encrypted. It may have been substituted for an encrypted one.
     #[error(
         "the backup is not encrypted, but a key was given; if that is expected, omit --key-file"
     )]
     KeyNotNeeded,
-    /// It is sealed with another key.
+    /// The backup is encrypted with a different key.
     #[error("wrong key: the backup was encrypted with a different one")]
     WrongKey,
-    /// Bytes are not as they were written.
+    /// A frame is corrupt.
     #[error("frame {frame} is corrupt (it begins at byte {at})")]
     Damaged {
         /// Its number.
@@ -38,31 +38,31 @@ pub enum BackupError {
         /// Where it begins.
         at: u64,
     },
-    /// The frames are not in their order, or one is missing.
+    /// A frame is missing or out of order.
     #[error("expected frame {frame} at byte {at}, found frame {found}")]
     Order {
-        /// Its number.
+        /// The expected frame number.
         frame: u32,
-        /// Which is there.
+        /// The frame number that was found.
         found: u32,
-        /// Where.
+        /// The frame's offset.
         at: u64,
     },
-    /// It ends too early.
+    /// The backup is truncated.
     #[error("the backup is truncated at byte {at}, in frame {frame}")]
     Cut {
         /// The frame that is not complete.
         frame: u32,
-        /// Where it ends.
+        /// The offset at which the input ends.
         at: u64,
     },
-    /// Something follows its end.
+    /// Data follows the end frame.
     #[error("unexpected data follows the end of the backup, at byte {at}")]
     Trailing {
-        /// Where.
+        /// The offset of that data.
         at: u64,
     },
-    /// The checksum is right and the seal is not: somebody without the key has made it.
+    /// A frame's checksum is valid but authentication failed, so it was made without the key.
     #[error("frame {frame} failed authentication (it begins at byte {at})")]
     Forged {
         /// Its number.
@@ -70,7 +70,7 @@ pub enum BackupError {
         /// Where it begins.
         at: u64,
     },
-    /// The checksum is right and the content makes no sense: another program wrote it.
+    /// A frame's checksum is valid but its content is not, so another program wrote it.
     #[error("frame {frame} is invalid: {detail}")]
     Content {
         /// Its number.
@@ -78,7 +78,7 @@ pub enum BackupError {
         /// What is wrong.
         detail: String,
     },
-    /// It has more frames than can be.
+    /// The backup exceeds the maximum number of frames.
     #[error("the backup has too many frames")]
     TooLong,
 }

@@ -7,14 +7,14 @@ use chacha20poly1305::{KeyInit as _, XChaCha20Poly1305, XNonce};
 use super::key::CHECK_BYTES;
 use super::{BackupError, BackupKey};
 
-/// What every backup begins with.
+/// The file signature.
 pub(super) const MAGIC: [u8; 8] = *b"\x89BAbak\r\n";
 /// The format that is written.
 pub(super) const VERSION: u16 = 1;
 pub(super) const PREFIX_BYTES: usize = 19;
 /// Where the nonce prefix begins.
 pub(super) const PREFIX_AT: usize = 12;
-/// Up to the key check.
+/// The size of the header's fields before the key check.
 pub(super) const HEAD_BYTES: usize = 32;
 pub(super) const CHECKSUM_BYTES: usize = 32;
 /// Bytes of the header.
@@ -23,7 +23,7 @@ pub const HEADER_BYTES: usize = HEAD_BYTES + CHECK_BYTES + CHECKSUM_BYTES;
 pub(super) const FRAME_HEAD_BYTES: usize = 9;
 /// Largest content, in bytes.
 pub(super) const CONTENT_MAX: usize = 4 * 1024 * 1024;
-/// Largest body: what cannot be compressed grows a little, and a seal is 16 bytes.
+/// Largest body. Incompressible content grows slightly, and the authentication tag adds 16 bytes.
 pub(super) const BODY_MAX: usize = CONTENT_MAX + 64 * 1024;
 /// Starts the zstd skippable frame that wraps a chunk of the attachment. Its length follows.
 pub(super) const ATTACHMENT: [u8; 4] = 0x184D_2A50_u32.to_le_bytes();
@@ -32,11 +32,11 @@ pub(super) type Checksum = [u8; CHECKSUM_BYTES];
 /// What a frame holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    /// What the backup says of itself.
+    /// The backup's metadata.
     Manifest,
     /// Writes.
     Writes,
-    /// A part of what the backup claims to have.
+    /// A part of the version vector that the backup covers.
     Claim,
     /// The totals; the last frame.
     End,
@@ -58,22 +58,22 @@ impl Kind {
     }
 }
 
-/// A frame whose checksum and seal were right.
+/// A frame whose checksum and, if encrypted, authentication tag were verified.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Frame {
     /// Its number.
     pub number: u32,
     /// What it holds.
     pub kind: Kind,
-    /// The content, compressed and not sealed.
+    /// The content, compressed but not encrypted.
     pub(super) packed: Bytes,
 }
 
-/// How the frames of one file are chained and sealed.
+/// The checksum chain and encryption state of one file.
 pub(super) struct Chain {
-    /// Of the header.
+    /// The header's checksum.
     first: Checksum,
-    /// Of the last frame, or of the header.
+    /// The previous frame's checksum, initially the header's.
     last: Checksum,
     /// Number of the next frame.
     pub(super) next: u32,
@@ -81,7 +81,7 @@ pub(super) struct Chain {
 }
 
 impl Chain {
-    /// After a header with this nonce prefix and checksum.
+    /// Starts the chain after a header with this nonce prefix and checksum.
     pub(super) fn begin(
         prefix: [u8; PREFIX_BYTES],
         checksum: Checksum,
@@ -114,23 +114,23 @@ impl Chain {
         [&self.first, frame_head].concat()
     }
 
-    /// Bytes that a seal adds to a body.
+    /// The size of the authentication tag, or 0 without encryption.
     pub(super) fn tag_bytes(&self) -> usize {
         if self.seal.is_some() { 16 } else { 0 }
     }
 
-    /// The body with its seal, where there is one.
+    /// Encrypts and authenticates a body, if the backup is encrypted.
     pub(super) fn seal(&self, kind: Kind, head: &[u8], body: &[u8]) -> Result<Bytes, BackupError> {
         let Some((cipher, prefix)) = &self.seal else {
             return Ok(Bytes::copy_from_slice(body));
         };
         let aad = &self.associated(head);
         let sealed = cipher.encrypt(&self.nonce(*prefix, kind), Payload { msg: body, aad });
-        // Refused is only what is longer than any frame.
+        // The cipher only rejects input that is far longer than any frame.
         sealed.map(Bytes::from).map_err(|_| BackupError::TooLong)
     }
 
-    /// The body without its seal; `None` where that is not right.
+    /// Decrypts a body, if the backup is encrypted. Returns `None` if authentication fails.
     pub(super) fn open(&self, kind: Kind, head: &[u8], body: Bytes) -> Option<Bytes> {
         let Some((cipher, prefix)) = &self.seal else {
             return Some(body);
@@ -158,8 +158,8 @@ pub(super) fn frame_head(number: u32, kind: Kind, length: usize) -> [u8; FRAME_H
 }
 
 impl Frame {
-    /// The content, compressed and not sealed; [`Sealer::frame`](super::Sealer::frame)
-    /// makes the same frame of another file of it.
+    /// The content, compressed but not encrypted. Pass it to
+    /// [`Sealer::frame`](super::Sealer::frame) to copy the frame to another file.
     pub fn packed(&self) -> &[u8] {
         &self.packed
     }
@@ -178,14 +178,14 @@ impl Frame {
         self.packed.starts_with(&ATTACHMENT)
     }
 
-    /// The content.
+    /// The decompressed content.
     pub(super) fn content(&self) -> Result<Vec<u8>, BackupError> {
         self.unpack(&self.packed)
     }
 
     fn unpack(&self, packed: &[u8]) -> Result<Vec<u8>, BackupError> {
         let number = self.number;
-        // What a frame says of its size is not believed: it is unpacked into so much and no more.
+        // Do not trust the size that the frame declares: cap the output at `CONTENT_MAX`.
         zstd::bulk::decompress(packed, CONTENT_MAX).map_err(|error| BackupError::Content {
             frame: number,
             detail: format!("it cannot be decompressed into {CONTENT_MAX} bytes: {error}"),

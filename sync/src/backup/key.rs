@@ -2,15 +2,15 @@
 
 use std::fmt;
 
-/// What the sealing key is derived for.
+/// The derivation context of the encryption key.
 const SEAL_CONTEXT: &str = "basic-agent backup v1: sealing key";
-/// What the key is derived for by which a wrong key is told.
+/// The derivation context of the key for the key check, which detects a wrong key.
 const CHECK_CONTEXT: &str = "basic-agent backup v1: key check";
 
 /// Bytes of a key check.
 pub(super) const CHECK_BYTES: usize = 16;
 
-/// Key of a backup. Its `Debug` shows nothing of it.
+/// A backup's encryption key. Its `Debug` output is redacted.
 #[derive(Clone)]
 pub struct BackupKey {
     seal: [u8; 32],
@@ -18,8 +18,8 @@ pub struct BackupKey {
 }
 
 impl BackupKey {
-    /// The key of a text, which must be as hard to guess as a key is: the derivation is quick,
-    /// so that it adds nothing to a short word.
+    /// Derives the key from a secret, which must have high entropy. The derivation is fast and does
+    /// not strengthen a short password.
     pub fn derive(secret: &str) -> Self {
         Self {
             seal: blake3::derive_key(SEAL_CONTEXT, secret.as_bytes()),
@@ -31,8 +31,8 @@ impl BackupKey {
         &self.seal
     }
 
-    /// What a header with these first bytes has as its key check. The cipher does not commit
-    /// to its key; this does.
+    /// The key check for a header that starts with `head`. It provides key commitment, which the
+    /// cipher lacks.
     pub(super) fn check(&self, head: &[u8]) -> [u8; CHECK_BYTES] {
         let hash = blake3::keyed_hash(&self.check, head);
         let mut check = [0; CHECK_BYTES];

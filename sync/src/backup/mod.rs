@@ -52,9 +52,9 @@
 //!             of writes), passes
 //! ```
 //!
-//! A content is at most 4 MiB. There is one manifest, at the beginning; then frames of writes,
-//! then those of the claim, then one end, and nothing after it. Writes of one origin ascend, as
-//! long as no later pass brings more of them.
+//! A frame's content is at most 4 MiB. The order is one manifest, the frames of writes, the frames
+//! of the claim, and one end frame with nothing after it. Each origin's writes are in ascending
+//! order, unless a later pass adds more.
 //!
 //! An **attachment** carries the rows of the application's database. It is split over frames of kind
 //! 2 that follow the manifest. The body of each is a zstd skippable frame (RFC 8878, 3.1.2) around
@@ -91,36 +91,36 @@ pub use scratch::{Scratch, ScratchError};
 pub use sealer::Sealer;
 pub use source::{About, Backup, BackupFailed, PASSES_MAX};
 
-/// What a backup says of itself at its beginning.
+/// The metadata at the start of a backup.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Manifest {
-    /// The cluster that it is of.
+    /// The source cluster's name.
     pub cluster: String,
     /// The node whose store was read.
     pub node: String,
-    /// Under which origin that store wrote.
+    /// The origin under which that store was writing.
     pub origin: String,
-    /// When it was begun, in milliseconds since 1970.
+    /// When the backup started, in milliseconds since 1970.
     pub began_ms: u64,
-    /// Version of the program.
+    /// The agent's version.
     pub agent: String,
-    /// The collections that were asked for; `None` for all.
+    /// The selected collections, or `None` for all.
     pub collections: Option<Vec<String>>,
 }
 
-/// What a backup says of itself at its end.
+/// The summary at the end of a backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Totals {
-    /// When it was ended, in milliseconds since 1970: as of then it is.
+    /// When the backup ended, in milliseconds since 1970. It holds the state as of this time.
     pub ended_ms: u64,
-    /// Writes in it.
+    /// The number of writes.
     pub writes: u64,
-    /// Those of them that delete a whole document.
+    /// The number of writes that delete a whole document.
     pub deletions: u64,
-    /// Bytes of them, as they are before compression.
+    /// The uncompressed size of the writes.
     pub bytes: u64,
-    /// How often the store was gone over.
+    /// The number of passes over the store.
     pub passes: u32,
 }

@@ -9,18 +9,18 @@ use super::frame::{
 use super::key::CHECK_BYTES;
 use super::{BackupError, BackupKey};
 
-/// Takes the bytes of a backup apart.
+/// An incremental parser that splits a backup into verified frames.
 pub struct Opener {
     key: Option<BackupKey>,
     chain: Option<Chain>,
     buffer: BytesMut,
-    /// How many bytes were taken off the buffer.
+    /// The number of bytes consumed from the buffer.
     at: u64,
     ended: bool,
 }
 
 impl Opener {
-    /// For a backup that was sealed with this key, or for one that was not.
+    /// Creates a parser. `key` is required for an encrypted backup and must be `None` otherwise.
     pub fn new(key: Option<BackupKey>) -> Self {
         Self {
             key,
@@ -31,13 +31,13 @@ impl Opener {
         }
     }
 
-    /// Takes the next bytes. What is pushed waits in memory until [`Self::next_frame`] has
-    /// taken it off: call that until it has nothing before pushing more.
+    /// Buffers more input. To bound memory, call [`Self::next_frame`] until it returns `None`
+    /// before pushing more.
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// How many bytes have been read, those of incomplete frames left out.
+    /// The number of bytes consumed, excluding any incomplete frame.
     pub fn position(&self) -> u64 {
         self.at
     }
@@ -45,7 +45,7 @@ impl Opener {
     /// The next frame; `None` when more bytes are needed, or after the end.
     ///
     /// # Errors
-    /// [`BackupError`]; nothing that comes later can be trusted then.
+    /// [`BackupError`]; the rest of the input cannot be trusted.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, BackupError> {
         if self.ended {
             return match self.buffer.is_empty() {
@@ -65,16 +65,16 @@ impl Opener {
         frame
     }
 
-    /// Says that there are no more bytes.
+    /// Checks that the backup is complete, at the end of the input.
     ///
     /// # Errors
-    /// [`BackupError::Cut`]: the end has not come.
+    /// [`BackupError::Cut`]: the end frame is missing.
     pub fn finish(&self) -> Result<(), BackupError> {
         if self.ended {
             return Ok(());
         }
         let Some(chain) = &self.chain else {
-            // Even what is there is not known to be a backup.
+            // The header is incomplete, so the input may not be a backup at all.
             let read = self.buffer.len().min(MAGIC.len());
             if read == 0 || self.buffer[..read] != MAGIC[..read] {
                 return Err(BackupError::NotABackup);

@@ -5,29 +5,29 @@ use super::frame::{Frame, Kind};
 use super::{BackupError, BackupKey, Manifest, Opener, Totals};
 use crate::model::{Delta, VersionVector};
 
-/// A frame with what is in it.
+/// A frame and its decoded content.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Piece {
-    /// The frame, to be written to another file, or thrown away.
+    /// The raw frame, which can be copied to another file.
     pub frame: Frame,
-    /// What is in it.
+    /// The decoded content.
     pub item: Item,
 }
 
-/// What is in a frame.
+/// The decoded content of a frame.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Item {
-    /// What the backup says of itself; first and once.
+    /// The backup's metadata. It comes first, exactly once.
     Manifest(Manifest),
     /// Writes.
     Writes(Vec<Delta>),
-    /// A part of what a replica has that has taken in all writes.
+    /// A part of the version vector that a replica may adopt after applying all writes.
     Claim(VersionVector),
-    /// The end.
+    /// The totals, in the last frame.
     End(Totals),
 }
 
-/// Reads a backup whose bytes are pushed in.
+/// An incremental backup reader. The caller pushes the input.
 pub struct Reader {
     opener: Opener,
     /// The kind of the last frame.
@@ -37,7 +37,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// For a backup that was sealed with this key, or for one that was not.
+    /// Creates a reader. `key` is required for an encrypted backup and must be `None` otherwise.
     pub fn new(key: Option<BackupKey>) -> Self {
         Self {
             opener: Opener::new(key),
@@ -57,15 +57,15 @@ impl Reader {
         self.opener.position()
     }
 
-    /// What has been counted so far.
+    /// The totals of the frames read so far.
     pub fn counted(&self) -> &Totals {
         &self.counted
     }
 
-    /// The next frame and what is in it; `None` when more bytes are needed, or after the end.
+    /// The next frame and its content, or `None` if more input is needed or the backup has ended.
     ///
     /// # Errors
-    /// [`BackupError`]; nothing that comes later can be trusted then.
+    /// [`BackupError`]; the rest of the input cannot be trusted.
     pub fn next_piece(&mut self) -> Result<Option<Piece>, BackupError> {
         let Some(frame) = self.opener.next_frame()? else {
             return Ok(None);

@@ -15,25 +15,25 @@ use crate::storage::{
 /// Page cache of the store.
 const CACHE_BYTES: usize = 32 * 1024 * 1024;
 
-/// The store could not be made or used.
+/// The temporary store failed.
 #[derive(Debug, Error)]
 pub enum ScratchError {
-    /// It cannot be made.
+    /// It could not be created.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// It failed later.
+    /// A read or write failed.
     #[error("the documents of the backup cannot be assembled")]
     Store(#[from] StoreError),
 }
 
-/// The store. It belongs to nobody: it never writes, and no peer hears of it.
+/// The temporary store. It is not a replica: it originates no writes and has no peers.
 pub struct Scratch {
     storage: JournaledStorage,
     header: Header,
 }
 
 impl Scratch {
-    /// Makes one in an empty directory.
+    /// Creates the store in an empty directory.
     ///
     /// # Errors
     /// [`ScratchError`].
@@ -52,7 +52,7 @@ impl Scratch {
         Ok(Self { storage, header })
     }
 
-    /// Merges some of the backup's writes into what is there.
+    /// Merges a batch of the backup's writes into the store.
     ///
     /// # Errors
     /// [`ScratchError`].
@@ -76,7 +76,7 @@ impl Scratch {
         Ok(())
     }
 
-    /// The names of the collections after this one, the first of them.
+    /// The first collection after `after`, or the first of all if that is `None`.
     ///
     /// # Errors
     /// [`ScratchError`].

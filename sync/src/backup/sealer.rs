@@ -9,25 +9,25 @@ use super::frame::{
 use super::key::CHECK_BYTES;
 use super::{BackupError, BackupKey};
 
-/// Of zstd: as quick as a disk.
+/// The zstd compression level, fast enough to keep up with a disk.
 const LEVEL: i32 = 3;
 
-/// Makes the bytes of a backup.
+/// Encodes a backup's header and frames.
 pub struct Sealer {
     chain: Chain,
     header: [u8; HEADER_BYTES],
 }
 
 impl Sealer {
-    /// Begins a backup that is not sealed.
+    /// Starts an unencrypted backup.
     pub fn plain() -> Self {
         Self::begin([0; PREFIX_BYTES], None)
     }
 
-    /// Begins one that only who has the key can read.
+    /// Starts a backup that is encrypted with `key`.
     ///
     /// # Errors
-    /// If the system has no random numbers.
+    /// If the system's random source fails.
     pub fn sealed(key: &BackupKey) -> Result<Self, getrandom::Error> {
         let mut prefix = [0; PREFIX_BYTES];
         getrandom::fill(&mut prefix)?;
@@ -53,12 +53,12 @@ impl Sealer {
         Self { chain, header }
     }
 
-    /// The first bytes.
+    /// The encoded header, which starts the file.
     pub fn header(&self) -> [u8; HEADER_BYTES] {
         self.header
     }
 
-    /// The bytes of the next frame, with the content of one that was read.
+    /// Encodes the next frame from compressed content, such as that of a frame that was read.
     ///
     /// # Errors
     /// [`BackupError::TooLong`].
@@ -74,7 +74,7 @@ impl Sealer {
         Ok(bytes.freeze())
     }
 
-    /// The bytes of the next frame, with a chunk of the attachment.
+    /// Encodes a chunk of the attachment as the next frame.
     pub(super) fn attachment(&mut self, chunk: &[u8]) -> Result<Bytes, BackupError> {
         let packed = zstd::bulk::compress(chunk, LEVEL).map_err(|_| BackupError::TooLong)?;
         let length = u32::try_from(packed.len()).map_err(|_| BackupError::TooLong)?;
@@ -84,10 +84,10 @@ impl Sealer {
         )
     }
 
-    /// The bytes of the next frame, with a content of at most 4 MiB.
+    /// Compresses at most 4 MiB of content and encodes it as the next frame.
     pub(super) fn content(&mut self, kind: Kind, content: &[u8]) -> Result<Bytes, BackupError> {
         let packed = zstd::bulk::compress(content, LEVEL);
-        // Memory aside, compressing cannot fail.
+        // Compression fails only if memory runs out.
         let packed = packed.map_err(|_| BackupError::TooLong)?;
         self.frame(kind, &packed)
     }

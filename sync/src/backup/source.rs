@@ -14,43 +14,43 @@ use crate::model::{Collection, Delta, Key, VersionVector};
 use crate::storage::scan::{Bounds, Portion, Scan};
 use crate::storage::{self, Storage, StoreError, Table, state};
 
-/// A content is closed when it holds this many bytes or more; a write is at most some 2 MiB.
+/// A frame ends once its content reaches this size. A single write is at most about 2 MiB.
 const CONTENT_BYTES: usize = 512 * 1024;
-/// What is read at once, while everything else can wait: as much as a chunk of a pull.
+/// The limits of one read, which other work may have to wait for. They match a pull chunk.
 const PORTION: Bounds = Bounds {
     bytes: CONTENT_BYTES,
     writes: 4096,
 };
-/// After so many passes larger portions are read, so that the last of them is found to have
-/// changed nothing although writes go on.
+/// After this many passes, larger portions are read, so that a pass can end with no new changes
+/// even while writes continue.
 const PASSES_SMALL: u32 = 4;
 const PORTION_LATE: Bounds = Bounds {
     bytes: 8 * CONTENT_BYTES,
     writes: 32_768,
 };
-/// After so many passes there is no hope left that an end comes.
+/// The backup fails after this many passes, because it is not converging.
 pub const PASSES_MAX: u32 = 64;
 
-/// What a backup is to be of.
+/// A backup's source and scope.
 #[derive(Clone, Debug, Default)]
 pub struct About {
     /// The cluster's name.
     pub cluster: String,
     /// The node's name.
     pub node: String,
-    /// Version of the program.
+    /// The agent's version.
     pub agent: String,
-    /// Of which collections; `None` for all, the agents' own included.
+    /// The collections to include, or `None` for all, including the agents' internal ones.
     pub collections: Option<BTreeSet<Collection>>,
 }
 
-/// A backup cannot go on.
+/// A backup failed.
 #[derive(Debug, Error)]
 pub enum BackupFailed {
     /// The store failed.
     #[error("the store cannot be read")]
     Store(#[from] StoreError),
-    /// What a snapshot has brought is not indexed yet.
+    /// The documents from a snapshot are not indexed yet.
     #[error(
         "this node is still bootstrapping, so the backup would be incomplete; use another node, or wait until this one is ready"
     )]
@@ -60,15 +60,15 @@ pub enum BackupFailed {
         "the documents change faster than the backup is read, so it cannot finish ({passes} passes); use a faster disk or retry under a lower write load"
     )]
     Restless {
-        /// How often the store was gone over.
+        /// The number of passes over the store.
         passes: u32,
     },
-    /// It would be longer than a backup can be.
+    /// The backup would exceed the format's limits.
     #[error("the backup cannot be written")]
     Frame(#[from] BackupError),
 }
 
-/// A backup under way.
+/// A backup in progress.
 pub struct Backup {
     storage: Arc<dyn Storage>,
     wanted: Option<BTreeSet<Collection>>,
@@ -78,12 +78,13 @@ pub struct Backup {
     content: Vec<u8>,
     totals: Totals,
     ended: bool,
-    /// What is read at once, in the first passes and in later ones.
+    /// The portion limits for early and for late passes.
     portions: [Bounds; 2],
 }
 
 impl Backup {
-    /// Begins one at `now_ms` since 1970. All that is in the store by now will be in it.
+    /// Starts a backup at `now_ms`, in milliseconds since 1970. It will cover every write that is
+    /// in the store now.
     ///
     /// # Errors
     /// [`BackupFailed::Store`], [`BackupFailed::Filling`].
@@ -130,11 +131,11 @@ impl Backup {
         Ok(backup)
     }
 
-    /// The next bytes, `None` after the end; `now_ms` since 1970. It reads the store, and does
-    /// not hold it between two calls, however late the next one comes.
+    /// The next bytes, or `None` after the end. `now_ms` is in milliseconds since 1970. No read
+    /// transaction stays open between calls, so a slow caller does not block the store.
     ///
     /// # Errors
-    /// [`BackupFailed`]; what was given out is no whole backup then.
+    /// [`BackupFailed`]; the bytes returned so far are not a complete backup.
     pub fn next_bytes(&mut self, now_ms: u64) -> Result<Option<Bytes>, BackupFailed> {
         loop {
             if let Some(bytes) = self.ready.pop_front() {
@@ -166,7 +167,7 @@ impl Backup {
         Ok(self.ready.pop_front())
     }
 
-    /// Reads so many writes at once, so that a few make many portions.
+    /// Sets the writes per portion, so that a small store yields many portions.
     #[cfg(test)]
     pub(super) fn set_portions(&mut self, early: usize, late: usize) {
         let bounds = |writes| Bounds {
@@ -176,7 +177,7 @@ impl Backup {
         self.portions = [bounds(early), bounds(late)];
     }
 
-    /// Reads one portion, and gives what bytes it has made by then.
+    /// Reads one portion and returns the bytes produced so far.
     #[cfg(test)]
     pub(super) fn step(&mut self, now_ms: u64) -> Result<Option<Vec<u8>>, BackupFailed> {
         if self.ended && self.ready.is_empty() {
@@ -188,7 +189,7 @@ impl Backup {
         Ok(Some(self.ready.drain(..).flatten().collect()))
     }
 
-    /// How far it is.
+    /// The totals so far.
     pub fn totals(&self) -> &Totals {
         &self.totals
     }
@@ -238,7 +239,7 @@ impl Backup {
         Ok(())
     }
 
-    /// Makes a frame of the writes gathered so far.
+    /// Emits the buffered writes as a frame.
     fn close(&mut self) -> Result<(), BackupError> {
         if self.content.is_empty() {
             return Ok(());

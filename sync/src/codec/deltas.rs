@@ -131,7 +131,7 @@ impl From<WirePartName<'_>> for Part {
 }
 
 impl WireDelta<'_> {
-    /// `before` may be of the same collection; `keep` makes bytes that outlive the frame.
+    /// Reuses the collection of `before` if it is the same. `keep` makes bytes that outlive the frame.
     fn into_delta(
         self,
         before: Option<&Key>,

@@ -42,7 +42,7 @@ pub(super) enum WireMessage<'f> {
     },
     Standing {
         origin: WireOrigin,
-        /// What it has, and the horizon.
+        /// The replica's version vector and the horizon.
         vectors: WireVectors<'f>,
         wall_ms: u64,
         floor: u64,
@@ -61,10 +61,10 @@ pub(super) enum WireMessage<'f> {
         after: Option<WireKey<'f>>,
         upto: Option<WireKey<'f>>,
         documents: Vec<WireDelta<'f>>,
-        /// What the server has, its claim, and at the end the horizon.
+        /// The server's version vector, its claim and, in the last chunk, the horizon.
         vectors: WireVectors<'f>,
         floor: u64,
-        /// At the end the roster.
+        /// The roster, in the last chunk only.
         end: Option<Vec<WireLine<'f>>>,
     },
     Tree(WireTree<'f>),
@@ -100,7 +100,7 @@ impl<'f> WireMessage<'f> {
         }
     }
 
-    /// The writes of a document follow each other, each with its key.
+    /// A document's writes are encoded consecutively, each with its key.
     fn snapshot_chunk(chunk: &'f SnapshotChunk) -> Self {
         let documents = chunk.documents.iter().flat_map(|(key, writes)| {
             let delta = move |write| WireDelta::new(key, write);
@@ -136,7 +136,7 @@ impl<'f> From<&'f RosterLine> for WireLine<'f> {
 
 /// Longest name of a node in a roster, in bytes.
 const NAME_BYTES_MAX: usize = 512;
-/// Replicas in a roster at most.
+/// The maximum number of replicas in a roster.
 const ROSTER_MAX: usize = 8192;
 
 impl TryFrom<WireLine<'_>> for RosterLine {
@@ -215,7 +215,7 @@ impl<'f> From<&'f Message> for WireMessage<'f> {
 }
 
 impl WireMessage<'_> {
-    /// `keep` makes bytes that outlive the frame, of the documents of a snapshot.
+    /// `keep` turns the values in a snapshot chunk into bytes that outlive the frame.
     pub(super) fn into_message(
         self,
         keep: &dyn Fn(&[u8]) -> Bytes,

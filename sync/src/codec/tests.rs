@@ -194,7 +194,7 @@ fn line() -> impl Strategy<Value = RosterLine> {
             name: PeerId::new(&name),
             fenced,
             born: Timestamp(born),
-            // It is for each replica itself to know.
+            // Local to each replica, and not sent.
             absent_ms: 0,
         },
     )
@@ -337,8 +337,8 @@ fn trailing_bytes_unknown_codecs_and_wrong_lengths_are_refused() {
     assert_eq!(frame_length([0, 0, 0, 10], 10), Ok(10));
 }
 
-/// The bytes that version 2 of the protocol has promised. If this test fails, the
-/// protocol has changed and needs a new number.
+/// Pins the wire format of protocol version 2. If this test fails, the protocol has changed and
+/// needs a new version number.
 #[test]
 fn the_bytes_of_protocol_2_are_as_promised() {
     let origin = Origin {
@@ -378,7 +378,7 @@ fn the_bytes_of_protocol_2_are_as_promised() {
     );
 }
 
-/// A frame of this body, length and codec before it.
+/// Prefixes a body with its length and codec.
 fn framed(parts: &[&[u8]]) -> Vec<u8> {
     let body = parts.concat();
     let length = u32::try_from(body.len() + 1).unwrap();
@@ -415,7 +415,7 @@ fn the_bytes_about_what_is_settled_are_as_promised() {
     };
 
     let origin_bytes = [&[0x11; 16][..], &[3]].concat();
-    // The only origin, and what each vector has of it; the last has nothing.
+    // The only origin and its set in each vector. The last set is empty.
     let vectors = |epoch: &[u8], sets: &[u8]| {
         let vectors = [&[0x11; 16][..], &[1], epoch, sets].concat();
         [&[u8::try_from(vectors.len()).unwrap()][..], &vectors].concat()
@@ -480,7 +480,7 @@ fn the_bytes_about_what_is_settled_are_as_promised() {
     assert_eq!(encode_message(&chunk).unwrap().as_ref(), expected);
 }
 
-/// As a replica has it that was started so often.
+/// The vector of a replica that was started `lives` times.
 fn vector_of_lives(lives: u64) -> VersionVector {
     let life = |number: u64| {
         let replica = ReplicaId([1; 16]);

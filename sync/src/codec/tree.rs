@@ -43,13 +43,13 @@ pub(super) enum WireTree<'f> {
     Census {
         number: u64,
         floor: u64,
-        /// What all have, and what some have.
+        /// The writes that all replicas have, and those that some have.
         vectors: WireVectors<'f>,
         lines: Vec<WireCounted>,
     },
 }
 
-/// What a census says of a replica.
+/// A replica's entry in a census.
 #[derive(Encode, Decode)]
 pub(super) struct WireCounted {
     replica: [u8; 16],
@@ -58,7 +58,7 @@ pub(super) struct WireCounted {
     fenced: bool,
 }
 
-/// Up to which a node has the writes that were asked about.
+/// A roll call response: the sequence number up to which a node has the queried origin's writes.
 #[derive(Encode, BorrowDecode)]
 pub(super) struct WireAnswer<'f> {
     name: &'f str,
@@ -255,7 +255,7 @@ mod tests {
             heard: 8,
             vector: vector.clone(),
         };
-        // Their length, the replica, how many lives it had, and what is known of this one.
+        // Length, replica id, origin count, then the origin's encoding.
         let told = |length, rest: &[u8]| [&[length], &[0x11; 16][..], &[1], rest].concat();
         let alone = told(24, &[6, 0, 0, 0, 0, 0, 10]);
         let expected = [with_origin(&[10, 1], &[5, 6, 7, 8]), alone.clone()].concat();

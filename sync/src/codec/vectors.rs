@@ -32,9 +32,9 @@ use bincode::{BorrowDecode, Encode};
 use super::DecodeError;
 use crate::model::{Epoch, Origin, ReplicaId, SeqRange, SeqSet, VersionVector};
 
-/// An origin takes at least so many bytes.
+/// The minimum encoded size of an origin.
 const ORIGIN_BYTES_MIN: usize = EPOCH_BYTES + 2;
-/// Those of an epoch that are not a number.
+/// The fixed-width low bytes of an epoch. The rest is a varint.
 const EPOCH_BYTES: usize = 5;
 
 /// The vectors of a message.
@@ -42,7 +42,7 @@ const EPOCH_BYTES: usize = 5;
 pub(super) struct WireVectors<'f>(Cow<'f, [u8]>);
 
 impl WireVectors<'_> {
-    /// These vectors, the order of which the message says.
+    /// Encodes vectors together. The message type defines their order.
     pub(super) fn new<const N: usize>(vectors: [&VersionVector; N]) -> Self {
         let mut bytes = Vec::new();
         let mut rest = vectors.map(|vector| vector.iter().peekable());
@@ -68,12 +68,12 @@ impl WireVectors<'_> {
         Self(bytes.into())
     }
 
-    /// How many bytes they take.
+    /// The encoded size in bytes.
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// The vectors, of which there must be so many.
+    /// Decodes exactly `N` vectors.
     pub(super) fn read<const N: usize>(&self) -> Result<[VersionVector; N], DecodeError> {
         let mut rest = Rest(&self.0);
         let most = self.0.len() / ORIGIN_BYTES_MIN;
@@ -92,7 +92,7 @@ impl WireVectors<'_> {
     }
 }
 
-/// The origins of a replica, while they are written down.
+/// The encoder's buffer for one replica's origins.
 #[derive(Default)]
 struct Lives {
     count: u64,
@@ -115,7 +115,7 @@ impl Lives {
         self.count += 1;
     }
 
-    /// Writes down the replica, if there is one, and forgets it.
+    /// Appends the buffered replica, if any, to `bytes` and resets the buffer.
     fn end(&mut self, bytes: &mut Vec<u8>) {
         if let Some(last) = self.last.take() {
             bytes.extend_from_slice(&last.replica.0);
@@ -150,7 +150,7 @@ fn put_number(bytes: &mut Vec<u8>, mut number: u64) {
     bytes.push(number.to_le_bytes()[0]);
 }
 
-/// What is still to be read.
+/// The remaining input.
 struct Rest<'f>(&'f [u8]);
 
 impl Rest<'_> {
@@ -180,7 +180,7 @@ impl Rest<'_> {
         Err(DecodeError::Unsound("a number in a vector is too long"))
     }
 
-    /// The origins of a replica.
+    /// Decodes one replica's origins.
     fn lives<const N: usize>(
         &mut self,
         replica: ReplicaId,
@@ -211,7 +211,7 @@ impl Rest<'_> {
         Ok(())
     }
 
-    /// By how much an epoch is above the one before it, and whether the vectors differ there.
+    /// Decodes the delta from the previous epoch, and whether the vectors differ at this origin.
     fn epoch(&mut self) -> Result<(u64, bool), DecodeError> {
         let mut lowest = [0; 8];
         lowest[..EPOCH_BYTES].copy_from_slice(&self.take::<EPOCH_BYTES>()?);
@@ -224,7 +224,7 @@ impl Rest<'_> {
         Ok((highest << shift | lowest >> 1, lowest & 1 == 1))
     }
 
-    /// What each vector has of an origin.
+    /// Decodes each vector's set of sequence numbers for one origin.
     fn sets<const N: usize>(&mut self, differ: bool) -> Result<[SeqSet; N], DecodeError> {
         let first = self.set()?;
         let mut sets = array::from_fn(|_| SeqSet::default());

@@ -15,12 +15,12 @@ use crate::verify::indexes::{Place, Stage};
 use crate::verify::message::{KEYS_MAX, RANGES_MAX};
 use crate::verify::{Answer, Content, Fault, FaultKind, Held, Item, RangeDigest, Request};
 
-/// Encodes a question as a whole frame.
+/// Encodes a request as a whole frame.
 pub fn encode_request(request: &Request) -> Bytes {
     frame(&WireRequest::from(request))
 }
 
-/// Decodes a question from a frame without its length.
+/// Decodes a request from a frame without its length prefix.
 ///
 /// # Errors
 /// [`DecodeError`].
@@ -28,12 +28,12 @@ pub fn decode_request(frame: &[u8]) -> Result<Request, DecodeError> {
     decode::<WireRequest<'_>, FRAME_BYTES_MAX>(frame)?.try_into()
 }
 
-/// Encodes an answer as a whole frame.
+/// Encodes a response as a whole frame.
 pub fn encode_answer(answer: &Answer) -> Bytes {
     frame(&WireAnswer::from(answer))
 }
 
-/// Decodes an answer from a frame without its length.
+/// Decodes a response from a frame without its length prefix.
 ///
 /// # Errors
 /// [`DecodeError`].
@@ -186,7 +186,7 @@ enum WireMended {
     Lost,
 }
 
-/// Both ways between a type of ours without fields and its form on the wire.
+/// Implements conversions in both directions between a fieldless enum and its wire form.
 macro_rules! same_names {
     ($ours:ty, $wire:ty, $($name:ident),+) => {
         impl From<$ours> for $wire {
@@ -233,7 +233,7 @@ impl From<Dot> for WireDot {
     }
 }
 
-/// Any number may stand in a damaged row, so none is refused here.
+/// A corrupt row may hold any sequence number, so it is not validated here.
 impl From<WireDot> for Dot {
     fn from(wire: WireDot) -> Self {
         Self {
@@ -262,7 +262,7 @@ fn document_to_wire(document: &Document) -> Vec<WireWrite<'_>> {
     wire
 }
 
-/// What a node holds is told as it is, sound or not, so long as it is a document.
+/// Checks only the document's structure, because a node must be able to report invalid content.
 fn document_from_wire(wire: Vec<WireWrite<'_>>) -> Result<Document, DecodeError> {
     let part = |wire: WirePart<'_>| PartWrite {
         part: wire.part.into(),
@@ -279,7 +279,7 @@ fn document_from_wire(wire: Vec<WireWrite<'_>>) -> Result<Document, DecodeError>
         .map_err(|_| DecodeError::Unsound("the writes do not form a valid document"))
 }
 
-/// What a node is to hold must be sound.
+/// Fully validates a document that a node is asked to store.
 fn sound(document: &Document) -> Result<(), DecodeError> {
     for write in document.writes() {
         let Version { clock, dot } = write.version;

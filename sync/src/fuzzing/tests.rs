@@ -30,10 +30,10 @@ fn corpus(target: &str) -> Vec<(String, Vec<u8>)> {
     inputs
 }
 
-/// Holds a property to its input, and to its bound on memory.
+/// Checks a property on one input, and checks its memory bound.
 fn check(property: fn(&[u8]), bytes: &[u8]) {
     let mut outcome = Ok(());
-    // What it measures must not be left by a panic.
+    // A panic must not unwind through the measurement.
     let used = allocation_counter::measure(|| {
         outcome = catch_unwind(|| property(bytes));
     });
@@ -133,7 +133,7 @@ fn the_corpus_of_texts_has_cursors_versions_and_revisions() {
     assert!(texts().any(|text| fingerprint(text).is_some()));
 }
 
-/// A target, and an input that one of its corpus became by a few changes.
+/// A target, and an input from its corpus with a few mutations.
 fn changed_input() -> impl Strategy<Value = (Property, Vec<u8>)> {
     let all: Vec<(Property, Vec<u8>)> = PROPERTIES
         .into_iter()
@@ -181,13 +181,13 @@ proptest! {
     fn random_bytes_keep_every_property(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         for (_, property) in PROPERTIES {
             check(property, &bytes);
-            // A codec that is known, and the rest as it comes.
+            // A valid codec byte followed by arbitrary bytes.
             check(property, &[&[1], &bytes[..]].concat());
         }
     }
 }
 
-/// Eight bytes announced 40,000 writes, and four megabytes were taken for them.
+/// Regression test: an 8-byte frame that declared 40,000 writes caused a 4 MB allocation.
 #[test]
 fn a_count_in_a_short_frame_takes_no_more_memory_than_its_length_allows() {
     for length in [8_usize, 1_000, 1_100, 4_200, 17_000, 70_000] {
@@ -200,7 +200,7 @@ fn a_count_in_a_short_frame_takes_no_more_memory_than_its_length_allows() {
     }
 }
 
-/// An origin takes seven bytes, and there are three vectors of them.
+/// An origin takes seven bytes on the wire and is decoded into three vectors.
 #[test]
 fn vectors_that_say_the_same_take_no_more_memory_than_their_length_allows() {
     for origins in [100, 10_000, 100_000] {

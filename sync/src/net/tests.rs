@@ -1,4 +1,4 @@
-//! Replicas that talk over connections in memory.
+//! Replicas connected by in-memory streams.
 
 mod cursors;
 mod disk;
@@ -27,16 +27,16 @@ use crate::model::{Collection, Key, PeerId};
 use crate::protocol::{AckTarget, Condition, Operation, WriteRefused};
 use crate::storage::{MemoryStorage, Storage};
 
-/// Long enough for a busy machine; a test that waits for it has failed.
+/// Long enough for a busy machine. A test that reaches this timeout has failed.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Connects by looking up a table.
+/// An in-memory network: a table from address to node.
 #[derive(Clone, Default)]
 struct Network {
     nodes: Arc<Mutex<HashMap<SocketAddr, (PeerId, Handle)>>>,
 }
 
-/// One node's way into the network.
+/// One node's connector to the network.
 struct Door {
     network: Network,
     own: PeerId,
@@ -91,7 +91,7 @@ fn node_with(
     node_behind(network, number, storage, options, |door| Arc::new(door))
 }
 
-/// `way`: what the node connects by, made of its door.
+/// `way` builds the node's connector from its `Door`.
 fn node_behind(
     network: &Network,
     number: u16,
@@ -124,7 +124,7 @@ async fn cluster(size: u16) -> Vec<Node> {
     nodes
 }
 
-/// Makes nodes, the first of which is number 1, peers of each other.
+/// Makes all nodes peers of each other. They are numbered from 1.
 async fn introduce(nodes: &[Node]) {
     let numbers = 1..=u16::try_from(nodes.len()).unwrap();
     for (node, own) in nodes.iter().zip(numbers.clone()) {
@@ -286,7 +286,7 @@ async fn a_watch_resumes_from_its_cursor_and_sees_each_change_once() {
     ));
 }
 
-/// More than a mailbox holds comes while nobody reads, and more while it is read.
+/// The mailbox overflows while the watcher is not reading, and writes continue while it catches up.
 #[tokio::test]
 async fn a_slow_watcher_goes_on_from_the_store_and_misses_nothing() {
     const WRITES: usize = 1500;
@@ -439,7 +439,7 @@ async fn garbage_from_a_peer_ends_its_connection_and_nothing_else() {
             if greeted {
                 near.write_all(&hello).await.unwrap();
             }
-            // The other side may have hung up in the middle of it.
+            // The other side may disconnect in the middle of the write.
             let _ = near.write_all(case).await;
             let _ = near.shutdown().await;
             let mut answer = Vec::new();
@@ -487,7 +487,7 @@ async fn writes_are_refused_with_the_reason_until_they_are_allowed_again() {
     let refused = write(one, put("k", "\"meanwhile\"")).await.unwrap_err();
     assert_eq!(refused.to_string(), "two nodes have one id");
 
-    // Others write on, and what they write arrives.
+    // Other nodes keep writing, and their writes still arrive.
     write(two, put("other", "\"there\"")).await.unwrap();
     shows(one, "other", &"\"there\"".into()).await;
     let entry = one.handle.entry(&key("k")).unwrap().unwrap();

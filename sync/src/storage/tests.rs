@@ -3,7 +3,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::{Finish, MemoryStorage, Reader, Storage, StoreError, Table, Writer, read};
 
-/// A disk that so many reads from now on fail on.
+/// A disk whose next `left` reads fail.
 struct FailingReads {
     disk: MemoryStorage,
     left: AtomicU32,

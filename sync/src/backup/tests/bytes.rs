@@ -49,7 +49,7 @@ fn what_is_read_is_what_was_written_sealed_or_not() {
     );
     let sealed = sealed(&plain, &secret());
     assert_eq!(super::items(&sealed, Some(&secret())).unwrap(), items);
-    // Texts would prove nothing: compression hides them as well.
+    // Searching for plaintext would prove nothing, because compression also hides it.
     for frame in frames(&plain) {
         let body = &plain[frame.start + 9..frame.end - 32];
         assert!(body.len() > 8, "shorter ones could be there by chance");
@@ -71,7 +71,7 @@ fn every_bit_that_is_flipped_is_told() {
             let told = match (&error, frame) {
                 (BackupError::NotABackup, None) => at < 8,
                 (BackupError::Header, None) => at >= 8,
-                // A length that is too long, of the last frames: the file ends before.
+                // A corrupt length in one of the last frames can point past the end of the file.
                 (BackupError::Cut { frame, .. }, Some(is)) => *frame as usize == is,
                 (BackupError::Damaged { frame, .. }, Some(is)) => *frame as usize == is,
                 (BackupError::Order { frame, .. }, Some(is)) => *frame as usize == is,
@@ -115,7 +115,7 @@ fn frames_that_are_missing_doubled_swapped_or_of_another_file_are_told() {
         node.backed_up()
     };
     let sealed_one = sealed(&plain, &secret());
-    // Of the same contents, under the same key.
+    // The same contents, encrypted with the same key.
     let sealed_two = sealed(&plain, &secret());
     for (bytes, other, key) in [
         (&plain, &other, None),
@@ -154,7 +154,7 @@ fn who_has_no_key_can_make_no_frame() {
         &BackupKey::derive("another secret of some characters"),
     );
     let ours = sealed(&plain, &secret());
-    // Numbers and checksums as they should be, over a body of another key.
+    // A valid frame number and checksum, around a body encrypted with another key.
     let body = &theirs[frames(&theirs)[0].clone()];
     let body = &body[..body.len() - 32];
     let checksum = blake3::hash(&[&ours[HEADER_BYTES - 32..HEADER_BYTES], body].concat());
@@ -192,14 +192,14 @@ fn other_files_and_later_formats_are_told_apart() {
 
 #[test]
 fn a_bomb_is_no_larger_than_a_frame() {
-    // By its length: it is told before the bytes come.
+    // An excessive length is rejected before the body arrives.
     let mut long = small();
     long.truncate(HEADER_BYTES);
     long.extend([0, 0, 0, 0, 1, 0x7f, 0xff, 0xff, 0xff]);
     let at = HEADER_BYTES as u64;
     let damaged = BackupError::Damaged { frame: 0, at };
     assert_eq!(items(&long, None), Err(damaged));
-    // By its compression.
+    // A decompression bomb.
     let mut sealer = Sealer::plain();
     let mut bomb = sealer.header().to_vec();
     let packed = zstd::bulk::compress(&vec![b' '; 64 << 20], 19).unwrap();
@@ -220,7 +220,7 @@ fn frames_in_an_order_that_makes_no_sense_are_told() {
     for frames in [
         vec![(Kind::Writes, empty)],
         vec![(Kind::Manifest, manifest), (Kind::Manifest, manifest)],
-        // Of all collections, and without a claim.
+        // A full backup that lacks a claim.
         vec![(Kind::Manifest, manifest), (Kind::End, none)],
         vec![
             (Kind::Manifest, manifest),

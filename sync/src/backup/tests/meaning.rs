@@ -30,9 +30,9 @@ fn an_empty_replica_gets_all_that_was_there_deletions_included() {
     assert_eq!(new.digest(), old.digest());
     assert_eq!(new.text("u8").as_deref(), Some("two"));
     assert_eq!(new.text("u7"), None);
-    // Superseded writes are claimed, so that nobody has to look for them.
+    // Superseded writes are claimed, so that no replica tries to pull them.
     assert_eq!(new.vector(), old.vector());
-    // Whoever deletes and comes back late does not bring it back.
+    // Restoring the same backup again changes nothing.
     let again = new.restore(&old.backed_up());
     assert_eq!(
         (again.taken_in, again.superseded, again.repeated),
@@ -54,7 +54,7 @@ fn an_old_backup_brings_back_nothing_that_was_deleted_or_changed_since() {
     let taken = node.restore(&backup);
     assert_eq!(taken.taken_in, 0);
     assert_eq!((node.digest(), node.vector()), before);
-    // The same where the deletion is all that the cluster still knows of the key.
+    // The same holds if the cluster has only the key's tombstone.
     let mut lost = Node::new(2);
     lost.restore(&node.backed_up());
     lost.restore(&backup);
@@ -119,7 +119,7 @@ fn a_backup_of_some_collections_claims_nothing() {
 }
 
 proptest! {
-    /// Between any two portions anything is written.
+    /// Arbitrary writes happen between portions.
     #[test]
     fn a_backup_holds_what_is_there_at_its_end_whatever_is_written_meanwhile(
         steps in proptest::collection::vec((0..12_usize, 0..20_u8, any::<bool>()), 0..60),
@@ -148,7 +148,7 @@ proptest! {
         let mut new = Node::new(2);
         new.restore(&bytes);
         prop_assert!(new.vector().covers(&before));
-        // Later writes come as from a peer, and nothing is missing then.
+        // Later writes merge as if from a peer, after which nothing is missing.
         new.restore(&node.backed_up());
         prop_assert_eq!(new.digest(), node.digest());
         prop_assert_eq!(new.vector(), node.vector());
@@ -167,7 +167,7 @@ fn writes_while_it_is_read_are_in_and_what_they_replaced_is_claimed() {
     let mut written = 0;
     while let Some(piece) = backup.step(9).unwrap() {
         bytes.extend(piece);
-        // Ahead of the reading and behind it.
+        // One key ahead of the scan and one behind it.
         for key in ["u0", "u39"] {
             if written < 20 {
                 node.put(key, &format!("{written}"));

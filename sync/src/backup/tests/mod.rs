@@ -127,13 +127,13 @@ fn key(name: &str) -> Key {
     Key::new(Collection::new(collection).unwrap(), name).unwrap()
 }
 
-/// All that a backup still gives.
+/// The remaining bytes of a backup.
 fn rest_of(backup: &mut Backup) -> Vec<u8> {
     let pieces = std::iter::from_fn(|| backup.next_bytes(9).unwrap());
     pieces.flatten().collect()
 }
 
-/// What is in a backup, or why it is none. The bytes come in pieces of odd sizes.
+/// Decodes a backup, pushing its bytes in odd-sized pieces.
 fn items(bytes: &[u8], key: Option<&BackupKey>) -> Result<Vec<Item>, BackupError> {
     let mut reader = Reader::new(key.cloned());
     let mut items = Vec::new();
@@ -146,7 +146,7 @@ fn items(bytes: &[u8], key: Option<&BackupKey>) -> Result<Vec<Item>, BackupError
     reader.finish().map(|()| items)
 }
 
-/// The same backup, sealed.
+/// An encrypted copy of a backup.
 fn sealed(bytes: &[u8], key: &BackupKey) -> Vec<u8> {
     let mut sealer = Sealer::sealed(key).unwrap();
     let mut sealed = sealer.header().to_vec();

@@ -37,7 +37,7 @@ fn ranges() -> impl Strategy<Value = Vec<(Origin, u64, u64)>> {
     proptest::collection::vec(range, 0..12)
 }
 
-/// Three vectors that say the same but for a little.
+/// Three vectors that mostly overlap.
 fn vectors() -> impl Strategy<Value = [VersionVector; 3]> {
     (ranges(), ranges(), ranges(), any::<[bool; 3]>()).prop_map(|(common, one, other, with)| {
         let of = |with, own: &[_]| {
@@ -103,7 +103,7 @@ fn the_bytes_are_as_promised() {
     let horizon = vector(&[(origin(1, first), 1, 200), (origin(3, 5), 1, 2)]);
 
     let replica = |id: u8, lives: u8| [&[id; 16][..], &[lives]].concat();
-    // 0x89abcdef and the lowest 7 bits of 0x67, twice; then what is above them.
+    // 0x89abcdef and the lowest 7 bits of 0x67, doubled; then the higher bits.
     let first = [0xde, 0x9b, 0x57, 0x13, 0xcf, 0x8a, 0x8d, 0x09];
     let alone = [
         replica(1, 2),
@@ -145,7 +145,7 @@ fn what_is_told_in_another_way_is_refused_with_the_reason() {
             replica(1, &[&[2], &life[..], &[9], &[0; 6], &[9]].concat()),
             "an epoch in a vector is invalid",
         ),
-        // One range from 1, and none, have a shorter form.
+        // A single range from 1 and an empty set both have a shorter, canonical form.
         (one(&[1, 1, 0, 7]), "a range of sequence numbers is invalid"),
         (one(&[1, 0]), "a range of sequence numbers is invalid"),
         (
@@ -160,7 +160,7 @@ fn what_is_told_in_another_way_is_refused_with_the_reason() {
     assert!(read::<2>(&same).is_err());
 }
 
-/// As a replica has them that was started again every few hours.
+/// The origins are those of a replica that was restarted every few hours.
 #[test]
 fn an_origin_takes_some_eight_bytes_however_many_vectors_have_it() {
     let life = |number: u64| {

@@ -86,7 +86,7 @@ fn answers() -> Vec<Answer> {
     vector.insert(dot(4));
     let held = Held {
         digest,
-        // Not sound, and told all the same: it lies on a disk somewhere.
+        // An invalid document must still be reportable, because a disk may hold one.
         content: Content::Document(document(u64::MAX, b"{")),
         loose: vec![dot(0)],
     };

@@ -3,12 +3,12 @@
 use super::*;
 use crate::storage::{Finish, Table};
 
-/// Where the feed of a node ends.
+/// The cursor at the head of a node's feed.
 fn end(node: &Node) -> Cursor {
     node.handle.watch(None, "", None).unwrap().cursor()
 }
 
-/// What the first change after a cursor is about.
+/// The key name of the first change after a cursor.
 async fn name_after(node: &Node, cursor: Cursor) -> String {
     let mut watch = node.handle.watch(None, "", Some(cursor)).unwrap();
     let seen = timeout(PATIENCE, watch.next()).await.unwrap().unwrap();
@@ -21,7 +21,7 @@ async fn a_cursor_is_as_good_as_before_after_restarts() {
     let disk = MemoryStorage::default();
     let mut cursors = Vec::new();
     for name in ["a", "b"] {
-        // In every other life nothing happens.
+        // Every other run has no writes.
         for writes in [false, true] {
             let node = node_on(&network, 1, "c", disk.clone());
             cursors.push((end(&node), name));
@@ -37,7 +37,7 @@ async fn a_cursor_is_as_good_as_before_after_restarts() {
     }
 }
 
-/// Other changes have the positions of those that are lost. Who saw these would miss them.
+/// New changes reuse the lost positions. A watcher that saw the lost changes would miss the new ones.
 #[tokio::test]
 async fn a_cursor_of_what_an_old_copy_lacks_is_refused_however_far_its_feed_has_come() {
     let network = Network::default();
@@ -49,7 +49,7 @@ async fn a_cursor_of_what_an_old_copy_lacks_is_refused_however_far_its_feed_has_
     write(&node, put("lost", "1")).await.unwrap();
     let mut lost = vec![end(&node)];
     node.handle.shutdown().await;
-    // The copy knows nothing of this life.
+    // The copy does not know this run's epoch.
     let node = node_on(&network, 1, "c", disk);
     lost.push(end(&node));
     node.handle.shutdown().await;

@@ -8,10 +8,10 @@ use tokio::task::JoinSet;
 use super::*;
 use crate::storage::{Finish, Reader, Storage, StoreError, Writer};
 
-/// How long the replica waits for its disk here.
+/// The disk timeout in these tests.
 const DISK_PATIENCE: Duration = Duration::from_millis(500);
 
-/// A store in memory, over a disk that does what a test says.
+/// An in-memory store with injectable disk faults.
 #[derive(Default)]
 struct FaultyDisk {
     store: MemoryStorage,
@@ -26,9 +26,9 @@ enum Fault {
     None,
     /// Nothing can be written.
     Full,
-    /// A write does not return while it is so.
+    /// Writes block until the fault is cleared.
     Stuck,
-    /// A write fails in its very last step, and is there.
+    /// A write fails in its last step but is applied.
     Kept,
 }
 
@@ -71,7 +71,7 @@ impl Storage for FaultyDisk {
     }
 }
 
-/// A replica alone on such a disk.
+/// A single replica on a faulty disk.
 fn alone(disk_patience: Duration) -> (Arc<FaultyDisk>, Node) {
     let disk = Arc::new(FaultyDisk::default());
     let mut options = Options::new("c", "n1");
@@ -166,7 +166,7 @@ async fn writes_that_come_while_the_disk_is_busy_share_one_commit() {
         written.unwrap();
     }
     let commits = disk.commits.load(Ordering::SeqCst) - before;
-    // Whichever came first may have gone alone.
+    // The first write may have been committed alone.
     assert!(commits <= 3, "{commits} commits for {WRITERS} writes");
 }
 
@@ -175,7 +175,7 @@ async fn watchers_hear_of_a_write_that_failed_and_is_there_all_the_same() {
     let (disk, node) = alone(PATIENCE);
     let mut watch = node.handle.watch(None, "", None).unwrap();
     let writes = async {
-        // By then the watcher has found nothing, and waits to be told.
+        // After this write, the watcher has caught up and waits for notifications.
         write(&node, put("before", "1")).await.unwrap();
         disk.set(Fault::Kept);
         write(&node, put("kept", "1")).await.unwrap_err();

@@ -8,7 +8,7 @@ use super::*;
 use crate::codec::{FRAME_BYTES_MAX, HELLO_BYTES_MAX};
 use crate::protocol::Trust;
 
-/// A way to peers on which what is sent in one lane can be held up.
+/// A connector that can stall one lane.
 struct Strait {
     door: Door,
     lane: Lane,
@@ -26,7 +26,7 @@ impl Connector for Strait {
     }
 }
 
-/// Passes on the greeting, and what follows it in `lane` only while that is open.
+/// Forwards the hello. Later data in `lane` is forwarded only while `is_open` is set.
 async fn pass(
     here: impl AsyncRead + AsyncWrite,
     beyond: impl AsyncRead + AsyncWrite,
@@ -55,7 +55,7 @@ async fn pass(
     tokio::try_join!(back, there).map(drop)
 }
 
-/// Two nodes; what the first sends the second in `lane` is held up until the sender says otherwise.
+/// Two nodes. Data from the first to the second in `lane` stalls until the returned sender opens it.
 fn apart(lane: Lane, options: impl Fn(&str) -> Options) -> ([Node; 2], watch::Sender<bool>) {
     let network = Network::default();
     let (opens, is_open) = watch::channel(false);
@@ -127,7 +127,7 @@ async fn a_peer_that_sends_halves_of_frames_holds_up_no_other() {
     };
     let begun = u32::try_from(FRAME_BYTES_MAX).unwrap().to_be_bytes();
     let mut connections = Vec::new();
-    // More than the memory for messages holds.
+    // More than the message budget in total.
     for _ in 0..40 {
         let (mut near, far) = tokio::io::duplex(1024);
         let handle = nodes[1].handle.clone();
@@ -138,7 +138,7 @@ async fn a_peer_that_sends_halves_of_frames_holds_up_no_other() {
         read_hello(&mut near).await.unwrap();
         connections.push(near);
     }
-    // Each reader comes to its frame.
+    // Let each reader reach its frame.
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }

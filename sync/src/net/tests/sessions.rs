@@ -88,7 +88,7 @@ async fn what_never_comes_is_named_and_a_stop_ends_the_wait() {
     assert_eq!(waiting.await.unwrap(), Err(WaitError::Stopped));
 }
 
-/// That a key is gone rests on the write that deleted it, in a list as in a read.
+/// A key's absence depends on the write that deleted it, in a listing as in a read.
 #[tokio::test]
 async fn what_is_not_there_rests_on_what_deleted_it() {
     let nodes = cluster(1).await;
@@ -114,7 +114,7 @@ async fn what_a_peer_lacks_is_counted_and_its_age_grows_until_it_has_it() {
     write(&nodes[0], put("k", "1")).await.unwrap();
     shows(&nodes[1], "k", &"1".into()).await;
     let handle = &nodes[0].handle;
-    // It no longer hears: what is sent to it is not acknowledged.
+    // The peer stops, so later writes are not acknowledged.
     nodes[1].handle.shutdown().await;
     write(&nodes[0], put("k", "2")).await.unwrap();
     write(&nodes[0], put("k", "3")).await.unwrap();

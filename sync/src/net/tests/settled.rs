@@ -5,7 +5,7 @@ use crate::model::document::Merge;
 use crate::protocol::{Policy, Status, Trust};
 use crate::storage::JournaledStorage;
 
-/// A node that takes over a snapshot where it lacks this many writes.
+/// A node that installs a snapshot if it lacks `snapshot_from` writes.
 fn filling_node(network: &Network, number: u16, snapshot_from: u64) -> Node {
     let mut options = Options::new("c", &format!("n{number}"));
     options.protocol.policies.other = Policy {
@@ -23,7 +23,7 @@ async fn reaches(node: &Node, is: impl Fn(&Status) -> bool) {
     timeout(PATIENCE, reached).await.unwrap().unwrap();
 }
 
-/// More than one chunk, each of which holds a document as large as there may be.
+/// The snapshot has several chunks, each with a document near the size limit.
 #[tokio::test]
 async fn an_empty_node_takes_over_a_snapshot_of_large_documents() {
     let network = Network::default();
@@ -49,7 +49,7 @@ async fn an_empty_node_takes_over_a_snapshot_of_large_documents() {
     assert_eq!(one.borrow().digest, other.borrow().digest);
 }
 
-/// On stores that have a disk to wait for.
+/// Uses on-disk stores, so that commits wait for a sync.
 #[tokio::test]
 async fn both_sides_are_written_to_while_a_snapshot_is_on_its_way() {
     const DOCUMENTS: usize = 2_000;
@@ -95,7 +95,7 @@ async fn both_sides_are_written_to_while_a_snapshot_is_on_its_way() {
     }
 }
 
-/// Its writes fit a frame each, and together they do not.
+/// Each of the document's writes fits in a frame, but all of them together do not.
 #[tokio::test]
 async fn a_document_that_has_grown_beyond_a_frame_is_taken_over_whole() {
     let network = Network::default();
@@ -148,7 +148,7 @@ async fn replicas_bear_the_names_of_their_nodes_and_one_that_is_given_up_goes_on
         (after.counters.fenced, after.counters.snapshots_taken),
         (1, 1)
     );
-    // Nobody gives itself up.
+    // A node never fences itself.
     nodes[0].handle.give_up(PeerId::new("n1")).await;
     nodes[0].handle.refresh_status().await;
     assert_eq!(named(&nodes[0].handle.status().borrow(), "n1", true), 0);

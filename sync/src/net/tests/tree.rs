@@ -77,7 +77,7 @@ async fn which_peers_have_a_write_is_known_beyond_the_neighbours_to_who_asks() {
         .write(put("u1", "{}"), AckTarget::Local, PATIENCE);
     let write = written.await.unwrap().revisions[0].version.dot;
     let writer = PeerId::new("n1");
-    // The writer, and one that goes on with what the writer has begun.
+    // Check on the writer, and on another node that waits for the same write.
     for node in [&nodes[0], &nodes[5]] {
         let all_have = |status: &Arc<Status>| {
             let mut others = status.peers.iter().filter(|peer| peer.peer != writer);

@@ -33,7 +33,7 @@ async fn verify(node: &Node, repair: Repair) -> Report {
     report.await.expect("it ends").expect("it is begun")
 }
 
-/// Waits until all nodes have what each of them has written.
+/// Waits until every node has all other nodes' writes.
 async fn level(nodes: &[Node]) {
     for node in nodes {
         assert!(node.handle.flush(PATIENCE).await);
@@ -44,7 +44,7 @@ fn row_key(name: &str) -> Vec<u8> {
     records::encode_key(&key(name))
 }
 
-/// Changes the last byte but one of a row, behind the replica's back.
+/// Corrupts the second-to-last byte of a row, bypassing the replica.
 fn damage(storage: &MemoryStorage, name: &str) {
     let work = &mut |writer: &mut dyn storage::Writer| {
         let mut row = writer.get(Table::Entries, &row_key(name))?.unwrap();
@@ -157,7 +157,7 @@ async fn writes_that_go_on_are_no_difference_and_hide_none() {
             tokio::spawn(async move {
                 let mut number = 0;
                 while writing.load(Ordering::SeqCst) {
-                    // Few keys, so that all nodes write over each other all the time.
+                    // Few keys, so that the nodes constantly overwrite each other.
                     let write = put(&format!("busy{}", number % 20), format!("{number}"));
                     let done = handle.write(write, AckTarget::Local, PATIENCE).await;
                     done.unwrap();
@@ -254,7 +254,7 @@ async fn a_version_that_does_not_know_comparisons_is_named_as_old() {
             Box::pin(async {
                 let (near, mut far) = tokio::io::duplex(1024);
                 tokio::spawn(async move {
-                    // It cannot decode the greeting, and parts.
+                    // An older version cannot decode the hello, and disconnects.
                     let mut length = [0; 4];
                     let _ = far.read_exact(&mut length).await;
                 });

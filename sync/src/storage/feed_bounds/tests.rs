@@ -12,7 +12,7 @@ const ORIGIN: Origin = Origin {
     epoch: Epoch(1),
 };
 
-/// A store and what its feed should hold: of each position the key and the value.
+/// A store, and the key and value expected at each feed position.
 struct Feed {
     storage: MemoryStorage,
     header: Header,
@@ -62,7 +62,7 @@ impl Feed {
         written.unwrap();
     }
 
-    /// Everything above the floor is there as it was written, and is counted.
+    /// Checks that everything above the low watermark is intact and counted.
     fn check(&self) {
         let ends = read(&self.storage, feed_ends).unwrap();
         assert_eq!(ends, self.header.feed);
@@ -111,7 +111,7 @@ proptest! {
             prop_assert!(ends.past_bytes <= most, "{ends:?}");
         }
         feed.check();
-        // What is left of a backlog is worked off by changes that add none.
+        // Small changes trim any remaining backlog.
         for number in 100..140 {
             feed.put(number, 1);
         }

@@ -30,7 +30,7 @@ impl Store {
                 origin: ORIGIN,
                 clock: Timestamp(0),
                 feed: FeedEnds::default(),
-                // A history does not need the feed's.
+                // History does not depend on feed retention.
                 bounds: FeedBounds {
                     positions: 1,
                     past_bytes: 0,
@@ -73,7 +73,7 @@ impl Store {
         read(&self.storage, |reader| versions(reader, &key, keep, now_ms)).unwrap()
     }
 
-    /// What was written to a key, the newest first, at most so many.
+    /// The last `count` values written to a key, newest first.
     fn expected(&self, number: usize, count: usize) -> Vec<Bytes> {
         let key = key(number);
         let own = self.written.iter().rev().filter(|(at, _)| *at == key);

@@ -15,17 +15,17 @@ use super::segment::{BLOCK_BYTES, HEADER_BYTES, Header};
 use super::*;
 use crate::protocol::Config;
 
-/// So long that what an earlier use left in a segment goes beyond its first block.
+/// Large enough that stale data in a recycled segment extends past its first block.
 const VALUE_BYTES: usize = 400;
 
-/// A disk that keeps what was synced, and of the rest any part.
+/// A disk that keeps synced data and an arbitrary subset of the rest.
 #[derive(Clone, Default)]
 struct Disk(Arc<Mutex<DiskState>>);
 
 #[derive(Default)]
 struct DiskState {
     segments: BTreeMap<u64, Contents>,
-    /// Operations from now on until the fault, and which.
+    /// The number of operations before the fault, and its kind.
     fault: Option<(u32, Fault)>,
 }
 
@@ -38,13 +38,13 @@ struct Contents {
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Fault {
-    /// The write writes half and fails for want of room.
+    /// The write stores half of its bytes and fails with a full disk.
     Full,
     /// The sync fails, and what was written is dropped.
     Sync,
-    /// The sync fails, and what was written is there all the same.
+    /// The sync fails, but the data reaches the disk.
     SyncKept,
-    /// Nothing works any more.
+    /// All further operations fail.
     Dead,
 }
 
@@ -65,16 +65,15 @@ impl Disk {
         self.with(|disk| disk.fault = Some((operations, fault)));
     }
 
-    /// The process ends and begins again; the kernel keeps what was written, and has not
-    /// written all of it yet.
+    /// Simulates a process restart. The kernel keeps unsynced writes, but they are still not durable.
     fn begin_again(&self) -> Self {
         let segments = self.with(|disk| disk.segments.clone());
         let fault = None;
         Self(Arc::new(Mutex::new(DiskState { segments, fault })))
     }
 
-    /// The power fails: of what was not synced, each piece of 16 bytes is kept if
-    /// `keep` says so. Afterwards the disk is sound again.
+    /// Simulates a power loss. Each unsynced 16-byte piece survives if `keep` returns `true`. The
+    /// returned disk has no fault.
     fn lose_power(&self, mut keep: impl FnMut() -> bool) -> Self {
         let mut segments = self.with(|disk| disk.segments.clone());
         for contents in segments.values_mut() {
@@ -92,7 +91,7 @@ impl Disk {
 }
 
 impl DiskState {
-    /// Whether this operation meets the fault.
+    /// The fault that this operation hits, if any.
     fn fault(&mut self) -> Option<Fault> {
         match &mut self.fault {
             Some((0, fault)) => {
@@ -209,21 +208,21 @@ impl Segment for Open {
             }
             match fault {
                 None => Ok(()),
-                // The kernel has given up on these pages, and says so once; for a reason that
-                // must not be taken for that of a write that has not begun.
+                // The kernel drops these pages and reports it once. The error is `StorageFull`,
+                // which must not be mistaken for a write that never started.
                 Some(_) => Err(io::ErrorKind::StorageFull.into()),
             }
         })
     }
 }
 
-/// A base one of whose transactions fails.
+/// A base that fails one of its transactions.
 #[derive(Clone, Default)]
 struct FailingBase {
     base: MemoryStorage,
-    /// Transactions from now on until it does.
+    /// The number of transactions before the failure.
     fault: Arc<Mutex<Option<u32>>>,
-    /// It fails in its very last step, and is there all the same.
+    /// Whether the transaction fails in its last step and is still applied.
     keeps: bool,
     /// Every transaction panics.
     panics: Arc<AtomicBool>,
@@ -316,18 +315,18 @@ fn rows(storage: &dyn Storage) -> Model {
 #[derive(Clone, Debug)]
 enum Step {
     Write(Vec<(u8, Option<u8>)>),
-    /// A write between whose halves all that is there is brought into the base.
+    /// A write with a checkpoint between its two phases.
     SlowWrite(Vec<(u8, Option<u8>)>),
-    /// The first half of a write; the other comes with the next, if it does.
+    /// The first phase of a write. A later step may complete it.
     Stage(Vec<(u8, Option<u8>)>),
     Checkpoint,
     /// A snapshot begins or ends.
     Filling(bool),
     Fault(u32, Fault),
-    /// So many transactions from now one of the base fails.
+    /// Fails a transaction of the base after this many more.
     BaseFault(u32),
     PowerLoss(u64),
-    /// The process ends and begins again; the kernel keeps what was written.
+    /// A process restart. The kernel keeps unsynced writes.
     Kill,
 }
 
@@ -353,7 +352,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..60)
 }
 
-/// Ends the life of a store as a crash does: nothing more reaches the disk.
+/// Simulates a crash: nothing more reaches the disk.
 fn crash(storage: JournaledStorage, disk: &Disk) {
     disk.break_after(0, Fault::Dead);
     storage.shared.crash();
@@ -363,8 +362,8 @@ fn crash(storage: JournaledStorage, disk: &Disk) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
-    /// Whatever is acknowledged is there after any fault; whatever was refused for want
-    /// of room is not, and what failed in its sync is there as a whole or not at all.
+    /// Acknowledged writes survive any fault. Writes refused for a full disk are absent, and those
+    /// whose sync failed are applied entirely or not at all.
     #[test]
     fn what_was_acknowledged_survives_every_fault(steps in steps()) {
         let base = FailingBase::default();
@@ -372,7 +371,7 @@ proptest! {
         let open = |disk: &Disk| open_over(Box::new(base.clone()), disk);
         let mut storage = open(&disk).unwrap();
         let mut model = Model::new();
-        // As it would be with a write whose outcome is not known.
+        // The state if a write with an unknown outcome was applied.
         let mut in_doubt: Option<Model> = None;
         let mut staged: Option<Model> = None;
         for step in steps {
@@ -422,7 +421,7 @@ proptest! {
                         Err(StoreError::Full(_)) => {}
                         Err(_) => in_doubt = Some(after),
                     }
-                    // The thread that brings all into the base may have done the other half.
+                    // The checkpoint thread may have run the second phase.
                     let found = rows(&storage);
                     prop_assert!(found == model || Some(&found) == staged.as_ref());
                 }
@@ -462,15 +461,14 @@ proptest! {
         {
             model = after;
         }
-        // A clean end brings all into the base.
+        // A clean shutdown flushes everything to the base.
         put(&storage, &[(200, Some(1))]).unwrap();
         model.insert(200, 1);
         drop(storage);
         prop_assert_eq!(rows(&base.base), model);
     }
 
-    /// A scan over all layers sees what a plain map would hold, wherever it begins, ends
-    /// or stops.
+    /// A scan across the memtables and the base matches a plain map, for any bounds and early stop.
     #[test]
     fn layers_read_as_one_table(
         below in proptest::collection::vec((any::<u8>(), any::<u8>()), 0..40),
@@ -528,7 +526,7 @@ proptest! {
         }
     }
 
-    /// No bytes in a segment can do more than end the replay, or be called damaged.
+    /// Garbage in a segment can only end the replay or be reported as corruption.
     #[test]
     fn garbage_after_the_header_never_panics(garbage in proptest::collection::vec(any::<u8>(), 0..400)) {
         let (base, disk) = (MemoryStorage::default(), Disk::default());
@@ -608,7 +606,7 @@ fn what_follows_a_failed_sync_is_never_believed() {
     disk.break_after(1, Fault::Sync);
     assert!(put(&storage, &[(2, Some(2))]).is_err());
     put(&storage, &[(3, Some(3))]).unwrap();
-    // The disk had written what it said it had not.
+    // The write reached the disk although its sync failed.
     disk.with(|disk| {
         let segment = disk.segments.first_entry().unwrap().into_mut();
         let key = Header::decode(&segment.durable).unwrap().key;
@@ -647,7 +645,7 @@ fn checkpoints_cut_the_journal_off() {
         storage.checkpoint().unwrap();
         assert_eq!(rows(&base).len(), usize::from(key) + 1);
     }
-    // The one in use, and one that may be ready.
+    // The active segment, and possibly a preallocated one.
     let segments = disk.segments().unwrap();
     assert!(
         segments.len() <= 3 && *segments.iter().min().unwrap() > 1,
@@ -661,7 +659,7 @@ fn a_segment_is_used_again_and_what_it_held_is_not_taken_for_new() {
     let storage = open(&base, &disk).unwrap();
     let mut model = Model::new();
     for round in 0..5 {
-        // Each time less, so that older records follow the last one.
+        // Write less each round, so that stale records follow the last one.
         for key in 0..100 - 10 * round {
             put(&storage, &[(key, Some(round))]).unwrap();
             model.insert(key, round);
@@ -675,7 +673,7 @@ fn a_segment_is_used_again_and_what_it_held_is_not_taken_for_new() {
         };
         disk.with(durable)
     };
-    // The thread makes it when it has ended the checkpoint.
+    // The thread preallocates the next segment after the checkpoint.
     while Header::decode(&last(&disk)).is_some() {
         std::thread::yield_now();
     }
@@ -691,12 +689,12 @@ fn a_segment_is_used_again_and_what_it_held_is_not_taken_for_new() {
     let disk = disk.lose_power(|| true);
     let storage = open(&base, &disk).unwrap();
     assert_eq!(rows(&storage), model);
-    // What was kept for another use when it ended is not left behind.
+    // A segment that was retired at shutdown is not leaked.
     let oldest = disk.segments().unwrap().into_iter().min();
     assert!(oldest.unwrap() > 5, "{oldest:?}");
 }
 
-/// Whoever writes documents can write what looks like the beginnings of many large records.
+/// A client can write documents that look like the headers of many large records.
 #[test]
 fn what_only_looks_like_a_record_is_not_read_as_one() {
     let mut bytes = Vec::new();
@@ -716,9 +714,8 @@ fn what_only_looks_like_a_record_is_not_read_as_one() {
     assert!(!super::segment::has_record_after(&[7; 32], &bytes, 0, 43));
 }
 
-/// The files of a store as the first format left them, made by that version of the
-/// program: 43 keys, five of them deleted, ten of them written twice, two of another
-/// replica.
+/// A store written by the agent version that used format 1: 43 keys, of which five are deleted, ten
+/// were written twice and two come from another replica.
 fn store_of_format_1(directory: &Path) {
     let packed = include_bytes!("../../../testdata/store-format-1.redb.zst");
     let store = zstd::decode_all(&packed[..]).unwrap();
@@ -805,8 +802,8 @@ fn a_store_of_the_second_format_is_refused_and_its_journal_is_left_alone() {
     assert!(!before.is_empty() && journal() == before);
 }
 
-/// The files that an agent left behind when it was killed: 40 documents in the store, and what was written
-/// after its last checkpoint in the journal alone.
+/// The files of an agent that was killed: 40 documents in the store, and the writes after its last
+/// checkpoint only in the journal.
 fn store_of_format_4(directory: &Path) {
     let files: [(&str, &[u8]); 4] = [
         (
@@ -838,7 +835,7 @@ fn what_a_killed_agent_of_the_fourth_format_acknowledged_is_read_from_its_journa
     use crate::storage::state;
     let directory = tempfile::tempdir().unwrap();
     store_of_format_4(directory.path());
-    // Once from the journal, and once from the file that it was brought into.
+    // Once from the journal, and once from the file after the checkpoint.
     for _ in 0..2 {
         let storage = JournaledStorage::open(directory.path(), 1 << 20).unwrap();
         let dump = super::super::read(&storage, state::dump).unwrap();
@@ -894,7 +891,7 @@ fn a_base_that_panics_is_said_to_have_failed_and_is_tried_again() {
         assert!(storage.checkpoint().is_err());
     }
     base.panics.store(false, Ordering::Relaxed);
-    // One that began before, by itself, may still fail.
+    // A background checkpoint that started earlier may still fail.
     while storage.checkpoint().is_err() {
         std::thread::yield_now();
     }

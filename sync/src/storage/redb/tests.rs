@@ -260,7 +260,7 @@ fn a_store_of_format_3_gets_what_it_lacks_and_keeps_the_rest() {
 }
 
 proptest::proptest! {
-    /// Whatever runs and gaps there are between the rows of a table and those that come.
+    /// Covers arbitrary runs and gaps between existing and new rows.
     #[test]
     fn rows_in_order_become_what_they_say(
         batches in proptest::collection::vec(
@@ -305,7 +305,7 @@ proptest::proptest! {
     }
 }
 
-/// Whether all of a file has to be read when it is opened as a crash has left it.
+/// Whether opening the file after a crash requires a full repair scan.
 fn is_read_whole(path: &Path) -> bool {
     let whole = Arc::new(AtomicBool::new(false));
     let noted = whole.clone();
@@ -327,7 +327,7 @@ fn what_a_crash_has_left_is_opened_without_reading_all_of_it() {
     }
     fs::copy(&storage.path, &left).unwrap();
     assert!(!is_read_whole(&left));
-    // It would be noticed: this transaction leaves less behind than ours.
+    // Control case: a commit without quick repair does require the scan.
     let database = storage.database().unwrap();
     let transaction = database.begin_write().unwrap();
     transaction.open_table(definition(Table::Meta)).unwrap();

@@ -14,31 +14,31 @@ use crate::storage::redb::lossy::{Change, Cut, Harm, Loss, Lossy, Random};
 /// So small that pages are written before they are synced, and read again.
 const CACHE_BYTES: usize = 64 * 1024;
 
-/// Of so many cuts one is followed by others, while the store opens again.
+/// One in this many cuts is followed by further cuts during recovery.
 const AGAIN: usize = 5;
 
 type Rows = BTreeMap<(Table, Vec<u8>), Vec<u8>>;
 
 const TABLES: [Table; 3] = [Table::Entries, Table::Feed, Table::Past];
 
-/// What clients know.
+/// The state that clients have observed.
 #[derive(Clone, Default)]
 struct Known {
     acknowledged: Arc<Rows>,
-    /// As it would be with a write that was not answered.
+    /// The state if an unacknowledged write was applied.
     in_doubt: Option<Arc<Rows>>,
     commits: u64,
 }
 
-/// What a cut needs to know besides the file.
+/// The state at a cut, apart from the file.
 #[derive(Clone)]
 struct Moment {
     journal: Disk,
     known: Known,
 }
 
-/// Writes that come while the file is written: one is asked for and waited for, after so many
-/// changes of the file, so that the same seed always does the same.
+/// Interleaves writes with a checkpoint. After a set number of file changes, one write is requested
+/// and awaited, so that each seed is deterministic.
 struct Turns {
     ask: Sender<()>,
     answered: Receiver<()>,
@@ -102,7 +102,7 @@ impl Machine {
         self.known.lock().unwrap().clone()
     }
 
-    /// The first half of a commit of some rows.
+    /// Stages a commit of a few random rows.
     fn stage(&self, storage: &JournaledStorage, random: &mut Random) {
         let mut known = self.known();
         known.commits += 1;
@@ -129,7 +129,7 @@ impl Machine {
         self.stage_all(storage, known, rows, &changes);
     }
 
-    /// The first half of a commit that removes almost all rows.
+    /// Stages a commit that removes almost all rows.
     fn stage_removal(&self, storage: &JournaledStorage) {
         let mut known = self.known();
         known.commits += 1;
@@ -157,7 +157,7 @@ impl Machine {
         staged.unwrap();
     }
 
-    /// The other half.
+    /// Makes the staged commit durable.
     fn settle(&self, storage: &JournaledStorage) {
         storage.settle().unwrap();
         let mut known = self.known.lock().unwrap();
@@ -171,7 +171,7 @@ impl Machine {
         self.settle(storage);
     }
 
-    /// Brings all into the file, while others write.
+    /// Runs a checkpoint with concurrent writes.
     fn checkpoint(&self, storage: &JournaledStorage, random: &mut Random) {
         let (ask, asked) = channel();
         let (answer, answered) = channel();
@@ -184,7 +184,7 @@ impl Machine {
         std::thread::scope(|scope| {
             let checkpoint = scope.spawn(|| {
                 let outcome = storage.checkpoint();
-                // It goes on by itself with what was written meanwhile.
+                // The thread goes on to flush what was written meanwhile.
                 while outcome.is_ok() && !storage.shared.rests() {
                     std::thread::yield_now();
                 }
@@ -201,11 +201,11 @@ impl Machine {
     }
 }
 
-/// A store that works for a while: it grows, is opened again, shrinks, and ends.
+/// Runs a workload in which the store grows, is reopened, shrinks and is closed.
 fn work(seed: u64, rounds: u64) -> Machine {
     let mut random = Random(seed);
     let new = Machine::new(Vec::new(), Disk::default(), Known::default());
-    // A file has its name only once it has been begun.
+    // A new file gets its final name only after it is initialized.
     drop(new.base().unwrap());
     let machine = Machine::new(new.file.bytes(), new.journal, Known::default());
     let mut storage = machine.open().unwrap();
@@ -218,13 +218,13 @@ fn work(seed: u64, rounds: u64) -> Machine {
         } else {
             machine.stage(&storage, &mut random);
         }
-        // With one whose other half has not come.
+        // Checkpoint while a commit is staged.
         machine.checkpoint(&storage, &mut random);
         machine.settle(&storage);
         if round % 2 == 0 {
             drop(storage);
             storage = machine.open().unwrap();
-            // Some that go straight into the file; the journal goes on over them.
+            // Some commits bypass the journal, and journaled ones follow.
             storage.set_filling(true);
             for _ in 0..2 {
                 machine.commit(&storage, &mut random);
@@ -236,7 +236,7 @@ fn work(seed: u64, rounds: u64) -> Machine {
     machine
 }
 
-/// Rows of a store, without what it keeps for itself.
+/// A store's rows, without its metadata.
 fn all_rows(storage: &dyn Storage) -> Result<Rows, StoreError> {
     crate::storage::read(storage, |reader| {
         let mut rows = Rows::new();
@@ -250,7 +250,7 @@ fn all_rows(storage: &dyn Storage) -> Result<Rows, StoreError> {
     })
 }
 
-/// What is there against what should be, in few words.
+/// Compares the rows and summarizes any difference.
 fn compare(found: &Rows, expected: &Rows) -> Result<(), String> {
     let missing = expected.iter().filter(|(key, _)| !found.contains_key(*key));
     let other = found
@@ -265,7 +265,7 @@ fn compare(found: &Rows, expected: &Rows) -> Result<(), String> {
     }
 }
 
-/// What was looked at.
+/// Coverage counters.
 #[derive(Default, Debug)]
 struct Seen {
     writes: u32,
@@ -273,13 +273,13 @@ struct Seen {
     growths: u32,
     shrinkings: u32,
     openings: u32,
-    /// Times that a write was there that had not been answered.
+    /// How often an unacknowledged write survived.
     kept: u32,
-    /// Times that it was not.
+    /// How often it was lost.
     dropped: u32,
 }
 
-/// Opens what is left after a cut, and looks whether all is there; then whether it still works.
+/// Opens the store after a cut, and checks that its data is complete and that it still works.
 fn open_left(
     cut: &Cut<'_, Moment>,
     loss: Loss,
@@ -317,7 +317,7 @@ fn open_left(
     };
 
     machine.commit(&storage, random);
-    // A clean end brings all into the file.
+    // A clean shutdown flushes everything to the file.
     drop(storage);
     let mut base = machine.base().map_err(said)?;
     let found = all_rows(&base).map_err(|error| format!("{error:?}"))?;
@@ -328,7 +328,7 @@ fn open_left(
     }
 }
 
-/// Cuts the power of a machine at every moment of its work, and again while it opens.
+/// Cuts the power at every step of the workload, and again during recovery.
 fn cut_everywhere(seed: u64, rounds: u64, harm: Harm, seen: &mut Seen) -> Result<(), String> {
     let mut random = Random(!seed);
     let mut length = 0;
@@ -367,7 +367,7 @@ fn text(panic: &(dyn Any + Send)) -> &str {
         .unwrap_or_default()
 }
 
-/// How many stores work, one after the other: more with `POWER_LOSS_SEEDS`.
+/// The number of workloads to run. Set `POWER_LOSS_SEEDS` for more.
 fn seeds() -> u64 {
     let seeds = std::env::var("POWER_LOSS_SEEDS");
     seeds.map_or(2, |seeds| {
@@ -393,7 +393,7 @@ fn a_seed_always_does_the_same() {
     assert!(one.file.bytes() == other.file.bytes());
 }
 
-/// Cuts the power of a machine with harm until it is noticed. redb may panic on what is left.
+/// Asserts that the power loss test detects an injected fault. redb may panic on the resulting file.
 fn caught(harm: Harm) {
     let noticed = cut_everywhere(0, 4, harm, &mut Seen::default());
     eprintln!("{harm:?}: {}", noticed.expect_err("nothing is noticed"));

@@ -2,13 +2,13 @@
 
 use super::*;
 
-/// What is there once the power has failed.
+/// The rows that survive a power loss.
 fn left(storage: JournaledStorage, base: &MemoryStorage, disk: &Disk) -> Model {
     crash(storage, disk);
     rows(&open(base, &disk.lose_power(|| false)).unwrap())
 }
 
-/// A store that takes over a snapshot, and whose base fails at the next transaction.
+/// A store in bootstrap mode whose base fails at the next transaction.
 fn about_to_fail(keeps: bool) -> (JournaledStorage, MemoryStorage, Disk) {
     let base = FailingBase {
         keeps,
@@ -40,7 +40,7 @@ fn what_a_snapshot_brings_is_written_once_and_after_all_that_came_before() {
 fn a_record_whose_sync_failed_does_not_come_back_over_a_snapshot() {
     let (base, disk) = (MemoryStorage::default(), Disk::default());
     let storage = open(&base, &disk).unwrap();
-    // Else making the next segment might meet the fault.
+    // Otherwise preallocating the next segment might hit the fault.
     Log::prepare(lock(&storage.shared.log));
     disk.break_after(1, Fault::SyncKept);
     put(&storage, &[(1, Some(1))]).unwrap_err();

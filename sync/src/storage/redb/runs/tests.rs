@@ -3,7 +3,7 @@ use redb::backends::InMemoryBackend;
 
 use super::*;
 
-/// A file some of whose writes fail, and that counts them.
+/// A file that records its writes and fails some of them.
 #[derive(Debug)]
 struct Counting {
     file: InMemoryBackend,
@@ -57,12 +57,12 @@ enum Step {
     SetLength(u64),
 }
 
-/// So many pages of [`PAGE`] bytes.
+/// The file's size, in pages of [`PAGE`] bytes.
 const PAGES: u64 = 96;
 const PAGE: u64 = PAGE_BYTES as u64;
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    // Pages as redb has them, of several sizes, and now and then something else.
+    // Mostly aligned pages of several sizes, as redb writes them, and some unaligned ranges.
     let place = prop_oneof![
         8 => (0..PAGES, 0..3_u32).prop_map(|(page, order)| {
             let length = PAGE << order;
@@ -148,7 +148,7 @@ fn pages_that_follow_one_another_are_written_at_once() {
     );
 }
 
-/// What is written past the kernel's cache is what is read through it, and the other way round.
+/// Direct and cached I/O see each other's writes.
 #[test]
 fn a_file_is_the_same_past_the_cache() {
     let directory = tempfile::tempdir().unwrap();
