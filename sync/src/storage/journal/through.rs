@@ -3,8 +3,8 @@
 //! The journal pays off for small transactions of scattered rows. A snapshot delivers megabytes at
 //! a time, in key order and with each row once. The journal would only double the disk writes and
 //! buffer the data in memory. Each transaction therefore commits directly to the base, with the
-//! same atomicity and durability. (PostgreSQL loads new tables this way, with `wal_level =
-//! minimal`.)
+//! same atomicity and durability. (PostgreSQL loads new tables this way, with
+//! `wal_level = minimal`.)
 //!
 //! This is safe only if no older data can shadow the transaction. There must be no memtable and no
 //! record that would be replayed on open, including one whose write or sync failed. Otherwise, or
