@@ -46,15 +46,14 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts gossip on `socket`, which is bound already, and announces
-    /// `metadata`. Returns when this node is a member of its own cluster; others
-    /// appear as they are found.
+    /// Starts gossip on the already bound `socket` and announces `metadata`. Returns once this node
+    /// is in its own member list; other nodes appear as they are discovered.
     ///
-    /// `link` carries frames that are too large for a datagram; without it they
-    /// go as datagrams that the network may cut.
+    /// `link` carries frames that are too large for a datagram. Without it, they are sent as
+    /// datagrams that the network may fragment.
     ///
     /// # Errors
-    /// [`JoinError`]; nothing runs then.
+    /// [`JoinError`]. Nothing is left running.
     pub async fn join(
         config: Config,
         keyring: Keyring,
@@ -86,8 +85,7 @@ impl Cluster {
         }
     }
 
-    /// Joins on the runtime and the clock of a test instead of a thread of its
-    /// own.
+    /// Joins on the test's runtime and clock instead of on a dedicated thread.
     #[cfg(test)]
     pub(crate) async fn join_here(
         config: Config,
@@ -105,8 +103,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Checks everything that can be checked, and makes the handle and what moves
-    /// to the gossip thread. When the third is dropped, gossip has stopped.
+    /// Validates the input and creates the handle and the gossip thread's state. Dropping the
+    /// returned sender signals that gossip has stopped.
     fn prepare(
         config: Config,
         keyring: Keyring,
@@ -171,13 +169,13 @@ impl Cluster {
         Ok((cluster, start, running))
     }
 
-    /// Who this node is. The incarnation is the one it joined with; a restart of
-    /// the gossip protocol brings a higher one, which [`Cluster::members`] shows.
+    /// This node's identity, with the incarnation it joined with. Restarting the gossip protocol
+    /// raises the incarnation; [`Cluster::members`] shows the current one.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// The keys of gossip, to rotate them.
+    /// The gossip keyring, for key rotation.
     pub fn keyring(&self) -> &Keyring {
         &self.keyring
     }
@@ -187,27 +185,25 @@ impl Cluster {
         self.shared.members.load_full()
     }
 
-    /// Follows the members; wakes at each change other than of ages and phi
-    /// values, and always shows the latest.
+    /// Watches the latest members. Changes to heartbeat ages and phi values alone do not notify.
     pub fn watch(&self) -> watch::Receiver<Arc<Members>> {
         self.shared.changes.subscribe()
     }
 
-    /// The events from now on.
+    /// Subscribes to future events.
     pub fn events(&self) -> EventStream {
         match self.events.upgrade() {
             Some(sender) => EventStream::new(sender.subscribe()),
-            // Gossip has stopped: a stream that ends at once.
+            // Gossip has stopped, so return a closed stream.
             None => EventStream::new(broadcast::channel(1).1),
         }
     }
 
-    /// Changes what this node announces. Returns when the change shows in
-    /// [`Cluster::members`] of this node and is on its way to the others. Only
-    /// the keys that differ are gossiped.
+    /// Updates this node's metadata. Returns once the change is visible in the local
+    /// [`Cluster::members`] and is being sent to peers. Only changed keys are gossiped.
     ///
     /// # Errors
-    /// [`MetadataError`]; the announced metadata is then as before.
+    /// [`MetadataError`]. The announced metadata is unchanged.
     pub async fn set_metadata(
         &self,
         change: impl FnOnce(&mut Metadata),
@@ -219,7 +215,7 @@ impl Cluster {
             }
             let mut next = desired.metadata.clone();
             change(&mut next);
-            // These two are this crate's to say.
+            // The caller cannot override these two fields.
             next.joined = desired.metadata.joined;
             next.keys.clone_from(&desired.metadata.keys);
             let changed = next != desired.metadata;
@@ -238,24 +234,23 @@ impl Cluster {
         }
     }
 
-    /// What this node announces.
+    /// The metadata that this node announces.
     pub fn metadata(&self) -> Metadata {
         self.desired.borrow().metadata.clone()
     }
 
-    /// What was counted, refused and noticed.
+    /// A snapshot of the counters, rejections and detected problems.
     pub fn diagnostics(&self) -> Diagnostics {
         self.shared.journal.snapshot()
     }
 
-    /// Puts the operators' decisions in force here: these, and no others. Returns
-    /// at once; the members follow within the same round of gossip. What is the
-    /// same as before changes nothing. May be called at any time; a decision about
-    /// a node that is not known yet waits for it.
+    /// Replaces the complete set of operator directives. Returns immediately; the members are
+    /// updated within the same gossip round. An unchanged set has no effect. May be called at any
+    /// time: a directive for an unknown node applies once that node appears.
     ///
-    /// Where a decision removes this very node, [`Cluster::members`] shows it as
-    /// [`MemberState::Removed`](crate::MemberState::Removed), and nothing else
-    /// happens here: to leave and to stop is the caller's part.
+    /// If a directive removes this node, [`Cluster::members`] shows it as
+    /// [`MemberState::Removed`](crate::MemberState::Removed). The caller is responsible for leaving
+    /// and stopping.
     pub fn set_directives(&self, directives: Directives) {
         self.shared.directives.send_if_modified(|before| {
             let changed = **before != directives;
@@ -266,28 +261,27 @@ impl Cluster {
         });
     }
 
-    /// The decisions in force.
+    /// The current operator directives.
     pub fn directives(&self) -> Arc<Directives> {
         Arc::clone(&self.shared.directives.borrow())
     }
 
-    /// Every member ever seen and not removed, in the order of their ids, also
-    /// those that gossip has forgotten; this node among them.
+    /// Every member ever seen and not removed, ordered by id. Includes this node and members that
+    /// gossip has forgotten.
     pub fn roster(&self) -> Vec<RosterEntry> {
         self.shared.roster().iter().cloned().collect()
     }
 
-    /// Whether another living process announces this node's id, and where its
-    /// frames come from. Shows the present: `None` again once the other has been
-    /// silent for a while. Wakes when another process takes its place, or none.
+    /// Watches for another live process that uses this node's id. The value returns to `None` once
+    /// that process has been silent for a while. Notifies when the conflicting process changes or
+    /// disappears.
     pub fn identity_conflict(&self) -> watch::Receiver<Option<IdentityConflict>> {
         self.shared.conflict.subscribe()
     }
 
-    /// Leaves the cluster: announces `leaving` and then `left` to every live
-    /// peer at once, waits for each of the two, up to
-    /// [`Config::leave_timeout`](crate::Config::leave_timeout), until all have
-    /// confirmed, and stops.
+    /// Leaves the cluster gracefully and stops. Announces `leaving` and then `left` to all live
+    /// peers. After each announcement, waits up to
+    /// [`Config::leave_timeout`](crate::Config::leave_timeout) for all of them to confirm.
     ///
     /// # Errors
     /// [`LeaveError::Stopped`].
@@ -300,7 +294,7 @@ impl Cluster {
         report
     }
 
-    /// Stops without a word; to the others it looks like a crash.
+    /// Stops without notifying peers, which see a crash.
     pub async fn stop(&self) {
         // A closed queue means that it is stopping or has stopped.
         let _ = self.commands.send(Command::Stop).await;
@@ -324,10 +318,10 @@ impl fmt::Debug for Cluster {
     }
 }
 
-/// Commands that wait; there are three callers at most.
+/// Capacity of the command queue. There are at most three callers.
 const COMMANDS_BUFFERED: usize = 8;
 
-/// What gossip is started with, but the network.
+/// Everything needed to start gossip, except the socket.
 struct Start {
     config: Config,
     seeds: Seeds,
@@ -374,7 +368,7 @@ impl GossipThread {
                 Err(error) => drop(ready.send(Err(error))),
             }
         });
-        // A name that is being resolved must not delay the end.
+        // A pending DNS lookup must not delay shutdown.
         runtime.shutdown_background();
     }
 

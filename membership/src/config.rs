@@ -15,56 +15,55 @@ use crate::identity::Identity;
 use crate::name::ClusterName;
 use crate::seeds;
 
-/// Settings of membership.
+/// Membership settings.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The cluster to belong to.
+    /// The cluster to join.
     pub cluster: ClusterName,
     /// This node, in its current incarnation.
     pub identity: Identity,
-    /// Where other nodes reach the peer port of this node. An IPv4 address may be
-    /// written as IPv6; it is announced as IPv4.
+    /// The address at which other nodes reach this node's peer port. An IPv4-mapped IPv6 address is
+    /// announced as IPv4.
     pub advertise: SocketAddr,
-    /// Where to find others: `address:port` or `name:port`. Any one that answers
-    /// is enough; the own address among them does no harm. Empty by default.
+    /// Seed nodes, as `address:port` or `name:port`. One responding seed is enough, and the list
+    /// may include this node. Empty by default.
     pub seeds: Vec<String>,
-    /// Time between two rounds of gossip. Default 200 ms. A node that was silent for
-    /// less than six of them is doubted at most, whatever phi says.
+    /// The interval between gossip rounds. Default 200 ms. A node that has been silent for fewer
+    /// than six rounds is at most suspect, regardless of phi.
     pub gossip_interval: Duration,
-    /// A node counts as dead when nothing was heard of it for this many mean
-    /// heartbeat intervals, and for six rounds of gossip. Default 8.
+    /// A node is considered dead once it has been silent for this many mean heartbeat intervals and
+    /// for six gossip rounds. Default 8.
     pub phi_threshold: f64,
     /// The heartbeat interval assumed before any was measured. Default: the
     /// gossip interval.
     pub initial_interval: Duration,
-    /// Longer pauses between heartbeats are not taken into the mean; also how
-    /// long an unknown, silent node is watched before it is listed as failed. After
-    /// three of them without a heartbeat another node may have its address.
-    /// Default 2 s.
+    /// Longer gaps between heartbeats are excluded from the mean. Also how long an unknown, silent
+    /// node is observed before it is listed as failed. After three times this long without a
+    /// heartbeat, another node may claim a node's address. Default 2 s.
     pub max_interval: Duration,
-    /// How long a failed or left node is remembered and gossiped about, twice
-    /// as long as it is passed on. Default 15 minutes.
+    /// How long a failed or left node is remembered. It is gossiped for the first half of this
+    /// period. Default 15 minutes.
     pub dead_node_grace: Duration,
-    /// How long a deleted key is remembered by the gossip library. This crate
-    /// deletes none. Default 15 minutes.
+    /// How long the gossip library keeps a deleted key's tombstone. This crate deletes no keys.
+    /// Default 15 minutes.
     pub deletion_grace: Duration,
-    /// A tick of our own that comes later than this, or than three rounds of gossip,
-    /// counts as a stall of this process. Default 0.5 s.
+    /// A local tick that is late by more than this, or by more than three gossip rounds, counts as
+    /// a stall of this process. Default 0.5 s.
     pub stall_threshold: Duration,
-    /// After a stall, nobody is called failed for this long: the heartbeats that
-    /// arrived meanwhile are read first. Default 2 s.
+    /// How long failure detection is deferred after a stall, so that queued heartbeats are read
+    /// first. Default 2 s.
     pub stall_hold: Duration,
-    /// Where to keep the roster, the file of all members ever seen; its
-    /// addresses serve as seeds where the configured ones are silent. `None`, the
-    /// default, remembers nobody over a restart.
+    /// The path of the roster, the file of all members ever seen. Its addresses are fallback seeds
+    /// for when the configured ones do not respond. With `None`, the default, no members are
+    /// remembered across a restart.
     pub roster: Option<PathBuf>,
-    /// How long [`Cluster::leave`](crate::Cluster::leave) waits, for each of the
-    /// two states it announces, until every live peer has confirmed. Default 1 s.
+    /// How long [`Cluster::leave`](crate::Cluster::leave) waits for all live peers to confirm each
+    /// of the two states it announces. Default 1 s.
     pub leave_timeout: Duration,
 }
 
 impl Config {
-    /// The defaults of this crate for one node.
+    /// Creates a configuration with the default settings.
     pub fn new(cluster: ClusterName, identity: Identity, advertise: SocketAddr) -> Config {
         let gossip_interval = Duration::from_millis(200);
         Config {
@@ -102,7 +101,7 @@ impl Config {
             return Err(advertise("it is a multicast address"));
         }
         if matches!(self.advertise.ip(), IpAddr::V6(ip) if ip.is_unicast_link_local()) {
-            // Its scope is a number of this host, and means nothing on another.
+            // Its scope id is meaningful only on this host.
             return Err(advertise("it is a link-local address"));
         }
         if self.seeds.len() > seeds::SEEDS_MAX {

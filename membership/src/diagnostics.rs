@@ -19,40 +19,40 @@ use crate::name::{ClusterName, NodeId};
 
 pub(crate) mod journal;
 
-/// Pairs of source and reason that are kept.
+/// Maximum number of (source, reason) pairs that are kept.
 pub const REJECTIONS_MAX: usize = 64;
-/// How long a warning about one source and reason is not repeated.
+/// Minimum interval between warnings for the same source and reason.
 pub const WARN_INTERVAL: Duration = Duration::from_secs(30);
-/// Most warnings about refused frames in one interval.
+/// Maximum number of warnings about rejected frames per interval.
 pub const WARNINGS_MAX: u32 = 10;
 
-/// Why a frame was refused. None of them changed any state.
+/// Why a frame was rejected. A rejected frame changes no state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RejectReason {
-    /// The bytes are no gossip frame, or one of another version.
+    /// The data is not a gossip frame of this version.
     NotGossip,
-    /// It is sealed with a key that is not installed here.
+    /// The frame is encrypted with a key that is not installed here.
     OtherSecret,
-    /// It was altered, or made without the key it names.
+    /// The frame was tampered with, or created without the key it names.
     Forged,
-    /// It comes from an agent with the same secret and another cluster name.
+    /// The sender has the same secret but a different cluster name.
     OtherCluster,
-    /// It was received before, or is too old to tell.
+    /// The frame was already received, or is older than the replay window.
     Replayed,
-    /// Its sender speaks as a life that is earlier than one heard before: it is
-    /// a recording, or that agent lost its data directory and its clock went back.
+    /// The sender's incarnation is older than one seen before. Either the frame is a replay, or the
+    /// agent lost its data directory and its clock went back.
     FormerLife,
-    /// It was meant for another node.
+    /// The frame is addressed to another node.
     Misaddressed,
-    /// Its sender advertises the peer address of another node that is heard.
+    /// The sender advertises the peer address of another live node.
     AddressTaken,
-    /// It was made with the key, and breaks the rules of the protocol.
+    /// The frame is authentic but violates the protocol.
     Faulty,
 }
 
 impl RejectReason {
-    /// Its name in JSON, in kebab case.
+    /// The kebab-case name used in JSON.
     pub fn as_str(self) -> &'static str {
         match self {
             RejectReason::NotGossip => "not-gossip",
@@ -68,31 +68,29 @@ impl RejectReason {
     }
 }
 
-/// What was refused from one source for one reason.
+/// The frames rejected from one source for one reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejection {
-    /// Where the datagrams came from; anybody can write anything there unless
-    /// the sender is known.
+    /// The source address of the datagrams. It may be spoofed unless the sender is known.
     pub source: SocketAddr,
-    /// Why they were refused.
+    /// Why they were rejected.
     pub reason: RejectReason,
-    /// The authenticated sender of the last one.
+    /// The authenticated sender of the last frame.
     pub sender: Option<NodeId>,
-    /// The cluster of the last one's sender, where it is another than ours.
+    /// The cluster of the last frame's sender, if it differs from ours.
     pub cluster: Option<ClusterName>,
-    /// The rule it broke, for [`RejectReason::Faulty`]; the address, for
-    /// [`RejectReason::AddressTaken`].
+    /// The violated rule for [`RejectReason::Faulty`], or the address for [`RejectReason::AddressTaken`].
     pub detail: Option<String>,
-    /// How many there were.
+    /// The number of rejected frames.
     pub count: u64,
-    /// When the first came.
+    /// When the first frame arrived.
     pub first: SystemTime,
-    /// When the last came.
+    /// When the last frame arrived.
     pub last: SystemTime,
 }
 
 impl fmt::Display for Rejection {
-    /// A sentence that says what to do about it.
+    /// Describes the problem and how to fix it.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let source = self.source;
         let sender: &dyn fmt::Display = match &self.sender {
@@ -156,35 +154,34 @@ impl fmt::Display for Rejection {
     }
 }
 
-/// What has been counted since gossip started.
+/// Counters since gossip started.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Datagrams sent.
     pub datagrams_sent: u64,
-    /// Datagrams received, refused ones included.
+    /// Datagrams received, including rejected ones.
     pub datagrams_received: u64,
     /// Bytes in datagrams sent.
     pub bytes_sent: u64,
     /// Bytes in datagrams received.
     pub bytes_received: u64,
-    /// Frames that the connection path has taken; what becomes of them there, it
-    /// counts itself.
+    /// Frames handed to the connection path, which counts its own delivery failures.
     pub large_frames_sent: u64,
     /// Frames received by the connection path.
     pub large_frames_received: u64,
-    /// Frames that neither path would take.
+    /// Frames that could not be sent on either path.
     pub frames_dropped: u64,
-    /// Exchanges that other nodes began with this one.
+    /// Gossip exchanges initiated by other nodes.
     pub exchanges_received: u64,
-    /// Frames refused, by reason.
+    /// Frames rejected, by reason.
     pub rejected: BTreeMap<RejectReason, u64>,
-    /// Members that peers named and that there was no room for.
+    /// Members reported by peers that were ignored because the member table was full.
     pub members_crowded_out: u64,
-    /// Members that peers named with heartbeats that cannot be true.
+    /// Members reported by peers with implausible heartbeats.
     pub heartbeats_refused: u64,
-    /// Values in peers' metadata that were not understood.
+    /// Peer metadata values that could not be parsed.
     pub metadata_refused: u64,
-    /// Times the gossip protocol failed and was started again.
+    /// Restarts of the gossip protocol.
     pub gossip_restarts: u64,
 }
 
@@ -199,14 +196,14 @@ pub struct IdentityConflict {
     pub last: SystemTime,
 }
 
-/// A node id under which several processes live, as a third node sees it.
+/// A node id used by several live processes, as seen by a third node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContestedId {
     /// The id.
     pub id: NodeId,
-    /// Those who use it, in the order of their incarnations; the last one counts.
+    /// The processes that use the id, ordered by incarnation. The last one takes precedence.
     pub claimants: Vec<Claimant>,
-    /// Since when this node has seen more than one alive.
+    /// When this node first saw more than one of them alive.
     pub since: SystemTime,
 }
 
@@ -219,34 +216,34 @@ pub struct Claimant {
     pub address: SocketAddr,
 }
 
-/// A snapshot for people.
+/// A diagnostic snapshot for operators.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Diagnostics {
     /// The counters.
     pub counters: Counters,
-    /// What was refused, the latest first.
+    /// Rejected frames, most recent first.
     pub rejections: Vec<Rejection>,
-    /// How late this node's own last tick came.
+    /// The delay of this node's last tick.
     pub tick_delay: Duration,
-    /// How late the latest of its ticks came.
+    /// The largest tick delay so far.
     pub tick_delay_max: Duration,
-    /// Whether failures are held back because this process stalled.
+    /// Whether failure detection is deferred because this process stalled.
     pub removals_held: bool,
-    /// Seeds, given by address, that have never answered.
+    /// Seeds given by address that have never responded.
     pub silent_seeds: Vec<SocketAddr>,
-    /// Seeds, given by name, whose name does not resolve now, and why.
+    /// Seed host names that currently fail to resolve, with the error.
     pub unresolved_seeds: BTreeMap<String, String>,
     /// Another process that announces this node's id.
     pub identity_conflict: Option<IdentityConflict>,
     /// Ids of other nodes that more than one live process uses.
     pub contested: Vec<ContestedId>,
-    /// The median of all live members' clocks, this node's among them, minus this
-    /// node's; `None` if no other was measured.
+    /// The median clock of all live members, including this node, minus this node's clock. `None`
+    /// if no other clock was measured.
     pub clock_offset_median: Option<ClockOffset>,
-    /// How long ago another node last began an exchange with this one, which
-    /// proves that the advertised address is reached; `None` if none ever did.
+    /// Time since another node last initiated an exchange with this one, which proves that the
+    /// advertised address is reachable. `None` if none ever did.
     pub last_inbound: Option<Duration>,
-    /// What is wrong with the roster's file, in a sentence.
+    /// A description of the problem with the roster file, if any.
     pub roster_problem: Option<String>,
 }
 

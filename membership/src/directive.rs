@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::name::NodeId;
 
-/// When a node was last joined to its cluster on purpose: milliseconds of that
-/// node's own clock since the Unix epoch. It is made with the identity, kept by
-/// every restart, and raised by each further join, whatever the clock says.
+/// When a node last explicitly joined its cluster, in milliseconds since the Unix epoch on that
+/// node's clock. The mark is created with the identity and survives restarts. Every further join
+/// increases it, even if the clock has gone back.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -23,7 +23,7 @@ use crate::name::NodeId;
 pub struct JoinMark(pub u64);
 
 impl JoinMark {
-    /// Larger values are refused, from disk and from peers; see
+    /// Larger values are rejected, from disk and from peers; see
     /// [`Incarnation::MAX`](crate::Incarnation::MAX).
     pub const MAX: JoinMark = JoinMark((1 << 48) - 1);
 
@@ -44,16 +44,16 @@ impl fmt::Display for JoinMark {
     }
 }
 
-/// The decisions in force about one node; the default is none.
+/// The operator directives for one node. The default overrides nothing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Directive {
-    /// It gets no new requests; while it is silent it is in maintenance, not failed.
+    /// The node gets no new requests. While silent, it is in maintenance rather than failed.
     pub drain: bool,
-    /// It counts as failed, whatever its heartbeats say.
+    /// The node is treated as failed regardless of its heartbeats.
     pub failed: bool,
-    /// Its share of the load, instead of the one it announces.
+    /// Overrides the load-balancing weight that the node announces.
     pub weight: Option<u32>,
-    /// It is removed unless it has joined after this mark.
+    /// The node is removed unless it joined after this mark.
     pub removed: Option<JoinMark>,
 }
 
@@ -64,7 +64,7 @@ impl Directive {
     }
 }
 
-/// The decisions about all nodes; a node that is not in it has none.
+/// The directives by node. A node without an entry has none.
 pub type Directives = BTreeMap<NodeId, Directive>;
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use thiserror::Error;
 
 use crate::name::{ClusterName, NodeId};
 
-/// Why a text is not a node id or a cluster name.
+/// Why a string is not a valid node id or cluster name.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum NameError {
     /// The text is empty.
@@ -32,10 +32,10 @@ pub enum NameError {
     },
 }
 
-/// Why the identity of this node could not be read, made or advanced.
+/// Why this node's identity could not be read, created or advanced.
 #[derive(Debug, Error)]
 pub enum IdentityError {
-    /// The data directory could not be made.
+    /// The data directory could not be created.
     #[error(
         "the data directory {} cannot be created; check its parent and its permissions",
         path.display()
@@ -43,7 +43,7 @@ pub enum IdentityError {
     Directory {
         /// The directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
     /// The identity file exists and could not be read.
@@ -51,7 +51,7 @@ pub enum IdentityError {
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
     /// The identity file could not be written durably. The incarnation was not used.
@@ -62,10 +62,10 @@ pub enum IdentityError {
     Write {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The identity file is damaged. A new id is never made in silence.
+    /// The identity file is corrupt. A new id is never generated silently.
     #[error(
         "the identity file {} is corrupt ({what}); restore it from a backup, or, if this node may \
          rejoin as a new member, remove it and restart",
@@ -94,15 +94,15 @@ pub enum IdentityError {
     /// The system's random source failed.
     #[error("cannot generate a node id: the system's random source failed")]
     Random {
-        /// What the system said.
+        /// The underlying error.
         source: getrandom::Error,
     },
 }
 
-/// Why the roster was not read or not written. Membership goes on without it.
+/// Why the roster could not be read or written. Membership continues without it.
 #[derive(Debug, Error)]
 pub(crate) enum RosterError {
-    /// The file exists and could not be read or moved aside. It is left alone.
+    /// The file exists but could not be read or quarantined. It is left untouched.
     #[error(
         "the roster {} cannot be read and will not be overwritten; check its permissions or move \
          it away, then restart the agent",
@@ -111,10 +111,10 @@ pub(crate) enum RosterError {
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The file is damaged and was moved aside.
+    /// The file is corrupt and was quarantined.
     #[error(
         "the roster {} is corrupt ({what}) and was moved to {}; only cached peer addresses are \
          lost, and they are relearned when any seed responds",
@@ -124,12 +124,12 @@ pub(crate) enum RosterError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// Where it is now.
+        /// The quarantine path.
         aside: PathBuf,
         /// What is wrong with it.
         what: String,
     },
-    /// The file belongs to another cluster and was moved aside.
+    /// The file belongs to another cluster and was quarantined.
     #[error(
         "the roster {} belongs to cluster {of} and was moved to {}; unless this node was moved to \
          another cluster on purpose, correct [node] cluster",
@@ -139,17 +139,17 @@ pub(crate) enum RosterError {
     OtherCluster {
         /// The file.
         path: PathBuf,
-        /// Where it is now.
+        /// The quarantine path.
         aside: PathBuf,
         /// The cluster that it belongs to.
         of: ClusterName,
     },
-    /// The file could not be written durably; it is as it was before.
+    /// The file could not be written durably and is unchanged.
     #[error("the roster {} cannot be written; check free space and permissions", path.display())]
     Write {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -157,7 +157,7 @@ pub(crate) enum RosterError {
 /// Why gossip could not be started.
 #[derive(Debug, Error)]
 pub enum JoinError {
-    /// The address other nodes are told cannot be reached by anybody.
+    /// The advertised address cannot be reached by other nodes.
     #[error(
         "{advertise} cannot be advertised: {what}; set an address and port that other nodes can \
          reach"
@@ -185,7 +185,7 @@ pub enum JoinError {
         /// Seeds allowed.
         max: usize,
     },
-    /// A setting is outside of what works.
+    /// A setting is out of range.
     #[error("{setting} is out of range: {allowed}")]
     Setting {
         /// Name of the field of [`Config`](crate::Config).
@@ -193,7 +193,7 @@ pub enum JoinError {
         /// The range.
         allowed: &'static str,
     },
-    /// The metadata to start with is not valid.
+    /// The initial metadata is invalid.
     #[error("this node's metadata cannot be announced")]
     Metadata(#[source] MetadataError),
     /// The socket, the thread or its runtime could not be set up.
@@ -201,21 +201,21 @@ pub enum JoinError {
     Start {
         /// The step that failed.
         what: &'static str,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// chitchat refused to start.
+    /// chitchat failed to start.
     #[error("the gossip protocol could not be started: {reason}")]
     Protocol {
-        /// What chitchat said.
+        /// chitchat's error message.
         reason: String,
     },
 }
 
-/// Why metadata could not be announced. The old metadata stays in force.
+/// Why metadata could not be announced. The previous metadata stays in effect.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum MetadataError {
-    /// All fields together are too large for gossip.
+    /// The encoded metadata is too large for gossip.
     #[error(
         "the metadata takes {len} bytes, more than the {max} that gossip carries; use fewer \
          or shorter labels"

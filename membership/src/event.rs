@@ -17,15 +17,15 @@ use crate::identity::Incarnation;
 use crate::member::MemberState;
 use crate::name::NodeId;
 
-/// Events kept for a reader that is behind.
+/// The number of events buffered for a slow reader.
 pub const EVENTS_BUFFERED: usize = 1024;
 
-/// Something happened to a member, or to this node's own gossip.
+/// A change to a member, or to this node's own gossip.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Event {
-    /// When this node concluded it, by this node's clock.
+    /// When this node detected the change, by the local clock.
     pub at: SystemTime,
-    /// The member it happened to.
+    /// The affected member.
     pub id: NodeId,
     /// The member's incarnation after the event.
     pub incarnation: Incarnation,
@@ -33,15 +33,15 @@ pub struct Event {
     pub kind: EventKind,
 }
 
-/// Who or what brought a member to another state.
+/// The cause of a member's state transition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Cause {
-    /// The node itself, which announced it.
+    /// The node announced the state itself.
     Announced,
-    /// An operator, who decided it.
+    /// An operator directive.
     Operator,
-    /// Its heartbeats, heard here or missed.
+    /// The failure detector: heartbeats were received or missed.
     Heard,
 }
 
@@ -72,80 +72,80 @@ pub enum EventKind {
     },
     /// Its metadata changed, other than its announced state.
     Updated,
-    /// It went to another state, in a way that none of the other kinds names.
+    /// A state transition that no other variant covers.
     StateChanged {
-        /// The state before.
+        /// The previous state.
         from: MemberState,
-        /// The state now.
+        /// The new state.
         to: MemberState,
-        /// Who or what brought it there.
+        /// The cause of the transition.
         cause: Cause,
     },
-    /// This node has begun to doubt that it lives. Nothing else changes: it
-    /// keeps its traffic, and either fails or is heard again.
+    /// This node suspects that the member has failed. The member keeps its traffic until it either
+    /// fails or is heard from again.
     Suspected {
-        /// The state before.
+        /// The previous state.
         from: MemberState,
         /// How long ago its heartbeat last advanced.
         heartbeat_age: Option<Duration>,
-        /// That age in mean intervals between its heartbeats.
+        /// The heartbeat age in mean heartbeat intervals.
         phi: Option<f64>,
-        /// Whether it would have failed, were failures not held back because
-        /// this node itself had stalled.
+        /// Whether the member would have been marked failed, had a local stall not deferred failure
+        /// detection.
         held: bool,
     },
     /// An operator has removed it.
     Removed {
-        /// The state before.
+        /// The previous state.
         from: MemberState,
     },
     /// Its heartbeats stopped without an announcement.
     Failed {
-        /// The state before.
+        /// The previous state.
         from: MemberState,
         /// How long ago its heartbeat last advanced.
         heartbeat_age: Option<Duration>,
-        /// That age in mean intervals between its heartbeats.
+        /// The heartbeat age in mean heartbeat intervals.
         phi: Option<f64>,
     },
-    /// It stopped as announced.
+    /// The member left gracefully.
     Left {
-        /// The state before.
+        /// The previous state.
         from: MemberState,
     },
-    /// A failed or left node runs again.
+    /// A failed or left node is running again.
     Returned {
-        /// The state before.
+        /// The previous state.
         from: MemberState,
         /// The state it announces now.
         to: MemberState,
         /// How long it was away.
         away: Duration,
     },
-    /// A newer incarnation took its place before it was missed.
+    /// A newer incarnation replaced the member before a failure was detected.
     Restarted {
-        /// The incarnation before.
+        /// The previous incarnation.
         previous: Incarnation,
         /// The state it announces now.
         state: MemberState,
     },
-    /// It has been gone for so long that it is no longer remembered.
+    /// The member's grace period expired and it was dropped from the member list.
     Forgotten,
     /// Another process announces the id of this node.
     IdentityConflict {
-        /// The other's incarnation.
+        /// The other process's incarnation.
         other: Incarnation,
         /// Where its datagrams come from.
         address: SocketAddr,
     },
-    /// The gossip protocol of this node failed and was started again.
+    /// This node's gossip protocol was restarted.
     GossipRestarted {
-        /// What it failed with.
+        /// The reason for the restart.
         reason: String,
     },
 }
 
-/// The reader was too slow; this many events are lost to it.
+/// The reader fell behind and missed events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("{missed} events were missed because the reader was too slow; read the members again")]
 pub struct Lagged {
@@ -153,7 +153,7 @@ pub struct Lagged {
     pub missed: u64,
 }
 
-/// One reader's place in the stream of events.
+/// One reader's position in the event stream.
 #[derive(Debug)]
 pub struct EventStream {
     receiver: broadcast::Receiver<Event>,
@@ -164,8 +164,8 @@ impl EventStream {
         EventStream { receiver }
     }
 
-    /// The next event, or [`Lagged`] where some were lost, or `None` once gossip
-    /// has stopped. Safe to cancel: no event is lost.
+    /// Returns the next event, [`Lagged`] if events were missed, or `None` once gossip has stopped.
+    /// Cancel safe.
     pub async fn next(&mut self) -> Option<Result<Event, Lagged>> {
         match self.receiver.recv().await {
             Ok(event) => Some(Ok(event)),

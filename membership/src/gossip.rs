@@ -50,21 +50,20 @@ use protocol::Protocol;
 pub(crate) struct Desired {
     pub(crate) metadata: Metadata,
     pub(crate) revision: u64,
-    /// Set once, by a leave; the announced state is then the driver's.
+    /// Set once, when a leave starts. From then on, the driver controls the announced state.
     pub(crate) leaving: bool,
 }
 
-/// What a handle asks of the driver.
+/// A command from a handle to the driver.
 #[derive(Debug)]
 pub(crate) enum Command {
-    /// Leave in order, then stop.
+    /// Leave gracefully, then stop.
     Leave(oneshot::Sender<LeaveReport>),
-    /// Stop without a word.
+    /// Stop without notifying peers.
     Stop,
 }
 
-/// What the driver publishes, read by any number of handles, and the decisions
-/// that these hand in.
+/// State shared with the handles: the driver's published results and the handles' directives.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) members: ArcSwap<Members>,
@@ -87,13 +86,13 @@ impl Shared {
         }
     }
 
-    /// Locked for a moment at a time, never while waiting.
+    /// The lock is held briefly and never across an await.
     pub(crate) fn roster(&self) -> MutexGuard<'_, Roster> {
         self.roster.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The ends of the channels that the driver holds.
+/// The driver's ends of the channels.
 pub(crate) struct DriverChannels {
     pub(crate) shared: Arc<Shared>,
     pub(crate) events: broadcast::Sender<Event>,
@@ -102,7 +101,7 @@ pub(crate) struct DriverChannels {
     pub(crate) commands: mpsc::Receiver<Command>,
 }
 
-/// See the module.
+/// The task that owns the membership state.
 pub(crate) struct Driver {
     config: Config,
     seeds: Seeds,
@@ -114,7 +113,7 @@ pub(crate) struct Driver {
     neighbourhood: Neighbourhood,
     memory: Memory,
     renounced: Option<Instant>,
-    /// When to look at the silent ones again, if no tick comes first.
+    /// The next failure deadline, at which silent members are re-evaluated unless a tick comes first.
     look_at: Option<Instant>,
 
     shared: Arc<Shared>,
@@ -135,7 +134,7 @@ enum End {
 }
 
 impl Driver {
-    /// Starts chitchat and everything around it.
+    /// Starts chitchat and seed resolution, and loads the roster.
     pub(crate) async fn start(
         config: Config,
         seeds: Seeds,
@@ -170,7 +169,7 @@ impl Driver {
             Arc::clone(&channels.shared),
         );
         let mut keys = keyring.watch();
-        // What was installed since the metadata was made is announced too.
+        // Also announce keys that were installed after the metadata was created.
         keys.mark_changed();
         let thresholds = FailureThresholds {
             phi_threshold: config.phi_threshold,
@@ -211,7 +210,7 @@ impl Driver {
         Ok(driver)
     }
 
-    /// Runs until it is told to leave or to stop, or nobody is left to tell it.
+    /// Runs until a leave or stop command arrives, or all handles are dropped.
     pub(crate) async fn run(mut self) {
         let end = self.serve().await;
         let report = match &end {
@@ -226,7 +225,7 @@ impl Driver {
         }
         self.memory.finish(Instant::now()).await;
         if let (End::Leave(reply), Some(report)) = (end, report) {
-            // Nobody may be waiting any more; the leave happened all the same.
+            // The caller may have stopped waiting; the leave is complete regardless.
             let _ = reply.send(report);
         }
     }
@@ -283,7 +282,7 @@ impl Driver {
         }
     }
 
-    /// Reads chitchat's state, concludes, publishes.
+    /// Reads chitchat's state, updates the view and publishes the result.
     async fn observe(&mut self) {
         let now = Moment::now();
         let mut observations = self.protocol.observe(now.instant).await;
@@ -303,7 +302,7 @@ impl Driver {
         }
     }
 
-    /// What an operator wants to know though nothing changed.
+    /// Updates the diagnostics that do not affect any member's state.
     fn note_neighbourhood(&mut self, observations: &[Observation], now: Moment) {
         let seeds = &self.seeds.addresses;
         let observed = self
@@ -335,7 +334,7 @@ impl Driver {
         });
     }
 
-    /// Keeps the roster on disk, and speaks to those in it who are missing.
+    /// Contacts missing roster nodes and persists the roster.
     async fn remember(&mut self) {
         let now = Instant::now();
         let members = self.shared.members.load_full();
@@ -358,8 +357,8 @@ impl Driver {
         });
     }
 
-    /// Writes what this node wants to announce, spreads it at once, and shows it
-    /// here. Returns the version that a peer must hold to know it.
+    /// Writes the desired metadata, pushes it to live peers and publishes it locally. Returns the
+    /// version that a peer must hold to have the update.
     async fn announce(&mut self) -> u64 {
         let Desired {
             metadata, revision, ..
@@ -376,7 +375,7 @@ impl Driver {
         version
     }
 
-    /// Speaks to the addresses of a seed that are not members yet.
+    /// Contacts those addresses of a seed that are not live members yet.
     fn greet(&self, addresses: &[SocketAddr]) {
         let known: HashSet<SocketAddr> = self.live_peers().map(|(_, peer)| peer).collect();
         for address in addresses {
@@ -396,7 +395,7 @@ impl Driver {
         peers.into_iter()
     }
 
-    /// Announces the two last states, each until all live peers have confirmed it.
+    /// Announces `leaving` and then `left`, each until all live peers confirm or the timeout expires.
     async fn leave(&mut self) -> LeaveReport {
         let started = Instant::now();
         self.spread(AnnouncedState::Leaving).await;
@@ -451,22 +450,21 @@ impl Driver {
     fn publish(&self, event: Event) {
         // The agent logs the events that it reads from the stream.
         debug!(?event, "membership changed");
-        // Fails only while nobody listens.
+        // Fails only if there are no subscribers.
         let _ = self.events.send(event);
     }
 }
 
-/// Rounds of gossip that a node has to be silent before it can be called failed:
-/// at the default interval 1.2 s, which a stall of 0.7 s and a round on each side
-/// of it do not reach.
+/// Gossip rounds of silence before a node can be marked failed. At the default interval this is 1.2
+/// s, which exceeds a 0.7 s stall plus one round before and after it.
 const SILENT_ROUNDS_MIN: u32 = 6;
 
-/// Twice for each round of gossip, so that half a round is lost at most.
+/// Two ticks per gossip round, so the added delay is at most half a round.
 fn tick_period(config: &Config) -> Duration {
     config.gossip_interval / 2
 }
 
-/// Waits for that moment and returns it; for ever without one.
+/// Sleeps until `moment` and returns it. Never completes for `None`.
 async fn at(moment: Option<Instant>) -> Instant {
     match moment {
         Some(moment) => {
@@ -477,8 +475,8 @@ async fn at(moment: Option<Instant>) -> Instant {
     }
 }
 
-/// After a stall of this process, too short to hold anything back, lets chitchat
-/// read what arrived meanwhile before anybody is judged by its absence.
+/// After a stall too short to trigger a hold, lets chitchat read the queued datagrams before
+/// failure detection runs.
 async fn read_first(due: Instant) {
     if due.elapsed() >= LATE_MIN {
         sleep(READING_TIME).await;
@@ -486,7 +484,7 @@ async fn read_first(due: Instant) {
 }
 
 const LATE_MIN: Duration = Duration::from_millis(20);
-/// A full socket is read within less.
+/// Long enough to drain a full socket buffer.
 const READING_TIME: Duration = Duration::from_millis(5);
 
 #[cfg(test)]

@@ -22,8 +22,7 @@ use crate::identity::Incarnation;
 use crate::name::NodeId;
 use crate::transport::inspect::{DIGEST_LEN_MAX, Inspected, KEYS_MAX, Refusal, VERSION_MAX};
 
-/// The time, by both clocks: one that never goes back, and one that goes on
-/// while the machine sleeps.
+/// A reading of both the monotonic clock and the wall clock, which keeps running during suspend.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Moment {
     pub(crate) instant: Instant,
@@ -38,7 +37,7 @@ impl Moment {
         }
     }
 
-    /// The larger of what the two clocks say has passed since `earlier`.
+    /// The time since `earlier`, by whichever clock advanced more.
     fn since(self, earlier: Moment) -> Duration {
         let slept = self
             .wall
@@ -54,7 +53,7 @@ impl Moment {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Silence {
     pub(crate) age: Duration,
-    /// Between its heartbeats; `None` before two of them gave an interval.
+    /// The mean heartbeat interval. `None` until one interval has been measured.
     pub(crate) interval_mean: Option<Duration>,
 }
 
@@ -66,7 +65,7 @@ impl Silence {
     }
 }
 
-/// What is known of every member's heartbeats.
+/// The heartbeat history of every member.
 #[derive(Debug)]
 pub(crate) struct HeartbeatTable {
     entries: HashMap<ChitchatId, Entry>,
@@ -74,7 +73,7 @@ pub(crate) struct HeartbeatTable {
     digest_len: usize,
     interval_initial: Duration,
     interval_max: Duration,
-    /// How far the state of this very node has come.
+    /// The latest version of this node's own state.
     pub(crate) own_version: u64,
 }
 
@@ -82,21 +81,20 @@ pub(crate) struct HeartbeatTable {
 struct Entry {
     counter: u64,
     noted: Moment,
-    /// When the counter advanced; the first value is no sign of life, it may be
-    /// hearsay about a dead node.
+    /// When the counter last advanced. The first value does not prove liveness, because it may be
+    /// stale gossip about a dead node.
     advanced: Option<Instant>,
     intervals: Intervals,
     keys: BTreeSet<String>,
     digest_len: usize,
 }
 
-/// The entries of a digest that must not reach chitchat, by their place in the
-/// message.
+/// The digest entries that must not reach chitchat, as byte ranges in the message.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Excluded {
-    /// Their heartbeats leap.
+    /// Entries whose heartbeat advanced implausibly fast.
     pub(crate) implausible: Vec<Range<usize>>,
-    /// There is no room for so many members.
+    /// New members that do not fit in the table.
     pub(crate) crowded_out: Vec<Range<usize>>,
 }
 
@@ -111,9 +109,8 @@ impl HeartbeatTable {
         }
     }
 
-    /// Checks a message against what is known, and notes what passes. A delta
-    /// that cannot be is refused with its message; of a digest, single entries
-    /// are left out.
+    /// Validates a message and records its accepted entries. An invalid delta rejects the whole
+    /// message, whereas digest entries are excluded individually.
     pub(crate) fn admit(
         &mut self,
         message: &Inspected,
@@ -152,7 +149,7 @@ impl HeartbeatTable {
         })
     }
 
-    /// Whether the heartbeat of a node at this address advanced of late.
+    /// Whether the heartbeat of this node at this address advanced recently.
     pub(crate) fn beats(&self, id: &NodeId, address: SocketAddr, now: Instant) -> bool {
         self.entries.iter().any(|(member, entry)| {
             *member.node_id == *id.as_str()
@@ -162,8 +159,8 @@ impl HeartbeatTable {
         })
     }
 
-    /// The latest life of this node after `own` of which others know, unless one
-    /// of these goes on, or may: then another process has this node's id.
+    /// This node's highest incarnation after `own` that peers know of. `None` if any later
+    /// incarnation may still be alive, since another process then has this node's id.
     pub(crate) fn ended_later_life(&self, own: &ChitchatId, now: Instant) -> Option<Incarnation> {
         let later = self.entries.iter().filter(|(member, _)| {
             member.node_id == own.node_id && member.generation_id > own.generation_id
@@ -179,14 +176,13 @@ impl HeartbeatTable {
         latest
     }
 
-    /// Whoever has been silent for longer is not merely slow: three times the
-    /// longest pause that still counts as one between two heartbeats.
+    /// The silence after which a node is considered dead rather than slow: three times the maximum
+    /// heartbeat interval.
     pub(crate) fn silence_max(&self) -> Duration {
         self.interval_max * 3
     }
 
-    /// Forgets the members that chitchat has forgotten, but not those that may be
-    /// on their way to it.
+    /// Drops the members that chitchat has forgotten, except those it may not have received yet.
     pub(crate) fn retain(&mut self, known: impl Fn(&ChitchatId) -> bool, now: Instant) {
         self.entries.retain(|member, entry| {
             known(member) || now.saturating_duration_since(entry.noted.instant) < ON_ITS_WAY
@@ -204,8 +200,8 @@ impl HeartbeatTable {
 
     fn check_delta(&self, message: &Inspected, own: &ChitchatId) -> Result<(), Refusal> {
         for delta in &message.delta {
-            // What this node announced last may come to a peer before an older question
-            // of this node, and is then its answer; chitchat passes over it.
+            // A peer may receive this node's latest state before an older request from this node,
+            // and send that state back in its response. chitchat ignores it.
             if delta.member == *own && delta.max_version > self.own_version {
                 return Err(Refusal::OwnState);
             }
@@ -248,12 +244,12 @@ impl HeartbeatTable {
     }
 }
 
-/// The table leaves room in a digest for this node itself.
+/// Reserves space in the digest for this node's own entry.
 pub(crate) const TABLE_LEN_MAX: usize = DIGEST_LEN_MAX - 1_000;
-/// Longer than a message waits between its check and chitchat.
+/// An upper bound on the delay between validating a message and chitchat processing it.
 const ON_ITS_WAY: Duration = Duration::from_secs(1);
 
-/// A node beats once for each round and each message: some tens a second.
+/// A heartbeat advances once per round and once per message, normally tens of times per second.
 const BEATS_PER_SECOND_MAX: f64 = 1000.0;
 const BEATS_SLACK: u64 = 1000;
 

@@ -22,17 +22,17 @@ use crate::error::IdentityError;
 use crate::name::NodeId;
 use crate::replace::replace;
 
-/// One life of a node: larger than every incarnation the node had before.
+/// Identifies one run of a node. Greater than all of the node's previous incarnations.
 ///
-/// It is the time of its start in milliseconds since the Unix epoch, or one
-/// more than the last incarnation where the clock has gone back.
+/// The value is the start time in milliseconds since the Unix epoch, or the previous incarnation
+/// plus one if the clock has gone back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Incarnation(pub u64);
 
 impl Incarnation {
-    /// Larger values are refused, from disk and from peers: 48 bits of
-    /// milliseconds last until the year 10889.
+    /// Larger values are rejected, from disk and from peers. 48 bits of milliseconds last until the
+    /// year 10889.
     pub const MAX: Incarnation = Incarnation((1 << 48) - 1);
 
     fn next(last: Option<Incarnation>, now: SystemTime) -> Incarnation {
@@ -53,25 +53,25 @@ impl fmt::Display for Incarnation {
 /// The id of this node and its current incarnation, both persisted.
 #[derive(Debug, Clone)]
 pub struct Identity {
-    /// Stays the same for as long as the data directory lives.
+    /// Stable for the lifetime of the data directory.
     pub id: NodeId,
-    /// Grows with every start.
+    /// Increases with every start.
     pub incarnation: Incarnation,
-    /// When it was last joined to its cluster on purpose.
+    /// When the node last explicitly joined its cluster.
     pub joined: JoinMark,
     file: PathBuf,
 }
 
 impl Identity {
-    /// Reads the identity of this data directory, or makes one, and starts a
-    /// new incarnation that is on disk before this returns.
+    /// Loads or creates the data directory's identity and starts a new incarnation, which is
+    /// persisted before this returns.
     ///
-    /// A new id is the `configured` one, or `n-` and eight random characters.
-    /// The making of an identity is a join; reading it is none.
+    /// A new id is the `configured` one, or `n-` and eight random characters. Creating an identity
+    /// counts as a join; loading one does not.
     ///
     /// # Errors
-    /// See [`IdentityError`]; in particular a damaged file, and a configured id
-    /// that differs from the persisted one, are refused.
+    /// See [`IdentityError`]. In particular, a corrupt file and a configured id that differs from
+    /// the persisted one are errors.
     pub fn load_or_create(
         data_dir: &Path,
         configured: Option<NodeId>,
@@ -82,19 +82,18 @@ impl Identity {
         })
     }
 
-    /// The id that this data directory keeps, and when its node last joined; none
-    /// if it keeps none yet. Nothing is changed.
+    /// Reads the persisted id and join mark without changing anything. `None` if the data directory
+    /// has no identity yet.
     ///
     /// # Errors
-    /// [`IdentityError`]: the file is damaged or cannot be read.
+    /// [`IdentityError`] if the file is corrupt or unreadable.
     pub fn persisted(data_dir: &Path) -> Result<Option<(NodeId, JoinMark)>, IdentityError> {
         let record = read(&data_dir.join(FILE_NAME))?;
         Ok(record.map(|record| (record.node_id, record.joined)))
     }
 
-    /// As [`Identity::load_or_create`], and an explicit join: a node that was
-    /// removed is a member again when it starts next. Not to be called while an
-    /// agent runs on this directory.
+    /// Like [`Identity::load_or_create`], but records an explicit join, so a removed node becomes a
+    /// member again on its next start. Must not be called while an agent is using this directory.
     ///
     /// # Errors
     /// As for [`Identity::load_or_create`].
@@ -144,14 +143,14 @@ impl Identity {
         Ok(identity)
     }
 
-    /// How this node is called by chitchat.
+    /// This node's id in chitchat.
     pub(crate) fn chitchat_id(&self, advertise: SocketAddr) -> ChitchatId {
         ChitchatId::new(self.id.as_str(), self.incarnation.0, advertise)
     }
 
-    /// Starts a further incarnation within this process: gossip needs one when
-    /// it starts again from nothing, since peers ignore what counts from zero. It
-    /// is later than `former`, a life of this node that others remember.
+    /// Starts a new incarnation within this process. A gossip restart needs one, because peers
+    /// ignore counters that restart from zero. It is later than `former`, an incarnation of this
+    /// node that peers remember.
     ///
     /// # Errors
     /// [`IdentityError::Write`]; the incarnation is then unchanged.
@@ -160,7 +159,7 @@ impl Identity {
         former: Option<Incarnation>,
         now: SystemTime,
     ) -> Result<(), IdentityError> {
-        // Others' word must not use up what numbers there are.
+        // A value from a peer must not exhaust the incarnation range.
         let former = former.filter(|former| former.0 < Incarnation::MAX.0 / 2);
         let last = former.max(Some(self.incarnation));
         let next = Identity {
@@ -174,13 +173,12 @@ impl Identity {
 }
 
 const FILE_NAME: &str = "identity.json";
-/// Format 1, of release 0.1.0, had no `joined`; such a node counts as joined
-/// when it last started.
+/// Format 1 (release 0.1.0) had no `joined`; the node's last start is used as its join time.
 const FORMAT: u32 = 2;
 const FORMAT_WITHOUT_JOIN: u32 = 1;
 const FILE_LEN_MAX: u64 = 4096;
 
-/// The file's content: a promise to later releases, hence apart from [`Identity`].
+/// The on-disk format. It must stay compatible across releases, so it is separate from [`Identity`].
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Record {
@@ -203,7 +201,7 @@ impl Record {
     }
 }
 
-/// What a sound file says.
+/// The validated content of the file.
 struct Persisted {
     node_id: NodeId,
     incarnation: Incarnation,
@@ -282,8 +280,7 @@ fn write(identity: &Identity) -> Result<(), IdentityError> {
     })
 }
 
-/// Forty random bits in Crockford's base 32, which leaves out letters that are
-/// mistaken for digits.
+/// Forty random bits in Crockford's base 32, which omits letters that resemble digits.
 fn random_id() -> Result<NodeId, IdentityError> {
     const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
     let mut random = [0u8; 8];

@@ -12,18 +12,18 @@ use std::time::Duration;
 
 use crate::name::NodeId;
 
-/// How a leave went.
+/// The outcome of a graceful leave.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaveReport {
-    /// The live peers that are known to know that this node has left.
+    /// The live peers that confirmed the leave.
     pub informed: Vec<NodeId>,
-    /// The live peers that did not confirm in time; they may call it failed.
+    /// The live peers that did not confirm in time. They may mark this node failed.
     pub unconfirmed: Vec<NodeId>,
-    /// From the first word to the last confirmation, or to the deadline.
+    /// The time from the first announcement to the last confirmation or the deadline.
     pub took: Duration,
 }
 
-/// The peers to tell, and the pauses between two rounds of telling.
+/// The peers to notify, and the retry backoff.
 #[derive(Debug)]
 pub(crate) struct Rollcall {
     waiting: BTreeMap<NodeId, SocketAddr>,
@@ -40,7 +40,7 @@ impl Rollcall {
         }
     }
 
-    /// Crosses off the peers that have confirmed.
+    /// Marks the peers that have confirmed.
     pub(crate) fn confirm(&mut self, confirmed: impl Fn(&NodeId) -> bool) {
         let informed = &mut self.informed;
         self.waiting.retain(|id, _| {
@@ -52,17 +52,17 @@ impl Rollcall {
         });
     }
 
-    /// Where the peers are that have not confirmed.
+    /// The addresses of the unconfirmed peers.
     pub(crate) fn waiting(&self) -> impl Iterator<Item = SocketAddr> {
         self.waiting.values().copied()
     }
 
-    /// Whether everybody has confirmed.
+    /// Whether all peers have confirmed.
     pub(crate) fn is_complete(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    /// How long to wait before asking again: each time twice as long.
+    /// The next retry delay, with exponential backoff.
     pub(crate) fn pause(&mut self) -> Duration {
         let pause = self.pause;
         self.pause = (pause * 2).min(PAUSE_MAX);
@@ -79,7 +79,7 @@ impl Rollcall {
     }
 }
 
-/// A round trip between two hosts of one site, and some work.
+/// About one LAN round trip plus processing time.
 const PAUSE_FIRST: Duration = Duration::from_millis(4);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 

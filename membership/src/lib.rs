@@ -13,15 +13,15 @@
 //! | [`identity`] | [`Identity`]: the persisted id and the [`Incarnation`] that only grows |
 //! | [`metadata`] | [`Metadata`]: what a node announces about itself, and its encoding in gossip |
 //! | [`member`] | [`Member`], [`Members`] and the [`MemberState`] machine |
-//! | [`directive`] | [`Directive`]: what operators decided about a node, and the [`JoinMark`] |
+//! | [`directive`] | [`Directive`]: operator overrides for a node, and the [`JoinMark`] |
 //! | [`roster`] | [`RosterEntry`]: every member ever seen, kept on disk, used as seeds |
 //! | [`clock`] | [`ClockOffset`]: how far another node's clock is from ours |
 //! | [`event`] | [`Event`] and the bounded [`EventStream`] |
-//! | [`leave`] | how long a leave asks for confirmation, and its report |
+//! | [`leave`] | confirmation of a graceful leave, and its report |
 //! | [`diagnostics`] | counters, rejected datagrams, the node's own delays |
 //! | [`transport`] | keys, encrypted frames, replay windows, the checks before chitchat reads a byte |
 //! | `gossip` | the driver: one task owns the state, restarts chitchat if it panics |
-//! | `view` | the pure state machine from observations and decisions to members and events |
+//! | `view` | the pure state machine from observations and directives to members and events |
 //! | `heartbeat`, `stall`, `seeds` | heartbeat tracking, local stall detection, seed resolution |
 //!
 //! For an incoming message, `transport` decrypts, authenticates and validates it, chitchat merges

@@ -55,18 +55,18 @@ use crate::identity::Incarnation;
 use crate::metadata::{AnnouncedState, Metadata};
 use crate::name::NodeId;
 
-/// What this node hears of another's life.
+/// The local failure detector's verdict on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Life {
-    /// Its heartbeats come.
+    /// Heartbeats are arriving.
     Heard,
-    /// They have been missing for a while, or no conclusion is allowed now.
+    /// Heartbeats are overdue, or failure detection is deferred.
     Doubted,
-    /// They have stopped.
+    /// Heartbeats have stopped.
     Silent,
 }
 
-/// The state of a member; the module draws how they follow each other.
+/// The state of a member. The module documentation shows the transitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MemberState {
@@ -76,25 +76,24 @@ pub enum MemberState {
     CatchingUp,
     /// Takes traffic.
     Active,
-    /// Finishes what it has, by its own decision or an operator's.
+    /// Finishing in-flight work, on its own or by operator directive.
     Draining,
     /// About to stop.
     Leaving,
-    /// Stopped in order.
+    /// Left gracefully.
     Left,
-    /// Active, and doubted by this node; still takes traffic.
+    /// Active, but suspected by the local failure detector; still takes traffic.
     Suspect,
-    /// Its heartbeats stopped and it had not announced that it would leave; or an
-    /// operator called it failed.
+    /// Its heartbeats stopped without a leave announcement, or an operator marked it failed.
     Failed,
-    /// Away on purpose: silent while drained by an operator.
+    /// Planned downtime: silent while drained by an operator.
     Maintenance,
-    /// Removed by an operator; comes back by an explicit join only.
+    /// Removed by an operator; returns only through an explicit join.
     Removed,
 }
 
 impl MemberState {
-    /// All of them.
+    /// All states.
     pub const ALL: [Self; 10] = [
         Self::Joining,
         Self::CatchingUp,
@@ -108,8 +107,7 @@ impl MemberState {
         Self::Removed,
     ];
 
-    /// What follows from what the node announces, from what is heard of it, and
-    /// from what operators have decided.
+    /// Derives the state from the node's metadata, the failure detector and the operator directive.
     pub(crate) fn concluded(metadata: &Metadata, life: Life, directive: &Directive) -> MemberState {
         if directive.removes(metadata.joined) {
             return MemberState::Removed;
@@ -131,9 +129,8 @@ impl MemberState {
         }
     }
 
-    /// Whether a node in this state runs as a part of the cluster, as far as is
-    /// known. One that an operator called failed or removed may live all the same
-    /// ([`Member::live`]).
+    /// Whether a node in this state is believed to be running as part of the cluster. A node that
+    /// an operator marked failed or removed may still be alive ([`Member::live`]).
     pub fn is_running(self) -> bool {
         match self {
             MemberState::Joining
@@ -177,13 +174,13 @@ impl fmt::Display for MemberState {
 pub struct Member {
     /// Its id.
     pub id: NodeId,
-    /// The incarnation that counts: the highest that lives, else the highest known.
+    /// The effective incarnation: the highest live one, or else the highest known.
     pub incarnation: Incarnation,
     /// Its state.
     pub state: MemberState,
-    /// When this node saw the state begin, by this node's clock.
+    /// When this node saw the member enter its state, by the local clock.
     pub since: SystemTime,
-    /// Where its peer port is.
+    /// The address of its peer port.
     pub peer: SocketAddr,
     /// What it announces.
     pub metadata: Arc<Metadata>,
@@ -192,26 +189,25 @@ pub struct Member {
     pub heartbeat_age: Option<Duration>,
     /// The age in mean heartbeat intervals; `None` where nothing was measured.
     pub phi: Option<f64>,
-    /// Whether the failure detector here hears it, or has not missed it for long
-    /// enough to call it silent, whatever else is known of it. This node hears itself.
+    /// Whether the local failure detector considers it alive, regardless of its state. Always true
+    /// for this node.
     pub live: bool,
-    /// What operators have decided about it.
+    /// The operator directive that applies to it.
     pub directive: Directive,
-    /// Its wall clock against ours; `None` until it was measured.
+    /// Its wall clock offset from ours; `None` until measured.
     pub clock_offset: Option<ClockOffset>,
     /// Whether it is this node.
     pub is_self: bool,
 }
 
 impl Member {
-    /// Its share of the load: the operator's word, or else its own.
+    /// Its load-balancing weight: the operator's override, or else the announced weight.
     pub fn weight(&self) -> u32 {
         self.directive.weight.unwrap_or(self.metadata.weight)
     }
 
-    /// Whether it is there to be spoken to: heard, or not yet missed, and not
-    /// gone by its own word. A node that an operator called failed or removed is
-    /// present for as long as it lives.
+    /// Whether it should be contacted: it is not known to be dead and has not left. A node that an
+    /// operator marked failed or removed is present as long as it is alive.
     pub fn is_present(&self) -> bool {
         match self.state {
             MemberState::Left => false,
@@ -220,16 +216,16 @@ impl Member {
     }
 }
 
-/// A snapshot of all members, this node among them, in the order of their ids.
+/// A snapshot of all members, including this node, ordered by id.
 ///
-/// Failed and left nodes stay in it while they are remembered.
+/// Failed and left nodes remain until their grace period expires.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Members {
     list: Vec<Member>,
 }
 
 impl Members {
-    /// `list` must be ordered by id, each id once.
+    /// `list` must be ordered by id, without duplicates.
     pub(crate) fn from_ordered(list: Vec<Member>) -> Members {
         debug_assert!(list.is_sorted_by(|a, b| a.id < b.id));
         Members { list }
@@ -240,17 +236,17 @@ impl Members {
         self.list.iter()
     }
 
-    /// How many there are, failed and left ones included.
+    /// The number of members, including failed and left ones.
     pub fn len(&self) -> usize {
         self.list.len()
     }
 
-    /// Whether there is none, which is so only before gossip has started.
+    /// Whether there are no members, which is true only before gossip has started.
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
 
-    /// The member of that id.
+    /// Looks up a member by id.
     pub fn find(&self, id: &NodeId) -> Option<&Member> {
         let index = self
             .list
@@ -274,7 +270,7 @@ mod tests {
     use super::*;
     use crate::directive::JoinMark;
 
-    /// Does not compile until a new state has a place in the list.
+    /// The exhaustive match stops compiling when a state is added.
     #[test]
     fn every_state_is_in_the_list() {
         let place = |state| match state {

@@ -16,28 +16,28 @@ use crate::transport::keyring::KeyId;
 
 pub(crate) mod codec;
 
-/// Most labels that a node may carry.
+/// Maximum number of labels on a node.
 pub const LABELS_MAX: usize = 16;
-/// Longest name of a label, in bytes.
+/// Maximum length of a label name, in bytes.
 pub const LABEL_NAME_LEN_MAX: usize = 63;
-/// Longest value of a label, in bytes.
+/// Maximum length of a label value, in bytes.
 pub const LABEL_VALUE_LEN_MAX: usize = 128;
-/// All labels together, in bytes as they travel ([`labels_len`]). Whatever else a
-/// node comes to announce, its app's trouble or another key, fits beside them.
+/// Maximum encoded size of all labels, in bytes ([`labels_len`]). Leaves enough space for fields
+/// that grow later, such as the app's failure reason or the key list.
 pub const LABELS_LEN_MAX: usize = 1024;
-/// Longest reason of an unhealthy app, in bytes.
+/// Maximum length of an unhealthy app's reason, in bytes.
 pub const REASON_LEN_MAX: usize = 120;
-/// Longest replica name, in bytes.
+/// Maximum length of a replica name, in bytes.
 pub const REPLICA_LEN_MAX: usize = 128;
-/// All fields together, encoded, in bytes.
+/// Maximum encoded size of all fields, in bytes.
 pub const METADATA_LEN_MAX: usize = 2048;
 
-/// The length of labels as they travel, in bytes: a JSON object of strings.
+/// The size of the labels in bytes, encoded as a JSON object of strings.
 pub fn labels_len(labels: &BTreeMap<String, String>) -> usize {
     codec::encode_labels(labels).len()
 }
 
-/// What a node announces of its own course. Only the node itself changes it.
+/// The lifecycle state that a node announces. Only the node itself changes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AnnouncedState {
@@ -47,16 +47,16 @@ pub enum AnnouncedState {
     CatchingUp,
     /// It takes traffic.
     Active,
-    /// It finishes what it has and wants nothing new.
+    /// It finishes in-flight work and accepts no new work.
     Draining,
     /// It is about to stop.
     Leaving,
-    /// It has stopped in order.
+    /// It has left gracefully.
     Left,
 }
 
 impl AnnouncedState {
-    /// All of them.
+    /// All states.
     pub const ALL: [Self; 6] = [
         Self::Joining,
         Self::CatchingUp,
@@ -79,7 +79,7 @@ impl AnnouncedState {
     }
 }
 
-/// The app beside a node, as the node's own probe sees it.
+/// The node's local app, as seen by the node's own health probe.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppInfo {
     /// Where other nodes reach it, `host:port`; `None` if they go through the
@@ -87,15 +87,15 @@ pub struct AppInfo {
     pub address: Option<String>,
     /// Whether it passed its last health checks.
     pub healthy: bool,
-    /// Since when, in milliseconds of the node's clock since the Unix epoch.
+    /// When the current health status began, in milliseconds since the Unix epoch on the node's clock.
     pub since_ms: u64,
-    /// Why it is unhealthy, for people; at most [`REASON_LEN_MAX`] bytes.
+    /// A human-readable reason why it is unhealthy; at most [`REASON_LEN_MAX`] bytes.
     pub reason: Option<String>,
 }
 
 impl AppInfo {
-    /// Sets the verdict of the health probe. The reason, which may quote the
-    /// app, is stripped of control characters and cut to its limit.
+    /// Records the health probe's result. The reason may quote the app, so it is stripped of
+    /// control characters and truncated.
     pub fn set_health(&mut self, healthy: bool, since_ms: u64, reason: Option<&str>) {
         self.healthy = healthy;
         self.since_ms = since_ms;
@@ -103,42 +103,39 @@ impl AppInfo {
     }
 }
 
-/// What a node announces: see the fields. The address of its peer port is not
-/// among them, since every gossip message carries it
-/// ([`Member::peer`](crate::Member::peer)).
+/// The metadata that a node announces. It omits the peer address, which every gossip message
+/// carries ([`Member::peer`](crate::Member::peer)).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Metadata {
-    /// Where the node is in its own course.
+    /// The node's lifecycle state.
     pub announced: AnnouncedState,
-    /// The newest protocol between agents that the node speaks.
+    /// The newest peer protocol version that the node supports.
     pub protocol: u16,
-    /// Its API, where other hosts can reach it.
+    /// The address at which other hosts can reach its API.
     pub api: Option<SocketAddr>,
-    /// The app beside it.
+    /// Its local app.
     pub app: AppInfo,
-    /// Its share of the load, relative to the weights of the others.
+    /// Its relative load-balancing weight.
     pub weight: u32,
-    /// Free facts for people and for rules, such as `zone = "a"`; at most
-    /// [`LABELS_MAX`].
+    /// Free-form labels for operators and rules, such as `zone = "a"`; at most [`LABELS_MAX`].
     pub labels: BTreeMap<String, String>,
-    /// Names the node's copy of the data to the replication protocol; opaque here.
+    /// Identifies the node's replica to the replication protocol; opaque to this crate.
     pub replica: Option<String>,
-    /// It finds its clock ahead of those of most others.
+    /// The node has detected that its clock is ahead of most other nodes' clocks.
     pub clock_ahead: bool,
     /// It cannot store writes at present. Always false for agents too old to announce it.
     #[serde(default)]
     pub writes_refused: bool,
-    /// When the node was last joined to the cluster on purpose; set by
+    /// When the node last explicitly joined the cluster. Set by
     /// [`Cluster::join`](crate::Cluster::join) from the identity.
     pub joined: JoinMark,
-    /// The gossip keys it has installed, the one in use first; at most
+    /// Its installed gossip keys, primary key first; at most
     /// [`KEYS_MAX`](crate::transport::keyring::KEYS_MAX).
     pub keys: Vec<KeyId>,
 }
 
 impl Metadata {
-    /// A node that is joining, with weight 100, no label and an app of which
-    /// nothing is known yet.
+    /// Metadata for a joining node, with weight 100, no labels and an app that has not been probed yet.
     pub fn new(protocol: u16) -> Metadata {
         Metadata {
             announced: AnnouncedState::Joining,
@@ -185,7 +182,7 @@ fn shorten(reason: &str) -> String {
 mod tests {
     use super::*;
 
-    /// Does not compile until a new state has a place in the list.
+    /// The exhaustive match stops compiling when a state is added.
     #[test]
     fn every_state_is_in_the_list() {
         let place = |state| match state {

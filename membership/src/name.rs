@@ -67,7 +67,7 @@ macro_rules! name_type {
 }
 
 name_type! {
-    /// Names a node for as long as its data directory lives. Not an address.
+    /// Identifies a node for the lifetime of its data directory. Not an address.
     NodeId
 }
 

@@ -8,15 +8,15 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// Puts `bytes` at `path`.
+/// Atomically replaces the file at `path` with `bytes`.
 ///
 /// # Errors
-/// What the operating system says; the file is then the one before.
+/// Any I/O error. The previous file is kept, unless only the final directory sync failed.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut draft = path.as_os_str().to_owned();
     draft.push(".new");
     let draft = PathBuf::from(draft);
-    // One that a crash left behind may have other permissions.
+    // A temporary file left by a crash may have different permissions.
     match fs::remove_file(&draft) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}

@@ -21,26 +21,25 @@ pub(crate) mod caller;
 pub(crate) mod keeper;
 mod store;
 
-/// Most nodes in the roster.
+/// Maximum number of nodes in the roster.
 pub const ENTRIES_MAX: usize = 1024;
 
-/// What is remembered of a node.
+/// The persisted record of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RosterEntry {
     /// Its id.
     pub id: NodeId,
-    /// The incarnation that counted last.
+    /// Its last effective incarnation.
     pub incarnation: Incarnation,
-    /// When it was joined on purpose, by its own clock.
+    /// When it last explicitly joined, by its own clock.
     pub joined: JoinMark,
-    /// Where its peer port was last.
+    /// Its last known peer address.
     pub peer: SocketAddr,
-    /// When this node first knew of it, by this node's clock.
+    /// When this node first learned of it, by the local clock.
     pub first_seen: SystemTime,
-    /// When this node last heard it, by this node's clock; `None` if it is known
-    /// by hearsay only.
+    /// When this node last saw it alive, by the local clock; `None` if it never has.
     pub last_seen: Option<SystemTime>,
-    /// The state it was in when it was last a member here.
+    /// Its last known state.
     pub last_state: MemberState,
 }
 
@@ -51,8 +50,7 @@ pub(crate) struct Roster {
 }
 
 impl Roster {
-    /// Of several entries with one id the last one stays, and of too many the
-    /// first [`ENTRIES_MAX`].
+    /// Takes the first [`ENTRIES_MAX`] entries. For duplicate ids, the last entry wins.
     pub(crate) fn from_entries(entries: impl IntoIterator<Item = RosterEntry>) -> Roster {
         let entries = entries.into_iter().take(ENTRIES_MAX);
         Roster {
@@ -60,8 +58,8 @@ impl Roster {
         }
     }
 
-    /// Takes in the members as they are now. True if anything but the time when
-    /// somebody was last seen has changed.
+    /// Updates the roster from the current members. Returns whether anything other than a last-seen
+    /// time changed.
     pub(crate) fn note(
         &mut self,
         members: &Members,
@@ -127,7 +125,7 @@ impl Roster {
     }
 }
 
-/// A doubt is too short-lived to be written down.
+/// `Suspect` is too transient to persist.
 fn settled(last: MemberState, now: MemberState) -> MemberState {
     match now {
         MemberState::Suspect => last,

@@ -20,14 +20,14 @@ use crate::diagnostics::journal::Journal;
 use crate::error::JoinError;
 use crate::transport::datagrams::canonical;
 
-/// Most seeds that are used.
+/// Maximum number of seeds.
 pub(crate) const SEEDS_MAX: usize = 64;
-/// Most addresses of one name that are spoken to.
+/// Maximum number of addresses contacted per host name.
 const ADDRESSES_MAX: usize = 64;
 const INTERVAL_ALONE: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_secs(60);
 
-/// The configured seeds, told apart.
+/// The configured seeds, split into addresses and host names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Seeds {
     pub(crate) addresses: BTreeSet<SocketAddr>,
@@ -65,8 +65,8 @@ fn is_name_and_port(seed: &str) -> bool {
     host_ok && port.parse::<u16>().is_ok_and(|port| port != 0)
 }
 
-/// Resolves one name until `found` closes; what it stands for is sent each time,
-/// and the journal knows whether it resolves.
+/// Resolves a name periodically until `found` closes. Sends the addresses each time, and records
+/// resolution errors in the journal.
 pub(crate) async fn resolve(
     name: String,
     journal: Arc<Journal>,

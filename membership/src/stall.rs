@@ -40,7 +40,7 @@ impl StallGuard {
         }
     }
 
-    /// Notes a tick. Its delay, if it came so late that a hold begins.
+    /// Records a tick. Returns its delay if it was late enough to start a hold.
     pub(crate) fn tick(&mut self, now: Instant) -> Option<Duration> {
         self.delay = now.saturating_duration_since(self.due);
         self.delay_max = self.delay_max.max(self.delay);
@@ -50,8 +50,7 @@ impl StallGuard {
         (begins && stalled).then_some(self.delay)
     }
 
-    /// Whether removals are held back: the next tick is too late already, or one
-    /// was a short while ago.
+    /// Whether failure detection is deferred, because the next tick is overdue or a recent one was late.
     pub(crate) fn holds(&mut self, now: Instant) -> bool {
         if now.saturating_duration_since(self.due) > self.threshold {
             self.held_until = Some(now + self.hold);
@@ -59,12 +58,12 @@ impl StallGuard {
         self.is_held(now)
     }
 
-    /// Expects the next tick from now on: the driver was busy, not stalled.
+    /// Resets the tick deadline after the driver was busy rather than stalled.
     pub(crate) fn resume(&mut self, now: Instant) {
         self.due = now + self.period;
     }
 
-    /// How late the last tick came, and how late the latest of all.
+    /// The delay of the last tick, and the largest delay so far.
     pub(crate) fn delays(&self) -> (Duration, Duration) {
         (self.delay, self.delay_max)
     }

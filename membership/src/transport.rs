@@ -35,9 +35,7 @@ pub(crate) mod screening;
 pub(crate) mod sealed;
 pub(crate) mod socket;
 
-/// Longest frame sent as a datagram where there is a connection path: below what
-/// every network carries in one piece.
+/// Maximum datagram size when a connection path exists. Small enough to avoid IP fragmentation.
 pub const DATAGRAM_LEN_MAX: usize = 1200;
-/// Longest frame sent as a datagram where there is none; the network may cut it
-/// into fragments.
+/// Maximum datagram size without a connection path. The network may fragment such datagrams.
 pub const DATAGRAM_LEN_MAX_FRAGMENTED: usize = 60_000;

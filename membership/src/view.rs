@@ -48,32 +48,32 @@ pub(crate) struct Observation {
     pub(crate) incarnation: Incarnation,
     pub(crate) peer: SocketAddr,
     pub(crate) metadata: Arc<Metadata>,
-    /// What chitchat's failure detector says, up to a round old, until the view
-    /// has judged it.
+    /// The verdict of chitchat's failure detector, which may be up to a round old until the view
+    /// re-evaluates it.
     pub(crate) live: bool,
     pub(crate) silence: Option<Silence>,
     pub(crate) clock_offset: Option<ClockOffset>,
     pub(crate) is_self: bool,
 }
 
-/// What one observation round led to.
+/// The result of one round of observations.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
     pub(crate) events: Vec<Event>,
-    /// Whether anything but ages, phi and clocks differs from the round before.
+    /// Whether anything but heartbeat ages, phi and clock offsets changed since the last round.
     pub(crate) changed: bool,
 }
 
-/// The members as concluded so far.
+/// The current state of all members.
 #[derive(Debug)]
 pub(crate) struct View {
     known: BTreeMap<NodeId, Known>,
-    /// Incarnations that were never live, and since when they are watched.
+    /// Incarnations never seen alive here, and when each was first observed.
     hearsay: HashMap<(NodeId, Incarnation), Instant>,
     settings: Settings,
 }
 
-/// The times and limits of a [`View`].
+/// The timeouts and thresholds of a [`View`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Settings {
     pub(crate) thresholds: FailureThresholds,
@@ -84,16 +84,16 @@ pub(crate) struct Settings {
 /// How long a node may be silent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FailureThresholds {
-    /// Above it a node is dead to the failure detector; a part of it is doubt.
+    /// A node is dead above this phi. Suspicion starts at a fraction of it.
     pub(crate) phi_threshold: f64,
-    /// A shorter silence is a doubt, whatever phi is: where heartbeats come often,
-    /// a stall that is nobody's failure already makes many mean intervals.
+    /// A shorter silence causes only suspicion, regardless of phi. With frequent heartbeats, even a
+    /// harmless stall spans many mean intervals.
     pub(crate) silence_min: Duration,
 }
 
 impl FailureThresholds {
-    /// The age at which a silence is too long; `None` where only chitchat can
-    /// tell, because no interval was measured yet.
+    /// The heartbeat age at which the node fails. `None` if no interval has been measured yet,
+    /// which leaves the decision to chitchat.
     fn limit(&self, observation: &Observation) -> Option<Duration> {
         if !observation.live {
             return Some(self.silence_min);
@@ -112,9 +112,8 @@ impl View {
         }
     }
 
-    /// Calls those dead whose silence is too long by now, whether chitchat has
-    /// looked or not. Returns when the first of the others will be, if nothing is
-    /// heard of it until then.
+    /// Marks nodes that have been silent too long as dead, without waiting for chitchat. Returns
+    /// the earliest failure deadline of the remaining nodes.
     pub(crate) fn judge(&self, observations: &mut [Observation], now: Instant) -> Option<Instant> {
         let mut look_at = None;
         for observation in observations {
@@ -133,8 +132,7 @@ impl View {
         look_at
     }
 
-    /// Takes in everything that is observed, judged and decided now. `held` holds
-    /// removals back.
+    /// Applies one round of observations and directives. `held` defers failure detection.
     pub(crate) fn observe(
         &mut self,
         observations: Vec<Observation>,
@@ -175,8 +173,8 @@ impl View {
         Members::from_ordered(members.cloned().collect())
     }
 
-    /// For each node the incarnation that counts. Hearsay that has not been
-    /// watched for long enough is left out, and during a hold all of it.
+    /// Selects each node's effective incarnation. Incarnations never seen alive are skipped during
+    /// a hold and until they have been observed for `introduce_after`.
     fn choose(
         &mut self,
         observations: Vec<Observation>,
@@ -194,7 +192,7 @@ impl View {
                     continue;
                 }
             }
-            // The address only makes the order of what is read irrelevant.
+            // The address is only a tie-breaker, so that the input order does not matter.
             let rank = |one: &Observation| {
                 let counted_before = !one.live && self.is_known(one);
                 (one.live, counted_before, one.incarnation, one.peer)

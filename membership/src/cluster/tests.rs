@@ -32,7 +32,7 @@ fn ring(seed: u8) -> Keyring {
     Keyring::new(GossipKey::from_bytes([seed; 32]))
 }
 
-/// What a node is started with; the tests change what they are about.
+/// A node's startup settings. Each test overrides those it needs.
 struct Plan {
     id: &'static str,
     cluster: &'static str,
@@ -53,7 +53,7 @@ fn plan(id: &'static str) -> Plan {
     }
 }
 
-/// A node and the directory that lets it come back.
+/// A node and its data directory, which allows a restart.
 struct Node {
     id: &'static str,
     cluster: Cluster,
@@ -75,7 +75,7 @@ impl Plan {
         self.join_at(SystemTime::now()).await
     }
 
-    /// Joins when its clock says `now`.
+    /// Joins with the wall clock set to `now`.
     async fn join_at(self, now: SystemTime) -> Node {
         let address = self.address();
         let id = Some(self.id.parse().unwrap());
@@ -113,7 +113,7 @@ impl Node {
         members.find(&id.parse().unwrap()).cloned()
     }
 
-    /// Stops it; it can be started again as it was, and finds no seeds then.
+    /// Stops the node. The returned plan restarts it as it was, without seeds.
     async fn rest(self) -> Plan {
         self.cluster.stop().await;
         Plan {
@@ -165,7 +165,7 @@ async fn three() -> [Node; 3] {
     nodes
 }
 
-/// The decision that removes a member as `node` knows it.
+/// The directive that removes a member, at the join mark that `node` knows.
 fn removal_of(node: &Node, id: &str) -> Directives {
     let member = node.member(id).unwrap();
     let directive = Directive {
@@ -269,7 +269,7 @@ async fn a_node_that_leaves_is_left_everywhere_when_leave_returns() {
         Err(MetadataError::Stopped)
     );
 
-    // Long after the heartbeats have stopped it is still left, and never was failed.
+    // Long after its heartbeats stop, the node is still left and was never marked failed.
     let id: NodeId = "n3".parse().unwrap();
     wait("the silence of n3 is long", || {
         let members = one.cluster.members();
@@ -519,7 +519,7 @@ impl Attacker {
         self.socket.send_to(bytes, to).unwrap();
     }
 
-    /// Sends a message of the gossip protocol under the key of the cluster.
+    /// Sends a gossip message encrypted with the cluster's key.
     fn send_sealed(&mut self, to: &Node, message: &[u8]) {
         self.sequence += 1;
         let own = self.socket.local_addr().unwrap();

@@ -41,7 +41,7 @@ struct Entry {
     warned: Option<Instant>,
 }
 
-/// The part that the driver sets at each of its rounds.
+/// The diagnostics that the driver updates on every round.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Observed {
     pub(crate) tick_delay: Duration,
@@ -55,7 +55,7 @@ pub(crate) struct Observed {
     pub(crate) roster_problem: Option<String>,
 }
 
-/// One refused frame.
+/// One rejected frame.
 #[derive(Debug)]
 pub(crate) struct Refused {
     pub(crate) source: SocketAddr,
@@ -104,8 +104,7 @@ impl Journal {
         f(&mut self.lock().counters);
     }
 
-    /// Notes that the name of a seed resolves, or why it does not. There are no
-    /// more names than seeds are configured.
+    /// Records or clears a seed name's resolution error. Bounded by the number of configured seeds.
     pub(crate) fn note_seed(&self, name: &str, problem: Option<String>) {
         let unresolved = &mut self.lock().unresolved;
         match problem {
@@ -118,7 +117,7 @@ impl Journal {
         self.lock().observed = observed;
     }
 
-    /// Notes a refused frame. Returns it if it deserves a warning now.
+    /// Records a rejected frame. Returns the rejection if a warning should be logged now.
     pub(crate) fn reject(&self, refused: Refused, now: Instant) -> Option<Rejection> {
         let mut guard = self.lock();
         let state = &mut *guard;
@@ -175,8 +174,7 @@ impl Journal {
         Some(entry.rejection.clone())
     }
 
-    /// Notes members that there was no room for. True if that deserves a warning
-    /// now.
+    /// Counts members ignored because the table is full. Returns whether to log a warning now.
     pub(crate) fn crowd_out(&self, members: usize, now: Instant) -> bool {
         let mut state = self.lock();
         state.counters.members_crowded_out += members as u64;
@@ -219,8 +217,7 @@ impl Journal {
     }
 }
 
-/// Strangers' noise and the network's repetitions are counted, not told: nobody
-/// can act on them.
+/// Unrelated traffic and network duplicates are counted but not logged: they are not actionable.
 fn is_worth_a_warning(reason: RejectReason) -> bool {
     match reason {
         RejectReason::OtherSecret

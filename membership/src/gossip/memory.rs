@@ -17,7 +17,7 @@ use crate::name::ClusterName;
 use crate::roster::caller::Caller;
 use crate::roster::keeper::Keeper;
 
-/// See the module.
+/// Maintains the roster for the driver.
 #[derive(Debug)]
 pub(super) struct Memory {
     shared: Arc<Shared>,
@@ -27,7 +27,7 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    /// Reads the roster from `path`, if it is to be kept there.
+    /// Loads the roster from `path`, if one is configured.
     pub(super) fn open(path: Option<PathBuf>, cluster: ClusterName, shared: Arc<Shared>) -> Memory {
         let keeper = path.map(|path| {
             let (keeper, roster) = Keeper::open(path, cluster);
@@ -42,18 +42,18 @@ impl Memory {
         }
     }
 
-    /// Takes in the members as they are now.
+    /// Updates the roster from the current members.
     pub(super) fn note(&mut self, members: &Members, directives: &Directives, now: Moment) {
         let mut roster = self.shared.roster();
         self.changed |= roster.note(members, directives, now.wall);
     }
 
-    /// Whom to call at this tick, if anybody.
+    /// The address to contact on this tick, if any.
     pub(super) fn call(&mut self, members: &Members, now: Instant) -> Option<SocketAddr> {
         self.caller.next(&self.shared.roster(), members, now)
     }
 
-    /// Writes what is due; never waits for a disk.
+    /// Starts a background write if one is due. Never waits for the disk.
     pub(super) async fn keep(&mut self, now: Instant) {
         let Some(keeper) = &mut self.keeper else {
             return;
@@ -65,7 +65,7 @@ impl Memory {
         }
     }
 
-    /// Writes the roster a last time, and waits for it.
+    /// Writes the roster one last time and waits for the write.
     pub(super) async fn finish(&mut self, now: Instant) {
         let Some(keeper) = &mut self.keeper else {
             return;
@@ -74,7 +74,7 @@ impl Memory {
         keeper.finish(roster, now).await;
     }
 
-    /// What is wrong with the file, for people.
+    /// A description of the problem with the roster file, if any.
     pub(super) fn problem(&self) -> Option<String> {
         self.keeper.as_ref().and_then(Keeper::problem)
     }

@@ -20,10 +20,10 @@ use crate::transport::endpoint::Endpoint;
 use crate::view::Observation;
 use crate::view::contest::Contests;
 
-/// A seed that has not answered for this long is told about.
+/// A warning is logged for a seed that has not responded within this time.
 const SEED_PATIENCE: Duration = Duration::from_secs(5);
 
-/// See the module.
+/// Tracks isolation, unresponsive seeds and duplicate node ids.
 #[derive(Debug)]
 pub(super) struct Neighbourhood {
     started: Instant,
@@ -44,12 +44,12 @@ impl Neighbourhood {
         }
     }
 
-    /// Whether this node is alone, and each change of that.
+    /// Watches whether this node has no live peers.
     pub(super) fn alone(&self) -> watch::Receiver<bool> {
         self.alone.subscribe()
     }
 
-    /// Takes in one round.
+    /// Processes one round of observations.
     pub(super) fn observe(
         &mut self,
         observations: &[Observation],
@@ -78,8 +78,7 @@ impl Neighbourhood {
         }
     }
 
-    /// The conflict about this node's own id, where it is with another process
-    /// than it was in the round before.
+    /// Returns the conflict over this node's id if the other process differs from the last round's.
     pub(super) fn new_conflict<'a>(
         &mut self,
         observed: &'a Observed,

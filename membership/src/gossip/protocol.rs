@@ -28,7 +28,7 @@ use crate::transport::endpoint::Endpoint;
 use crate::transport::socket::GossipTransport;
 use crate::view::Observation;
 
-/// See the module.
+/// One running chitchat instance.
 pub(crate) struct Protocol {
     handle: ChitchatHandle,
     endpoint: Arc<Endpoint>,
@@ -38,7 +38,7 @@ pub(crate) struct Protocol {
     decoded: HashMap<ChitchatId, Decoded>,
 }
 
-/// What was made of an incarnation's keys at one version of them.
+/// The cached result of decoding one version of an incarnation's keys.
 struct Decoded {
     version: u64,
     metadata: Option<Arc<Metadata>>,
@@ -98,14 +98,14 @@ impl Protocol {
         })
     }
 
-    /// Notified at each change of a key, by any node.
+    /// Notified whenever any node changes a key.
     pub(crate) fn news(&self) -> Arc<Notify> {
         Arc::clone(&self.news)
     }
 
-    /// Waits until the run ends by itself. Must not be called again after that.
+    /// Waits for chitchat to exit. Must not be called again after it completes.
     pub(crate) async fn ended(&mut self) {
-        // What it ended with is told by `shut_down`.
+        // `shut_down` reports the exit error.
         let _ = (&mut self.ended).await;
     }
 
@@ -116,7 +116,7 @@ impl Protocol {
         }
     }
 
-    /// Writes this node's keys, those that differ; returns their version.
+    /// Writes this node's changed keys and returns the resulting version.
     pub(crate) async fn announce(&mut self, metadata: &Metadata) -> Result<u64, MetadataError> {
         let values = codec::encode(metadata)?;
         let write = |chitchat: &mut Chitchat| {
@@ -179,15 +179,14 @@ impl Protocol {
         observations
     }
 
-    /// Ends the run and waits for it.
+    /// Stops chitchat and waits for it to exit.
     pub(crate) async fn end(&mut self) {
         if self.handle.initiate_shutdown().is_ok() {
             self.ended().await;
         }
     }
 
-    /// Ends the run, if it has not ended, and tells why it ended otherwise. The
-    /// socket is silent when this returns.
+    /// Stops chitchat, or returns its error if it has already failed. It sends nothing after this returns.
     pub(crate) async fn shut_down(self) -> anyhow::Result<()> {
         self.handle.shutdown().await
     }

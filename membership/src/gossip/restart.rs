@@ -16,19 +16,18 @@ use super::protocol::Protocol;
 use super::{Desired, Driver};
 use crate::event::EventKind;
 
-/// An incarnation is not given up more often: who forges once can forge again.
+/// Minimum interval between abandoning incarnations, since a peer can forge state repeatedly.
 const RENOUNCE_INTERVAL: Duration = Duration::from_secs(30);
 const RESTART_PAUSE_MIN: Duration = Duration::from_millis(50);
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(5);
-/// How long a restarted protocol may take to hear of everybody again.
+/// How long a restarted protocol may take to rediscover all members.
 const RELEARN_TIME: Duration = Duration::from_secs(5);
 
 impl Driver {
-    /// Why this incarnation is of no use, if it is. Either a peer holds state of
-    /// it that this node never announced: a faulty peer made it up, and others pass
-    /// it on; nobody believes the forgery of a life that is over. Or the others have
-    /// heard a later life of this node, one that this node forgot or one that another
-    /// process had, and take this one for a recording.
+    /// Why this incarnation must be abandoned, if it must. There are two cases. A faulty peer
+    /// invented state for it, which others relay; a new incarnation supersedes that state. Or peers
+    /// have seen a later incarnation, which this node forgot or another process used, and reject
+    /// this one as a replay.
     pub(super) async fn reason_to_renounce(&mut self) -> Option<&'static str> {
         let rested = self
             .renounced
@@ -55,7 +54,7 @@ impl Driver {
         forged.then_some("a peer holds state of this node that this node never announced")
     }
 
-    /// Gives up an incarnation for that reason.
+    /// Abandons the current incarnation and restarts gossip.
     pub(super) async fn renounce(&mut self, reason: &str) -> Option<()> {
         self.renounced = Some(Instant::now());
         self.protocol.end().await;
@@ -63,8 +62,8 @@ impl Driver {
         self.restart(Some(reason.to_owned())).await
     }
 
-    /// Starts chitchat again, under a new incarnation, after it has ended. `None`
-    /// if meanwhile nobody wants it any more.
+    /// Restarts chitchat under a new incarnation after it has exited. Returns `None` if the driver
+    /// is stopped meanwhile.
     pub(super) async fn restart(&mut self, reason: Option<String>) -> Option<()> {
         self.shared
             .journal
@@ -126,7 +125,7 @@ impl Driver {
     async fn pause_unless_stopped(&mut self, pause: Duration) -> Option<()> {
         tokio::select! {
             () = sleep(pause) => Some(()),
-            // A leave cannot be told to anybody now; its reply is dropped unsent.
+            // A leave cannot be announced now, so its reply channel is dropped.
             _ = self.commands.recv() => None,
         }
     }

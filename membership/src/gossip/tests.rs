@@ -17,7 +17,7 @@ use crate::transport::keyring::{GossipKey, Keyring};
 use crate::transport::sealed::Envelope;
 
 const HANG: Duration = Duration::from_secs(60);
-/// Between two rounds of gossip.
+/// The gossip interval.
 const INTERVAL: Duration = Duration::from_millis(200);
 
 /// A driver without its handle, so that the test reaches its endpoint.
@@ -140,7 +140,7 @@ async fn wait(what: &str, condition: impl Fn() -> bool) {
     assert!(outcome.is_ok(), "never came true: {what}");
 }
 
-/// Sends messages as a member of the cluster would, in one of its lives.
+/// Sends messages as the given incarnation of a cluster member.
 fn send_sealed(to: &Node, incarnation: u64, messages: &[Vec<u8>]) {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     for (sequence, message) in (1..).zip(messages) {
@@ -165,7 +165,7 @@ async fn a_panic_of_the_library_restarts_gossip_and_nobody_is_called_failed() {
     .await;
     two.endpoint.screen().set_inspection(false);
 
-    // Versions that go back: the library asserts when it applies them.
+    // Decreasing versions trigger an assertion when chitchat applies them.
     let phantom = forge::member("phantom", 1, 9999);
     let hearsay = forge::syn(
         "c",
@@ -202,7 +202,7 @@ async fn a_panic_of_the_library_restarts_gossip_and_nobody_is_called_failed() {
     }
     assert!(reason.unwrap().contains("panicked"));
 
-    // It works after that as before.
+    // The node works normally afterwards.
     let (one_id, two_id) = (one.id.clone(), two.id.clone());
     let (reply, report) = oneshot::channel();
     two.commands.send(Command::Leave(reply)).await.unwrap();
@@ -246,8 +246,7 @@ async fn a_digest_too_large_for_an_answer_restarts_gossip_again_and_again() {
     node.stop().await;
 }
 
-/// A peer on a thread of its own, which goes on while the runtime of the test,
-/// and the node on it, stand still.
+/// A peer on its own thread, which keeps running while the test's runtime and its node are stalled.
 struct StalledNode {
     node: Node,
     peer: NodeId,
@@ -313,7 +312,7 @@ impl StalledNode {
         std::thread::sleep(Duration::from_millis(2500));
     }
 
-    /// Fails if anybody was called failed, or taken for one who is not there.
+    /// Asserts that no node was marked failed or treated as absent.
     fn assert_nobody_was_missed(&mut self) {
         while let Ok(event) = self.node.events.try_recv() {
             let kind = &event.kind;
@@ -362,7 +361,7 @@ async fn what_died_during_a_stall_is_called_failed_after_the_hold_and_not_before
     wait(
         "the dead peer is failed, and never while the hold lasts",
         || {
-            // One after the other without a pause: nothing can change in between.
+            // There is no await between the two reads, so they are consistent.
             let (held, state) = (stalled.is_held(), stalled.state());
             assert!(!held || state != MemberState::Failed);
             state == MemberState::Failed

@@ -12,7 +12,7 @@
 //! | `replica` | text, or empty |
 //! | `clock` | `ahead`, or empty |
 //! | `joined` | a decimal number |
-//! | `keys` | ids of keys, each of eight hexadecimal digits, by single spaces |
+//! | `keys` | key ids of eight hexadecimal digits, separated by single spaces |
 //! | `writes` | `refused`, or empty; older agents omit it |
 //! | `format` | `1` |
 //!
@@ -50,15 +50,14 @@ const FORMAT: &str = "format";
 
 const FORMAT_VERSION: &str = "1";
 
-/// Why a peer's value was not understood: the key and nothing of the value,
-/// which is not ours to repeat.
+/// An invalid value from a peer. Names only the key, because the value is untrusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("the value of {key:?} is not valid")]
 pub(crate) struct DecodeError {
     pub(crate) key: &'static str,
 }
 
-/// All keys and values, in the order in which they must be written first.
+/// Encodes all keys and values, in the order in which they must initially be written.
 pub(crate) fn encode(metadata: &Metadata) -> Result<Vec<(&'static str, String)>, MetadataError> {
     check(metadata)?;
     let app = &metadata.app;
@@ -113,8 +112,7 @@ pub(crate) fn encode(metadata: &Metadata) -> Result<Vec<(&'static str, String)>,
     Ok(encoded)
 }
 
-/// The metadata of a node whose values `value` looks up, or `None` while not
-/// all of them have arrived.
+/// Decodes a node's metadata, looking up each key with `value`. `None` until all keys have arrived.
 pub(crate) fn decode<'a>(
     value: impl Fn(&str) -> Option<&'a str>,
 ) -> Result<Option<Metadata>, DecodeError> {
@@ -161,7 +159,7 @@ pub(crate) fn decode<'a>(
     }
 }
 
-/// The rules on single fields, the same for what is sent and what arrives.
+/// Validates each field. Applies to both local and received metadata.
 fn check(metadata: &Metadata) -> Result<(), MetadataError> {
     let field = |field, what| Err(MetadataError::Field { field, what });
     let plain = |text: &str| !text.is_empty() && !text.chars().any(char::is_control);
@@ -214,7 +212,7 @@ fn decode_state(text: &str) -> Option<AnnouncedState> {
     all.find(|state| state.as_str() == text)
 }
 
-/// Only the shape that `to_string` gives: no sign, no leading zero.
+/// Accepts only the canonical form: no sign and no leading zeros.
 fn decode_number<N: std::str::FromStr + ToString>(text: &str) -> Option<N> {
     let number: N = text.parse().ok()?;
     (number.to_string() == text).then_some(number)
@@ -257,7 +255,7 @@ fn encode_keys(keys: &[KeyId]) -> String {
     names.join(" ")
 }
 
-/// Only the shape that [`encode_keys`] gives: lower case, single spaces.
+/// Accepts only the form that [`encode_keys`] produces: lower case, single spaces.
 fn decode_keys(text: &str) -> Option<Vec<KeyId>> {
     if text.is_empty() {
         return Some(Vec::new());
@@ -366,7 +364,7 @@ mod tests {
         ) {
             let mut map = to_map(encode(&metadata).unwrap());
             map.insert(key.to_owned(), value);
-            // Whatever is accepted must obey the rules that we obey ourselves.
+            // Anything that decodes must also pass local validation.
             if let Ok(Some(decoded)) = decode(lookup(&map)) {
                 prop_assert_eq!(check(&decoded), Ok(()));
             }
@@ -420,7 +418,7 @@ mod tests {
         }
     }
 
-    /// A value, the last to be filled up, for each of as many labels as there can be.
+    /// The maximum number of labels, with values padded to a total of `len` bytes.
     fn labels_of(len: usize) -> BTreeMap<String, String> {
         let mut labels: BTreeMap<String, String> = (10..10 + LABELS_MAX)
             .map(|name| (name.to_string(), String::new()))

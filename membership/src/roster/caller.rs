@@ -15,10 +15,10 @@ use tokio::time::Instant;
 use super::{Roster, RosterEntry};
 use crate::member::{Member, MemberState, Members};
 
-/// Pause between two calls while others are there.
+/// The interval between contact attempts while this node has live peers.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The addresses still to be called in this pass.
+/// The addresses still to be contacted in this pass.
 #[derive(Debug, Default)]
 pub(crate) struct Caller {
     waiting: Vec<SocketAddr>,
@@ -26,7 +26,7 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    /// Whom to call at this tick, if anybody.
+    /// The address to contact on this tick, if any.
     pub(crate) fn next(
         &mut self,
         roster: &Roster,

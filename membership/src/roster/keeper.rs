@@ -19,14 +19,14 @@ use super::{Roster, store};
 use crate::error::RosterError;
 use crate::name::ClusterName;
 
-/// A change of the set is written no more often than this. Short, since a node that is killed
-/// in it knows nobody of those it has just met; while a thousand join, a write of some hundred
-/// kilobytes.
+/// Minimum interval between writes of membership changes. It is short because a node killed within
+/// it forgets the peers it just discovered. While a thousand nodes join, each write is a few
+/// hundred kilobytes.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How old the times of the last sight in the file may become.
+/// How stale the last-seen times in the file may become.
 const INTERVAL: Duration = Duration::from_secs(30);
 
-/// Keeps the file in step with the roster.
+/// Keeps the file in sync with the roster.
 #[derive(Debug)]
 pub(crate) struct Keeper {
     path: PathBuf,
@@ -37,7 +37,7 @@ pub(crate) struct Keeper {
 }
 
 impl Keeper {
-    /// Reads the file, and keeps it from now on.
+    /// Loads the roster and creates its keeper.
     pub(crate) fn open(path: PathBuf, cluster: ClusterName) -> (Keeper, Roster) {
         let mut problem = None;
         let roster = store::load(&path, &cluster).unwrap_or_else(|error| {
@@ -57,9 +57,8 @@ impl Keeper {
         (keeper, roster)
     }
 
-    /// Whether the roster is to be written now; `changed` says that its set
-    /// differs from what was written last. Never while a write is on its way, and
-    /// never over a file that could not be read.
+    /// Whether to write the roster now. `changed` means that membership changed since the last
+    /// write. Always false while a write is in progress or if the file was unreadable.
     pub(crate) async fn is_due(&mut self, changed: bool, now: Instant) -> bool {
         let running = self.running.as_ref();
         if self.is_unread() || running.is_some_and(|task| !task.is_finished()) {
@@ -75,7 +74,7 @@ impl Keeper {
             .is_none_or(|begun| now.saturating_duration_since(begun) >= pause)
     }
 
-    /// Begins to write the roster, and does not wait.
+    /// Starts a background write.
     pub(crate) fn begin(&mut self, roster: Roster, now: Instant) {
         let (path, cluster) = (self.path.clone(), self.cluster.clone());
         self.begun = Some(now);
@@ -84,7 +83,7 @@ impl Keeper {
         }));
     }
 
-    /// Writes the roster a last time, and waits for it.
+    /// Writes the roster one last time and waits for the write.
     pub(crate) async fn finish(&mut self, roster: Roster, now: Instant) {
         if self.is_unread() {
             return;
@@ -94,12 +93,12 @@ impl Keeper {
         self.settle().await;
     }
 
-    /// What is wrong with the file, for people.
+    /// A description of the problem with the file, if any.
     pub(crate) fn problem(&self) -> Option<String> {
         self.problem.as_ref().map(describe)
     }
 
-    /// Waits for the write that runs, and says how it went if that is news.
+    /// Waits for the write in progress, and logs the first failure or a recovery.
     async fn settle(&mut self) {
         let Some(task) = self.running.take() else {
             return;
@@ -124,7 +123,7 @@ impl Keeper {
         }
     }
 
-    /// Whether there is a file whose content nobody here knows.
+    /// Whether the file exists but could not be read.
     fn is_unread(&self) -> bool {
         matches!(self.problem, Some(RosterError::Read { .. }))
     }
@@ -188,7 +187,7 @@ mod tests {
     async fn a_file_that_cannot_be_read_is_not_written_over_and_told_about_to_the_end() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("roster.json");
-        // A link to itself: root too fails to read it, and could write over it.
+        // A symlink loop: even root cannot read it, but could replace it.
         std::os::unix::fs::symlink("roster.json", &path).unwrap();
         let (mut keeper, roster) = Keeper::open(path.clone(), cluster());
         assert_eq!(roster, Roster::default());

@@ -22,10 +22,10 @@ use crate::name::{ClusterName, NodeId};
 use crate::replace::replace;
 
 const FORMAT: u32 = 1;
-/// All entries at their longest.
+/// Enough for a full roster of maximum-length entries.
 const FILE_LEN_MAX: u64 = 1 << 20;
 
-/// The file's content: a promise to later releases, hence apart from [`Roster`].
+/// The on-disk format. It must stay compatible across releases, so it is separate from [`Roster`].
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Record {
@@ -51,8 +51,8 @@ struct Node {
 /// Reads the roster of this cluster; an absent file is an empty roster.
 ///
 /// # Errors
-/// [`RosterError::Read`], where the file is as it was; [`RosterError::Damaged`]
-/// and [`RosterError::OtherCluster`] after it has been moved aside.
+/// [`RosterError::Read`] leaves the file untouched. [`RosterError::Damaged`] and
+/// [`RosterError::OtherCluster`] are returned after it has been quarantined.
 pub(super) fn load(path: &Path, cluster: &ClusterName) -> Result<Roster, RosterError> {
     let failed = |source| RosterError::Read {
         path: path.to_owned(),
@@ -91,7 +91,7 @@ pub(super) fn load(path: &Path, cluster: &ClusterName) -> Result<Roster, RosterE
 /// Replaces the file.
 ///
 /// # Errors
-/// [`RosterError::Write`]; the file is then the one before.
+/// [`RosterError::Write`]. The file holds either the complete old or the complete new roster.
 pub(super) fn save(path: &Path, cluster: &ClusterName, roster: &Roster) -> Result<(), RosterError> {
     let replaced = encode(cluster, roster).and_then(|bytes| replace(path, &bytes));
     replaced.map_err(|source| RosterError::Write {

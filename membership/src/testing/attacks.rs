@@ -18,11 +18,10 @@ use crate::member::MemberState;
 use crate::transport::forge::{self, Entry, Op};
 use crate::transport::sealed::Envelope;
 
-/// The nodes' own tables and buffers, the allocator's slack, and nothing that
-/// grows with what an attacker sends.
+/// Covers the nodes' tables and buffers and allocator slack, but no growth with attacker input.
 const GROWTH_MAX: u64 = 4 * 1024 * 1024;
 
-/// A socket that nobody has a reason to write to.
+/// A socket that should never receive anything.
 struct Stranger {
     socket: UdpSocket,
 }
@@ -39,7 +38,7 @@ impl Stranger {
     }
 
     fn send(&self, to: &Node, datagram: &[u8]) {
-        // A full buffer of the system loses it, as a network may.
+        // A full socket buffer drops the datagram, as a network may.
         let _ = self.socket.send_to(datagram, to.address);
     }
 
@@ -60,8 +59,7 @@ impl Stranger {
     }
 }
 
-/// Sends a datagram again and again until so many more were refused for that
-/// reason.
+/// Resends the datagrams until the rejection count for `reason` has grown by their number.
 async fn insist(from: &Stranger, to: &Node, reason: RejectReason, datagrams: &[Vec<u8>]) {
     let enough = to.rejected(reason) + datagrams.len() as u64;
     let attempts = async {
@@ -86,7 +84,7 @@ async fn nobody_was_called_failed(mut events: EventStream) {
 #[tokio::test]
 async fn without_the_key_nothing_changes_any_state_or_gets_an_answer() {
     let nodes @ [one, _] = &cluster::<2>().await;
-    // A third node speaks into a tap first: what it says there is authentic.
+    // Capture an authentic frame by giving a third node the tap as its seed.
     let tap = Stranger::new();
     let three = Node::join("n3", &[tap.address()], ring(1)).await;
     let recorded = tap.receive().await;
@@ -162,7 +160,7 @@ async fn a_flood_without_the_key_parts_nobody_and_takes_no_memory() {
     let nodes: [Node; 2] = cluster().await;
     let events: Vec<_> = nodes.iter().map(|node| node.cluster.events()).collect();
     let memory = PeakMemory::watch();
-    // The id of the key can be read on the wire, and makes each one cost most.
+    // The key id is visible on the wire, and a valid one forces a decryption attempt.
     let mut forged = vec![0xBA, 0x9A, 2, 0];
     forged.extend_from_slice(&ring(1).primary().0);
     forged.resize(1200, 0x55);
@@ -191,7 +189,7 @@ async fn a_flood_without_the_key_parts_nobody_and_takes_no_memory() {
     stop_all(nodes).await;
 }
 
-/// A peer with the key that says what no honest node does.
+/// A peer that has the key but violates the protocol.
 struct FaultyPeer {
     socket: UdpSocket,
     sequence: u64,
@@ -217,9 +215,9 @@ impl FaultyPeer {
     }
 }
 
-/// Says each of the messages fifty times to the first of two nodes, which must
-/// refuse all of it with this word. Then the cluster must be as it was: it
-/// carries news, it sees a leave, it took no memory.
+/// Sends each message fifty times to the first of two nodes, which must reject all of them with a
+/// reason that contains `word`. Then checks that the cluster is unaffected: updates propagate, a
+/// leave is detected, and memory has not grown.
 async fn bounces(word: &str, messages: impl Fn(&[Node; 2]) -> Vec<Vec<u8>>) {
     const TIMES: u64 = 50;
     let nodes: [Node; 2] = cluster().await;
@@ -425,7 +423,7 @@ async fn a_member_at_an_invented_address_is_never_active_and_disturbs_nobody() {
     let mut faulty = FaultyPeer::new();
     let announcement = [Op::node(phantom.clone()), Op::set("state", 1)];
     faulty.say(one, &forge::syn_ack(&[Entry::of(phantom)], &announcement));
-    // The nodes try the address, which is how it is known that it was taken up.
+    // A datagram at this address shows that the nodes accepted the phantom.
     silent.receive().await;
     for node in [one, two] {
         wait("the phantom is not a member that takes traffic", || {

@@ -58,7 +58,7 @@ impl Node {
         }
     }
 
-    /// Its name in the protocol of the library.
+    /// The node's chitchat id.
     pub(crate) fn chitchat_id(&self) -> ChitchatId {
         let identity = self.cluster.identity();
         let incarnation = identity.incarnation.0;
@@ -78,7 +78,7 @@ impl Node {
         counters.rejected.get(&reason).copied().unwrap_or(0)
     }
 
-    /// The members in short: who, in which life, in which state.
+    /// Each member's id, incarnation and state.
     pub(crate) fn roll(&self) -> Vec<String> {
         let members = self.cluster.members();
         let describe = |members: &Members| {
@@ -107,7 +107,7 @@ pub(crate) async fn cluster<const N: usize>() -> [Node; N] {
         .unwrap_or_else(|_| unreachable!("there are N"))
 }
 
-/// Whether the node sees so many members, and all of them active.
+/// Whether the node sees exactly `count` members, all active.
 pub(crate) fn sees_all_active(node: &Node, count: usize) -> bool {
     let members = node.cluster.members();
     let active = members

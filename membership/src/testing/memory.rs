@@ -11,7 +11,7 @@ pub(crate) struct PeakMemory {
 }
 
 impl PeakMemory {
-    /// Forgets the peak so far.
+    /// Resets the recorded peak.
     pub(crate) fn watch() -> PeakMemory {
         // See proc_pid_clear_refs(5): 5 resets the peak to what is resident now.
         fs::write("/proc/self/clear_refs", "5").unwrap();
@@ -20,8 +20,7 @@ impl PeakMemory {
         }
     }
 
-    /// Prints how far above the start resident memory has been since, and asserts
-    /// that it was not further than by so many bytes.
+    /// Prints the peak growth of resident memory and asserts that it is at most `bytes`.
     #[track_caller]
     pub(crate) fn assert_growth_below(&self, bytes: u64) {
         let growth = status("VmHWM:").saturating_sub(self.resident_before);
@@ -30,7 +29,7 @@ impl PeakMemory {
     }
 }
 
-/// A value of /proc/self/status, which is told in KiB, in bytes.
+/// Reads a field of /proc/self/status and converts it from KiB to bytes.
 fn status(field: &str) -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix(field));

@@ -20,15 +20,15 @@ use tokio::time::sleep;
 use crate::transport::datagrams::Datagrams;
 use crate::transport::large_frames::{LargeFrameError, LargeFrameLink, LargeFrames, ReceivedFrame};
 
-/// Payload of a datagram that an Ethernet carries in one piece.
+/// The largest UDP payload that Ethernet carries without fragmentation.
 const FRAGMENT_LEN: usize = 1472;
-/// Datagrams that wait for one node: about what a socket's buffer holds.
+/// Datagrams queued per node, about the size of a socket buffer.
 const QUEUE_LEN: usize = 256;
 const LATENCY_MIN: Duration = Duration::from_micros(200);
 const LATENCY_SPREAD: Duration = Duration::from_millis(3);
 const RETRANSMISSION: Duration = Duration::from_millis(200);
 
-/// The network; all clones are the same.
+/// The network. Clones share state.
 #[derive(Clone)]
 pub(crate) struct Network {
     state: Arc<Mutex<State>>,
@@ -36,7 +36,7 @@ pub(crate) struct Network {
 
 struct State {
     lots: Lots,
-    /// The share of packets that is lost.
+    /// The packet loss rate.
     loss: f64,
     ports: HashMap<SocketAddr, Port>,
     traffic: Traffic,
@@ -71,7 +71,7 @@ impl Network {
         }
     }
 
-    /// Plugs a node in: its datagrams, and its connections.
+    /// Attaches a node and returns its datagram and connection interfaces.
     pub(crate) fn plug(&self, address: SocketAddr) -> (Plug, LargeFrameLink) {
         let (datagrams, received) = mpsc::channel(QUEUE_LEN);
         let (frames, incoming) = mpsc::channel(QUEUE_LEN);
@@ -93,12 +93,12 @@ impl Network {
         (plug, link)
     }
 
-    /// Pulls the plug of a node: from now on nothing comes or goes.
+    /// Disconnects a node in both directions.
     pub(crate) fn unplug(&self, address: SocketAddr) {
         self.lock().ports.remove(&address);
     }
 
-    /// A lot from the seed: at least 0 and less than 1.
+    /// A seeded random number in `[0, 1)`.
     pub(crate) fn lot(&self) -> f64 {
         self.lock().lots.draw()
     }
@@ -209,8 +209,8 @@ impl LargeFrames for Connections {
     }
 }
 
-/// Lots from a seed, by splitmix64 (Steele, Lea and Flood, "Fast splittable
-/// pseudorandom number generators", 2014).
+/// A seeded splitmix64 generator (Steele, Lea and Flood, "Fast splittable pseudorandom number
+/// generators", 2014).
 struct Lots(u64);
 
 impl Lots {

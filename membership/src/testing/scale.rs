@@ -25,8 +25,7 @@ fn plan(nodes: usize) -> Plan {
     }
 }
 
-/// Starts a swarm, waits until all know all, and prints how long that took and
-/// what it costs.
+/// Starts a swarm, waits for convergence, and prints the time and traffic.
 async fn forms(plan: Plan) -> Swarm {
     let swarm = Swarm::start(plan).await;
     swarm.until_complete(PATIENCE).await;
@@ -48,9 +47,8 @@ async fn forms(plan: Plan) -> Swarm {
     swarm
 }
 
-/// Crashes some nodes, one after the other, and prints how soon they are missed.
-/// One crash says little: which peers chitchat speaks to is drawn by lot, and not
-/// from our seed.
+/// Crashes nodes one at a time and prints the detection times. Several samples are needed because
+/// chitchat picks its peers at random, independently of our seed.
 async fn detects(mut swarm: Swarm, crashes: usize) {
     let nodes = swarm.running().count();
     let mut all = Vec::new();

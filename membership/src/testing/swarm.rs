@@ -1,7 +1,7 @@
 //! Many nodes in one thread, on a network in memory and a paused clock.
 //!
-//! Each is what the agent runs: chitchat, the driver, the sealed endpoint. Only
-//! the sockets, the threads and the clock are the test's.
+//! Each node runs the production code: chitchat, the driver and the encrypting endpoint. Only the
+//! sockets, the threads and the clock are simulated.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -25,9 +25,9 @@ use crate::name::NodeId;
 pub(crate) struct Plan {
     pub(crate) nodes: usize,
     pub(crate) seed: u64,
-    /// The share of packets that is lost.
+    /// The packet loss rate.
     pub(crate) loss: f64,
-    /// Whether large frames have connections to go by.
+    /// Whether large frames use connections.
     pub(crate) connections: bool,
 }
 
@@ -58,7 +58,7 @@ impl Swarm {
         for (n, &address) in addresses.iter().enumerate() {
             let id: NodeId = format!("n{n}").parse().unwrap();
             let directory = data_dir.path().join(id.as_str());
-            // Nodes are not all as old as one another; incarnations show it.
+            // Give the nodes different uptimes, and therefore different incarnations.
             let born = SystemTime::now() - UPTIME_SPREAD.mul_f64(network.lot());
             let identity = Identity::load_or_create(&directory, Some(id.clone()), born).unwrap();
             let mut config = Config::new(CLUSTER.parse().unwrap(), identity, address);
@@ -96,7 +96,7 @@ impl Swarm {
         self.nodes.iter().filter(|node| !node.crashed)
     }
 
-    /// Takes nodes off the network between one moment and the next.
+    /// Disconnects `count` nodes simultaneously.
     pub(crate) async fn crash(&mut self, count: usize) -> BTreeSet<NodeId> {
         let running = self.nodes.iter_mut().filter(|node| !node.crashed);
         let dying: Vec<_> = running.rev().take(count).collect();
@@ -112,7 +112,7 @@ impl Swarm {
         dead
     }
 
-    /// Waits until every running node sees all others as active, and them alone.
+    /// Waits until every running node sees exactly the running nodes as active.
     pub(crate) async fn until_complete(&self, timeout: Duration) {
         let count = self.running().count();
         self.until("every view is complete", timeout, || {
@@ -122,8 +122,7 @@ impl Swarm {
         .await;
     }
 
-    /// How long after now each running node has seen all the `dead` as failed, the
-    /// quickest first.
+    /// The time each running node takes to mark all of `dead` as failed, fastest first.
     pub(crate) async fn detections(
         &self,
         dead: &BTreeSet<NodeId>,
@@ -155,7 +154,7 @@ impl Swarm {
         }
     }
 
-    /// What one node sends in a second, on average of some.
+    /// The mean traffic per node and second, measured over a few seconds.
     pub(crate) async fn traffic(&self) -> NodeTraffic {
         const SECONDS: u32 = 4;
         let before = self.network.traffic();
@@ -224,7 +223,7 @@ fn address(n: usize) -> SocketAddr {
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 7, host)), 9400)
 }
 
-/// What an agent in service announces.
+/// Typical metadata of an active agent.
 fn metadata(n: usize) -> Metadata {
     let host = address(n).ip();
     Metadata {

@@ -23,21 +23,21 @@ use super::inspect::MEMBERS_MAX;
 use super::sealed::PeerKeys;
 use crate::name::NodeId;
 
-/// How long the keys of an address are believed after a frame. In a cluster of a
-/// hundred, each node hears each other some twenty times in this time.
+/// How long an address's keys stay valid after a frame. In a 100-node cluster, each node hears from
+/// every other about twenty times in this period.
 pub(crate) const HEARD_LATELY: Duration = Duration::from_secs(60);
 
-/// The way that a frame came.
+/// How a frame arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
     /// As a datagram.
     Datagram(SocketAddr),
-    /// Over a connection; the address is what its other end wrote there.
+    /// Over a connection. The address is self-reported by the remote end.
     Connection(SocketAddr),
 }
 
 impl Source {
-    /// What to call it in a message for people.
+    /// The address to show in logs and diagnostics.
     pub(crate) fn address(self) -> SocketAddr {
         match self {
             Source::Datagram(address) | Source::Connection(address) => address,
@@ -59,9 +59,9 @@ struct Holder {
 }
 
 impl AddressTable {
-    /// Notes that `node` advertises `address` in a frame that came from `source`.
-    /// `lives` says of a holder that was last heard then whether it is still alive.
-    /// False, and nothing is noted, if the address is another's.
+    /// Records that `node` advertises `address` in a frame from `source`. `lives` decides whether
+    /// the current holder is alive, given when it was last heard from. Returns false and records
+    /// nothing if the address belongs to another node.
     pub(crate) fn claim(
         &mut self,
         address: SocketAddr,
@@ -95,14 +95,14 @@ impl AddressTable {
         true
     }
 
-    /// The keys of the node at this address, if it was heard lately.
+    /// The keys of the node at this address, if it was heard from recently.
     pub(crate) fn keys(&self, address: SocketAddr, now: Instant) -> Option<PeerKeys> {
         let holder = self.holders.get(&address)?;
         let lately = now.saturating_duration_since(holder.heard) < HEARD_LATELY;
         lately.then_some(holder.keys)
     }
 
-    /// Whether a node was ever heard that advertises this address.
+    /// Whether any node has advertised this address.
     pub(crate) fn knows(&self, address: SocketAddr) -> bool {
         self.holders.contains_key(&address)
     }
@@ -161,7 +161,7 @@ mod tests {
         assert!(claim(&mut table, "n1", 1, own, 1, now));
         for elsewhere in [
             Source::Datagram(address(2)),
-            // Whoever connects can write any address into its first bytes.
+            // A connecting peer can claim any address in its preamble.
             Source::Connection(address(1)),
         ] {
             assert!(!claim(&mut table, "n2", 1, elsewhere, 2, now));

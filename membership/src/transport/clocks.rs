@@ -18,11 +18,11 @@ use crate::clock::ClockOffset;
 use crate::heartbeat::Moment;
 use crate::name::NodeId;
 
-/// Frames of one node that its offset is the largest of.
+/// The number of recent samples per node. The offset is their maximum.
 const SAMPLES: usize = 7;
-/// With fewer, a node's offset is not known yet, ...
+/// The number of samples needed before an offset is trusted.
 const FRAMES_MIN: usize = 3;
-/// ... unless it is larger than this, in milliseconds.
+/// An offset larger than this, in milliseconds, is trusted with fewer samples.
 const WAIT_MAX_MS: u64 = 10_000;
 
 /// This node's wall clock as frames carry it: milliseconds since the Unix epoch,
@@ -39,13 +39,13 @@ pub(crate) struct ClockTable {
 
 #[derive(Debug)]
 struct Clock {
-    /// The latest last.
+    /// Oldest first.
     offsets: VecDeque<i64>,
     noted: Instant,
 }
 
 impl ClockTable {
-    /// Notes what a node's clock said in a frame that arrived `now`.
+    /// Records a node's clock reading from a frame that arrived at `now`.
     pub(crate) fn note(&mut self, node: &NodeId, clock_ms: u64, now: Moment) {
         if !self.clocks.contains_key(node) && self.clocks.len() >= MEMBERS_MAX {
             let oldest = self.clocks.iter().min_by_key(|(_, clock)| clock.noted);
@@ -67,7 +67,7 @@ impl ClockTable {
             .push_back(i64::try_from(ahead).unwrap_or(bound));
     }
 
-    /// The node's clock minus ours, if it was heard often enough.
+    /// The node's clock minus ours, once there are enough samples.
     pub(crate) fn offset(&self, node: &NodeId) -> Option<ClockOffset> {
         let offsets = &self.clocks.get(node)?.offsets;
         let offset = offsets.iter().copied().max()?;
@@ -75,11 +75,10 @@ impl ClockTable {
         known.then_some(ClockOffset(offset))
     }
 
-    /// The median of the clocks of this node and of those that are `live`, minus
-    /// this node's: how far it is from the cluster, with the sign turned. Its own
-    /// clock counts like each other, so that of three nodes whose clocks differ
-    /// only the one that is off finds itself off; where the middle lies between
-    /// two, the one nearer to its own. `None` if no other was measured.
+    /// The median clock of this node and the `live` nodes, minus this node's clock. The local clock
+    /// is included so that, if one of three clocks is wrong, only that node sees an offset. With
+    /// two middle values, the one closer to the local clock is used. `None` if no other clock was
+    /// measured.
     pub(crate) fn median_offset(&self, live: impl Fn(&NodeId) -> bool) -> Option<ClockOffset> {
         let others = self.clocks.keys().filter(|node| live(node));
         let others = others.filter_map(|node| self.offset(node));
@@ -120,7 +119,7 @@ mod tests {
         format!("n{n}").parse().unwrap()
     }
 
-    /// Our clock stands at this many milliseconds after the epoch.
+    /// A moment whose wall clock is `ms` milliseconds after the epoch.
     fn at(ms: u64) -> Moment {
         Moment {
             instant: Instant::now(),
@@ -128,7 +127,7 @@ mod tests {
         }
     }
 
-    /// Hears a clock often enough.
+    /// Records enough samples for the offset to be trusted.
     fn hear(table: &mut ClockTable, node: &NodeId, clock_ms: u64, now: Moment) {
         for _ in 0..FRAMES_MIN {
             table.note(node, clock_ms, now);

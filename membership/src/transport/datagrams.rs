@@ -10,22 +10,21 @@ use std::net::{IpAddr, SocketAddr};
 use async_trait::async_trait;
 use tokio::net::UdpSocket;
 
-/// Sends and receives datagrams. Any of them may be lost, doubled or overtaken.
+/// Sends and receives datagrams, which may be lost, duplicated or reordered.
 #[async_trait]
 pub(crate) trait Datagrams: Send + Sync + 'static {
-    /// Sends one datagram, or says why the local side would not take it.
+    /// Sends one datagram. Only local errors are reported.
     async fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()>;
 
-    /// Receives the next one; what does not fit the buffer is cut off. Safe to
-    /// cancel. No error is final.
+    /// Receives the next datagram, truncated to fit the buffer. Cancel safe. No error is fatal.
     async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)>;
 }
 
-/// The one way to write an address: an IPv4 address within IPv6 as what it is.
+/// Normalizes an IPv4-mapped IPv6 address to IPv4.
 pub(crate) fn canonical(address: SocketAddr) -> SocketAddr {
     match address.ip().to_canonical() {
         IpAddr::V4(ip) => SocketAddr::new(ip.into(), address.port()),
-        // Keeps its scope.
+        // Preserves the scope id.
         IpAddr::V6(_) => address,
     }
 }

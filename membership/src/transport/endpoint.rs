@@ -30,7 +30,7 @@ use crate::heartbeat::{HeartbeatTable, Moment};
 use crate::identity::{Identity, Incarnation};
 use crate::name::{ClusterName, NAME_LEN_MAX, NodeId};
 
-/// What the endpoint is made of.
+/// The endpoint's settings and dependencies.
 pub(crate) struct EndpointConfig {
     pub(crate) cluster: ClusterName,
     pub(crate) keyring: Keyring,
@@ -41,20 +41,19 @@ pub(crate) struct EndpointConfig {
     pub(crate) journal: Arc<Journal>,
 }
 
-/// Where a frame goes, by whichever way it takes.
+/// The destination of a frame, on either path.
 pub(crate) struct Destination {
     address: SocketAddr,
-    /// The node meant, or `None` for whoever listens there.
+    /// The intended node, or `None` for any node at the address.
     recipient: Option<NodeId>,
-    /// Keys that it opens frames with, the best first.
+    /// Keys that the recipient can decrypt with, in order of preference.
     keys: Vec<KeyId>,
 }
 
 impl Destination {
-    /// The way to answer: at the address that the sender advertises under the
-    /// seal. Where its frame came from proves nothing, since whoever records a
-    /// frame can send it on from anywhere; so a stranger hears no answer, and
-    /// turns none on another.
+    /// The destination for a response: the sender's authenticated, advertised address. The source
+    /// address is not used, because a captured frame can be resent from anywhere. An attacker
+    /// therefore can neither receive a response nor reflect it to another host.
     pub(crate) fn answer_to(sender: &Sender) -> Destination {
         Destination {
             address: sender.address,
@@ -64,7 +63,7 @@ impl Destination {
     }
 }
 
-/// See the module.
+/// Sends and receives encrypted gossip frames.
 pub(crate) struct Endpoint {
     cluster: ClusterName,
     keyring: Keyring,
@@ -74,9 +73,9 @@ pub(crate) struct Endpoint {
     outgoing: Option<Arc<dyn LargeFrames>>,
     incoming: tokio::sync::Mutex<Option<mpsc::Receiver<ReceivedFrame>>>,
     journal: Arc<Journal>,
-    /// Grows with each frame, through all incarnations.
+    /// Increases with each frame, across incarnations.
     sequence: AtomicU64,
-    /// Locked for a few microseconds at a time, never while waiting.
+    /// Held for a few microseconds at a time, never across an await.
     screen: Mutex<Screen>,
 }
 
@@ -107,14 +106,14 @@ impl Endpoint {
         }
     }
 
-    /// What is known of the senders.
+    /// Locks the per-sender validation state.
     pub(crate) fn screen(&self) -> MutexGuard<'_, Screen> {
         self.screen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whoever listens at an address. Which keys it has is known if it was heard
-    /// lately; otherwise each frame tries another of the installed ones, since an
-    /// agent that was away may have any one of them and no other.
+    /// The destination for any node at `address`. Its keys are known if it was heard from recently.
+    /// Otherwise each frame uses a random installed key, since an agent that was offline may have
+    /// only one of them.
     pub(crate) fn anyone_at(&self, address: SocketAddr) -> Destination {
         let known = self.screen().keys_at(address, Instant::now());
         Destination {
@@ -148,7 +147,7 @@ impl Endpoint {
         }
     }
 
-    /// The next message that passes; safe to cancel.
+    /// Returns the next valid message. Cancel safe.
     pub(crate) async fn receive(&self, buffer: &mut [u8]) -> Accepted {
         let mut incoming = self.incoming.lock().await;
         loop {
@@ -259,18 +258,18 @@ impl Endpoint {
 
 const _: () = assert!(sealed::BODY_LEN_MAX + sealed::OVERHEAD + 3 * NAME_LEN_MAX <= FRAME_LEN_MAX);
 
-/// One of the installed keys, drawn by lot.
+/// Picks a random installed key.
 fn any_of(installed: &[KeyId]) -> Option<KeyId> {
     let mut lot = [0];
     if installed.len() > 1 {
-        // Without random numbers the frame is not sealed either.
+        // If the random source fails, encryption fails too.
         getrandom::fill(&mut lot).ok()?;
     }
     let place = usize::from(lot[0]) % installed.len().max(1);
     installed.get(place).copied()
 }
 
-/// Waits for ever once the agent has closed the path.
+/// Never completes once the agent has closed the connection path.
 async fn next_large_frame(incoming: &mut Option<mpsc::Receiver<ReceivedFrame>>) -> ReceivedFrame {
     if let Some(frames) = incoming {
         if let Some(frame) = frames.recv().await {
@@ -281,7 +280,7 @@ async fn next_large_frame(incoming: &mut Option<mpsc::Receiver<ReceivedFrame>>) 
     std::future::pending().await
 }
 
-/// No error of a datagram socket is final, but some come back at once.
+/// Datagram socket errors are not fatal, but some recur immediately, so back off.
 async fn pause_after(error: &io::Error) {
     debug!(%error, "receiving a datagram failed");
     sleep(Duration::from_millis(10)).await;

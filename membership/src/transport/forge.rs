@@ -8,7 +8,7 @@ use super::keyring::Keyring;
 use super::sealed::{self, Envelope, FrameKind};
 use crate::identity::Incarnation;
 
-/// The first envelope of a node's first life, for anybody.
+/// The first envelope of a node's first incarnation, with no recipient.
 pub(crate) fn envelope(sender: &str, cluster: &str, address: SocketAddr) -> Envelope {
     Envelope {
         kind: FrameKind::Gossip,
@@ -22,7 +22,7 @@ pub(crate) fn envelope(sender: &str, cluster: &str, address: SocketAddr) -> Enve
     }
 }
 
-/// A frame sealed with the key in use of a keyring.
+/// A frame encrypted with the keyring's primary key.
 pub(crate) fn frame(keyring: &Keyring, envelope: &Envelope, body: &[u8]) -> Vec<u8> {
     sealed::seal(&keyring.sealing(&[]), envelope, body).unwrap()
 }
@@ -72,7 +72,7 @@ pub(crate) enum Op {
 }
 
 impl Op {
-    /// What opens the delta of a member from its first version on.
+    /// Starts a member's delta at its first version.
     pub(crate) fn node(member: ChitchatId) -> Op {
         Op::Node {
             member,
@@ -110,13 +110,12 @@ pub(crate) fn ack(ops: &[Op]) -> Vec<u8> {
     message
 }
 
-/// The library's own word for a wrong cluster.
+/// chitchat's own cluster-mismatch message.
 pub(crate) fn bad_cluster() -> Vec<u8> {
     header(3)
 }
 
-/// An acknowledgement of `blocks` blocks, each of which decompresses to the
-/// largest size there is.
+/// An acknowledgement of `blocks` blocks, each of which decompresses to the maximum block size.
 pub(crate) fn bomb(blocks: usize) -> Vec<u8> {
     let block = zstd::bulk::compress(&vec![0; 65_535], 19).unwrap();
     let mut message = header(2);

@@ -28,23 +28,22 @@ use thiserror::Error;
 use crate::identity::Incarnation;
 use crate::name::{ClusterName, NodeId};
 
-/// Length of a digest: a thousand incarnations with short ids. It leaves room for
-/// one full block of delta in chitchat's largest message, without which chitchat
-/// asserts.
+/// Maximum digest size: about a thousand incarnations with short ids. It leaves space for one full
+/// delta block in chitchat's largest message; chitchat asserts otherwise.
 pub(crate) const DIGEST_LEN_MAX: usize = 49_000;
-/// More incarnations than a digest has room for.
+/// An upper bound on the number of incarnations in a digest.
 pub(crate) const MEMBERS_MAX: usize = DIGEST_LEN_MAX / 42;
-/// Decompressed size of a delta: the metadata of five hundred nodes, full.
+/// Maximum decompressed size of a delta: full metadata for five hundred nodes.
 pub(crate) const DECODED_LEN_MAX: usize = 1024 * 1024;
-/// Largest version or first heartbeat: at a thousand a second, 34 years.
+/// Maximum version or initial heartbeat: 34 years at a thousand per second.
 pub(crate) const VERSION_MAX: u64 = 1 << 40;
-/// Keys that one node may have, ever; we use eleven.
+/// Maximum number of distinct keys that one node may ever have. This version uses thirteen.
 pub(crate) const KEYS_MAX: usize = 32;
 
 const KEY_LEN_MAX: usize = 32;
 const VALUE_LEN_MAX: usize = 4096;
 
-/// What a message says, as far as the checks need it.
+/// The parts of a message that validation needs.
 #[derive(Debug, Default)]
 pub(crate) struct Inspected {
     pub(crate) digest: Vec<DigestEntry>,
@@ -57,16 +56,16 @@ pub(crate) struct DigestEntry {
     pub(crate) member: ChitchatId,
     pub(crate) heartbeat: u64,
     pub(crate) max_version: u64,
-    /// Where it stands in the message.
+    /// The entry's byte range in the message.
     pub(crate) bytes: Range<usize>,
 }
 
-/// What the sender tells about one member.
+/// The updates that a message carries for one member.
 #[derive(Debug)]
 pub(crate) struct NodeDelta {
     pub(crate) member: ChitchatId,
     pub(crate) keys: BTreeSet<String>,
-    /// How far the member's state comes with it.
+    /// The member's version after applying the delta.
     pub(crate) max_version: u64,
 }
 
@@ -115,8 +114,8 @@ pub(crate) fn inspect(body: &[u8], cluster: &ClusterName) -> Result<Inspected, R
             inspected.delta = read_delta(buf)?;
         }
         KIND_ACK => inspected.delta = read_delta(buf)?,
-        // Among them the library's own word for a wrong cluster: ours is said
-        // in the envelope, before a message gets here.
+        // This includes chitchat's cluster-mismatch message. A mismatch is reported in the
+        // envelope, before a message gets here.
         _ => return Err(Refusal::Malformed),
     }
     if buf.is_empty() {
@@ -126,8 +125,8 @@ pub(crate) fn inspect(body: &[u8], cluster: &ClusterName) -> Result<Inspected, R
     }
 }
 
-/// The message without some entries of its digest. `left_out` must come from the
-/// inspection of the same message.
+/// Returns the message without the digest entries in `left_out`, which must come from inspecting
+/// the same message.
 pub(crate) fn without(body: &[u8], digest: &[DigestEntry], left_out: &[Range<usize>]) -> Vec<u8> {
     let mut kept = body.get(..HEADER_LEN).unwrap_or_default().to_vec();
     let count = u16::try_from(digest.len() - left_out.len()).expect("it was read as a u16");
@@ -145,8 +144,8 @@ pub(crate) fn without(body: &[u8], digest: &[DigestEntry], left_out: &[Range<usi
     kept
 }
 
-/// Whether one agent can be at this address, and would write it so: an IPv4
-/// address that is written as IPv6 would be a second name of the same place.
+/// Whether this is the canonical address of a single host. An IPv4-mapped IPv6 address is rejected
+/// because it would alias the IPv4 address.
 pub(crate) fn is_possible_address(address: SocketAddr) -> bool {
     let ip = address.ip();
     let one_host = !ip.is_unspecified() && !ip.is_multicast();
@@ -170,8 +169,8 @@ const OP_NODE: u8 = 0;
 const OP_KEY_VALUE: u8 = 1;
 const OP_MAX_VERSION: u8 = 2;
 
-/// One value in chitchat's own encoding. Its readers check every length against
-/// what is left before they allocate.
+/// Reads one value in chitchat's encoding. Its deserializers check every length against the
+/// remaining input before allocating.
 fn read<T: Deserializable>(buf: &mut &[u8]) -> Result<T, Refusal> {
     T::deserialize(buf).map_err(|_| Refusal::Malformed)
 }
@@ -292,8 +291,8 @@ fn read_delta(buf: &mut &[u8]) -> Result<Vec<NodeDelta>, Refusal> {
     Ok(deltas)
 }
 
-/// The blocks of a delta, joined. Memory stays below [`DECODED_LEN_MAX`] and one
-/// block, however well the blocks compress.
+/// Decompresses and concatenates a delta's blocks. Memory use is bounded by [`DECODED_LEN_MAX`]
+/// plus one block, regardless of the compression ratio.
 fn decompress(buf: &mut &[u8]) -> Result<Vec<u8>, Refusal> {
     let mut decoded = Vec::new();
     let mut block = Vec::new();

@@ -17,10 +17,10 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use tokio::sync::watch;
 
-/// Most keys installed at a time.
+/// Maximum number of installed keys.
 pub const KEYS_MAX: usize = 8;
 
-/// A secret key of gossip.
+/// A secret gossip key.
 #[derive(Clone)]
 pub struct GossipKey {
     id: KeyId,
@@ -37,7 +37,7 @@ impl GossipKey {
         }
     }
 
-    /// Its public name.
+    /// The key's public id.
     pub fn id(&self) -> KeyId {
         self.id
     }
@@ -49,8 +49,8 @@ impl fmt::Debug for GossipKey {
     }
 }
 
-/// Names a key without giving it away: four bytes derived from it by blake3,
-/// written as eight hexadecimal digits.
+/// Identifies a key without revealing it: four bytes derived with BLAKE3, written as eight
+/// hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct KeyId(pub(crate) [u8; 4]);
@@ -88,7 +88,7 @@ impl From<KeyId> for String {
     }
 }
 
-/// A text is not the id of a key.
+/// A string is not a valid key id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("a key id has eight hexadecimal digits, such as 1f0c93ab")]
 pub struct KeyIdError;
@@ -99,16 +99,16 @@ pub enum KeyringError {
     /// The key is not installed.
     #[error("key {id} is not installed; install it on every node first")]
     Unknown {
-        /// The key asked for.
+        /// The requested key.
         id: KeyId,
     },
-    /// The key that seals cannot be retired.
+    /// The primary key cannot be retired.
     #[error("key {id} is in use; use another key before retiring it")]
     InUse {
-        /// The key asked for.
+        /// The requested key.
         id: KeyId,
     },
-    /// No room for another key.
+    /// The keyring is full.
     #[error("{KEYS_MAX} keys are installed already; retire one first")]
     Full,
 }
@@ -121,12 +121,12 @@ pub struct Keyring {
 
 struct Shared {
     keys: RwLock<Keys>,
-    /// What [`Keyring::installed`] tells, for those who follow it.
+    /// Publishes [`Keyring::installed`] to watchers.
     installed: watch::Sender<Vec<KeyId>>,
 }
 
 impl Keyring {
-    /// A keyring with one key, which seals.
+    /// Creates a keyring with only a primary key.
     pub fn new(primary: GossipKey) -> Keyring {
         let keys = Keys {
             primary: Installed::new(&primary),
@@ -140,7 +140,7 @@ impl Keyring {
         }
     }
 
-    /// Opens frames that are sealed with this key from now on.
+    /// Installs a key for decryption.
     ///
     /// # Errors
     /// [`KeyringError::Full`].
@@ -157,7 +157,7 @@ impl Keyring {
         })
     }
 
-    /// Seals with this key from now on.
+    /// Makes an installed key the primary key, which is used for encryption.
     ///
     /// # Errors
     /// [`KeyringError::Unknown`].
@@ -174,10 +174,10 @@ impl Keyring {
         })
     }
 
-    /// No longer opens frames that are sealed with this key.
+    /// Removes a key, so that frames encrypted with it are rejected.
     ///
     /// # Errors
-    /// [`KeyringError::Unknown`], or [`KeyringError::InUse`] for the key that seals.
+    /// [`KeyringError::Unknown`], or [`KeyringError::InUse`] for the primary key.
     pub fn retire(&self, id: KeyId) -> Result<(), KeyringError> {
         self.change(|keys| {
             if keys.primary.id == id {
@@ -190,8 +190,7 @@ impl Keyring {
         })
     }
 
-    /// Puts other keys in the place of all that are installed, in one step:
-    /// `primary` seals, and it and `others` open. A key given twice counts once.
+    /// Atomically replaces all keys. `primary` encrypts; it and `others` decrypt. Duplicates are ignored.
     ///
     /// # Errors
     /// [`KeyringError::Full`].
@@ -219,24 +218,23 @@ impl Keyring {
         })
     }
 
-    /// The key that seals.
+    /// The key used for encryption.
     pub fn primary(&self) -> KeyId {
         self.read().primary.id
     }
 
-    /// Every key that opens; the first is the one that seals.
+    /// All installed keys, primary key first.
     pub fn installed(&self) -> Vec<KeyId> {
         self.read().ids()
     }
 
-    /// Follows [`Keyring::installed`]; wakes at each change.
+    /// Watches [`Keyring::installed`] for changes.
     pub fn watch(&self) -> watch::Receiver<Vec<KeyId>> {
         self.shared.installed.subscribe()
     }
 
-    /// The key to seal with for a receiver that is known to have the `preferred`
-    /// ones, the best first: the first of them that is installed, else the one in
-    /// use here.
+    /// Selects the encryption key for a receiver that has the `preferred` keys: the first of them
+    /// that is installed, or else the primary key.
     pub(crate) fn sealing(&self, preferred: &[KeyId]) -> SealingKey {
         let keys = self.read();
         let key = preferred.iter().find_map(|id| keys.find(*id));
@@ -267,7 +265,7 @@ impl Keyring {
         let mut keys = keys.unwrap_or_else(PoisonError::into_inner);
         change(&mut keys)?;
         let ids = keys.ids();
-        // Still under the lock, so that changes are told in their order.
+        // Sent under the lock, so that watchers see changes in order.
         self.shared.installed.send_if_modified(|told| {
             let differs = *told != ids;
             *told = ids;
@@ -288,11 +286,11 @@ impl fmt::Debug for Keyring {
 
 const KEY_ID_CONTEXT: &str = "basic-agent 2026 gossip key id v1";
 
-/// A key chosen to seal a frame with.
+/// The key selected to encrypt a frame.
 pub(crate) struct SealingKey {
     pub(crate) id: KeyId,
     pub(crate) cipher: Arc<XChaCha20Poly1305>,
-    /// The key that this node uses where it has the choice.
+    /// This node's primary key.
     pub(crate) in_use: KeyId,
 }
 

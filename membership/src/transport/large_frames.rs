@@ -13,18 +13,16 @@ use bytes::Bytes;
 use thiserror::Error;
 use tokio::sync::mpsc;
 
-/// Longest frame there is, sealed, in bytes. A receiver may refuse longer ones
-/// before it reads them.
+/// Maximum length of an encrypted frame, in bytes. A receiver may reject longer frames without reading them.
 pub const FRAME_LEN_MAX: usize = 66 * 1024;
 
 /// Sends frames over a connection to another agent's peer port.
 pub trait LargeFrames: Send + Sync + 'static {
-    /// Queues `frame` for the agent at `to` and returns at once; it is called on
-    /// the gossip thread. A frame that is queued may still be lost: gossip
-    /// repeats itself.
+    /// Queues `frame` for the agent at `to`. Called on the gossip thread, so it must not block. A
+    /// queued frame may still be lost; gossip retransmits.
     ///
     /// # Errors
-    /// [`LargeFrameError`] where the frame is dropped here.
+    /// [`LargeFrameError`] if the frame is dropped locally.
     fn send(&self, to: SocketAddr, frame: Bytes) -> Result<(), LargeFrameError>;
 }
 
@@ -34,10 +32,10 @@ pub enum LargeFrameError {
     /// It is empty or longer than [`FRAME_LEN_MAX`].
     #[error("invalid frame length")]
     Length,
-    /// There are connections to too many agents already.
+    /// The limit on connected peers is reached.
     #[error("limit of peers for large frames reached")]
     TooManyPeers,
-    /// Too many frames wait for that agent.
+    /// The queue for that agent is full.
     #[error("the queue of large frames to that agent is full")]
     QueueFull,
     /// The peer port has stopped.
@@ -45,11 +43,11 @@ pub enum LargeFrameError {
     Stopped,
 }
 
-/// A large frame that arrived.
+/// A received large frame.
 #[derive(Debug, Clone)]
 pub struct ReceivedFrame {
-    /// Where it came from, as far as the connection tells; for people only. An
-    /// answer goes to the address that the frame itself names under its seal.
+    /// The source reported by the connection, for diagnostics only. Responses go to the
+    /// authenticated address inside the frame.
     pub from: SocketAddr,
     /// The frame, at most [`FRAME_LEN_MAX`] bytes.
     pub frame: Bytes,
@@ -57,10 +55,9 @@ pub struct ReceivedFrame {
 
 /// Both directions of the connection path.
 pub struct LargeFrameLink {
-    /// The way out.
+    /// Sends outgoing frames.
     pub outgoing: Arc<dyn LargeFrames>,
-    /// The way in. The channel's capacity is its bound; the agent drops what
-    /// does not fit.
+    /// Delivers incoming frames. The agent drops frames when the channel is full.
     pub incoming: mpsc::Receiver<ReceivedFrame>,
 }
 

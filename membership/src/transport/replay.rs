@@ -15,21 +15,21 @@ use crate::name::{ClusterName, NodeId};
 
 /// How far behind the newest frame one may arrive.
 pub(crate) const WINDOW_LEN: u64 = 1024;
-/// Senders remembered.
+/// Maximum number of tracked senders.
 pub(crate) const SENDERS_MAX: usize = 1024;
-/// Incarnations of one sender that are heard side by side: two processes may
-/// claim one id, and both must be heard to be told apart.
+/// Maximum number of concurrent incarnations per sender. Two processes may use one id, and
+/// detecting that requires accepting frames from both.
 const INCARNATIONS_MAX: usize = 4;
 
-/// What becomes of a frame.
+/// The result of the replay check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// It is new; from now on it no longer is.
+    /// The frame is new and has now been recorded.
     Fresh,
-    /// It was seen, or is too old to tell.
+    /// The frame is a duplicate, or is older than the window.
     Repeated,
-    /// It is of an incarnation that was never heard, and a newer one was: a
-    /// recording, or a node that forgot its former life while its clock went back.
+    /// The frame's incarnation is unknown and older than a known one. Either it is a replay, or the
+    /// node lost its identity file and its clock went back.
     FormerLife,
 }
 
@@ -54,7 +54,7 @@ struct Life {
 }
 
 impl ReplayTable {
-    /// Looks a frame up, and notes it.
+    /// Checks a frame against its replay window and records it.
     pub(crate) fn admit(&mut self, envelope: &Envelope) -> Admission {
         let Envelope {
             incarnation,
@@ -86,7 +86,7 @@ impl ReplayTable {
             return Admission::FormerLife;
         }
         if lives.len() >= INCARNATIONS_MAX {
-            // Not the lowest: it may be the one that lives.
+            // Evict by inactivity, because the lowest incarnation may be the live one.
             let longest_silent = (0..lives.len()).min_by_key(|at| lives[*at].heard);
             longest_silent.map(|at| lives.swap_remove(at));
         }
@@ -108,7 +108,7 @@ impl ReplayTable {
 
 const WORDS: usize = 16;
 
-/// The last [`WINDOW_LEN`] sequence numbers, a bit each, in a ring.
+/// A ring bitmap of the last [`WINDOW_LEN`] sequence numbers.
 #[derive(Debug)]
 struct Window {
     newest: u64,
@@ -155,7 +155,7 @@ impl Window {
     }
 }
 
-/// Where a sequence number is kept: the word is below [`WORDS`] by construction.
+/// The word index and bit mask of a sequence number. The index is always below [`WORDS`].
 fn place(sequence: u64) -> (usize, u64) {
     let index = sequence % WINDOW_LEN;
     let word = usize::try_from(index / 64).expect("below 16");

@@ -27,13 +27,13 @@ use crate::heartbeat::{Excluded, HeartbeatTable, Moment};
 use crate::identity::Incarnation;
 use crate::name::{ClusterName, NodeId};
 
-/// Who sent an authentic frame, and how an answer reaches it.
+/// The sender of an authenticated frame, and how to respond to it.
 #[derive(Debug, Clone)]
 pub(crate) struct Sender {
     pub(crate) node: NodeId,
-    /// The way that the frame came.
+    /// How the frame arrived.
     pub(crate) source: Source,
-    /// Its peer port, as it advertises it under the seal.
+    /// Its authenticated, advertised peer address.
     pub(crate) address: SocketAddr,
     pub(crate) keys: PeerKeys,
 }
@@ -42,28 +42,28 @@ pub(crate) struct Sender {
 pub(crate) struct Accepted {
     pub(crate) sender: Sender,
     pub(crate) message: ChitchatMessage,
-    /// Whether another node begins an exchange with it.
+    /// Whether this is another node's SYN, which starts an exchange.
     pub(crate) begins_exchange: bool,
-    /// Entries of its digest that were left out: the members do not fit.
+    /// The number of digest entries removed because the member table is full.
     pub(crate) crowded_out: usize,
-    /// The same, because they cannot be true.
+    /// The number of digest entries removed for implausible heartbeats.
     pub(crate) implausible: usize,
 }
 
-/// What becomes of a frame.
+/// The result of screening a frame.
 pub(crate) enum Verdict {
     Accepted(Accepted),
-    /// It is our own.
+    /// The frame is this node's own.
     Ignored,
     Refused(Refused),
-    /// Refused too; `tell` is its sender where that is due to be told why.
+    /// Rejected because of a cluster mismatch. `tell` is the sender, if it is due to be notified.
     OtherCluster {
         refused: Refused,
         tell: Option<Sender>,
     },
 }
 
-/// What is known of the senders, and of this node as they see it.
+/// Validation state: what is known about each sender, and what they know about this node.
 pub(crate) struct Screen {
     cluster: ClusterName,
     keyring: Keyring,
@@ -73,23 +73,23 @@ pub(crate) struct Screen {
     heartbeats: HeartbeatTable,
     /// The newest version of this node's state that each peer says it holds.
     confirmed: HashMap<NodeId, u64>,
-    /// Where authentic frames came from, and when last.
+    /// When an authenticated datagram last arrived from each source address.
     heard: HashMap<SocketAddr, Instant>,
     addresses: AddressTable,
     clocks: ClockTable,
     /// When another node last began an exchange.
     inbound: Option<Instant>,
-    /// When agents of other clusters were last told so.
+    /// When each agent of another cluster was last notified of the mismatch.
     told: HashMap<SocketAddr, Instant>,
     rival: Option<Rival>,
     #[cfg(test)]
     inspection_off: bool,
 }
 
-/// A process that speaks with our id and has heard of our present life: what was
-/// recorded of a former one, however much and however well timed, cannot name it.
+/// A process that uses this node's id and mentions its current incarnation. Replayed frames from an
+/// earlier incarnation cannot do that.
 struct Rival {
-    /// The one heard last, of however many there are.
+    /// The most recently heard of the conflicting processes.
     conflict: IdentityConflict,
     /// The highest incarnation that any of them had.
     latest: Incarnation,
@@ -124,15 +124,14 @@ impl Screen {
         }
     }
 
-    /// Goes on as a new incarnation, of which nobody holds anything yet. What is
-    /// known of the others stays.
+    /// Switches to a new incarnation, for which no peer holds state yet. State about peers is kept.
     pub(crate) fn renew(&mut self, own: ChitchatId) {
         self.own = own;
         self.confirmed.clear();
         self.heartbeats.own_version = 0;
     }
 
-    /// The incarnation that this node goes by.
+    /// This node's current chitchat id.
     pub(crate) fn own(&self) -> &ChitchatId {
         &self.own
     }
@@ -215,14 +214,14 @@ impl Screen {
         })
     }
 
-    /// Keys that the agent at an address opens frames with, the best first; none
-    /// if it was not heard lately.
+    /// The keys that the agent at `address` can decrypt with, in order of preference. `None` if it
+    /// was not heard from recently.
     pub(crate) fn keys_at(&self, address: SocketAddr, now: Instant) -> Option<[KeyId; 2]> {
         let keys = self.addresses.keys(address, now)?;
         Some(keys.best_first())
     }
 
-    /// A member's clock minus ours, once it was heard directly and often enough.
+    /// A member's clock minus ours, once enough frames have arrived directly from it.
     pub(crate) fn clock_offset(&self, node: &NodeId) -> Option<ClockOffset> {
         self.clocks.offset(node)
     }
@@ -235,8 +234,8 @@ impl Screen {
         self.clocks.median_offset(live)
     }
 
-    /// How long ago another node last began an exchange with this one, by datagram
-    /// or connection: only then is the address that this node advertises reached.
+    /// Time since another node last initiated an exchange, by datagram or connection. Only that
+    /// proves that this node's advertised address is reachable.
     pub(crate) fn last_inbound(&self, now: Instant) -> Option<Duration> {
         Some(now.saturating_duration_since(self.inbound?))
     }
@@ -259,27 +258,26 @@ impl Screen {
         self.confirmed.get(peer).copied().unwrap_or(0)
     }
 
-    /// The newest version of this node's state that anybody says to hold.
+    /// The newest version of this node's state that any peer claims to hold.
     pub(crate) fn newest_claim(&self) -> u64 {
         self.confirmed.values().copied().max().unwrap_or(0)
     }
 
-    /// Whether an authentic frame ever came from there, or from a node that
-    /// advertises this address.
+    /// Whether an authenticated frame ever came from this address, or from a node that advertises it.
     pub(crate) fn heard_from(&self, address: SocketAddr) -> bool {
         self.heard.contains_key(&address) || self.addresses.knows(address)
     }
 
-    /// Another live process with this node's id, if one was heard lately.
+    /// Another live process with this node's id, if one was heard from recently.
     pub(crate) fn rival(&self, now: Instant) -> Option<IdentityConflict> {
         let rival = self.rival.as_ref()?;
         let lasting = rival.last.saturating_duration_since(rival.first) >= RIVAL_LASTS;
         (lasting && !rival.is_silent(now)).then(|| rival.conflict.clone())
     }
 
-    /// A later life of this node that others remember and nobody lives, where
-    /// none of them knows the present one: they refuse all that it says as a
-    /// recording. So it is after a data directory was lost and the clock went back.
+    /// A later, dead incarnation of this node that peers remember while none of them knows the
+    /// current one. They reject all of its frames as replays. This happens after the data directory
+    /// is lost and the clock goes back.
     pub(crate) fn outrun_by(&self, now: Instant) -> Option<Incarnation> {
         if !self.confirmed.is_empty() {
             return None;
@@ -287,29 +285,28 @@ impl Screen {
         self.heartbeats.ended_later_life(&self.own, now)
     }
 
-    /// A later life of this node that another process had, and that is over. Whoever
-    /// heard that one first, or only of it, takes this one for a recording.
+    /// A later incarnation of this node's id that belonged to another process, now gone. Peers that
+    /// saw that incarnation first reject this one as a replay.
     pub(crate) fn outlived(&self, now: Instant) -> Option<Incarnation> {
         let rival = (self.rival.as_ref()).filter(|rival| rival.is_silent(now))?;
         let own = Incarnation(self.own.generation_id);
         (rival.latest > own).then_some(rival.latest)
     }
 
-    /// Notes how far this node's own state has come: what others hold of it.
+    /// Records this node's latest state version, the highest that a peer can legitimately hold.
     pub(crate) fn note_own_version(&mut self, version: u64) {
         self.heartbeats.own_version = version;
     }
 
-    /// Whether authentic messages are inspected, or reach chitchat as they are.
+    /// Enables or disables the validation of authenticated messages before they reach chitchat.
     #[cfg(test)]
     pub(crate) fn set_inspection(&mut self, on: bool) {
         self.inspection_off = !on;
     }
 
-    /// Notes that a member was heard. False, and nothing is noted, if the address
-    /// that it advertises is another's. Another process with this node's id may
-    /// well have this node's address too: that is for the operator to solve, and
-    /// shown as such.
+    /// Records a frame from a member. Returns false and records nothing if its advertised address
+    /// belongs to another node. A process with this node's id may also share its address; that is
+    /// reported to the operator as an identity conflict.
     fn note_sender(&mut self, sender: &Sender, now: Instant) -> bool {
         if sender.node != self.node {
             let Sender {
@@ -335,7 +332,7 @@ impl Screen {
         true
     }
 
-    /// Returns what chitchat may read of the message.
+    /// Validates a message and returns the part that may be passed to chitchat.
     fn inspect(
         &mut self,
         envelope: &Envelope,
@@ -360,7 +357,7 @@ impl Screen {
         Ok((inspect::without(&body, &message.digest, &ranges), left_out))
     }
 
-    /// Notes what a message says of our present life, if it does.
+    /// Records the digest entry for this node's current incarnation, if there is one.
     fn note_confirmation(
         &mut self,
         envelope: &Envelope,
@@ -382,7 +379,7 @@ impl Screen {
     }
 
     fn note_rival(&mut self, incarnation: Incarnation, from: SocketAddr, now: Moment) {
-        // Several may take turns, or one may start again and again.
+        // Several processes may alternate, or one may restart repeatedly.
         let known = (self.rival.as_ref()).filter(|rival| !rival.is_silent(now.instant));
         let first = known.map_or(now.instant, |rival| rival.first);
         let latest = known.map_or(incarnation, |rival| rival.latest.max(incarnation));
@@ -407,9 +404,9 @@ impl Rival {
 }
 
 const ADDRESSES_MAX: usize = 1024;
-/// An agent of another cluster is told so no more often than this.
+/// Minimum interval between cluster-mismatch notices to one agent.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(5);
-/// Frames of a rival must come for this long before it counts as alive.
+/// How long frames from a conflicting process must keep arriving before it is reported.
 const RIVAL_LASTS: Duration = Duration::from_secs(2);
 const RIVAL_FORGOTTEN: Duration = Duration::from_secs(30);
 
@@ -422,7 +419,7 @@ fn reason_of(error: OpenError) -> RejectReason {
     }
 }
 
-/// Notes the time for an address; a full table makes room for the new one.
+/// Records the time for an address, evicting the oldest entry if the table is full.
 fn note(table: &mut HashMap<SocketAddr, Instant>, address: SocketAddr, now: Instant) {
     if !table.contains_key(&address) && table.len() >= ADDRESSES_MAX {
         let oldest = table
@@ -434,7 +431,7 @@ fn note(table: &mut HashMap<SocketAddr, Instant>, address: SocketAddr, now: Inst
     table.insert(address, now);
 }
 
-/// Notes the time unless that was done a short while ago.
+/// Records the time and returns true, unless the last record is within the notice interval.
 fn note_if_due(
     table: &mut HashMap<SocketAddr, Instant>,
     address: SocketAddr,

@@ -44,45 +44,44 @@ mod packing;
 pub(crate) enum FrameKind {
     /// The body is a message of the gossip protocol.
     Gossip,
-    /// The body is empty: the sender tells that it belongs to another cluster.
+    /// A notice that the sender belongs to another cluster. The body is empty.
     OtherCluster,
 }
 
-/// Who says it, to whom, and in which order: all of it authenticated.
+/// A frame's authenticated sender, recipient and sequence number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Envelope {
     pub(crate) kind: FrameKind,
     pub(crate) sender: NodeId,
     pub(crate) incarnation: Incarnation,
-    /// Grows with each frame of the incarnation, whoever it goes to.
+    /// Increases with each frame of the incarnation, regardless of recipient.
     pub(crate) sequence: u64,
     pub(crate) cluster: ClusterName,
-    /// The node meant, or `None` for whoever listens at the address.
+    /// The intended node, or `None` for any node at the address.
     pub(crate) recipient: Option<NodeId>,
     /// The peer port of the sender, as it advertises it.
     pub(crate) address: SocketAddr,
-    /// The sender's wall clock when it sealed the frame, in milliseconds since
-    /// the Unix epoch. It may be anything.
+    /// The sender's wall clock at encryption, in milliseconds since the Unix epoch. Not validated.
     pub(crate) clock_ms: u64,
 }
 
-/// Keys that a peer opens frames with, as its own frame shows.
+/// The keys that a peer's frame shows it has installed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PeerKeys {
-    /// The key it uses where it has the choice.
+    /// Its primary key.
     pub(crate) in_use: KeyId,
-    /// The key it sealed this frame with.
+    /// The key that encrypted this frame.
     pub(crate) sealed_with: KeyId,
 }
 
 impl PeerKeys {
-    /// The keys in the order in which an answer should try them.
+    /// The keys in order of preference for a response.
     pub(crate) fn best_first(self) -> [KeyId; 2] {
         [self.in_use, self.sealed_with]
     }
 }
 
-/// A frame that was opened.
+/// A decrypted frame.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Opened {
     pub(crate) envelope: Envelope,
@@ -90,7 +89,7 @@ pub(crate) struct Opened {
     pub(crate) body: Vec<u8>,
 }
 
-/// Why a frame was not opened. Only the last two were made by a holder of a key.
+/// Why a frame could not be opened. Only `Envelope` implies that the sender has the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub(crate) enum OpenError {
     #[error("it is not a gossip frame")]
@@ -105,7 +104,7 @@ pub(crate) enum OpenError {
     Envelope,
 }
 
-/// Why a frame was not sealed.
+/// Why a frame could not be encrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub(crate) enum SealError {
     #[error("the system's random source failed")]
@@ -114,12 +113,12 @@ pub(crate) enum SealError {
     TooLong,
 }
 
-/// Longest body: chitchat fills a delta up to 65,507 bytes and adds three.
+/// Maximum body length: chitchat fills a delta up to 65,507 bytes and adds three.
 pub(crate) const BODY_LEN_MAX: usize = 65_510;
-/// Bytes a frame has beside names and body.
+/// The size of a frame, excluding names and body.
 pub(crate) const OVERHEAD: usize = HEADER_LEN + TAG_LEN + FIXED_LEN;
 
-/// Seals `body` with a key of the keyring.
+/// Builds an encrypted frame from `envelope` and `body`.
 pub(crate) fn seal(
     key: &SealingKey,
     envelope: &Envelope,
@@ -178,7 +177,7 @@ pub(crate) fn seal(
     Ok(frame)
 }
 
-/// Opens a frame with whichever installed key sealed it.
+/// Authenticates and decrypts a frame with the installed key that its header names.
 pub(crate) fn open(keyring: &Keyring, frame: &[u8]) -> Result<Opened, OpenError> {
     let (header, sealed) = frame
         .split_first_chunk::<HEADER_LEN>()
@@ -223,12 +222,12 @@ pub(crate) fn open(keyring: &Keyring, frame: &[u8]) -> Result<Opened, OpenError>
 }
 
 const MAGIC: [u8; 2] = [0xBA, 0x9A];
-/// 1 had no clock, address, key in use and packing.
+/// Version 1 had no clock, address, primary key or packing fields.
 const VERSION: u8 = 2;
 const NONCE_LEN: usize = 24;
 const TAG_LEN: usize = 16;
-/// Magic, version, zero and key id: bound to the tag as additional data. The
-/// nonce needs no binding, it is part of the computation.
+/// Magic, version, zero and key id are authenticated as associated data. The nonce is already an
+/// input to the cipher.
 const BOUND_LEN: usize = 8;
 const HEADER_LEN: usize = BOUND_LEN + NONCE_LEN;
 /// Kind, packing, three numbers, key id, address and three lengths.
@@ -236,7 +235,7 @@ const FIXED_LEN: usize = 1 + 1 + 3 * 8 + 4 + 18 + 3;
 
 const PLAIN: u8 = 0;
 const PACKED: u8 = 1;
-/// The envelope, the sender's key in use, the packing of the body, and the body.
+/// Returns the envelope, the sender's primary key, the body's packing and the body.
 fn read_envelope(plain: &[u8]) -> Option<(Envelope, KeyId, u8, &[u8])> {
     let (&[kind, packing], rest) = plain.split_first_chunk::<2>()?;
     let kind = match kind {

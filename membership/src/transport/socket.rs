@@ -18,7 +18,7 @@ use super::endpoint::{Destination, Endpoint};
 use super::screening::Sender;
 use super::sealed::FrameKind;
 
-/// Gives chitchat one socket after another, all of them the same endpoint.
+/// Opens sockets for chitchat, all backed by the same endpoint.
 pub(crate) struct GossipTransport(pub(crate) Arc<Endpoint>);
 
 #[async_trait]
@@ -35,12 +35,12 @@ impl Transport for GossipTransport {
 struct GossipSocket {
     endpoint: Arc<Endpoint>,
     buffer: Vec<u8>,
-    /// Who sent the message that chitchat is working on. It answers one message
-    /// before it takes the next.
+    /// The sender of the message that chitchat is processing. chitchat responds to one message
+    /// before it receives the next.
     asker: Option<Sender>,
 }
 
-/// A datagram cannot be longer.
+/// Large enough for any UDP datagram.
 const DATAGRAM_BUFFER_LEN: usize = 65_536;
 
 #[async_trait]

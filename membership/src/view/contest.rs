@@ -13,7 +13,7 @@ use crate::diagnostics::{Claimant, ContestedId};
 use crate::heartbeat::Moment;
 use crate::name::NodeId;
 
-/// Longer than a dead incarnation counts as alive.
+/// Longer than it takes to detect that an old incarnation is dead.
 const LASTS: Duration = Duration::from_secs(5);
 
 /// Since when several incarnations of one node have been live at once.
@@ -23,7 +23,7 @@ pub(crate) struct Contests {
 }
 
 impl Contests {
-    /// Takes in what is observed now; the ids of other nodes that are contested.
+    /// Processes one round of observations and returns the duplicated ids of other nodes.
     pub(crate) fn observe(
         &mut self,
         observations: &[Observation],

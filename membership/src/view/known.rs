@@ -17,15 +17,16 @@ use crate::identity::Incarnation;
 use crate::member::{Life, Member, MemberState};
 use crate::metadata::{AnnouncedState, Metadata};
 
-/// A doubt begins at this part of the phi threshold.
+/// Suspicion starts at this fraction of the phi threshold.
 const DOUBT_BEGINS: f64 = 0.75;
-/// It ends below this one, so that it does not come and go.
+/// Suspicion ends below this fraction. The hysteresis prevents flapping.
 const DOUBT_ENDS: f64 = 0.5;
-/// A silence shorter than this part of one that can be a failure is no doubt, whatever phi is: a node that was stopped
-/// answers at once what came meanwhile, and after that the usual pause makes many mean intervals.
+/// A silence shorter than `silence_min` divided by this raises no suspicion, regardless of phi. A
+/// resumed node responds to its backlog in a burst, after which a normal gap spans many mean
+/// intervals.
 const DOUBT_SILENCE_PART: u32 = 3;
 
-/// A member and what was concluded of it.
+/// A member and the failure detector's verdict on it.
 #[derive(Debug)]
 pub(super) struct Known {
     member: Member,
@@ -34,7 +35,7 @@ pub(super) struct Known {
     since: Instant,
 }
 
-/// What holds in one round, beside what is observed.
+/// The inputs of one round, other than the observations.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Round {
     pub(super) directive: Directive,
@@ -43,16 +44,16 @@ pub(super) struct Round {
     pub(super) thresholds: FailureThresholds,
 }
 
-/// What differs from the round before, beside the state.
+/// What changed since the last round, other than the state.
 #[derive(Debug, Clone, Copy, Default)]
 struct Change {
-    /// The incarnation before, where it was another.
+    /// The previous incarnation, if it changed.
     restarted: Option<Incarnation>,
     announced: bool,
 }
 
 impl Known {
-    /// A node that was not known before.
+    /// Creates the entry for a newly discovered node.
     pub(super) fn introduce(
         observation: Observation,
         round: &Round,
@@ -95,7 +96,7 @@ impl Known {
         &self.member
     }
 
-    /// Takes in what is observed of the incarnation that counts.
+    /// Applies an observation of the node's effective incarnation.
     pub(super) fn take(&mut self, observation: Observation, round: &Round, outcome: &mut Outcome) {
         let silence = observation.silence;
         self.member.heartbeat_age = silence.map(|silence| silence.age);
@@ -113,7 +114,7 @@ impl Known {
         self.member.metadata = observation.metadata;
 
         if restarted {
-            // The doubt was about a life that is over.
+            // The suspicion applied to the previous incarnation.
             self.life = match self.life {
                 Life::Doubted => Life::Heard,
                 life => life,
@@ -130,7 +131,7 @@ impl Known {
         }
     }
 
-    /// Takes in that chitchat no longer has it. False once it is forgotten.
+    /// Handles a node that chitchat no longer reports. Returns false once the node should be forgotten.
     pub(super) fn miss(
         &mut self,
         round: &Round,

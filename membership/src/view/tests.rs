@@ -17,7 +17,7 @@ const SILENCE_MIN: Duration = SECOND;
 /// Between heartbeats.
 const MEAN: Duration = Duration::from_millis(250);
 
-/// A view, the decisions in force, and a clock that the test moves.
+/// A view, the current directives, and a clock that the test advances.
 struct World {
     view: View,
     directives: Directives,
@@ -61,7 +61,7 @@ impl World {
         outcome.events.into_iter().map(|event| event.kind).collect()
     }
 
-    /// Decides about `n1`.
+    /// Sets the directive for `n1`.
     fn decide(&mut self, directive: Directive) {
         self.directives = Directives::from([("n1".parse().unwrap(), directive)]);
     }
@@ -157,8 +157,8 @@ fn the_usual_pause_is_no_doubt_after_a_burst_of_heartbeats() {
 
 #[test]
 fn a_silence_is_too_long_at_a_moment_that_the_view_knows_beforehand() {
-    // Phi decides about one whose heartbeats are rare, six rounds about another; and
-    // they alone where chitchat has found it dead already.
+    // Phi sets the limit for infrequent heartbeats, and six rounds set it for frequent ones. Only
+    // the six rounds apply once chitchat considers the node dead.
     for (mean, live, limit) in [
         (MEAN, true, 8 * MEAN),
         (MEAN / 10, true, SILENCE_MIN),
@@ -185,7 +185,7 @@ fn a_silence_is_too_long_at_a_moment_that_the_view_knows_beforehand() {
             let suspect = Some(MemberState::Suspect);
             assert_eq!(round(limit - left, live), (Some(left), suspect));
         }
-        // chitchat has not looked yet, or has found it dead before; n2 is awaited.
+        // chitchat has either not checked yet or already found it dead. The next deadline is n2's.
         let failed = Some(MemberState::Failed);
         assert_eq!(round(limit, live), (Some(7 * MEAN), failed));
         assert_eq!(round(Duration::ZERO, true).1, Some(MemberState::Active));

@@ -52,7 +52,7 @@ impl Bench {
     }
 
     async fn send(&self, body_len: usize) {
-        // Random, since what repeats itself is packed.
+        // Random, because repetitive data would be compressed.
         let mut body = vec![0; body_len];
         getrandom::fill(&mut body).unwrap();
         let to = self.endpoint.anyone_at(self.address());
@@ -68,7 +68,7 @@ impl Bench {
         self.endpoint.journal.snapshot().counters
     }
 
-    /// What the peer writes on its first frame.
+    /// The envelope of the peer's first frame.
     fn envelope(&self, cluster: &str) -> Envelope {
         forge::envelope("peer", cluster, self.address())
     }
@@ -150,7 +150,7 @@ async fn large_frames_that_arrive_are_screened_like_datagrams() {
     let syn = forge::syn(CLUSTER, &entries);
     let frame = forge::frame(&ring(), &bench.envelope(CLUSTER), &syn);
     assert!(frame.len() > DATAGRAM_LEN_MAX, "{}", frame.len());
-    // Whoever connects may call itself anything.
+    // A connecting peer can claim any source address.
     let from = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
     deliver
         .send(ReceivedFrame {
@@ -232,7 +232,7 @@ async fn an_address_that_was_not_heard_is_tried_with_every_installed_key() {
     let mine = ring();
     while sealed::open(&mine, &bench.answer_after_send().await).is_err() {}
 
-    // Heard once, it is spoken to with the key that it has.
+    // After one frame from the peer, the endpoint uses the peer's key.
     let syn = forge::syn(CLUSTER, &[]);
     let frame = forge::frame(&theirs, &bench.envelope(CLUSTER), &syn);
     let source = Source::Datagram(bench.address());
@@ -246,7 +246,7 @@ async fn an_address_that_was_not_heard_is_tried_with_every_installed_key() {
         );
     }
 
-    // And once it is retired, with the one in use.
+    // Once that key is retired, it uses its primary key.
     bench.endpoint.keyring.retire(other.id()).unwrap();
     sealed::open(&mine, &bench.answer_after_send().await).unwrap();
 }

@@ -1,4 +1,4 @@
-//! Every rule of the inspection, with a message that breaks it alone.
+//! Tests each validation rule with a message that violates only that rule.
 
 use chitchat::ChitchatMessage;
 use proptest::prelude::*;

@@ -238,7 +238,7 @@ fn processes_with_our_id_that_take_turns_are_one_conflict_and_the_latest_is_outl
     let mut bench = Bench::new();
     for turn in 0..8 {
         bench.pass(1);
-        // One was there before this life, one came after it.
+        // One incarnation is earlier than the current one, and one is later.
         let incarnation = [5, 77][turn % 2];
         let envelope = Envelope {
             sender: "here".parse().unwrap(),
@@ -270,7 +270,7 @@ fn a_recording_of_our_former_life_is_no_rival_however_long_it_goes_on() {
             sender: "here".parse().unwrap(),
             ..bench.envelope()
         };
-        // What it heard in its time: itself at this very address, and the others.
+        // Its old digest lists itself at this same address, and the other nodes.
         let heard = [
             forge::member("here", 5, 9400),
             forge::member("peer", 5, 9401),
@@ -301,7 +301,7 @@ fn an_address_is_its_holders_while_its_heartbeats_advance_and_free_soon_after() 
     };
     for count in 2..5 {
         bench.pass(5);
-        // The holder itself is not heard for long; another passes its beats on.
+        // The holder sends nothing directly for a long time; another node relays its heartbeats.
         let envelope = Envelope {
             sequence: count,
             ..forge::envelope("other", CLUSTER, ([10, 0, 0, 3], 9400).into())
@@ -370,7 +370,7 @@ fn a_node_that_advertises_the_address_of_another_is_refused_and_told_of() {
         let syn = forge::syn(CLUSTER, &[]);
         let frame = forge::frame(&ring(1), &envelope, &syn);
         let from = SocketAddr::from(([10, 0, 0, 3], 9400));
-        // Over a connection it may write what it likes.
+        // Over a connection, it can claim any source address.
         let source = Source::Connection(if taken { address } else { from });
         let verdict = bench.screen.examine(source, &frame, bench.now);
         if taken {

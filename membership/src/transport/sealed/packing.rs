@@ -18,7 +18,7 @@ thread_local! {
     static DECOMPRESSOR: RefCell<Option<Decompressor<'static>>> = const { RefCell::new(None) };
 }
 
-/// The body's length and its compressed form, where that is shorter.
+/// Returns the body's length and compressed data, or `None` if that is no shorter.
 pub(super) fn pack(body: &[u8]) -> Option<Vec<u8>> {
     let len = u16::try_from(body.len()).ok()?;
     let compressed = COMPRESSOR.with_borrow_mut(|kept| {
@@ -32,7 +32,7 @@ pub(super) fn pack(body: &[u8]) -> Option<Vec<u8>> {
     (packed.len() < body.len()).then_some(packed)
 }
 
-/// What was packed.
+/// Decompresses a packed body.
 pub(super) fn unpack(packed: &[u8]) -> Option<Vec<u8>> {
     let (len, compressed) = packed.split_first_chunk::<2>()?;
     let len = usize::from(u16::from_be_bytes(*len));

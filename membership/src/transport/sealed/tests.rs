@@ -14,7 +14,7 @@ fn ring(seed: u8) -> Keyring {
     Keyring::new(key(seed))
 }
 
-/// Seals with the key in use of the keyring.
+/// Encrypts with the keyring's primary key.
 fn sealed(ring: &Keyring, envelope: &Envelope, body: &[u8]) -> Vec<u8> {
     seal(&ring.sealing(&[]), envelope, body).unwrap()
 }

@@ -15,7 +15,7 @@ use crate::transport::inspect::{DigestEntry, Inspected};
 const ROUND: Duration = Duration::from_millis(200);
 const HOUR: u32 = 3600 * 5;
 
-/// One hour of one node watching another; how often it doubted, and failed it.
+/// Simulates one node observing another for an hour. Returns the suspicion and failure counts.
 fn hour(loss: f64, ways: u32, seed: u64) -> (usize, usize) {
     let mut random = StdRng::seed_from_u64(seed);
     let mut table = HeartbeatTable::new(ROUND, Duration::from_secs(2));
@@ -61,8 +61,8 @@ fn hour(loss: f64, ways: u32, seed: u64) -> (usize, usize) {
 
 #[test]
 fn loss_of_a_fifth_brings_no_failure_and_next_to_no_doubt() {
-    // Two nodes: a round of its own, and the answer to a round of the other, for
-    // which two datagrams must arrive.
+    // Two nodes have two paths: the node's own round, and its response to the other's round, which
+    // needs two datagrams to arrive.
     for (what, loss, ways) in [
         ("no loss", 0.0, 2),
         ("20 % loss, two nodes", 0.28, 2),

@@ -103,8 +103,7 @@ fn transition(kind: &EventKind) -> Option<(Option<MemberState>, MemberState)> {
 }
 
 proptest! {
-    /// A reader of the stream knows what a reader of the snapshot knows: each
-    /// change of a state is one event and no more.
+    /// The event stream is consistent with the snapshot: each state change is exactly one event.
     #[test]
     fn the_events_add_up_to_the_view(rounds in rounds()) {
         let mut world = World::new();
@@ -174,7 +173,7 @@ proptest! {
         }
     }
 
-    /// A doubt is never the last word.
+    /// Suspicion is always temporary.
     #[test]
     fn a_suspect_fails_or_comes_back_when_the_hold_is_over(rounds in rounds(), lives in any::<bool>()) {
         let mut world = World::new();
