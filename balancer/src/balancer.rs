@@ -33,7 +33,7 @@ use crate::strategy::{Spread, Strategy};
 use crate::table::{Entry, Learned, Memory, Table};
 use crate::target::Target;
 
-/// Spreads attempts over endpoints. Clones share everything.
+/// Distributes attempts across endpoints. Clones share all state.
 #[derive(Clone)]
 pub struct Balancer {
     shared: Arc<Shared>,
@@ -43,30 +43,30 @@ struct Shared {
     config: Config,
     memory: Memory,
     table: ArcSwap<Table>,
-    /// Whoever changes it makes the next table from it before letting go.
+    /// A change must rebuild or invalidate the table before the lock is released.
     roster: Mutex<Roster>,
-    /// Where endpoints can be full.
+    /// Present only if endpoints have a concurrency limit.
     queue: Option<Arc<Queue>>,
 }
 
-/// Who asks for an endpoint, and when.
+/// The inputs for selecting an endpoint.
 #[derive(Clone, Copy, Debug)]
 pub struct Ask<'a> {
-    /// The time.
+    /// The current time.
     pub now: Instant,
-    /// Endpoints that this request has been to already. They do not get it again.
+    /// Endpoints that this request has already tried. They are not selected again.
     pub tried: &'a [EndpointId],
-    /// A hash of what should always lead to the same endpoint, such as the client's address. The
-    /// same on every proxy of a cluster, if all are to agree.
+    /// The hash key for consistent routing, such as a hash of the client's address. All proxies of
+    /// a cluster must compute it identically to select the same endpoint.
     pub key: Option<u64>,
-    /// A number drawn at random for this attempt.
+    /// A random number for this attempt.
     pub random: u64,
-    /// The endpoint at which this client stays for as long as it does well.
+    /// The client's sticky endpoint, used as long as it is healthy.
     pub stay: Option<&'a EndpointId>,
-    /// Whether the request can be sent again. One that cannot tries nobody who may fail it, as long as others
-    /// would.
+    /// Whether the request can be retried. If not, it avoids doubtful endpoints while healthy ones
+    /// are available.
     pub is_repeatable: bool,
-    /// How the endpoint is chosen, if not as for all others.
+    /// Overrides how the endpoint is selected for this request.
     pub spread: Option<&'a Spread>,
 }
 
@@ -85,14 +85,14 @@ impl Balancer {
         }
     }
 
-    /// Replaces the endpoints. What was learned about those that stay (same id, same target) is
-    /// kept; an endpoint that was refused and is accepted now is no longer ejected. Of several
-    /// with one id the first counts. Attempts under way are not disturbed.
+    /// Replaces the endpoints. Those with the same id and target keep their state, but an ejection
+    /// ends when an endpoint changes from refusing to accepting. For duplicate ids, the first wins.
+    /// Attempts in flight are unaffected.
     pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
         self.with_roster(|roster| roster.replace(endpoints));
     }
 
-    /// Spreads attempts in another way from now on. What was learned about endpoints is kept.
+    /// Changes the balancing strategy. Endpoint state is kept.
     pub fn set_strategy(&self, strategy: Strategy) {
         self.with_roster(|roster| roster.set_strategy(strategy));
     }
@@ -102,22 +102,22 @@ impl Balancer {
         self.with_roster(|roster| roster.set_split(split));
     }
 
-    /// How attempts are spread now.
+    /// The current balancing strategy.
     pub fn strategy(&self) -> Strategy {
         self.with_roster(|roster| roster.strategy())
     }
 
-    /// Prefers other endpoints from now on.
+    /// Changes the locality preference.
     pub fn set_preference(&self, prefer: Preference) {
         self.with_roster(|roster| roster.set_preference(prefer));
     }
 
-    /// Who is asked before all others now.
+    /// The current locality preference.
     pub fn preference(&self) -> Preference {
         self.with_roster(|roster| roster.preference())
     }
 
-    /// The endpoint to try now, other than those tried already.
+    /// Selects an endpoint that the request has not tried yet.
     ///
     /// It counts as in flight until the returned value is dropped.
     pub fn next_attempt(&self, ask: Ask<'_>) -> Option<Picked> {
@@ -150,18 +150,18 @@ impl Balancer {
         self.lock_roster().entry(id).is_some()
     }
 
-    /// Where requests wait while no endpoint may take more; `None` if they may take any number.
+    /// The queue for requests that find all endpoints at their concurrency limit; `None` without a limit.
     pub(crate) fn queue(&self) -> Option<&Queue> {
         self.shared.queue.as_deref()
     }
 
-    /// Whether there may be an endpoint other than those `tried`, be it one that may take no more now. Whoever
-    /// waits for it is woken when that is known better.
+    /// Whether there may be an endpoint other than those `tried`, even one at its concurrency
+    /// limit. Queued requests are woken when the table changes.
     pub(crate) fn has_others(&self, tried: &[EndpointId]) -> bool {
         self.shared.table.load().has_others(tried)
     }
 
-    /// Learns at `now` how the attempt with `picked` went.
+    /// Records the outcome of the attempt on `picked`.
     pub fn record(&self, now: Instant, picked: &Picked, outcome: Outcome<'_>) {
         match outcome {
             Outcome::Answered { waited, status } => {
@@ -171,17 +171,16 @@ impl Balancer {
         }
     }
 
-    /// Looks at `now` for endpoints that have gone silent, which nobody reports. To be called several
-    /// times a second.
+    /// Checks for stalled endpoints, which produce no outcomes. Must be called several times a second.
     pub(crate) fn look(&self, now: Instant) {
         tell(self.with_roster(|roster| roster.look(now, &self.shared.config)));
-        // Time may have brought somebody back, which is seen by whoever asks for an endpoint.
+        // An ejection may have expired, which is noticed only during selection.
         if let Some(queue) = &self.shared.queue {
             queue.stir();
         }
     }
 
-    /// What is known at `now` about each endpoint, in the order in which they were given.
+    /// The status of each endpoint at `now`, in the order they were given.
     pub fn snapshot(&self, now: Instant) -> Vec<EndpointSnapshot> {
         self.with_roster(|roster| {
             let longest = roster.longest_service(now, &self.shared.config);
@@ -231,11 +230,11 @@ impl Balancer {
         }
     }
 
-    /// Does what time has made due, makes a new table, and picks from that.
+    /// Applies time-based changes, rebuilds the table and selects from it.
     fn review(&self, ask: &Ask<'_>) -> Option<Arc<Entry>> {
         let config = &self.shared.config;
         let mut roster = self.lock_roster();
-        // Who stays somewhere would better try nobody else.
+        // Sticky and non-repeatable requests are poor candidates for a trial.
         let is_fit = ask.stay.is_none() && ask.is_repeatable;
         let reviewed = roster.review(ask.now, ask.tried, is_fit, config);
         let table = Arc::new(roster.table(ask.now, config));
@@ -248,8 +247,8 @@ impl Balancer {
             .or_else(|| table.choose(&self.shared.memory, ask, config))
     }
 
-    /// Works on the roster. If that makes the table wrong, the next request makes a new one: who may
-    /// be picked depends on the time.
+    /// Runs `work` on the roster and invalidates the table if the roster changed. The next request
+    /// rebuilds the table, because eligibility depends on the current time.
     fn with_roster<T>(&self, work: impl FnOnce(&mut Roster) -> T) -> T {
         let mut roster = self.lock_roster();
         let result = work(&mut roster);
@@ -264,7 +263,7 @@ impl Balancer {
     }
 
     fn lock_roster(&self) -> MutexGuard<'_, Roster> {
-        // A panic in there can leave a count too small, but nothing that would panic again.
+        // A panic under the lock can leave a count too low, but no state that would panic again.
         self.shared
             .roster
             .lock()
@@ -280,7 +279,7 @@ impl fmt::Debug for Balancer {
     }
 }
 
-/// Says who was ejected; not while others wait for the roster.
+/// Logs ejections. Must be called without the roster lock.
 fn tell(ejected: impl IntoIterator<Item = Ejected>) {
     for Ejected {
         entry,
@@ -298,27 +297,27 @@ fn tell(ejected: impl IntoIterator<Item = Ejected>) {
 #[derive(Debug)]
 pub struct Picked {
     entry: Arc<Entry>,
-    /// Who may wait for it to be dropped.
+    /// The queue to wake on drop.
     queue: Option<Arc<Queue>>,
 }
 
 impl Picked {
-    /// Which endpoint.
+    /// The endpoint's id.
     pub fn id(&self) -> &EndpointId {
         &self.entry.endpoint.id
     }
 
-    /// Where to connect to.
+    /// The address to connect to.
     pub fn target(&self) -> &Target {
         &self.entry.endpoint.target
     }
 
-    /// For whoever waits for its answer, or goes elsewhere.
+    /// A handle to the endpoint's state, for deciding whether to keep waiting or retry.
     pub(crate) fn prospect(&self) -> Prospect {
         Prospect(Arc::clone(&self.entry.learned))
     }
 
-    /// For whoever keeps connections to it, and has not counted any yet.
+    /// A gauge of one pool's idle connections to the endpoint, starting at zero.
     pub(crate) fn idle_count(&self) -> IdleCount {
         IdleCount {
             learned: Arc::clone(&self.entry.learned),
@@ -345,12 +344,12 @@ impl Drop for Picked {
     }
 }
 
-/// What is learned about an endpoint, for those who wait for its answer or have given that up.
+/// A view of an endpoint's state for a request that awaits its response or is being retried.
 #[derive(Debug)]
 pub(crate) struct Prospect(Arc<Learned>);
 
 impl Prospect {
-    /// Whether waiting is in vain, while others would answer.
+    /// Whether to abandon the wait, because the endpoint is presumed lost and others are available.
     pub(crate) fn is_lost(&self) -> bool {
         self.0.is_forsaken.load(Ordering::Relaxed)
     }
@@ -360,13 +359,13 @@ impl Prospect {
         self.0.has_failed.load(Ordering::Relaxed)
     }
 
-    /// A request that the endpoint failed is sent again.
+    /// Counts a retry of a request that this endpoint failed.
     pub(crate) fn add_retry(&self) {
         self.0.counters.retries.add_one();
     }
 }
 
-/// How many idle connections to an endpoint somebody keeps, as they were counted last. None once this is dropped.
+/// One pool's contribution to an endpoint's idle connection count. Reset to zero on drop.
 #[derive(Debug)]
 pub(crate) struct IdleCount {
     learned: Arc<Learned>,
@@ -374,7 +373,7 @@ pub(crate) struct IdleCount {
 }
 
 impl IdleCount {
-    /// Whether it is about the endpoint that was picked.
+    /// Whether this counts connections to the picked endpoint.
     pub(crate) fn is_of(&self, picked: &Picked) -> bool {
         Arc::ptr_eq(&self.learned, &picked.entry.learned)
     }
@@ -391,35 +390,36 @@ impl Drop for IdleCount {
     }
 }
 
-/// How an attempt went.
+/// The outcome of an attempt.
 #[derive(Clone, Copy, Debug)]
 pub enum Outcome<'a> {
-    /// A response head came.
+    /// A response head arrived.
     Answered {
-        /// Since the attempt began, with the time to connect.
+        /// The time since the attempt began, including the time to connect.
         waited: Duration,
-        /// What it said. A 503 is the app's answer as well; when it speaks against the endpoint is
-        /// told in `outliers.rs`.
+        /// The status code. A 503 also counts as a response; `outliers.rs` decides when errors lead
+        /// to ejection.
         status: u16,
     },
-    /// It failed in this way; the text says what the system or the protocol said.
+    /// The attempt failed, with the system or protocol error message.
     Failed(FailureKind, &'a str),
 }
 
-/// In which way an attempt failed.
+/// How an attempt failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureKind {
     /// No connection could be opened; nothing was sent.
     Connect,
-    /// The same for want of room on this host, such as open files, or on the way: no fault of the endpoint.
+    /// The connection failed because this host or the path ran out of resources, such as file
+    /// descriptors. Not the endpoint's fault.
     NoRoom,
-    /// The connection broke before a response head came.
+    /// The connection broke before a response head arrived.
     Reset,
-    /// No response head came in time.
+    /// No response head arrived in time.
     Timeout,
-    /// What came was not a response that may be passed on.
+    /// The response was invalid and cannot be forwarded.
     Malformed,
-    /// The body of the response broke off. Its head had been passed on already.
+    /// The response body was truncated after its head had been forwarded.
     CutShort,
 }
 

@@ -15,39 +15,40 @@ use crate::routes::{HashKey, RouteConfig};
 use crate::strategy::Strategy;
 use crate::tls::ServerTls;
 
-/// How a [`crate::Balancer`] picks and what it learns.
+/// Endpoint selection and passive health settings of a [`crate::Balancer`].
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Who is next. Default round-robin; [`crate::Balancer::set_strategy`] changes it live.
+    /// The balancing strategy. Default round-robin; [`crate::Balancer::set_strategy`] changes it live.
     pub strategy: Strategy,
-    /// Who is asked before all others, for as long as they are not overloaded. Default nobody;
+    /// The endpoints that are preferred unless they are overloaded. Default none;
     /// [`crate::Balancer::set_preference`] changes it live.
     pub prefer: Preference,
-    /// When an endpoint that would be picked has too much to do already.
+    /// When an endpoint counts as overloaded.
     pub overload: OverloadConfig,
-    /// How long a slow answer is remembered by [`Strategy::Latency`]: the part that is left of it
-    /// after this time is 1/e. Longer makes an endpoint that was slow once wait longer for its
-    /// share: about five times this, if it was a hundred times slower. Default 3 s.
+    /// The decay time constant of the latency estimate for [`Strategy::Latency`]: a sample decays
+    /// to 1/e in this time. A longer one delays the recovery of an endpoint's share, which takes
+    /// about five times this after it was a hundred times slower. Default 3 s.
     pub latency_memory: Duration,
-    /// When an endpoint that fails is left out for a while.
+    /// Ejection after consecutive failures.
     pub ejection: EjectionConfig,
-    /// When it fails so much more than the others that it is ejected, too.
+    /// Ejection for failing much more often than the other endpoints.
     pub outliers: OutlierConfig,
-    /// When it is ejected because no answer at all comes from it.
+    /// Ejection for not responding at all.
     pub stall: StallConfig,
-    /// Most requests that one endpoint has in flight from this proxy. When all have so many, others wait
-    /// ([`Timeouts::queue`]). Default none.
+    /// Maximum number of requests in flight from this proxy to one endpoint. When all endpoints are
+    /// at the limit, requests are queued ([`Timeouts::queue`]). Default none.
     pub in_flight_max: Option<u64>,
-    /// Panic: when a smaller part than this of the endpoints is left to serve, those that were
-    /// taken out for how they answer get requests again, because the few that are left would drown
-    /// next. Those that cannot be connected to, or that membership thinks dead, do not.
+    /// The panic threshold. If less than this fraction of the endpoints is available, those
+    /// excluded for bad responses receive requests again, so that the remaining ones are not
+    /// overloaded. Endpoints that cannot be connected to, or that membership considers dead, stay
+    /// excluded.
     ///
-    /// Default 0.3, so that one of three still serves alone: a small cluster is seldom so busy that
-    /// errors from two nodes are better than triple load on the third. 0 turns it off.
+    /// Default 0.3, so one endpoint of three still serves alone: in a small cluster, triple load on
+    /// one node is usually better than errors from two. 0 disables it.
     pub panic_share: f64,
-    /// How long an endpoint that joined or came back takes to get its full share, beginning with a
-    /// tenth of it. It is measured by the endpoint that has been there longest, so that those of a
-    /// new cluster begin as equals. Default 10 s; 0 turns it off.
+    /// How long a new or recovered endpoint takes to ramp up from a tenth of its share to all of
+    /// it. The ramp is relative to the longest-serving endpoint, so the endpoints of a new cluster
+    /// start with equal shares. Default 10 s; 0 disables it.
     pub slow_start: Duration,
 }
 
@@ -68,17 +69,18 @@ impl Default for Config {
     }
 }
 
-/// Bounded load: an endpoint is passed over while it has more requests in flight than `factor`
-/// times its fair part of all that this proxy has in flight.
+/// Bounded load: an endpoint is skipped while its requests in flight exceed `factor` times its fair
+/// share of this proxy's total.
 ///
-/// [`Strategy::IpHash`] then takes the next by hash, and [`Config::prefer`] spills over to those
-/// further away. The other strategies look at the load anyway, or must not.
+/// [`Strategy::IpHash`] then uses the next endpoint in hash order, and [`Config::prefer`] spills
+/// over to more distant endpoints. The other strategies either account for load already or must
+/// ignore it.
 #[derive(Clone, Debug)]
 pub struct OverloadConfig {
-    /// How much more than its fair part. Default 1.25; more than 1, or everybody is overloaded.
+    /// The allowed multiple of the fair share. Default 1.25; must exceed 1, or every endpoint is overloaded.
     pub factor: f64,
-    /// With fewer than this in flight nobody is overloaded, so that a page with its parallel
-    /// requests stays at one endpoint on a quiet day. Default 16.
+    /// An endpoint with fewer requests in flight is never overloaded, so that under light load a
+    /// page's parallel requests stay on one endpoint. Default 16.
     pub in_flight_min: u64,
 }
 
@@ -91,34 +93,35 @@ impl Default for OverloadConfig {
     }
 }
 
-/// Passive ejection: failures in a row keep an endpoint out for a short, growing time.
+/// Passive ejection: consecutive failures eject an endpoint for a short, growing period.
 ///
-/// An app that answers 500 or 503 has answered, and one route's broken dependency is no reason to
-/// take a node out; [`OutlierConfig`] says what is.
+/// A 500 or 503 counts as a response here, because one route's broken dependency should not eject a
+/// node. [`OutlierConfig`] covers error responses.
 #[derive(Clone, Debug)]
 pub struct EjectionConfig {
     /// Consecutive connect failures that eject. Default 2; at least 1.
     pub connect_failures: u32,
-    /// Consecutive failures of other kinds that eject: the connection broke, no answer came in
-    /// time, or it was not HTTP. Default 5; at least 1.
+    /// Consecutive failures of other kinds that eject: broken connections, timeouts and invalid
+    /// responses. Default 5; at least 1.
     pub failures: u32,
-    /// Time-outs eject only if there has been no answer at all for so long: where a service behind
-    /// the endpoint hangs, some requests time out in a row among others that do not. Default 5 s.
+    /// Timeouts eject only if there has been no response at all for this long. When one of the
+    /// endpoint's dependencies hangs, several requests may time out in a row while others succeed.
+    /// Default 5 s.
     pub silence: Duration,
-    /// Length of the first ejection. Each that follows without a success between is twice as
-    /// long. Default 1 s.
+    /// Length of the first ejection. It doubles for each further ejection without a success in
+    /// between. Default 1 s.
     pub duration_base: Duration,
     /// Longest ejection. Default 30 s.
     pub duration_max: Duration,
-    /// When an ejection is over, one request tries the endpoint; others stay away until that one
-    /// has an outcome. None within this time is a failure. Default 2 s; longer than
-    /// [`Timeouts::connect`].
+    /// The timeout of the trial request that follows an ejection. Other requests avoid the endpoint
+    /// until the trial has an outcome, and no outcome within this time is a failure. Default 2 s;
+    /// longer than [`Timeouts::connect`].
     pub trial: Duration,
-    /// The largest part of the endpoints that may be out at once for how they answer; at least one
-    /// always stays. Default 0.5: one of three.
+    /// The largest fraction of endpoints that may be ejected at once for bad responses. At least
+    /// one always remains. Default 0.5: one of three.
     ///
-    /// Connect failures eject beyond it. They are no matter of judgement, and asking such an
-    /// endpoint cannot help: if none is left, all are asked.
+    /// Connect failures eject regardless of this limit, because they are unambiguous and such an
+    /// endpoint cannot serve requests. If no endpoint is left, all are tried.
     pub share_max: f64,
 }
 
@@ -136,17 +139,16 @@ impl Default for EjectionConfig {
     }
 }
 
-/// Ejection of an endpoint that fails much more than the others do in the same time.
+/// Outlier detection: ejects an endpoint that fails much more often than the others over the same period.
 #[derive(Clone, Debug)]
 pub struct OutlierConfig {
-    /// Requests that it must have had, and the others together as well, to be judged. Default 30.
+    /// The minimum sample size, for the endpoint and for all others combined. Default 30.
     pub requests_min: u64,
-    /// By how much its part of successes must lie below that of the others. Default 0.3.
+    /// How far its success rate must be below that of the others. Default 0.3.
     pub gap: f64,
-    /// How often endpoints are judged, while there are failures. Default 1 s.
+    /// How often endpoints are evaluated while there are failures. Default 1 s.
     pub interval: Duration,
-    /// How long an endpoint may take to collect `requests_min`; after that it begins anew.
-    /// Default 60 s.
+    /// How long an endpoint may take to reach `requests_min` before its sample is reset. Default 60 s.
     pub window: Duration,
 }
 
@@ -161,14 +163,15 @@ impl Default for OutlierConfig {
     }
 }
 
-/// Ejection of an endpoint that takes requests and answers none while others answer theirs: its
-/// process is stopped, or all of its threads hang.
+/// Stall detection: ejects an endpoint that accepts requests but responds to none while others do,
+/// as when its process is stopped or all of its threads hang.
 #[derive(Clone, Debug)]
 pub struct StallConfig {
-    /// Requests without an answer that it takes. So many in a row are hardly all long polls. Default 8.
+    /// The minimum number of requests without a response. This many in a row are unlikely to all be
+    /// long polls. Default 8.
     pub requests_min: u64,
-    /// How long there must have been no answer, and twice as long as its slowest one lately took.
-    /// Default 1 s.
+    /// The minimum time without a response. It must also be twice the endpoint's slowest recent
+    /// response time. Default 1 s.
     pub duration_min: Duration,
 }
 
@@ -181,51 +184,54 @@ impl Default for StallConfig {
     }
 }
 
-/// How a [`crate::Proxy`] carries requests.
+/// The settings of a [`crate::Proxy`].
 #[derive(Clone, Debug)]
 pub struct ProxyConfig {
-    /// Name of this proxy, unique among all that a request may pass through. It goes into `Via`,
-    /// by which a request that comes back is recognised.
+    /// The name of this proxy, unique among all that a request may pass through. It is added to
+    /// `Via` to detect forwarding loops.
     pub instance: String,
     /// Worker threads. Default: one for each core.
     pub workers: Option<NonZeroUsize>,
-    /// Connections of clients in all. When that many are open, no more are accepted: newcomers
-    /// wait in the kernel's queue until one closes. Default 16,384.
+    /// Maximum number of client connections. At the limit, new connections wait in the kernel's
+    /// accept queue until one closes. Default 16,384.
     pub connections_max: usize,
-    /// Those of one client, that is of one IPv4 address or IPv6 network of 64 bits; more are closed at once. Proxies that
-    /// are `trusted` are not counted. Default none: on a host of its own the proxy has one client, which is the host.
+    /// Maximum number of connections per client (one IPv4 address or IPv6 /64); further ones are
+    /// closed immediately. `trusted` proxies are exempt. Default none, because a proxy that serves
+    /// only its own host has a single client.
     pub client_connections_max: Option<usize>,
-    /// Requests that one connection of a client may bring before it is closed in good order, so that whoever spreads
-    /// connections over several proxies can spread clients that stay anew. By HTTP/2, those that are on their way then
-    /// are still answered. Default any number.
+    /// Maximum number of requests on a client connection before it is closed gracefully, so that a
+    /// connection-level balancer in front can redistribute long-lived clients. HTTP/2 requests
+    /// already in flight still get responses. Default unlimited.
     pub connection_requests_max: Option<u64>,
-    /// Most requests in flight in all; more are refused with 503 (load shedding). Default 16,384.
+    /// Maximum total number of requests in flight; more are rejected with 503 (load shedding).
+    /// Default 16,384.
     pub in_flight_max: u64,
-    /// Requests that wait at once for an endpoint with room; more are refused with 503. Default 1024.
+    /// Maximum number of requests queued for an endpoint with capacity; more are rejected with 503.
+    /// Default 1024.
     pub queue_max: u64,
-    /// The keys of the cookies that keep clients at their endpoints. Default none: clients get no cookie.
+    /// The keys for session affinity cookies. Default none: clients get no cookie.
     pub affinity: Option<AffinityKeys>,
-    /// For clients that speak TLS, on the same address. Default none: they are refused.
+    /// TLS for clients, on the same address as plain HTTP. Default none: TLS clients are rejected.
     pub tls: Option<ServerTls>,
-    /// Proxies of one's own in front of this one. What they say of their clients is believed: the address in
-    /// `X-Forwarded-For`, `X-Forwarded-Proto` and `X-Forwarded-Host`. From other clients, `Forwarded` and all
+    /// Trusted proxies in front of this one. Their `X-Forwarded-For`, `X-Forwarded-Proto` and
+    /// `X-Forwarded-Host` headers are accepted. From other clients, `Forwarded` and all
     /// `X-Forwarded-*` headers are replaced with what this proxy saw. Default none.
     pub trusted: Vec<IpNet>,
-    /// What leads to the same endpoint by [`Strategy::IpHash`]. Default the client's address;
+    /// The hash key for [`Strategy::IpHash`]. Default the client's address;
     /// [`crate::Routes::decide`] changes it live.
     pub hash: HashKey,
-    /// Rules of their own for some paths. Default none.
+    /// Per-path overrides. Default none.
     pub routes: Vec<RouteConfig>,
-    /// A timer for each phase.
+    /// The timeout of each phase.
     pub timeouts: Timeouts,
-    /// Sending a request again after a failure.
+    /// Retries of failed requests.
     pub retry: RetryConfig,
     /// Idle connections to endpoints.
     pub pool: PoolConfig,
     /// One line for each request. Default none.
     pub access_log: Option<AccessLogConfig>,
-    /// While draining, how long a connection without a request stays open for one more, which
-    /// then is answered with `Connection: close`. Default 500 ms; less than the grace period.
+    /// While draining, how long an idle connection stays open for one more request, whose response
+    /// carries `Connection: close`. Default 500 ms; less than the grace period.
     pub drain_idle: Duration,
 }
 
@@ -254,21 +260,21 @@ impl ProxyConfig {
     }
 }
 
-/// Where and how requests are written down.
+/// Access log settings.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AccessLogConfig {
-    /// The file, which is appended to. It may be moved away at any time: a new one follows.
+    /// The file to append to. It may be rotated at any time; a new file is then created.
     pub path: PathBuf,
-    /// How a line is written.
+    /// The line format.
     pub format: AccessLogFormat,
-    /// Which share of requests is written down, from 0 to 1. Those that failed always are.
+    /// The fraction of requests to log, from 0 to 1. Failed requests are always logged.
     pub sample: f64,
 }
 
-/// How a line of the access log is written.
+/// The line format of the access log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AccessLogFormat {
-    /// A JSON object, with who answered, how long it took and the id of the request.
+    /// A JSON object that includes the responding node, the duration and the request id.
     #[default]
     Json,
     /// The combined log format of Apache and nginx.
@@ -280,29 +286,28 @@ pub enum AccessLogFormat {
 pub struct Timeouts {
     /// From the first byte of a request head to its last. Default 10 s.
     pub client_head: Duration,
-    /// A client's connection without a request. Default 75 s.
+    /// An idle client connection. Default 75 s.
     pub client_idle: Duration,
-    /// Waiting while every endpoint has [`Config::in_flight_max`] requests. Where somebody has been waiting at any
-    /// time for so long, it is no burst, and one waits for a tenth of it. Zero: nobody waits. Default 5 s.
+    /// Waiting in the queue while every endpoint has [`Config::in_flight_max`] requests. If the
+    /// queue has not been empty for this long, the overload is not a burst and the timeout drops to
+    /// a tenth. Zero disables queueing. Default 5 s.
     pub queue: Duration,
     /// Opening a connection to an endpoint. Default 1 s.
     pub connect: Duration,
-    /// A connected endpoint whose host acknowledges nothing: the network to it is cut, or the host
-    /// is dead. A slow endpoint on a living host is not meant: while a long body or another protocol is
-    /// carried, it may leave unread what it was sent for as long as these may stand still.
-    /// Longer than a bad network takes to lose a packet and its first repeats. Default 4 s.
+    /// A connected endpoint whose host acknowledges nothing, because of a network partition or a
+    /// dead host. This is not meant for a slow endpoint on a live host: during a long body or a
+    /// tunnel, it may leave data unread until the corresponding idle timeout. Should outlast the
+    /// loss of a packet and its first retransmissions. Default 4 s.
     pub unheard: Duration,
-    /// From the last byte of the request taken by the endpoint to the end of its response head.
-    /// Default 60 s.
+    /// From the endpoint accepting the last request byte to the end of its response head. Default 60 s.
     pub response_head: Duration,
-    /// Any body, in either direction, without a byte moving. Default 60 s.
+    /// A body, in either direction, that makes no progress. Default 60 s.
     ///
-    /// A request's body of known length has to bring 500 bytes in this time, or its end: otherwise a client that sends
-    /// a byte now and then could hold an endpoint for ever. One in chunks, or of a call of gRPC, may be one side of a
-    /// conversation, in which any byte counts.
+    /// A request body of known length must deliver 500 bytes or end within this time. Otherwise a
+    /// client that trickles bytes could occupy an endpoint indefinitely. A chunked or gRPC body may
+    /// be an interactive stream, so any byte counts as progress.
     pub body_idle: Duration,
-    /// A connection that has switched to another protocol, such as WebSocket, without a byte moving in
-    /// either direction. Default 1 h.
+    /// An upgraded connection, such as a WebSocket, with no traffic in either direction. Default 1 h.
     pub tunnel_idle: Duration,
 }
 
@@ -321,18 +326,18 @@ impl Default for Timeouts {
     }
 }
 
-/// When a request that failed is sent again.
+/// When a failed request is retried.
 #[derive(Clone, Debug)]
 pub struct RetryConfig {
-    /// How often one request may be sent, the first time included. Default 3.
+    /// Maximum number of attempts per request, including the first. Default 3.
     pub attempts_max: u32,
     /// How many endpoints one request may fail to connect to. Such a failure sends nothing, so it
     /// counts neither as an attempt nor against the budget. Default 16.
     pub connect_attempts_max: u32,
-    /// Bytes of a repeatable request's body that are kept for sending it again. A longer body is
-    /// streamed and its request not repeated once sending began. Default 64 KiB.
+    /// Bytes of a repeatable request's body that are buffered for retries. A longer body is
+    /// streamed, and its request is not retried once sending has begun. Default 64 KiB.
     pub body_bytes_max: usize,
-    /// How much of the traffic may be repeats.
+    /// The fraction of traffic that may be retries.
     pub budget: BudgetConfig,
 }
 
@@ -347,7 +352,7 @@ impl Default for RetryConfig {
     }
 }
 
-/// Idle connections to endpoints. Each worker has its own; the one used last is used first.
+/// Idle connections to endpoints. Each worker has its own pool and reuses connections in LIFO order.
 #[derive(Clone, Debug)]
 pub struct PoolConfig {
     /// Idle connections kept for each endpoint and worker; more are closed. Default 256.

@@ -16,7 +16,7 @@ use crate::target::Target;
 pub struct EndpointId(Arc<str>);
 
 impl EndpointId {
-    /// Names an endpoint. Any text will do; printable ASCII survives into headers unchanged.
+    /// Creates an id from any text. Printable ASCII appears unchanged in headers.
     pub fn new(id: impl Into<Arc<str>>) -> Self {
         Self(id.into())
     }
@@ -50,15 +50,15 @@ impl fmt::Debug for EndpointId {
 pub struct Endpoint {
     /// Its name.
     pub id: EndpointId,
-    /// Where it is.
+    /// Its address.
     pub target: Target,
     /// Its share relative to others.
     pub weight: u32,
-    /// Whether it runs beside this very proxy.
+    /// Whether it runs on the same node as this proxy.
     pub local: bool,
-    /// Whether it runs in the same zone as this proxy, whatever whoever names zones means by one.
+    /// Whether it is in the same zone as this proxy. The caller defines zones.
     pub near: bool,
-    /// What others have decided about it: membership, probes, operators.
+    /// Its eligibility according to membership, probes and operators.
     pub admission: Admission,
 }
 
@@ -67,7 +67,7 @@ pub struct Endpoint {
 pub enum Admission {
     /// It takes requests.
     Accepting,
-    /// It finishes what it has. New requests reach it only when nothing else is left.
+    /// It finishes in-flight requests, and receives new ones only as a last resort.
     Draining,
     /// It is not to be used, for this reason.
     Refusing(Refusal),
@@ -76,20 +76,20 @@ pub enum Admission {
 /// Why an endpoint is not to be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// Its health probe says that it is down.
+    /// Its health probe reports it down.
     Unhealthy,
     /// Membership no longer hears from its node.
     Unreachable,
-    /// Its data is behind: it would answer with stale data.
+    /// Its replica is behind, so it would serve stale data.
     CatchingUp,
-    /// Its node was away and may have missed what was written meanwhile; it is better than none.
+    /// Its node was offline and may have missed writes. It can serve as a last resort.
     Returning,
-    /// An operator took it out, or it left.
+    /// An operator disabled it, or it left.
     Administrative,
 }
 
 impl Admission {
-    /// Whether new requests go here in the ordinary course.
+    /// Whether it normally receives new requests.
     pub(crate) fn accepts(self) -> bool {
         self == Admission::Accepting
     }

@@ -4,25 +4,25 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// The listening address could not be taken.
+/// The listening address could not be bound.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
     /// Another process listens there.
     #[error("{address} is in use by another process; stop it or choose another address")]
     InUse {
-        /// The address that was asked for.
+        /// The requested address.
         address: SocketAddr,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The system refused for another reason: no such local address, or not permitted.
+    /// Binding failed for another reason, such as a non-local address or missing permission.
     #[error(
         "cannot listen on {address}; it must be an address of this host, with a port this user may bind"
     )]
     Refused {
-        /// The address that was asked for.
+        /// The requested address.
         address: SocketAddr,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -40,26 +40,26 @@ impl BindError {
 /// The proxy is bound, but its threads could not be started. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The system gave no thread.
+    /// A thread could not be spawned.
     #[error("cannot start the proxy's thread {name}; check the limit on processes")]
     Thread {
-        /// Which thread.
+        /// The thread's name.
         name: String,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The system gave no event queue, mostly for lack of file descriptors.
+    /// The event loop could not be created, usually for lack of file descriptors.
     #[error("cannot start the proxy's event loop; check the limit on open files")]
     Runtime {
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The file of the access log cannot be appended to.
+    /// The access log cannot be opened for appending.
     #[error("cannot write the access log {}; its directory must exist and belong to this user", path.display())]
     AccessLog {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }

@@ -6,7 +6,7 @@
 
 pub use crate::proxy::fuzzing::{leading, request, response};
 
-/// One kind of input: the name of its target and of its corpus, and what must hold.
+/// The name of a fuzz target and its corpus, and the function that checks the property.
 pub type Property = (&'static str, fn(&[u8]));
 
 /// All kinds of input that this crate reads.
@@ -41,7 +41,7 @@ mod tests {
         inputs
     }
 
-    /// The first byte says how the others are cut, so that they are cut everywhere.
+    /// The first byte sets the piece length, so varying it splits the input at every position.
     #[test]
     fn every_input_of_every_corpus_keeps_its_property_in_pieces_of_any_length() {
         for (target, property) in PROPERTIES {
@@ -57,7 +57,7 @@ mod tests {
     }
 
     proptest! {
-        /// Bytes that are changed, lost or doubled: most inputs stay close to what is meant.
+        /// Mutates, deletes or duplicates bytes, so most inputs stay nearly valid.
         #[test]
         fn inputs_like_those_of_the_corpus_keep_their_property(
             target in any::<Index>(),

@@ -16,18 +16,18 @@ use crate::config::EjectionConfig;
 /// Why an endpoint was ejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EjectionReason {
-    /// Connections to it could not be opened, several in a row.
+    /// Several consecutive connection attempts failed.
     Unreachable,
-    /// Several requests in a row were not answered, or not with HTTP.
+    /// Several consecutive requests got no valid HTTP response.
     Failing,
-    /// It takes requests and answers none, while others answer theirs.
+    /// It accepts requests but responds to none, while other endpoints respond.
     Stalled,
-    /// It does much worse than the others in the same time.
+    /// Its success rate is much lower than the others' over the same period.
     Outlier,
 }
 
 impl EjectionReason {
-    /// All of them, in the order in which they are counted.
+    /// All reasons, in the order of their counters.
     pub const ALL: [Self; 4] = [
         Self::Unreachable,
         Self::Failing,
@@ -50,16 +50,16 @@ impl fmt::Display for EjectionReason {
 /// The passive health of one endpoint.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
-    /// Connections that could not be opened since the endpoint answered last.
+    /// Connect failures since the last response.
     pub(crate) connecting: Option<Trouble>,
     /// Failures of other kinds since then.
     answering: Option<Trouble>,
     ejection: Option<Ejection>,
-    /// How many ejections there were in a row.
+    /// The number of consecutive ejections.
     ejections: u32,
 }
 
-/// Failures with no answer between.
+/// Consecutive failures with no response in between.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Trouble {
     pub(crate) failures: u32,
@@ -68,12 +68,12 @@ pub(crate) struct Trouble {
 }
 
 impl Trouble {
-    /// For how long there has been no answer.
+    /// The time since the first failure.
     pub(crate) fn lasts(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.since)
     }
 
-    /// `before`, and one more failure at `now`.
+    /// `before`, plus one failure at `now`.
     fn grown(before: Option<Self>, now: Instant) -> Self {
         Self {
             failures: before.map_or(0, |before| before.failures).saturating_add(1),
@@ -82,18 +82,18 @@ impl Trouble {
     }
 }
 
-/// A time for which an endpoint is left out.
+/// A period during which an endpoint is ejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ejection {
     pub(crate) reason: EjectionReason,
     pub(crate) until: Instant,
-    /// It is over but for the outcome of one request, which is waited for until then.
+    /// The ejection has expired and a trial request is in flight. `until` is the trial's deadline.
     pub(crate) is_on_trial: bool,
-    /// When that request was sent, or the last one that brought nothing in time.
+    /// When the current trial was sent, or the last one that timed out.
     tried: Option<Instant>,
 }
 
-/// What an answer changes.
+/// The effect of a response on an ejection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Nothing,
@@ -104,21 +104,21 @@ pub(crate) enum Change {
 }
 
 impl Health {
-    /// The ejection that it is under, if any.
+    /// The current ejection, if any.
     pub(crate) fn ejection(&self) -> Option<Ejection> {
         self.ejection
     }
 
-    /// Whether an answer would change anything.
+    /// Whether a response would change this state.
     pub(crate) fn is_troubled(&self) -> bool {
         self.connecting.is_some() || self.answering.is_some() || self.ejection.is_some()
     }
 
-    /// It answered what it was asked at `asked`, with an error of its own or not.
+    /// Records a response, successful or not, to a request sent at `asked`.
     ///
-    /// Who was out because no answer came is back with any. Who was out for what it answered must
-    /// do better than that, in its trial: answers from before still come in. The answer to a trial
-    /// counts however late it comes, for there are those that take long for each.
+    /// Any response ends an ejection for not responding. An outlier must succeed in its trial,
+    /// because responses to earlier requests may still arrive. A trial's response counts however
+    /// late it is, since some endpoints are always slow.
     pub(crate) fn record_answer(&mut self, asked: Option<Instant>, is_error: bool) -> Change {
         self.connecting = None;
         self.answering = None;
@@ -136,7 +136,7 @@ impl Health {
         Change::Returns
     }
 
-    /// An attempt failed at `now`. The reason to eject it, if there is one.
+    /// Records a failed attempt. Returns the reason if the endpoint should be ejected.
     pub(crate) fn record_failure(
         &mut self,
         now: Instant,
@@ -154,7 +154,8 @@ impl Health {
                 EjectionReason::Failing,
                 config.failures,
             ),
-            // Its head was an answer.
+            // A truncated response still had a head, and a lack of local resources is not the
+            // endpoint's fault.
             FailureKind::CutShort | FailureKind::NoRoom => return None,
         };
         let grown = Trouble::grown(*trouble, now);
@@ -164,12 +165,12 @@ impl Health {
         match self.ejection {
             None => reason,
             Some(ejection) if ejection.is_on_trial => reason.or(Some(ejection.reason)),
-            // Requests that were under way when it was ejected report the same incident once more.
+            // Requests that were in flight at the ejection report the same incident again.
             Some(_) => None,
         }
     }
 
-    /// Leaves it out from `now` on, and says for how long. It has been back since `since`.
+    /// Ejects the endpoint at `now` and returns the duration. `since` is when it last returned to service.
     pub(crate) fn eject(
         &mut self,
         now: Instant,
@@ -197,7 +198,7 @@ impl Health {
         duration
     }
 
-    /// Its ejection is over, and one request tries it from `now` on.
+    /// Starts the trial request that follows an ejection.
     pub(crate) fn begin_trial(&mut self, now: Instant, config: &EjectionConfig) {
         if let Some(ejection) = &mut self.ejection {
             ejection.is_on_trial = true;
@@ -206,13 +207,13 @@ impl Health {
         }
     }
 
-    /// Its ejection is over, and nothing is known about what comes.
+    /// Ends the ejection without a successful response.
     pub(crate) fn end_ejection(&mut self) {
         self.ejection = None;
     }
 }
 
-/// The time so much later. Who sets a time to "never" may mean more than the clock can tell.
+/// Adds `duration` to `now`, capped so that a setting that means "never" cannot overflow.
 pub(crate) fn after(now: Instant, duration: Duration) -> Instant {
     const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
     now + duration.min(CENTURY)

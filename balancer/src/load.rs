@@ -9,34 +9,33 @@ use std::time::{Duration, Instant};
 
 use crate::config::OverloadConfig;
 
-/// The average latency of one endpoint, sensitive to peaks: a slow answer counts at once, and
-/// faster ones that follow make up for it with time, not with number (the idea is Finagle's).
+/// The peak EWMA latency of one endpoint, as in Finagle. A slow response takes effect immediately,
+/// and faster ones lower the average according to elapsed time, not their number.
 ///
-/// So an endpoint that gets into trouble is left before many requests have suffered, and a busy one
-/// recovers no sooner than a quiet one.
+/// Traffic therefore leaves a degraded endpoint quickly, and a busy endpoint recovers no faster
+/// than an idle one.
 #[derive(Debug, Default)]
 pub(crate) struct Latency {
-    /// When the first answer came; the clock of `updated`. Until then nothing is known.
+    /// The time of the first response, and the epoch of `updated`. Unset until then.
     began: OnceLock<Instant>,
-    /// When the latest answer came, in nanoseconds since `began`.
+    /// The time of the latest response, in nanoseconds since `began`.
     updated: AtomicU64,
     /// The average at that time, in seconds: the bits of an `f64`.
     average: AtomicU64,
 }
 
-/// What an answer tells about latency.
+/// How a response may affect the average.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Evidence {
-    /// The work was done in this time.
+    /// The request was served in this time.
     Work,
-    /// It was refused in this time. That can be quick, and an endpoint must not win requests by
-    /// failing fast; so it can raise the average, but not lower it.
+    /// The request failed in this time. This can only raise the average, so that an endpoint does
+    /// not attract traffic by failing fast.
     Refusal,
 }
 
 impl Latency {
-    /// An answer came at `now` that had been waited for so long. `memory` is
-    /// [`crate::Config::latency_memory`], here and below.
+    /// Records a response that took `waited`. `memory` is [`crate::Config::latency_memory`], here and below.
     pub(crate) fn observe(
         &self,
         now: Instant,
@@ -45,7 +44,7 @@ impl Latency {
         memory: Duration,
     ) {
         let now = nanoseconds(now.saturating_duration_since(*self.began.get_or_init(|| now)));
-        // Whoever moves the time on accounts for what has passed, so that none of it counts twice.
+        // The thread that advances the timestamp applies the decay, so no interval decays twice.
         let before = self.updated.fetch_max(now, Ordering::Relaxed);
         let kept = || remainder(now.saturating_sub(before), memory);
         let waited = waited.as_secs_f64();
@@ -58,22 +57,22 @@ impl Latency {
             };
             Some(next.to_bits())
         };
-        // It always says what comes next, so this cannot fail.
+        // The closure always returns `Some`, so this cannot fail.
         let _ = self
             .average
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 
-    /// The average in seconds, if there was an answer.
+    /// The average in seconds; `None` before the first response.
     pub(crate) fn average(&self) -> Option<f64> {
         self.began.get()?;
         Some(f64::from_bits(self.average.load(Ordering::Relaxed)))
     }
 
-    /// The average in seconds, less what has been forgotten since the last answer.
+    /// The average in seconds, decayed by the time since the last response.
     ///
-    /// For an endpoint that has nothing to do: without forgetting, one that was slow would never be
-    /// asked again. With requests in flight silence is no good sign; use [`Latency::average`] then.
+    /// For idle endpoints: without decay, one that was slow would never be selected again. With
+    /// requests in flight, silence is a bad sign, so use [`Latency::average`] instead.
     pub(crate) fn faded(&self, now: Instant, memory: Duration) -> Option<f64> {
         let began = *self.began.get()?;
         let now = nanoseconds(now.saturating_duration_since(began));
@@ -83,7 +82,7 @@ impl Latency {
     }
 }
 
-/// Whether `in_flight` requests are too many for `endpoints` whose fair part is `fair`.
+/// Whether `in_flight` requests overload a group of `endpoints` whose fair share is `fair`.
 pub(crate) fn is_overload(
     in_flight: u64,
     fair: f64,
@@ -94,10 +93,10 @@ pub(crate) fn is_overload(
         && in_flight as f64 > fair * config.factor
 }
 
-/// What is left of something after `elapsed` nanoseconds.
+/// The decay factor after `elapsed` nanoseconds.
 fn remainder(elapsed: u64, memory: Duration) -> f64 {
     let lifetimes = elapsed as f64 / 1e9 / memory.as_secs_f64();
-    // Without any memory, and at once: that is no number, and all of it is left.
+    // Zero elapsed time divided by zero memory is NaN; treat it as no decay.
     if lifetimes.is_nan() {
         return 1.0;
     }
@@ -105,7 +104,7 @@ fn remainder(elapsed: u64, memory: Duration) -> f64 {
 }
 
 fn nanoseconds(duration: Duration) -> u64 {
-    // Five hundred years fit.
+    // A `u64` holds over five hundred years of nanoseconds.
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
@@ -116,7 +115,7 @@ mod tests {
     const MEMORY: Duration = Duration::from_secs(3);
     const MS: Duration = Duration::from_millis(1);
 
-    /// The average after answers at these seconds, each of which took so many milliseconds.
+    /// The average after the given responses, each with its time in seconds and latency in milliseconds.
     fn after(answers: &[(u64, u32, Evidence)]) -> (Latency, f64) {
         let (latency, start) = (Latency::default(), Instant::now());
         for (second, waited, evidence) in answers {

@@ -12,12 +12,12 @@ use std::time::Duration;
 use crate::health::EjectionReason;
 pub use crate::routes::{RouteCounters, RouteSlot};
 
-/// A number that only grows.
+/// A monotonically increasing counter.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// What has been counted so far.
+    /// The current count.
     pub fn value(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -31,29 +31,29 @@ impl Counter {
     }
 }
 
-/// A time that only grows.
+/// A cumulative duration.
 #[derive(Debug, Default)]
 pub struct Total(AtomicU64);
 
 impl Total {
-    /// What has come together so far.
+    /// The current total.
     pub fn value(&self) -> Duration {
         Duration::from_nanos(self.0.load(Ordering::Relaxed))
     }
 
     pub(crate) fn add(&self, time: Duration) {
-        // Five hundred years fit.
+        // A `u64` holds over five hundred years of nanoseconds.
         let nanoseconds = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         self.0.fetch_add(nanoseconds, Ordering::Relaxed);
     }
 }
 
-/// A number of things that exist now.
+/// A value that can go up and down.
 #[derive(Debug, Default)]
 pub struct Gauge(AtomicU64);
 
 impl Gauge {
-    /// How many there are now.
+    /// The current value.
     pub fn value(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -66,37 +66,37 @@ impl Gauge {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Somebody who counted `before` of them counts `now`.
+    /// Changes one contributor's part from `before` to `now`.
     pub(crate) fn recount(&self, before: usize, now: usize) {
         self.0.fetch_add(now as u64, Ordering::Relaxed);
         self.0.fetch_sub(before as u64, Ordering::Relaxed);
     }
 }
 
-/// How long response heads were waited for, connecting included, by the class of their status.
+/// Histograms of the time to the response head, including connecting, by status class.
 ///
-/// One addition counts an answer, sorts it and times it.
+/// One update records a response's count, class and duration.
 #[derive(Debug, Default)]
 pub struct Answers([AnswersOfClass; 5]);
 
 #[derive(Debug, Default)]
 struct AnswersOfClass {
-    /// By [`DURATION_BOUNDS`]; the last is for what took longer than all.
+    /// Indexed like [`DURATION_BOUNDS`], with a final overflow bucket.
     buckets: [Counter; DURATION_BOUNDS.len() + 1],
     waited: Total,
 }
 
-/// Answers of one class at one moment.
+/// A snapshot of one status class's histogram.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Durations {
-    /// How many took no longer than the bound at the same place of [`DURATION_BOUNDS`], and longer than
-    /// the one before; the last are those that took longer than all.
+    /// Non-cumulative counts, each with its inclusive upper bound at the same index of
+    /// [`DURATION_BOUNDS`]. The last bucket has no upper bound.
     pub buckets: [u64; DURATION_BOUNDS.len() + 1],
-    /// What all took together.
+    /// The sum of all durations.
     pub sum: Duration,
 }
 
-/// By what durations are sorted: one app answers in a millisecond, another in seconds.
+/// The histogram's bucket bounds. They cover apps that respond in a millisecond or in seconds.
 pub const DURATION_BOUNDS: [Duration; 13] = {
     let ms = Duration::from_millis;
     [
@@ -117,8 +117,7 @@ pub const DURATION_BOUNDS: [Duration; 13] = {
 };
 
 impl Answers {
-    /// Those with a status from 100 to 199, from 200 to 299, and so on up to 599; what is beyond counts
-    /// as an error of the server.
+    /// The histograms for 1xx to 5xx. Higher status codes count as 5xx.
     pub fn by_class(&self) -> [Durations; 5] {
         self.0.each_ref().map(|class| Durations {
             buckets: class.buckets.each_ref().map(Counter::value),
@@ -126,12 +125,12 @@ impl Answers {
         })
     }
 
-    /// How many there were, whatever their status.
+    /// The total number of responses.
     pub fn count(&self) -> u64 {
         self.0.iter().map(AnswersOfClass::count).sum()
     }
 
-    /// Those of them with a status of 500 or above.
+    /// The number of responses with a status of 500 or above.
     pub fn errors(&self) -> u64 {
         self.0[4].count()
     }
@@ -151,39 +150,39 @@ impl AnswersOfClass {
 }
 
 impl Durations {
-    /// How many there were.
+    /// The number of responses.
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()
     }
 }
 
-/// What was wrong with a request that was refused, as far as that is counted apart.
+/// The categories in which rejected requests are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefusalReason {
     /// Its head is not HTTP/1.1 syntax.
     Malformed,
-    /// Its version of HTTP is not spoken here.
+    /// Its HTTP version is not supported.
     Version,
-    /// Its method is not served here.
+    /// Its method is not supported.
     Method,
-    /// Its target is none that a server of this host could have.
+    /// Its target is invalid or names another host.
     Target,
     /// Its target is too long.
     UriTooLong,
-    /// It names no host, several, or none that could be one.
+    /// Its `Host` header is missing, repeated or invalid.
     Host,
     /// Its head has too many lines or bytes.
     HeaderTooLarge,
-    /// Where its body ends is ambiguous, or said in a way that is not supported.
+    /// Its body framing is ambiguous or unsupported.
     Framing,
-    /// Its body is not in the chunks that its head speaks of.
+    /// Its chunked body is malformed.
     Body,
-    /// Its body stood still for too long, or came in drops.
+    /// Its body stalled or arrived too slowly.
     BodyTimeout,
 }
 
 impl RefusalReason {
-    /// All of them, in the order in which they are counted.
+    /// All reasons, in the order of their counters.
     pub const ALL: [Self; 10] = [
         Self::Malformed,
         Self::Version,
@@ -215,17 +214,17 @@ impl fmt::Display for RefusalReason {
     }
 }
 
-/// Requests that were refused, by the reason.
+/// Rejected requests, by reason.
 #[derive(Debug, Default)]
 pub struct Refusals([Counter; RefusalReason::ALL.len()]);
 
 impl Refusals {
-    /// How many there were, whatever the reason.
+    /// The total for all reasons.
     pub fn value(&self) -> u64 {
         self.0.iter().map(Counter::value).sum()
     }
 
-    /// How many there were for each reason.
+    /// The count for each reason.
     pub fn by_reason(&self) -> [(RefusalReason, u64); RefusalReason::ALL.len()] {
         RefusalReason::ALL.map(|reason| (reason, self.0[reason as usize].value()))
     }
@@ -235,14 +234,14 @@ impl Refusals {
     }
 }
 
-/// What happened to requests given to one endpoint.
+/// The counters of one endpoint.
 #[derive(Debug, Default)]
 pub struct EndpointCounters {
-    /// Requests with this endpoint now.
+    /// Requests in flight to this endpoint now.
     pub in_flight: Gauge,
-    /// Connections to it that waited for a request when they were counted last, within the last second.
+    /// Idle connections to it, as sampled within the last second.
     pub idle: Gauge,
-    /// Times that it was picked, for first attempts and repeats alike.
+    /// Times it was selected, for first attempts and retries.
     pub picked: Counter,
     /// Response heads that it sent.
     pub answers: Answers,
@@ -250,22 +249,22 @@ pub struct EndpointCounters {
     pub connect_failures: Counter,
     /// Connections that broke before a response head.
     pub resets: Counter,
-    /// Response heads that did not come in time.
+    /// Response heads that timed out.
     pub timeouts: Counter,
-    /// Responses that were not HTTP, or not HTTP that may be passed on.
+    /// Responses that were invalid and could not be forwarded.
     pub malformed: Counter,
-    /// Response bodies that ended too early.
+    /// Truncated response bodies.
     pub cut_short: Counter,
     /// Times that it was ejected, in the order of [`EjectionReason::ALL`].
     ejections: [Counter; EjectionReason::ALL.len()],
-    /// Requests that were sent again, to it or to others, after it had failed them.
+    /// Requests that it failed and that were retried, on any endpoint.
     pub retries: Counter,
-    /// What its latest failure said.
+    /// The message of its latest failure.
     last_error: Mutex<Option<String>>,
 }
 
 impl EndpointCounters {
-    /// What its latest failure said, if it ever failed.
+    /// The message of its latest failure, if any.
     pub fn last_error(&self) -> Option<String> {
         self.last_error
             .lock()
@@ -278,7 +277,7 @@ impl EndpointCounters {
         self.failures_by_kind().iter().map(|(_, count)| count).sum()
     }
 
-    /// Failures by their kind, each under its name.
+    /// The name and count of each kind of failure.
     pub fn failures_by_kind(&self) -> [(&'static str, u64); 5] {
         let kinds = [
             ("connect", &self.connect_failures),
@@ -308,54 +307,54 @@ impl EndpointCounters {
     }
 }
 
-/// What happened at one proxy.
+/// The counters of one proxy.
 #[derive(Debug, Default)]
 pub struct ProxyMetrics {
-    /// Connections of clients that are open now.
+    /// Client connections that are open now.
     pub connections: Gauge,
-    /// Connections of clients that were accepted.
+    /// Client connections accepted.
     pub accepted: Counter,
     /// Times that accepting failed, mostly for lack of file descriptors.
     pub accept_failures: Counter,
-    /// Times that accepting waited because the most connections allowed were open.
+    /// Times that accepting paused at the connection limit.
     pub accept_pauses: Counter,
-    /// Connections that were closed at once because their client had as many as it may have.
+    /// Connections closed because their client was at its per-client limit.
     pub clients_over_limit: Counter,
     /// Requests being served now.
     pub in_flight: Gauge,
-    /// Requests that wait now because every endpoint has as many as it may have.
+    /// Requests queued now because every endpoint is at its concurrency limit.
     pub waiting: Gauge,
-    /// Requests that had to wait for that reason.
+    /// Requests that were queued.
     pub queued: Counter,
-    /// Requests whose head was sound.
+    /// Requests with a valid head.
     pub requests: Counter,
-    /// Requests refused because they had no single meaning, were too large or did not go on.
+    /// Requests rejected as ambiguous, too large or stalled.
     pub refused: Refusals,
-    /// Clients with which no TLS came about.
+    /// Failed TLS handshakes with clients.
     pub handshakes_failed: Counter,
     /// Connections closed because a request head took too long.
     pub heads_timed_out: Counter,
-    /// Requests refused because they had passed through here before.
+    /// Requests rejected because of a forwarding loop.
     pub loops: Counter,
     /// Requests for which no endpoint was left to try.
     pub no_endpoint: Counter,
-    /// Requests refused because as many as are allowed were in flight.
+    /// Requests shed at the in-flight limit.
     pub shed: Counter,
-    /// Requests answered with an error of this proxy after an endpoint failed.
+    /// Requests that got a proxy error response after an endpoint failed.
     pub failed: Counter,
-    /// Requests sent again after a failure, here or elsewhere.
+    /// Requests retried after a failure, on the same or another endpoint.
     pub retries: Counter,
-    /// Repeats that were allowed but for the budget.
+    /// Retries denied by the retry budget.
     pub retries_over_budget: Counter,
     /// Connections opened to endpoints.
     pub upstream_connects: Counter,
-    /// Requests sent on a connection that was open already.
+    /// Requests sent on a reused connection.
     pub upstream_reuses: Counter,
-    /// Responses that broke off because the endpoint's did.
+    /// Responses aborted because the endpoint's response was truncated.
     pub responses_cut: Counter,
     /// The counters of the routes at startup, in their order. [`crate::Routes::counters`] has the current routes.
     pub routes: Vec<RouteCounters>,
-    /// Lines of the access log that were lost, because the disk is too slow or fails.
+    /// Access log lines dropped because the disk was too slow or failed.
     pub log_lines_lost: Counter,
 }
 

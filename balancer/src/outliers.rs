@@ -20,26 +20,25 @@ use std::time::Instant;
 use crate::config::OutlierConfig;
 use crate::metrics::EndpointCounters;
 
-/// How requests went.
+/// Request counts by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tally {
-    /// Answered below 500, to the end.
+    /// Complete responses with a status below 500.
     good: u64,
-    /// Failed, perhaps by the fault of something behind the endpoint.
+    /// Failures that one of the endpoint's dependencies may have caused.
     doubtful: u64,
-    /// Failed by the fault of the endpoint, or of the way there.
+    /// Failures of the endpoint or the network path to it.
     failures: u64,
 }
 
 impl Tally {
-    /// How all requests went that were counted so far.
+    /// The totals from an endpoint's counters.
     pub(crate) fn so_far(counters: &EndpointCounters) -> Self {
         let cut_short = counters.cut_short.value();
         let errors = counters.answers.errors();
         let answered = counters.answers.count();
         Self {
-            // A body can break off after an error too; then it counts twice, which is once too often
-            // among many.
+            // A truncated error response counts twice, which is negligible in a large sample.
             good: answered.saturating_sub(errors).saturating_sub(cut_short),
             doubtful: errors + cut_short + counters.timeouts.value(),
             failures: counters.connect_failures.value()
@@ -49,7 +48,7 @@ impl Tally {
     }
 
     fn since(self, earlier: Tally) -> Tally {
-        // Another worker may be between two of the counters.
+        // Another worker may have updated only one of two counters so far.
         Tally {
             good: self.good.saturating_sub(earlier.good),
             doubtful: self.doubtful.saturating_sub(earlier.doubtful),
@@ -70,31 +69,31 @@ impl Tally {
     }
 }
 
-/// How requests went at one endpoint, and at the others in the same time.
+/// The outcomes at one endpoint, and at the others over the same period.
 #[derive(Debug)]
 pub(crate) struct Record {
-    /// What had been counted when the record was last brought up to date.
+    /// The totals at the last update.
     counted: Tally,
     began: Instant,
     own: Tally,
     others: Tally,
 }
 
-/// What a record shows.
+/// The result of evaluating a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// There were too few requests.
     Open,
-    /// Nothing but errors comes from it, and there were too few requests elsewhere to compare.
+    /// It returns only errors, but the others had too few requests for a comparison.
     Unrivalled,
-    /// It does about as well as the others.
+    /// It performs about as well as the others.
     Ordinary,
-    /// It does much worse.
+    /// It performs much worse than the others.
     Outlier,
 }
 
 impl Record {
-    /// A record that begins at `now`, when so much had been counted.
+    /// Starts a record at `now`, with `counted` as the baseline.
     pub(crate) fn new(now: Instant, counted: Tally) -> Self {
         Self {
             counted,
@@ -104,25 +103,25 @@ impl Record {
         }
     }
 
-    /// What was counted since the last time.
+    /// Returns the increase since the last call.
     pub(crate) fn news(&mut self, counted: Tally) -> Tally {
         let news = counted.since(self.counted);
         self.counted = counted;
         news
     }
 
-    /// Adds such news of this endpoint, with that of all endpoints together.
+    /// Adds this endpoint's increase, and that of all endpoints combined.
     pub(crate) fn add(&mut self, own: Tally, all: Tally) {
         self.own = self.own.and(own);
         self.others = self.others.and(all.since(own));
     }
 
-    /// Whether it has anything that speaks against the endpoint.
+    /// Whether the endpoint has no failures in this record.
     pub(crate) fn is_clean(&self) -> bool {
         self.own.failures + self.own.doubtful == 0
     }
 
-    /// What it shows at `now`. With a verdict, and when it has grown too old for one, it begins anew.
+    /// Evaluates the record. It is reset after a comparison, or when its window expires without one.
     pub(crate) fn judge(&mut self, now: Instant, config: &OutlierConfig) -> Verdict {
         let has_enough = |tally: Tally| tally.requests() >= config.requests_min.max(1);
         let is_hopeless = self.own.good == 0;

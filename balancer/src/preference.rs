@@ -5,15 +5,15 @@ use std::str::FromStr;
 
 use crate::endpoint::Endpoint;
 
-/// Who gets all requests while it serves and is not overloaded; the rest spills over.
+/// The endpoints that get all requests while available and not overloaded. Excess load spills over.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Preference {
-    /// Nobody: all endpoints take part.
+    /// No preference: all endpoints are used.
     #[default]
     None,
     /// The endpoint on this host.
     Local,
-    /// Those in the zone of this proxy, the one on this host among them.
+    /// The endpoints in this proxy's zone, including the one on this host.
     Zone,
 }
 
@@ -30,7 +30,7 @@ impl Preference {
         }
     }
 
-    /// Whether it is for this endpoint.
+    /// Whether this endpoint is preferred.
     pub(crate) fn is_for(self, endpoint: &Endpoint) -> bool {
         match self {
             Preference::None => false,

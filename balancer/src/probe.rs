@@ -28,26 +28,25 @@ use tally::Tally;
 
 use crate::target::{HttpVersion, Target};
 
-/// Whom to ask, how often, and what to make of the answers.
+/// The target, interval and thresholds of health checks.
 #[derive(Clone, Debug)]
 pub struct ProbeConfig {
-    /// Where the app is.
+    /// The app's address.
     pub target: Target,
-    /// What to ask for. `/grpc.health.v1.Health/Check` is called by gRPC.
+    /// The path to request. `/grpc.health.v1.Health/Check` selects a gRPC check.
     pub path: PathAndQuery,
-    /// Time from one check to the next; a tenth more or less at random, so that the checks of many
-    /// agents do not fall together. Default 1 s.
+    /// The interval between checks, with ±10% jitter so that agents do not synchronize. Default 1 s.
     pub interval: Duration,
-    /// How long a check may take until the response head is there. Default 1 s.
+    /// The timeout for receiving the response head. Default 1 s.
     pub timeout: Duration,
-    /// Good checks in a row that make it healthy. Default 1.
+    /// Consecutive successful checks that mark the app healthy. Default 1.
     pub healthy_threshold: u32,
-    /// Bad checks in a row that make a healthy one unhealthy. Default 2.
+    /// Consecutive failed checks that mark a healthy app unhealthy. Default 2.
     pub unhealthy_threshold: u32,
 }
 
 impl ProbeConfig {
-    /// The defaults, asking `target` for `path`.
+    /// The default settings for checking `path` on `target`.
     pub fn new(target: impl Into<Target>, path: PathAndQuery) -> Self {
         Self {
             target: target.into(),
@@ -89,35 +88,35 @@ impl ProbeOptions {
 pub struct AppHealth {
     /// The verdict.
     pub state: AppState,
-    /// Since when the verdict stands; for [`AppState::Unknown`], since probing began.
+    /// When the current state began; for [`AppState::Unknown`], when probing began.
     pub since: SystemTime,
-    /// Bad checks since the last good one.
+    /// Failed checks since the last successful one.
     pub consecutive_failures: u32,
-    /// What the latest bad check said, if there ever was one.
+    /// The error of the latest failed check, if any.
     pub last_error: Option<String>,
-    /// How long the latest good check took.
+    /// The duration of the latest successful check.
     pub latency: Option<Duration>,
 }
 
-/// Whether an app is well.
+/// The health state of an app.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppState {
     /// Too few checks have been made.
     Unknown,
-    /// It answers.
+    /// It passes its checks.
     Healthy,
-    /// It does not answer, or says that it is not well.
+    /// It does not respond, or reports that it is unhealthy.
     Unhealthy,
 }
 
 impl AppHealth {
-    /// Whether it is known to be well.
+    /// Whether the app is known to be healthy.
     pub fn is_healthy(&self) -> bool {
         self.state == AppState::Healthy
     }
 }
 
-/// Why a check was bad.
+/// Why a check failed.
 #[derive(Debug, thiserror::Error)]
 enum CheckError {
     #[error("no response within {0:?}")]
@@ -135,12 +134,12 @@ enum CheckError {
     Call(#[from] call::CallError),
 }
 
-/// Probing, as a constructor.
+/// Constructors for a running probe.
 #[derive(Debug)]
 pub struct Probe;
 
 impl Probe {
-    /// Begins to check. Must be called on a tokio runtime.
+    /// Starts the checks. Must be called on a tokio runtime.
     pub fn spawn(config: ProbeConfig) -> ProbeHandle {
         Self::spawn_with(config, ProbeOptions::default())
     }
@@ -175,15 +174,15 @@ pub struct ProbeHandle {
 }
 
 impl ProbeHandle {
-    /// A view on the health: it wakes on transitions, and always shows the latest check.
+    /// Watches the app's health. Only transitions notify, but the value always reflects the latest check.
     pub fn watch(&self) -> watch::Receiver<AppHealth> {
         self.health.clone()
     }
 
-    /// Stops checking. Views keep the last value and are told that the channel is closed.
+    /// Stops the checks. Receivers keep the last value and see the channel close.
     pub async fn stop(mut self) {
         self.task.abort();
-        // It ends cancelled, or with the panic that the runtime has reported.
+        // The task was either cancelled or panicked, and a panic has already been reported.
         let _ = (&mut self.task).await;
     }
 }
@@ -266,8 +265,8 @@ async fn check(config: &ProbeConfig, options: &ProbeOptions) -> Result<(), Check
     let response = sender.send_request(request);
     let response = tokio::select! {
         response = response => response?,
-        // The connection is driven here, so that it ends with the check. It can end before the
-        // response is seen; then the response says how.
+        // The connection is driven here so that it ends with the check. If it ends first, the
+        // response future reports the outcome.
         ended = drive(connection) => match ended {},
     };
     let status = response.status();
@@ -278,14 +277,14 @@ async fn check(config: &ProbeConfig, options: &ProbeOptions) -> Result<(), Check
     }
 }
 
-/// Drives a connection, and never returns: what comes of it is told to whoever waits for it.
+/// Drives a connection and never returns. The pending request reports the outcome.
 async fn drive(connection: impl Future<Output = hyper::Result<()>>) -> std::convert::Infallible {
     // An error here has been handed to the waiting request.
     let _ = connection.await;
     std::future::pending().await
 }
 
-/// `interval`, up to a tenth shorter or longer; `random` is uniform.
+/// `interval` with ±10% jitter; `random` must be uniformly distributed.
 fn jittered(interval: Duration, random: u32) -> Duration {
     let shortest = interval - interval / 10;
     shortest + (interval / 5).mul_f64(f64::from(random) / f64::from(u32::MAX))

@@ -22,50 +22,50 @@ struct Waiting {
     waker: Option<Waker>,
 }
 
-/// Which room does for a request.
+/// Which endpoints a queued request can use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Needs {
     Any,
-    /// At some endpoints only.
+    /// Only some endpoints.
     Some,
 }
 
-/// In a queue that is never empty one waits for this part of the time only.
+/// The timeout is divided by this while there is a standing queue.
 const STANDING_PART: u32 = 10;
 
-/// Who waits for room at any endpoint.
+/// The requests that are waiting for capacity at any endpoint.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
-    /// How many wait. Whoever makes room asks this, and mostly nothing else.
+    /// The queue length. Usually it is all that a completing request needs to read.
     length: AtomicUsize,
     line: Mutex<Line>,
 }
 
 #[derive(Debug, Default)]
 struct Line {
-    /// By the order in which they came.
+    /// In arrival order.
     waiting: BTreeMap<u64, Waiting>,
     next: u64,
-    /// Since when somebody has been waiting at any time.
+    /// Since when the queue has been non-empty.
     since: Option<Instant>,
 }
 
 impl Queue {
-    /// Whether nobody waits.
+    /// Whether no request is waiting.
     pub(crate) fn is_empty(&self) -> bool {
         self.length.load(Ordering::Relaxed) == 0
     }
 
-    /// There may be room: whoever is first looks.
+    /// Wakes the head of the queue, because capacity may be available.
     pub(crate) fn stir(&self) {
-        // Pairs with that in `join`: either this sees who joined, or that one sees the room.
+        // Pairs with the fence in `join`: either this sees the new waiter, or the waiter sees the capacity.
         fence(Ordering::SeqCst);
         if !self.is_empty() {
             self.lock().wake_first();
         }
     }
 
-    /// Other endpoints are there than before: everybody looks, because some may have nothing to wait for.
+    /// Wakes all waiters after the endpoints changed, because some may have no endpoint left to wait for.
     pub(crate) fn stir_all(&self) {
         fence(Ordering::SeqCst);
         if !self.is_empty() {
@@ -75,7 +75,7 @@ impl Queue {
         }
     }
 
-    /// Goes to the end of the queue at `now`.
+    /// Joins the back of the queue at `now`.
     pub(crate) fn join(&self, now: Instant, needs: Needs) -> Turn<'_> {
         let mut line = self.lock();
         let place = line.next;
@@ -99,7 +99,7 @@ impl Queue {
 }
 
 impl Line {
-    /// Wakes whoever is to look next: the first that takes any room, and those before it.
+    /// Wakes the first waiter that can use any endpoint, and all waiters before it.
     fn wake_first(&mut self) {
         for waiting in self.waiting.values_mut() {
             if let Some(waker) = waiting.waker.take() {
@@ -112,17 +112,17 @@ impl Line {
     }
 }
 
-/// A place in the queue, until dropped.
+/// A position in the queue, released on drop.
 #[derive(Debug)]
 pub(crate) struct Turn<'a> {
     queue: &'a Queue,
     place: u64,
-    /// For how long the queue had not been empty.
+    /// How long the queue had been non-empty when this request joined.
     standing: Duration,
 }
 
 impl Turn<'_> {
-    /// How long to wait at most, where a burst may wait for `limit`.
+    /// The queue timeout for this request, given the timeout `limit` for a burst.
     pub(crate) fn patience(&self, limit: Duration) -> Duration {
         if self.standing < limit {
             limit
@@ -131,7 +131,8 @@ impl Turn<'_> {
         }
     }
 
-    /// Ready while nobody before this one takes any room; it is woken then, and each time that there may be room.
+    /// Ready while no earlier waiter can use every endpoint. The task is woken when that becomes
+    /// true, and whenever capacity may be available.
     pub(crate) fn poll_first(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut line = self.queue.lock();
         if let Some(waiting) = line.waiting.get_mut(&self.place) {
@@ -168,7 +169,7 @@ mod tests {
 
     use super::*;
 
-    /// Notes that it was woken.
+    /// Records that it was woken.
     #[derive(Default)]
     struct Alarm(AtomicBool);
 
@@ -204,7 +205,7 @@ mod tests {
         assert_eq!(rang(), [true, false, false]);
         turns.remove(0);
         assert_eq!(rang(), [false, true, false]);
-        // One that gives up in the middle lets the first look in vain, and nobody is forgotten.
+        // A waiter that leaves from the middle wakes the first spuriously, so no wakeup is lost.
         assert!(alarms[1].is_first(&turns[0]));
         turns.remove(1);
         assert_eq!(rang(), [false, true, false]);

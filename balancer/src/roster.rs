@@ -20,12 +20,12 @@ use crate::stall::Silence;
 use crate::strategy::Strategy;
 use crate::table::{Eligible, Entry, Learned, Review, Table, Tier};
 
-/// In how many steps a newcomer gets its full share.
+/// The number of steps in slow start.
 const SLOW_START_STEPS: u32 = 20;
-/// What it begins with, in percent of its share.
+/// The initial slow-start weight, in percent of the full share.
 const SLOW_START_MIN: u64 = 10;
 
-/// How long an endpoint whose ejection is over waits for a request that is fit to try it.
+/// How long after an ejection expires to wait for a request that is suitable as a trial.
 const TRIAL_GRACE: Duration = Duration::from_secs(2);
 
 /// The endpoints, in the order in which they were given. No id appears twice.
@@ -35,9 +35,9 @@ pub(crate) struct Roster {
     prefer: Preference,
     split: Option<Split>,
     members: Vec<Member>,
-    /// When outliers are looked for next. Nobody looks while nothing fails.
+    /// When outlier detection runs next. `None` while nothing fails.
     judgement: Option<Instant>,
-    /// Whether the last table is no longer right, apart from what time does to it.
+    /// Whether the last table is outdated for a reason other than the passage of time.
     has_changed: bool,
 }
 
@@ -46,13 +46,13 @@ pub(crate) struct Roster {
 pub(crate) struct Member {
     pub(crate) entry: Arc<Entry>,
     pub(crate) health: Health,
-    /// How its requests go, while outliers are looked for.
+    /// Its request outcomes, while outlier detection is active.
     record: Option<Record>,
-    /// How long nothing has been heard of it.
+    /// Its stall detector.
     silence: Option<Silence>,
-    /// Nothing but errors comes from it, and nobody knows yet whether others do better.
+    /// It returns only errors, but there is no baseline to compare it with yet.
     is_suspect: bool,
-    /// When it was first there to be picked, since it joined or came back.
+    /// When it entered service, after joining or recovering.
     since: Option<Instant>,
 }
 
@@ -64,10 +64,10 @@ pub(crate) struct Ejected {
     pub(crate) duration: Duration,
 }
 
-/// What the passing of time has brought.
+/// The result of applying time-based changes.
 #[derive(Debug, Default)]
 pub(crate) struct Reviewed {
-    /// Whose ejection is over: the request that asked tries it.
+    /// An endpoint whose ejection has expired. The current request is its trial.
     pub(crate) trial: Option<Arc<Entry>>,
     pub(crate) ejected: Vec<Ejected>,
 }
@@ -107,7 +107,7 @@ impl Roster {
         self.split = split;
     }
 
-    /// Whether there was a change since this was asked last, so that a new table is needed.
+    /// Whether the roster changed since the last call, so that a new table is needed.
     pub(crate) fn has_changed(&mut self) -> bool {
         std::mem::take(&mut self.has_changed)
     }
@@ -121,8 +121,8 @@ impl Roster {
         entries.find(|entry| entry.endpoint.id == *id)
     }
 
-    /// Replaces the endpoints. What was learned about those that stay, which are of the same id and
-    /// target, is kept. Of several with one id the first counts.
+    /// Replaces the endpoints. Those with the same id and target keep their state. For duplicate
+    /// ids, the first wins.
     pub(crate) fn replace(&mut self, endpoints: Vec<Endpoint>) {
         let known = self.members.iter().map(|member| &member.entry.endpoint);
         if known.eq(&endpoints) {
@@ -147,7 +147,7 @@ impl Roster {
         }
     }
 
-    /// An attempt with this endpoint failed at `now`.
+    /// Records a failed attempt.
     pub(crate) fn record_failure(
         &mut self,
         now: Instant,
@@ -164,7 +164,7 @@ impl Roster {
         ejected
     }
 
-    /// This endpoint answered at `now` a request that `waited` for it, with an error of its own or not.
+    /// Records a response, successful or not, that took `waited`.
     pub(crate) fn record_answer(
         &mut self,
         now: Instant,
@@ -195,8 +195,9 @@ impl Roster {
         (change, ejected)
     }
 
-    /// Does what is due at `now`, for a request that has tried these endpoints already. One that `is_fit` for it
-    /// tries an endpoint whose ejection is over; where none comes for a while, any does.
+    /// Applies the changes due at `now`, for a request that has already `tried` these endpoints. A
+    /// request that `is_fit` becomes the trial for an expired ejection; after a grace period, any
+    /// request does.
     pub(crate) fn review(
         &mut self,
         now: Instant,
@@ -216,7 +217,7 @@ impl Roster {
             }
             let endpoint = &member.entry.endpoint;
             if ejection.is_on_trial {
-                // Silence is an answer.
+                // A trial that times out has failed.
                 let ejected = self.eject(index, now, ejection.reason, config);
                 reviewed.ejected.extend(ejected);
             } else if !endpoint.admission.accepts()
@@ -241,8 +242,7 @@ impl Roster {
         reviewed
     }
 
-    /// Ejects who has stalled, and who has let its trial pass in silence. For that nobody needs to ask
-    /// for an endpoint.
+    /// Ejects stalled endpoints and those whose trial timed out. Works without incoming requests.
     pub(crate) fn look(&mut self, now: Instant, config: &Config) -> Vec<Ejected> {
         for Member { silence, entry, .. } in &mut self.members {
             silence
@@ -260,7 +260,7 @@ impl Roster {
         ejected.collect()
     }
 
-    /// Why an endpoint is to be ejected at `now`, if its silence is a reason.
+    /// The reason to eject an endpoint for not responding, if there is one.
     fn due_reason(&self, index: usize, now: Instant, config: &Config) -> Option<EjectionReason> {
         let member = &self.members[index];
         if let Some(ejection) = member.health.ejection() {
@@ -277,7 +277,7 @@ impl Roster {
         has_stalled.then_some(EjectionReason::Stalled)
     }
 
-    /// Lets those know who wait for an answer whether they would better ask another.
+    /// Publishes whether waiting requests should abandon each endpoint.
     pub(crate) fn tell_waiting(&self) {
         let somebody_serves = self.members.iter().any(Member::is_serving);
         for member in &self.members {
@@ -294,12 +294,12 @@ impl Roster {
         }
     }
 
-    /// Who may be picked from `now` on. Everything that was due has been done.
+    /// Builds the selection table. All changes due at `now` must have been applied.
     pub(crate) fn table(&mut self, now: Instant, config: &Config) -> Table {
         self.has_changed = false;
         let panics = self.panics(config);
         let longest = self.longest_service(now, config);
-        // Otherwise one that has just come back would get everything at once.
+        // Wait for slow start, or a recovered preferred endpoint would get all traffic at once.
         let has_preference = self.members.iter().any(|member| {
             let is_preferred = self.prefer.is_for(&member.entry.endpoint);
             is_preferred && member.is_serving() && member.share(now, longest) == 100
@@ -335,7 +335,7 @@ impl Roster {
         .with_split(self.split.as_ref())
     }
 
-    /// How long the one that has served longest has done so at `now`, as far as slow start cares.
+    /// The longest time in service of any serving endpoint, capped at the slow-start period.
     pub(crate) fn longest_service(&self, now: Instant, config: &Config) -> Duration {
         let serving = self.members.iter().filter(|member| member.is_serving());
         let longest = serving.map(|member| member.service(now)).max();
@@ -369,9 +369,9 @@ impl Roster {
         self.members.iter().any(fails) && !self.members.iter().any(passes)
     }
 
-    /// Whether so few serve that doubts no longer count.
+    /// Whether panic mode applies: so few endpoints are serving that doubtful ones are used too.
     ///
-    /// With nobody left there is no need to: then the next best standing gets the requests anyway.
+    /// It is not needed when none is serving, because the next tier then gets the requests anyway.
     fn panics(&self, config: &Config) -> bool {
         let standings = self.members.iter().filter_map(Member::standing);
         let (mut serving, mut all) = (0u32, 0u32);
@@ -379,7 +379,7 @@ impl Roster {
             match standing {
                 Tier::Serving => serving += 1,
                 Tier::Doubtful | Tier::Dead => {}
-                // They will be gone soon, or are not back yet.
+                // These are leaving or not back yet.
                 Tier::Draining | Tier::Drained | Tier::Returning => continue,
             }
             all += 1;
@@ -415,7 +415,7 @@ impl Roster {
         })
     }
 
-    /// Whether one more of those that accept requests may be out for how it answers.
+    /// Whether the ejection limit allows ejecting one more accepting endpoint for bad responses.
     fn has_room(&self, index: usize, config: &Config) -> bool {
         let accepts = |member: &&Member| member.entry.endpoint.admission.accepts();
         let accepting = self.members.iter().filter(accepts).count();
@@ -427,7 +427,7 @@ impl Roster {
             && out as f64 <= accepting as f64 * config.ejection.share_max
     }
 
-    /// Begins to keep records, if nobody does yet.
+    /// Starts outlier detection, unless it is active already.
     fn look_for_outliers(&mut self, now: Instant, config: &Config) {
         if self.judgement.is_none() {
             self.judgement = Some(after(now, config.outliers.interval));
@@ -438,7 +438,7 @@ impl Roster {
         }
     }
 
-    /// Compares the endpoints with each other, and ejects those that do much worse.
+    /// Compares the endpoints and ejects the outliers.
     fn judge(&mut self, now: Instant, config: &Config) -> Vec<Ejected> {
         let news = self.members.iter_mut().map(|member| {
             let counted = member.tally();
@@ -489,11 +489,11 @@ impl Member {
         }
     }
 
-    /// The same endpoint as it is now said to be.
+    /// Applies an updated description of the same endpoint.
     fn followed_by(mut self, endpoint: Endpoint) -> Self {
         let was_refused = matches!(self.entry.endpoint.admission, Admission::Refusing(_));
         if was_refused && endpoint.admission.accepts() {
-            // A probe or membership that finds it back knows more than old failures do.
+            // A recovery reported by a probe or by membership overrides old failures.
             self.health = Health::default();
             self.since = None;
             self.tell_workers();
@@ -504,13 +504,13 @@ impl Member {
         self
     }
 
-    /// How long it has been there to be picked.
+    /// Its time in service.
     fn service(&self, now: Instant) -> Duration {
         let since = self.since.unwrap_or(now);
         now.saturating_duration_since(since)
     }
 
-    /// How much of its share it gets at `now`, in percent, where the longest service is this.
+    /// Its slow-start share in percent, given the `longest` time in service of any endpoint.
     pub(crate) fn share(&self, now: Instant, longest: Duration) -> u64 {
         if !self.is_serving() || self.service(now) >= longest {
             return 100;
@@ -519,7 +519,7 @@ impl Member {
         u64::try_from(percent).unwrap_or(100).max(SLOW_START_MIN)
     }
 
-    /// How its requests went so far.
+    /// Its request outcomes so far.
     fn tally(&self) -> Tally {
         Tally::so_far(&self.entry.learned.counters)
     }
@@ -528,7 +528,8 @@ impl Member {
         self.standing() == Some(Tier::Serving)
     }
 
-    /// Whether nothing suggests that it still answers what it was asked. Whose answers are errors does.
+    /// Whether pending requests are unlikely to get a response. An endpoint that returns errors
+    /// still responds.
     fn is_given_up(&self) -> bool {
         let ejection = self.health.ejection();
         let is_silent = |ejection: Ejection| {
@@ -540,11 +541,11 @@ impl Member {
         }
     }
 
-    /// How willingly it is picked; `None` if it never is.
+    /// Its selection tier; `None` if it must never be selected.
     ///
-    /// A judgement about health can be wrong about all endpoints at once (a cut network, a bad probe
-    /// path); trying is then better than refusing. An operator's word, and data known to be stale,
-    /// are not such judgements.
+    /// Health checks can be wrong about all endpoints at once (a network partition, a wrong probe
+    /// path), so unhealthy endpoints remain a last resort. Those that an operator disabled, or
+    /// whose data is known to be stale, do not.
     fn standing(&self) -> Option<Tier> {
         let ejected = self.health.ejection().map(|ejection| ejection.reason);
         Some(match (self.entry.endpoint.admission, ejected) {
@@ -558,7 +559,7 @@ impl Member {
         })
     }
 
-    /// Lets them know whether an answer from it is news.
+    /// Publishes whether workers must report its next response to the roster.
     fn tell_workers(&self) {
         let is_troubled = &self.entry.learned.is_troubled;
         is_troubled.store(self.health.is_troubled(), Ordering::Relaxed);

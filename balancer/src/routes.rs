@@ -19,18 +19,18 @@ use arc_swap::{ArcSwap, Guard};
 use crate::metrics::{Answers, Counter, Gauge, ProxyMetrics};
 use crate::strategy::{Spread, Strategy};
 
-/// A rule for the requests to a path and to all that is below it.
+/// A rule for requests to a path and everything below it.
 #[derive(Clone, Debug)]
 pub struct RouteConfig {
-    /// `/search` is the path of `/search?q=x` and of `/search/all`, not of `/searches`.
+    /// The path prefix: `/search` matches `/search?q=x` and `/search/all`, but not `/searches`.
     pub path: String,
-    /// How endpoints are chosen. Default as for all other requests.
+    /// The balancing strategy. Defaults to the global one.
     pub strategy: Option<Strategy>,
-    /// What leads to the same endpoint by [`Strategy::IpHash`]. Default as for all other requests.
+    /// The hash key for [`Strategy::IpHash`]. Defaults to the global one.
     pub hash: Option<HashKey>,
-    /// How long the head of a response may take, in place of [`crate::Timeouts::response_head`].
+    /// Overrides [`crate::Timeouts::response_head`].
     pub response_head: Option<Duration>,
-    /// Which requests may be sent again after a failure.
+    /// Which requests may be retried after a failure.
     pub repeat: Repeat,
     /// Whether the requests are reads or writes. By default the method decides.
     pub access: Option<Access>,
@@ -40,7 +40,7 @@ pub struct RouteConfig {
 }
 
 impl RouteConfig {
-    /// A rule that changes nothing yet.
+    /// A rule with no overrides.
     pub fn new(path: impl Into<String>) -> Self {
         Self {
             path: path.into(),
@@ -64,19 +64,19 @@ pub enum Access {
     Write,
 }
 
-/// Which requests may be sent again when an endpoint failed that may have carried them out.
+/// Which requests may be retried after a failure at an endpoint that may have processed them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd)]
 pub enum Repeat {
-    /// Those that do no harm by their method (RFC 9110, 9.2.2), or say so by an `Idempotency-Key`.
+    /// Those with an idempotent method (RFC 9110, 9.2.2) or an `Idempotency-Key`.
     #[default]
     Idempotent,
-    /// None: not even a GET is without consequences there.
+    /// None, for routes where even a GET has side effects.
     Never,
-    /// All: it is known that they do no harm, as a search by POST.
+    /// All, for routes known to be idempotent, such as a search by POST.
     Always,
 }
 
-/// What requests have in common that are to meet the same endpoint.
+/// The request property that is hashed to select an endpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd)]
 pub enum HashKey {
     /// The address of the client.
@@ -84,9 +84,9 @@ pub enum HashKey {
     Client,
     /// The path, without the query.
     Path,
-    /// The value of this header; of requests without it, the client's address.
+    /// The value of this header, or the client's address if it is absent.
     Header(String),
-    /// The value of this cookie; of requests without it, the client's address.
+    /// The value of this cookie, or the client's address if it is absent.
     Cookie(String),
 }
 
@@ -101,7 +101,7 @@ impl fmt::Display for HashKey {
     }
 }
 
-/// Nothing to hash by is called so.
+/// A string is not a valid hash key.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown hash key {0:?}; expected one of: client, path, header:NAME, cookie:NAME")]
 pub struct UnknownHashKey(String);
@@ -125,18 +125,18 @@ impl FromStr for HashKey {
     }
 }
 
-/// What has become of the requests to which a rule holds.
+/// The counters of one route.
 #[derive(Debug)]
 pub struct RouteCounters {
     /// The rule.
     pub rule: RouteConfig,
     /// Requests being served now.
     pub in_flight: Gauge,
-    /// Heads of responses that endpoints sent.
+    /// Response heads that endpoints sent.
     pub answers: Answers,
-    /// Requests that no endpoint answered, so that this proxy did.
+    /// Requests that got a proxy error response.
     pub failed: Counter,
-    /// Requests that were sent again after a failure.
+    /// Requests retried after a failure.
     pub retries: Counter,
 }
 
@@ -152,14 +152,14 @@ impl RouteCounters {
     }
 }
 
-/// How the requests to a path, and to all that is below it, are spread. What is not set is as for all others.
+/// Balancing settings for a path and everything below it. Unset fields use the defaults.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SpreadRule {
     /// As [`RouteConfig::path`].
     pub path: String,
-    /// How endpoints are chosen.
+    /// The balancing strategy.
     pub strategy: Option<Strategy>,
-    /// What leads to the same endpoint by [`Strategy::IpHash`].
+    /// The hash key for [`Strategy::IpHash`].
     pub hash: Option<HashKey>,
 }
 
@@ -191,7 +191,7 @@ impl Inputs {
     }
 }
 
-/// A rule as it is configured.
+/// A configured route.
 #[derive(Debug)]
 pub(crate) struct Route {
     pub(crate) counters: RouteSlot,
@@ -218,7 +218,7 @@ impl RouteSlot {
 }
 
 impl Routes {
-    /// Rules as they are configured, and what requests without one are hashed by.
+    /// Creates the rules from the configured routes and the default hash key.
     pub fn new(hash: HashKey, routes: &[RouteConfig]) -> Self {
         let new = Self::default();
         new.replace(hash, routes, RouteSlot::Initial);
@@ -252,8 +252,8 @@ impl Routes {
         self.0.now.store(Arc::new(inputs.rules()));
     }
 
-    /// Spreads requests by these rules from now on, and hashes those without one by `hash`. What they do not say,
-    /// and all that was decided before, is as configured. Says whether that is a change.
+    /// Replaces the runtime overrides: the per-path `rules` and the default `hash` key. Anything
+    /// they do not set reverts to the configuration. Returns whether the effective rules changed.
     pub fn decide(&self, hash: Option<HashKey>, rules: &[SpreadRule]) -> bool {
         let mut inputs = self.inputs();
         inputs.decided_hash = hash;
@@ -275,25 +275,25 @@ impl Routes {
             .collect()
     }
 
-    /// What requests are hashed by now that have no other rule.
+    /// The current default hash key.
     pub fn hash(&self) -> HashKey {
         self.now().hash.clone()
     }
 
-    /// The rules by which requests are spread now, configured and decided, the longest path first.
+    /// The effective balancing rules, configured and overridden, longest path first.
     pub fn rules(&self) -> Vec<SpreadRule> {
         let now = self.now();
         now.list.iter().map(|rule| rule.said.clone()).collect()
     }
 
-    /// That of them which holds for the requests to this path.
+    /// The effective balancing rule for this path.
     pub fn rule(&self, path: &str) -> Option<SpreadRule> {
         let now = self.now();
         let (rule, _) = now.find(path);
         rule.map(|rule| rule.said.clone())
     }
 
-    /// The rules by which requests are spread now.
+    /// A snapshot of the effective rules.
     pub(crate) fn now(&self) -> Guard<Arc<Rules>> {
         self.0.now.load()
     }
@@ -303,27 +303,27 @@ impl Routes {
     }
 }
 
-/// How requests are spread, for as long as nothing else is decided.
+/// An immutable snapshot of the effective rules.
 #[derive(Debug, Default)]
 pub(crate) struct Rules {
-    /// What requests are hashed by where no rule says it.
+    /// The default hash key.
     hash: HashKey,
     /// The longest path first.
     list: Vec<Rule>,
 }
 
-/// One of them.
+/// The effective rule for one path.
 #[derive(Debug)]
 pub(crate) struct Rule {
     said: SpreadRule,
-    /// How endpoints are chosen; `None`: as for all other requests.
+    /// The strategy override; `None` uses the global strategy.
     pub(crate) spread: Option<Arc<Spread>>,
-    /// The configured rule that holds for the same requests: that of this path, or of one above it.
+    /// The configured route for the same requests: this path's or an ancestor's.
     pub(crate) route: Option<Arc<Route>>,
 }
 
 impl Rules {
-    /// What is decided goes before what is configured for the same path.
+    /// Overrides take precedence over the configuration for the same path.
     fn new(configured: &[Arc<Route>], hash: HashKey, decided: &[SpreadRule]) -> Self {
         let paths = configured.iter().map(|route| route.config.path.as_str());
         let paths = paths.chain(decided.iter().map(|rule| rule.path.as_str()));
@@ -356,7 +356,7 @@ impl Rules {
         }
     }
 
-    /// The rule that holds for a request to `target`, and what it is hashed by.
+    /// The rule and the hash key for a request to `target`.
     pub(crate) fn find(&self, target: &str) -> (Option<&Rule>, &HashKey) {
         if self.list.is_empty() {
             return (None, &self.hash);
@@ -396,7 +396,7 @@ mod tests {
         }
     }
 
-    /// By what the requests to `target` are spread and hashed.
+    /// The strategy and hash key for requests to `target`.
     fn spread(routes: &Routes, target: &str) -> (Option<Strategy>, String) {
         let now = routes.now();
         let (rule, hash) = now.find(target);
@@ -430,11 +430,11 @@ mod tests {
             ] {
                 assert_eq!(found(target), Some(index), "{target}");
             }
-            // What OPTIONS may ask for has no path.
+            // The `*` target of OPTIONS has no path.
             assert_eq!(found("*"), None);
         };
         check();
-        // How requests are spread is one thing, and what else is configured for them another.
+        // Balancing overrides do not affect a route's other settings.
         let decided = ["/index", "/api/reports", "/api/reports/year/1"];
         assert!(routes.decide(
             None,

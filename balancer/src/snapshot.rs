@@ -7,14 +7,14 @@ use crate::health::EjectionReason;
 use crate::metrics::Durations;
 use crate::roster::Member;
 
-/// What is known about an endpoint at one moment.
+/// The status of an endpoint at one moment.
 #[derive(Clone, Debug)]
 pub struct EndpointSnapshot {
     /// The endpoint as it was given.
     pub endpoint: Endpoint,
-    /// Requests with it now.
+    /// Requests in flight.
     pub in_flight: u64,
-    /// Connections to it that waited for a request when they were counted last, within the last second.
+    /// Idle connections to it, as sampled within the last second.
     pub idle: u64,
     /// Times that it was picked.
     pub picked: u64,
@@ -22,46 +22,46 @@ pub struct EndpointSnapshot {
     pub answered: u64,
     /// Of these, how many had a status of 500 or above.
     pub errors: u64,
-    /// How long these were waited for, all together.
+    /// The total time spent waiting for response heads.
     pub waited: Duration,
-    /// The same by the class of their status, from 100 to 500, and by how long it took.
+    /// Response time histograms by status class, from 1xx to 5xx.
     pub answers: [Durations; 5],
-    /// How long they were waited for lately: an average in which a slow one weighs more.
+    /// Its recent latency, as a peak EWMA.
     pub latency: Option<Duration>,
     /// Failures of all kinds.
     pub failures: u64,
-    /// The same by their kind, each under its name.
+    /// The name and count of each kind of failure.
     pub failures_by_kind: [(&'static str, u64); 5],
-    /// Requests that were sent again, to it or to others, after it had failed them.
+    /// Requests that it failed and that were retried, on any endpoint.
     pub retries: u64,
     /// Times that it was ejected, in the order of [`EjectionReason::ALL`].
     pub ejections: [u64; EjectionReason::ALL.len()],
-    /// How much longer it is ejected, if it is.
+    /// The remaining ejection time, if it is ejected.
     pub ejected_for: Option<Duration>,
-    /// Why it is, then.
+    /// The reason, if it is ejected.
     pub ejected_because: Option<EjectionReason>,
-    /// How much of its share it gets, in percent: less than 100 while it starts slowly.
+    /// Its current share in percent, below 100 during slow start.
     pub share: u64,
-    /// Connections in a row that could not be opened, up to now; 0 once it has answered.
+    /// Consecutive connect failures; reset to 0 by a response.
     pub failing: u32,
     /// How long ago the first of these failed.
     pub failing_for: Option<Duration>,
-    /// What its latest failure said.
+    /// The message of its latest failure.
     pub last_error: Option<String>,
 }
 
 impl EndpointSnapshot {
-    /// Whether it is given new requests in the ordinary course.
+    /// Whether it normally receives new requests.
     pub fn in_rotation(&self) -> bool {
         self.endpoint.admission == Admission::Accepting && self.ejected_for.is_none()
     }
 
-    /// `longest` is how long the one that has served longest has done so.
+    /// `longest` is the longest time in service of any endpoint.
     pub(crate) fn new(member: &Member, now: Instant, longest: Duration) -> Self {
         let learned = &member.entry.learned;
         let counters = &learned.counters;
         let answers = counters.answers.by_class();
-        // When its time is up, the next request tries it.
+        // An expired ejection is not shown, because the next request becomes its trial.
         let ejection = member
             .health
             .ejection()

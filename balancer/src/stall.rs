@@ -11,21 +11,21 @@ use std::time::{Duration, Instant};
 use crate::config::StallConfig;
 use crate::table::Learned;
 
-/// In what time a slow answer counts for half.
+/// The half-life of the slowest recent response time.
 const HALF_LIFE: Duration = Duration::from_secs(60);
 
-/// The silence of one endpoint.
+/// The stall detector for one endpoint.
 #[derive(Debug)]
 pub(crate) struct Silence {
-    /// When it was last seen with nothing to answer, or with an answer.
+    /// When it was last seen idle or responding.
     since: Instant,
-    /// When an answer was last seen.
+    /// When a request was last seen to finish.
     heard: Option<Instant>,
-    /// Requests that had been given to it then.
+    /// Its pick count at `since`.
     picked: u64,
-    /// Requests that had an outcome then.
+    /// Its count of finished requests at `since`.
     settled: u64,
-    /// How many seconds the slowest answer took lately.
+    /// Its slowest recent response time, in seconds.
     slowest: f64,
     looked: Instant,
 }
@@ -42,11 +42,11 @@ impl Silence {
         }
     }
 
-    /// Takes in what has been counted up to `now`.
+    /// Samples the endpoint's counters.
     pub(crate) fn look(&mut self, now: Instant, learned: &Learned) {
         let passed = now.saturating_duration_since(self.looked).as_secs_f64();
         let kept = self.slowest * (-passed / HALF_LIFE.as_secs_f64()).exp2();
-        // The average is that of a peak, for a while after it.
+        // The average follows peaks, so it reflects a slow response for a while.
         self.slowest = learned.latency.average().unwrap_or_default().max(kept);
         self.looked = now;
         let settled = settled(learned);
@@ -60,7 +60,7 @@ impl Silence {
         }
     }
 
-    /// Whether it means, by itself, that the endpoint has stalled.
+    /// Whether the silence indicates a stall, before comparing it with other endpoints.
     pub(crate) fn is_telling(&self, now: Instant, learned: &Learned, config: &StallConfig) -> bool {
         let waiting = learned.counters.picked.value() - self.picked;
         let silence = now.saturating_duration_since(self.since);
@@ -69,13 +69,13 @@ impl Silence {
             && silence.as_secs_f64() >= 2.0 * self.slowest
     }
 
-    /// Whether there was an answer from here during the silence of `other`.
+    /// Whether this endpoint responded during the silence of `other`.
     pub(crate) fn breaks(&self, other: &Silence) -> bool {
         self.heard.is_some_and(|heard| heard > other.since)
     }
 }
 
-/// Requests that had an outcome, be it a failure.
+/// The number of finished requests, including failures.
 fn settled(learned: &Learned) -> u64 {
     learned.counters.answers.count() + learned.counters.failures()
 }

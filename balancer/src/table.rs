@@ -16,26 +16,27 @@ use crate::metrics::EndpointCounters;
 use crate::split::{self, Split};
 use crate::strategy::{Candidates, Due, GroupTurns, Strategy, seed};
 
-/// What was learned about an endpoint. Outlives the tables that it appears in.
+/// The observed state of an endpoint. Outlives the tables that it appears in.
 #[derive(Debug, Default)]
 pub(crate) struct Learned {
     pub(crate) counters: EndpointCounters,
     pub(crate) latency: Latency,
-    /// When it is due, for the strategy that asks.
+    /// Its next due time, for the least-connections strategy.
     pub(crate) due: Due,
-    /// Whether it has failed since it last answered, or is ejected: then its next answer is news.
+    /// Whether it is ejected or has failed since its last response, so that the roster must see its
+    /// next response.
     pub(crate) is_troubled: AtomicBool,
-    /// Whether to wait for an answer from it is in vain, while others would answer.
+    /// Whether waiting requests should abandon it, because it is presumed lost and others are available.
     pub(crate) is_forsaken: AtomicBool,
     /// Whether membership has declared its node failed.
     pub(crate) has_failed: AtomicBool,
 }
 
-/// An endpoint with what was learned about it.
+/// An endpoint with its observed state.
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) endpoint: Endpoint,
-    /// What tells it from others when clients are hashed.
+    /// The hash of its id, for rendezvous hashing.
     pub(crate) seed: u64,
     pub(crate) learned: Arc<Learned>,
 }
@@ -55,21 +56,20 @@ impl Entry {
     }
 }
 
-/// How willingly an endpoint is picked, the most willing first. Only while nobody of one standing is
-/// left does the next get requests.
+/// An endpoint's selection priority, best first. A tier gets requests only if all better tiers are empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Tier {
-    /// It accepts requests and does well.
+    /// It is healthy and accepts requests.
     Serving,
-    /// It is well, and would rather finish.
+    /// It is healthy but draining.
     Draining,
-    /// It is well, and its data may be old.
+    /// It is healthy, but its data may be stale.
     Returning,
-    /// It answers, but not well: a probe says so, or how it answered lately.
+    /// It is reachable, but fails its probe or was ejected for bad responses.
     Doubtful,
     /// It is draining while the others fail their probes, so the probe itself may be wrong.
     Drained,
-    /// Nobody reaches it.
+    /// It is unreachable.
     Dead,
 }
 
@@ -78,31 +78,31 @@ pub(crate) enum Tier {
 pub(crate) struct Eligible {
     pub(crate) entry: Arc<Entry>,
     pub(crate) standing: Tier,
-    /// Its share now; only the ratio to those of others counts.
+    /// Its current relative weight.
     pub(crate) weight: u64,
-    /// Whether it is asked before others of its standing.
+    /// Whether it is preferred over others in its tier.
     pub(crate) is_preferred: bool,
 }
 
-/// When a table has to be made anew.
+/// When a table must be rebuilt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Review {
-    /// Before anybody is picked.
+    /// Before the next selection.
     #[default]
     Now,
     /// At this time.
     At(Instant),
-    /// Not before something happens.
+    /// Only when the roster changes.
     Never,
 }
 
-/// Who may be picked.
+/// The endpoints that may be selected.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     strategy: Strategy,
-    /// Those who are picked for a request that nobody has tried yet.
+    /// The candidates for a request's first attempt.
     rotation: Rotation,
-    /// All, sorted by standing.
+    /// All eligible endpoints, sorted by tier.
     eligible: Vec<Eligible>,
     review: Review,
     groups: Option<Box<Groups>>,
@@ -176,7 +176,7 @@ impl Table {
         sticky.or_else(|| usable.next())
     }
 
-    /// Whether it is too old to be used at `now`.
+    /// Whether the table must be rebuilt before use at `now`.
     pub(crate) fn is_due(&self, now: Instant) -> bool {
         match self.review {
             Review::Never => false,
@@ -185,7 +185,7 @@ impl Table {
         }
     }
 
-    /// Who gets this request; `None` if all that may be picked have been tried.
+    /// Selects the endpoint for this request; `None` if no untried endpoint is available.
     pub(crate) fn choose(
         &self,
         memory: &Memory,
@@ -220,8 +220,8 @@ impl Table {
         }
     }
 
-    /// Whether others than those `tried` may be picked, be it when they have room. Not known before the table
-    /// is made.
+    /// Whether an endpoint other than those `tried` is eligible, even if it is at capacity. True
+    /// while the table awaits a rebuild.
     pub(crate) fn has_others(&self, tried: &[EndpointId]) -> bool {
         self.review == Review::Now || self.untried(tried).next().is_some()
     }
@@ -234,7 +234,7 @@ impl Table {
         eligible.filter(|one| !tried.contains(&one.entry.endpoint.id))
     }
 
-    /// This endpoint, if nobody is more willing.
+    /// This endpoint, if it is in the best tier.
     fn among_the_best(&self, id: &EndpointId) -> Option<Arc<Entry>> {
         let best = self.eligible.first()?.standing;
         let mut best = self.eligible.iter().take_while(|one| one.standing == best);
@@ -242,8 +242,8 @@ impl Table {
         found.map(|one| Arc::clone(&one.entry))
     }
 
-    /// Who has fewest in flight of the most willing, if that is fewer than `most`. To wait for one of these is
-    /// better than to burden one that is to finish, or to fail at one that is not well.
+    /// The endpoint of the best tier with the fewest requests in flight, if it has fewer than
+    /// `most`. Queueing for that tier is better than using a draining or unhealthy endpoint.
     fn choose_with_room(&self, most: u64, ask: &Ask<'_>) -> Option<Arc<Entry>> {
         let untried = self.untried(ask.tried);
         let best = untried.clone().next()?.standing;
@@ -255,14 +255,14 @@ impl Table {
     }
 }
 
-/// What strategies remember from one choice to the next, for all workers and through all tables.
+/// Strategy state that is shared by all workers and outlives tables.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
     turns: GroupTurns,
     clock: Due,
 }
 
-/// How one of several is chosen.
+/// The strategy and state for one selection.
 #[derive(Clone, Copy)]
 struct By<'a> {
     strategy: Strategy,
@@ -270,18 +270,18 @@ struct By<'a> {
     clock: &'a Due,
 }
 
-/// Candidates of one standing.
+/// The candidates of one tier.
 #[derive(Debug, Default)]
 struct Rotation {
-    /// These get everything while they are not overloaded.
+    /// These get all requests unless they are overloaded.
     preferred: Candidates,
     others: Candidates,
-    /// The part of all weights that the preferred have.
+    /// The preferred endpoints' fraction of the total weight.
     preferred_share: f64,
 }
 
 impl Rotation {
-    /// Of these, which are sorted by standing, all that have the first one's.
+    /// Builds the rotation from the best tier of `eligible`, which must be sorted by tier.
     fn of_the_best<'e>(eligible: impl Iterator<Item = &'e Eligible> + Clone) -> Self {
         let best = eligible.clone().next().map(|first| first.standing);
         let best = eligible.take_while(|one| Some(one.standing) == best);
@@ -314,7 +314,7 @@ impl Rotation {
         chosen.map(|candidate| Arc::clone(&candidate.entry))
     }
 
-    /// Whether the next request goes to the preferred.
+    /// Whether the next request goes to a preferred endpoint.
     fn prefers(&self, config: &Config) -> bool {
         if self.preferred.is_empty() || self.others.is_empty() {
             return !self.preferred.is_empty();

@@ -16,25 +16,26 @@ use http::uri::Scheme;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 
-/// Time until a socket file is tried again whose server has a full queue: the kernel does not wait there.
+/// The retry interval for a Unix socket whose backlog is full, which fails a non-blocking connect
+/// immediately.
 const QUEUE_RETRY: Duration = Duration::from_millis(5);
 
-/// Where an endpoint is. Cheap to clone.
+/// The address of an endpoint. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// At this address, over TCP.
+    /// A TCP address.
     Tcp(SocketAddr),
-    /// On this host, at this socket file.
+    /// A Unix socket on this host.
     Unix(Arc<Path>),
-    /// Where only this leads.
+    /// A custom connector.
     Via(Way),
 }
 
 impl Target {
-    /// Connects, to speak this version of HTTP. There is no limit in time.
+    /// Connects for this HTTP version, without a timeout.
     ///
     /// # Errors
-    /// Nobody accepts there, or there is no way.
+    /// The server refuses the connection or is unreachable.
     pub async fn connect(&self, version: HttpVersion) -> io::Result<Box<dyn Stream>> {
         Ok(match self {
             Target::Tcp(address) => {
@@ -55,7 +56,7 @@ impl Target {
         }
     }
 
-    /// What a request names as its host that is sent there by us.
+    /// The `Host` value for requests that this crate originates.
     pub fn host(&self) -> String {
         match self {
             Target::Tcp(address) => address.to_string(),
@@ -83,7 +84,7 @@ impl fmt::Display for Target {
     }
 }
 
-/// A way to an endpoint, by its name. Two of one name are the same.
+/// A named custom connector. Connectors with the same name are equal.
 #[derive(Clone)]
 pub struct Way {
     name: Arc<str>,
@@ -92,7 +93,7 @@ pub struct Way {
 }
 
 impl Way {
-    /// `name` says to people where it leads, and through what.
+    /// `name` is a human-readable description of the destination and the route to it.
     pub fn new(name: impl Into<Arc<str>>, connect: Arc<dyn Connect>) -> Self {
         Self {
             name: name.into(),
@@ -101,7 +102,7 @@ impl Way {
         }
     }
 
-    /// To a server that goes by this `host`, as in a URL.
+    /// Sets the server's `host`, as in a URL.
     #[must_use]
     pub fn with_host(self, host: impl Into<Arc<str>>) -> Self {
         Self {
@@ -131,12 +132,12 @@ impl fmt::Debug for Way {
 
 /// Opens connections to one endpoint.
 pub trait Connect: Send + Sync + 'static {
-    /// Connects, and succeeds only when the server itself has accepted: a request whose connection
-    /// fails is sent elsewhere, whatever it asks for, because nobody can have received it. Who waits no
-    /// longer drops the future.
+    /// Connects. Must succeed only once the server itself has accepted: after a connect failure,
+    /// any request is retried elsewhere, on the assumption that no server received it. The caller
+    /// cancels by dropping the future.
     ///
-    /// `version` is what will be spoken, for servers that want to hear of it before the first byte, as those
-    /// behind TLS do.
+    /// `version` is the protocol that will be used, for transports that negotiate it in advance,
+    /// such as TLS with ALPN.
     fn connect(&self, version: HttpVersion) -> Connecting<'_>;
 
     /// The `:scheme` of HTTP/2 requests to the server. It need be right only after a connection has succeeded.
@@ -145,7 +146,7 @@ pub trait Connect: Send + Sync + 'static {
     }
 }
 
-/// A version of HTTP that is spoken with endpoints.
+/// An HTTP version used with endpoints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HttpVersion {
     /// HTTP/1.1.
@@ -155,7 +156,7 @@ pub enum HttpVersion {
 }
 
 impl HttpVersion {
-    /// Its name in the handshake of TLS (RFC 7301, 6).
+    /// Its ALPN protocol id (RFC 7301, 6).
     pub fn alpn(self) -> &'static str {
         match self {
             HttpVersion::Http1 => "http/1.1",
@@ -167,13 +168,12 @@ impl HttpVersion {
 /// The future of a connection.
 pub type Connecting<'c> = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + Send + 'c>>;
 
-/// A connection of any kind. One that ends without an error has ended in order.
+/// A connection of any kind. EOF without an error means a clean close.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for T {}
 
-/// Connects to a socket file, and waits while its server is behind with accepting, as the kernel does over
-/// TCP.
+/// Connects to a Unix socket, retrying while its backlog is full, as the kernel does for TCP.
 pub(crate) async fn connect_unix(path: &Path) -> io::Result<UnixStream> {
     loop {
         match UnixStream::connect(path).await {

@@ -6,23 +6,23 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use tokio_rustls::rustls::ServerConfig;
 
-/// The certificate and rules for clients that speak TLS. Clones share it: what replaces it holds for all
-/// connections that are made from then on.
+/// The TLS configuration for client connections. Clones share it, and a replacement applies to all
+/// new connections.
 #[derive(Clone)]
 pub struct ServerTls(Arc<ArcSwap<ServerConfig>>);
 
 impl ServerTls {
-    /// With these rules; only the protocols of the application layer are ours to say.
+    /// Uses `config`, overriding only its ALPN protocols.
     pub fn new(config: ServerConfig) -> Self {
         Self(Arc::new(ArcSwap::from_pointee(with_protocols(config))))
     }
 
-    /// Puts others in their place.
+    /// Replaces the configuration.
     pub fn replace(&self, config: ServerConfig) {
         self.0.store(Arc::new(with_protocols(config)));
     }
 
-    /// What holds for connections that are made now.
+    /// The configuration for new connections.
     pub fn current(&self) -> Arc<ServerConfig> {
         self.0.load_full()
     }

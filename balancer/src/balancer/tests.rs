@@ -52,7 +52,7 @@ fn balancer(admissions: &[Admission]) -> Balancer {
     balancer
 }
 
-/// The first attempt of a request without anything special.
+/// The first attempt of a plain request.
 fn ask(now: Instant) -> Ask<'static> {
     Ask {
         now,
@@ -78,7 +78,7 @@ fn picks(balancer: &Balancer, now: Instant, number: usize) -> HashMap<String, us
     counts
 }
 
-/// Requests that reach this endpoint fail to connect, until it is ejected.
+/// Fails connections to this endpoint until it is ejected.
 fn eject(balancer: &Balancer, now: Instant, id: &str) {
     for _ in 0..100 {
         let picked = balancer.next_attempt(ask(now)).unwrap();
@@ -201,7 +201,7 @@ fn a_strategy_can_be_changed_while_requests_are_under_way() {
     );
 }
 
-/// What a request costs when all is well, with every strategy.
+/// The request path with healthy endpoints, for every strategy.
 fn serve(balancer: &Balancer, now: Instant) {
     for strategy in crate::Strategy::ALL {
         balancer.set_strategy(*strategy);
@@ -280,7 +280,8 @@ fn is_usable(admission: &Admission) -> bool {
 }
 
 proptest! {
-    /// TESTING, invariant 10, for every strategy, mix of admissions and history of failures.
+    /// Selection succeeds whenever an eligible endpoint exists, for every strategy, mix of
+    /// admissions and history of failures.
     #[test]
     fn something_is_picked_whenever_something_may_be(
         strategy in prop::sample::select(crate::Strategy::ALL),

@@ -9,16 +9,16 @@
 
 use super::{Fields, Framing, trailers};
 
-/// Most bytes of all extensions of one chunk.
+/// Maximum total size of one chunk's extensions, in bytes.
 const EXTENSION_BYTES_MAX: usize = 1024;
 
-/// Most bytes of all trailers, their line ends not counted.
+/// Maximum total size of the trailers in bytes, excluding line endings.
 const TRAILER_BYTES_MAX: usize = 16 * 1024;
 
-/// Most hexadecimal digits of a chunk size.
+/// Maximum number of hexadecimal digits in a chunk size.
 const SIZE_DIGITS_MAX: usize = 15;
 
-/// Why a body is refused.
+/// Why a body is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BodyRefusal {
     #[error("a chunk size is not a hexadecimal number below 2^60")]
@@ -31,43 +31,43 @@ pub(crate) enum BodyRefusal {
     Trailers,
 }
 
-/// What is kept of a body that comes in chunks.
+/// Which parts of a chunked body are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Keep {
-    /// Its chunks, to be passed on as such. Where there are trailers, the empty line that ends everything is
-    /// left out: [`Body::trailers`] brings both.
+    /// The data with its chunk framing. If there are trailers, the final empty line is omitted and
+    /// [`Body::trailers`] returns both.
     Chunks,
-    /// Its data alone.
+    /// Only the data.
     Data,
 }
 
-/// What [`Body::take`] did with some bytes.
+/// The result of [`Body::take`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Taken {
-    /// How many belong to the body. What is behind them is as it was.
+    /// The number of bytes that belong to the body. Later bytes are untouched.
     pub(crate) consumed: usize,
-    /// How many of these are kept; they stand at the front.
+    /// The number of bytes kept, compacted at the front of the buffer.
     pub(crate) kept: usize,
 }
 
-/// Where in a body the next byte is. By default, there is none.
+/// The parser's position in a body. The default is an empty body.
 #[derive(Debug, Default)]
 pub(crate) struct Body {
     state: State,
-    /// As they came, line by line.
+    /// The raw trailer lines.
     trailers: Vec<u8>,
-    /// Whether none of them is passed on.
+    /// Whether all trailers are dropped.
     drops_trailers: bool,
 }
 
-/// What a byte of framing is to whoever gets the chunks.
+/// How a framing byte is treated when chunks are forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Part {
-    /// Passed on.
+    /// Forwarded.
     Frame,
     LeftOut,
     OfTrailers,
-    /// Of the empty line that ends everything.
+    /// Part of the final empty line.
     OfEnd,
 }
 
@@ -79,7 +79,7 @@ enum State {
     UntilEnd,
     /// In the digits of a chunk size.
     Size { value: u64, digits: usize },
-    /// In the extensions of a chunk, with this many bytes behind.
+    /// In the extensions of a chunk, of which `length` bytes have been read.
     Extension { size: u64, length: usize },
     /// Before the LF of a size line.
     SizeLf { size: u64 },
@@ -89,7 +89,7 @@ enum State {
     DataCr,
     /// Before the LF that ends a chunk.
     DataLf,
-    /// Before a trailer line, or before the empty line that ends everything.
+    /// Before a trailer line or the final empty line.
     TrailerBegin { length: usize },
     /// In a trailer line. `length` counts the bytes of all trailers.
     Trailer { length: usize },
@@ -119,10 +119,11 @@ impl Body {
         }
     }
 
-    /// The body behind a head with these fields.
+    /// The body that follows a head with these fields.
     pub(crate) fn behind(fields: &Fields<'_, '_>, framing: Framing) -> Self {
         Self {
-            // Those named there are for one hop, and a trailer may always be left out (RFC 9110, 6.5.1).
+            // Fields named in `Connection` are hop-by-hop, and trailers may always be dropped (RFC
+            // 9110, 6.5.1).
             drops_trailers: framing == Framing::Chunked && fields.names_others(),
             ..Self::new(framing)
         }
@@ -133,7 +134,7 @@ impl Body {
         matches!(self.state, State::Done)
     }
 
-    /// How much is known to be still to come.
+    /// The number of bytes known to remain.
     pub(crate) fn left(&self) -> u64 {
         match self.state {
             State::Length(left) | State::Data(left) => left,
@@ -141,18 +142,18 @@ impl Body {
         }
     }
 
-    /// Whether its length was told, and some of it is still to come.
+    /// Whether the body has a declared length and is not complete yet.
     pub(crate) fn has_length(&self) -> bool {
         matches!(self.state, State::Length(_))
     }
 
-    /// Whether it is whole if its connection ends here.
+    /// Whether the body is complete if the connection closes here.
     pub(crate) fn may_end(&self) -> bool {
         matches!(self.state, State::Done | State::UntilEnd)
     }
 
-    /// What is to follow the last chunk of a body that has ended, if trailers did: those that are passed on, each on
-    /// its line, and an empty line. To be asked once.
+    /// For a complete body that had trailers, takes the bytes to send after the last chunk: the
+    /// forwarded trailer lines and an empty line. Later calls return `None`.
     pub(crate) fn trailers(&mut self) -> Option<Vec<u8>> {
         if self.trailers.is_empty() || !self.is_done() {
             return None;
@@ -167,7 +168,7 @@ impl Body {
         Some(lines)
     }
 
-    /// Takes what belongs to the body off the front of `bytes`.
+    /// Consumes the body's bytes from the front of `bytes`.
     pub(crate) fn take(&mut self, bytes: &mut [u8], keep: Keep) -> Result<Taken, BodyRefusal> {
         let (mut consumed, mut kept) = (0, 0);
         while consumed < bytes.len() {
@@ -206,7 +207,7 @@ impl Body {
                     continue;
                 }
             };
-            // Mostly nothing was left out before, and nothing moves.
+            // Usually nothing has been dropped, so no copy is needed.
             if kept != consumed {
                 bytes.copy_within(consumed..consumed + run, kept);
             }
@@ -218,7 +219,7 @@ impl Body {
 }
 
 impl State {
-    /// The state behind one byte of framing.
+    /// The state after one framing byte.
     fn after(self, byte: u8) -> Result<State, BodyRefusal> {
         match (self, byte) {
             (State::Size { digits: 0, .. }, b'\r' | b';') => Err(BodyRefusal::ChunkSize),
@@ -274,16 +275,16 @@ impl State {
                 | State::EndLf,
                 _,
             ) => Err(BodyRefusal::Trailers),
-            // These are taken in runs and never byte by byte.
+            // These states consume runs of bytes, never single ones.
             (State::Length(_) | State::Data(_) | State::UntilEnd | State::Done, _) => Ok(self),
         }
     }
 
-    /// What a byte of framing in this state is.
+    /// Classifies a framing byte in this state.
     fn part(self, byte: u8) -> Part {
         match (self, byte) {
             (State::Size { .. }, b';') => Part::LeftOut,
-            // It ends the line, too.
+            // The CR also ends the size line.
             (State::Extension { .. }, b'\r') => Part::Frame,
             (State::Extension { .. }, _) => Part::LeftOut,
             (State::TrailerBegin { .. }, b'\r') | (State::EndLf, _) => Part::OfEnd,
@@ -295,7 +296,7 @@ impl State {
     }
 }
 
-/// What may stand in an extension or a trailer: anything but control characters, tab excepted.
+/// Whether a byte is allowed in an extension or trailer: a tab or any non-control character.
 fn is_text(byte: u8) -> bool {
     byte == b'\t' || (byte >= 0x20 && byte != 0x7f)
 }
@@ -306,8 +307,7 @@ mod tests {
 
     use super::*;
 
-    /// What is kept of a body whose `bytes` come in pieces of `piece` bytes, and where it ended, if
-    /// it did.
+    /// Feeds `bytes` in pieces of `piece` bytes. Returns the kept bytes and where the body ended, if it did.
     fn take(
         framing: Framing,
         keep: Keep,

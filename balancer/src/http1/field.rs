@@ -3,19 +3,19 @@
 //! A name maps to a known field or [`Field::Other`]. Each head is classified once, so later lookups
 //! compare no names. Nothing here can fail.
 
-/// A header field, as far as a proxy cares which it is.
+/// The header fields that the proxy distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Field {
-    /// Passed on as it is.
+    /// Forwarded unchanged.
     Other,
-    /// Passed on as it is, also where `Connection` names it: without it a server would believe
-    /// something else about who asks, for what, or how often.
+    /// Forwarded unchanged even if `Connection` names it, because dropping it would change how a
+    /// server authenticates or interprets the message.
     Protected,
-    /// Speaks of one hop only (RFC 9110, 7.6.1), whatever `Connection` says.
+    /// Always hop-by-hop (RFC 9110, 7.6.1), whether or not `Connection` names it.
     HopByHop,
-    /// Ours: who answered.
+    /// Our header for the node that responded.
     BasicNode,
-    /// Ours: how long the client waits.
+    /// Our header for the client's timeout.
     BasicTimeout,
     Connection,
     ContentLength,
@@ -46,7 +46,7 @@ pub(crate) enum Field {
 impl Field {
     /// The field of this name.
     pub(crate) fn of(name: &str) -> Self {
-        // Few names share a length, so that hardly any is compared in vain.
+        // Few names share a length, so this needs very few comparisons.
         let known: &[(&str, Field)] = match name.len() {
             2 => &[("te", Field::Te)],
             3 => &[("via", Field::Via)],
@@ -108,17 +108,17 @@ impl Field {
         }
     }
 
-    /// A bit of its own in a set of fields.
+    /// The field's bit in a set of fields.
     pub(super) fn bit(self) -> u32 {
         1 << self as u32
     }
 }
 
-/// Whether a name is a known one of the same length, in any spelling.
+/// Compares a name with a known name of the same length, ignoring case.
 ///
-/// Names are tokens (RFC 9110, 5.1), and among these the bit that tells capitals from small letters
-/// makes nothing else a letter or a hyphen. So four or eight bytes are compared at once: the first, and
-/// the last, which may overlap.
+/// Names are tokens (RFC 9110, 5.1), and setting the ASCII case bit turns no other token character
+/// into a letter or hyphen. This allows comparing four or eight bytes at once: the first and the
+/// last word, which may overlap.
 fn is_named(name: &str, known: &str) -> bool {
     let (name, known) = (name.as_bytes(), known.as_bytes());
     match name.len() {
@@ -129,7 +129,7 @@ fn is_named(name: &str, known: &str) -> bool {
     }
 }
 
-/// The first bytes and the last, as words in small letters.
+/// The first and last `N` bytes as lower-cased words.
 fn ends<const N: usize, W>(text: &[u8], word: fn(&[u8; N]) -> W) -> Option<(W, W)> {
     Some((word(text.first_chunk()?), word(text.last_chunk()?)))
 }
@@ -167,7 +167,7 @@ mod tests {
         }
     }
 
-    /// What stands in `is_named` about tokens.
+    /// Checks the assumption about tokens that `is_named` relies on.
     #[test]
     fn no_other_character_of_a_token_is_taken_for_one_of_a_known_name() {
         let tokens = (0x21..0x7fu8).filter(|byte| !b"\"(),/:;<=>?@[\\]{}".contains(byte));

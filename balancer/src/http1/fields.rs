@@ -11,7 +11,7 @@ use httparse::Header;
 use super::HEADERS_MAX;
 use super::field::Field;
 
-/// Room for the header lines of one head, to be lent to a parser. Making it costs next to nothing.
+/// Storage for the header lines of one head, lent to the parser. Nearly free to create.
 pub(crate) struct HeaderSlots<'b, const LINES: usize = HEADERS_MAX> {
     lines: [MaybeUninit<Header<'b>>; LINES],
     known: [Field; LINES],
@@ -25,16 +25,16 @@ impl<'b, const LINES: usize> HeaderSlots<'b, LINES> {
         }
     }
 
-    /// Room for the lines, and for what they are known to be.
+    /// The storage for the lines and for their classification.
     pub(super) fn parts(&mut self) -> (&mut [MaybeUninit<Header<'b>>], &mut [Field]) {
         (&mut self.lines, &mut self.known)
     }
 }
 
-/// Header lines, and which field each is of.
+/// Header lines and their classification.
 #[derive(Debug)]
 pub(crate) struct Fields<'r, 'b> {
-    /// The head that the lines are of.
+    /// The head that contains the lines.
     head: &'b [u8],
     lines: &'r [Header<'b>],
     known: &'r [Field],
@@ -43,7 +43,7 @@ pub(crate) struct Fields<'r, 'b> {
 }
 
 impl<'r, 'b> Fields<'r, 'b> {
-    /// The lines of `head`. `known` has room for what each is.
+    /// Classifies the lines of `head`, storing the results in `known`.
     pub(super) fn new(head: &'b [u8], lines: &'r [Header<'b>], known: &'r mut [Field]) -> Self {
         let mut present = 0;
         for (line, known) in lines.iter().zip(&mut *known) {
@@ -58,15 +58,15 @@ impl<'r, 'b> Fields<'r, 'b> {
         }
     }
 
-    /// The head that the lines are of.
+    /// The head that contains the lines.
     pub(crate) fn head(&self) -> &'b [u8] {
         self.head
     }
 
     /// Whether every line of the head ends in CR LF, the first and the empty one included.
     ///
-    /// httparse takes a LF alone as well. It takes neither folded lines nor anything else between two lines, so
-    /// that an end stands before each name, and two at the end of all.
+    /// httparse also accepts a bare LF. It rejects folded lines and anything else between lines, so
+    /// it is enough to check for one CR LF before each name and two at the end.
     pub(super) fn end_in_crlf(&self) -> bool {
         let mut names = self
             .lines
@@ -79,14 +79,13 @@ impl<'r, 'b> Fields<'r, 'b> {
         }) && self.head.ends_with(b"\r\n\r\n")
     }
 
-    /// How long the line before them is, its end included.
+    /// The length of the start line, including its line ending.
     pub(crate) fn begin(&self) -> Option<usize> {
         let first = self.lines.first()?;
         Some(self.offset(first.name.as_bytes()))
     }
 
-    /// Where in the head this line stands, up to the next one; if it stands there as one would write
-    /// it.
+    /// The line's byte range in the head, including its line ending, if it is in canonical form.
     pub(crate) fn verbatim(&self, line: &Header<'b>) -> Option<Range<usize>> {
         let begin = self.offset(line.name.as_bytes());
         let colon = begin.checked_add(line.name.len())?;
@@ -98,7 +97,7 @@ impl<'r, 'b> Fields<'r, 'b> {
         is_plain.then(|| begin..end + 2)
     }
 
-    /// Where a part of the head stands in it. Of anything else, a number that means nothing.
+    /// The offset of a subslice of the head. Meaningless for any other slice.
     fn offset(&self, part: &[u8]) -> usize {
         (part.as_ptr() as usize).wrapping_sub(self.head.as_ptr() as usize)
     }
@@ -113,7 +112,7 @@ impl<'r, 'b> Fields<'r, 'b> {
         fields.iter().any(|field| self.has(*field))
     }
 
-    /// Every line, with the field that it is of.
+    /// Every line, with its classification.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Field, &'r Header<'b>)> + '_ {
         self.known.iter().copied().zip(self.lines)
     }
@@ -128,7 +127,7 @@ impl<'r, 'b> Fields<'r, 'b> {
             .map(|(line, _)| line.value)
     }
 
-    /// The value of a field that stands once.
+    /// The value of a field that occurs exactly once.
     pub(crate) fn only(&self, field: Field) -> Option<&'b [u8]> {
         if !self.has(field) {
             return None;
@@ -137,7 +136,7 @@ impl<'r, 'b> Fields<'r, 'b> {
         values.next().filter(|_| values.next().is_none())
     }
 
-    /// The elements of a field that is a list (RFC 9110, 5.6.1), empty ones left out.
+    /// The non-empty elements of a list-valued field (RFC 9110, 5.6.1).
     pub(crate) fn elements(&self, field: Field) -> impl Iterator<Item = &'b [u8]> + '_ {
         self.values(field)
             .flat_map(|value| value.split(|byte| *byte == b','))
@@ -155,9 +154,9 @@ impl<'r, 'b> Fields<'r, 'b> {
         })
     }
 
-    /// Whether `Connection` names fields, which then speak of one hop only (RFC 9110, 7.6.1).
+    /// Whether `Connection` names other fields, which makes them hop-by-hop (RFC 9110, 7.6.1).
     pub(crate) fn names_others(&self) -> bool {
-        // Mostly it is missing, or says one of these.
+        // Usually the header is absent or has only these options.
         let options: [&[u8]; 4] = [b"close", b"keep-alive", b"upgrade", b"te"];
         let is_option = |element: &[u8]| {
             options
@@ -167,7 +166,7 @@ impl<'r, 'b> Fields<'r, 'b> {
         self.has(Field::Connection) && !self.elements(Field::Connection).all(is_option)
     }
 
-    /// Whether `Connection` holds this option, in any spelling.
+    /// Whether `Connection` contains this option, ignoring case.
     pub(crate) fn connection_says(&self, option: &str) -> bool {
         self.elements(Field::Connection)
             .any(|element| element.eq_ignore_ascii_case(option.as_bytes()))

@@ -25,20 +25,21 @@ pub(crate) use fields::{Fields, HeaderSlots};
 pub(crate) use request::{HeadRefusal, Request, encode_target, is_host, percent_encode};
 pub(crate) use response::{Response, Unfit};
 
-/// Most bytes of a head, its first line included.
+/// Maximum size of a head in bytes, including the start line.
 pub(crate) const HEAD_BYTES_MAX: usize = 64 * 1024;
 
-/// Most bytes of a request target. RFC 9112, 3 asks for room for lines of 8,000, which is what most servers have; a
-/// longer target than twice that is a mistake, such as a redirect that adds to itself (RFC 9110, 15.5.15).
+/// Maximum length of a request target, in bytes. RFC 9112, 3 recommends supporting request lines of
+/// 8,000 bytes, which is most servers' limit. More than twice that indicates a mistake, such as a
+/// redirect loop that grows the URL (RFC 9110, 15.5.15).
 pub(crate) const TARGET_BYTES_MAX: usize = 16 * 1024;
 
-/// Most header lines of a request.
+/// Maximum number of header lines in a request.
 pub(crate) const HEADERS_MAX: usize = 100;
 
-/// Most header lines of a response, which needs one for each cookie.
+/// Maximum number of header lines in a response, which needs one for each cookie.
 const RESPONSE_HEADERS_MAX: usize = 1000;
 
-/// How a body is framed. No body is a length of zero.
+/// How a body is framed. An absent body has length zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Framing {
     Length(u64),
@@ -47,7 +48,7 @@ pub(crate) enum Framing {
     UntilEnd,
 }
 
-/// A decimal number as `Content-Length` has it: digits, and nothing else.
+/// Parses a `Content-Length` value, which may contain only digits.
 fn decimal(digits: &[u8]) -> Option<u64> {
     if digits.is_empty() {
         return None;
@@ -56,6 +57,6 @@ fn decimal(digits: &[u8]) -> Option<u64> {
         let digit = byte.is_ascii_digit().then(|| u64::from(byte - b'0'))?;
         number.checked_mul(10)?.checked_add(digit)
     });
-    // Room for the sums that parsers make: no real body comes near.
+    // Leaves headroom for parsers' arithmetic. No real body comes close.
     number.filter(|length| *length <= i64::MAX as u64)
 }

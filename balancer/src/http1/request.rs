@@ -7,11 +7,11 @@ use super::field::Field;
 use super::fields::{Fields, HeaderSlots};
 use super::{Framing, HEAD_BYTES_MAX, TARGET_BYTES_MAX};
 
-/// A request head with one meaning.
+/// An unambiguous request head.
 #[derive(Debug)]
 pub(crate) struct Request<'r, 'b> {
     pub(crate) method: &'b str,
-    /// Path and query, or `*`; without the scheme and authority that may have stood before it.
+    /// The path and query, or `*`, without any scheme and authority.
     pub(crate) target: &'b str,
     pub(crate) is_http10: bool,
     pub(crate) host: &'b [u8],
@@ -19,7 +19,7 @@ pub(crate) struct Request<'r, 'b> {
     pub(crate) fields: Fields<'r, 'b>,
 }
 
-/// Why a request head is refused.
+/// Why a request head is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HeadRefusal {
     #[error("the request line or a header line is not HTTP/1.1 syntax")]
@@ -61,7 +61,7 @@ pub(crate) enum HeadRefusal {
 }
 
 impl HeadRefusal {
-    /// The status that says so to the client.
+    /// The status code for the error response.
     pub(crate) fn status(self) -> http::StatusCode {
         use http::StatusCode;
         match self {
@@ -79,7 +79,7 @@ impl HeadRefusal {
 }
 
 impl<'r, 'b> Request<'r, 'b> {
-    /// Reads the head at the front of `bytes`, and says where it ends. `None` if it has not all come.
+    /// Parses the head at the front of `bytes` and returns it with its length. `None` if it is incomplete.
     pub(crate) fn parse(
         bytes: &'b [u8],
         room: &'r mut HeaderSlots<'b>,
@@ -92,7 +92,7 @@ impl<'r, 'b> Request<'r, 'b> {
         let (lines, known) = room.parts();
         let mut request = httparse::Request::new(&mut []);
         let parsed = request.parse_with_uninit_headers(bytes, lines);
-        // It is known before the head is whole.
+        // The target's length is known before the head is complete.
         let is_too_long = |target: &str| target.len() > TARGET_BYTES_MAX;
         if request.path.is_some_and(is_too_long) {
             return Err(HeadRefusal::TargetTooLong);
@@ -167,7 +167,7 @@ pub(crate) fn percent_encode(bytes: &[u8]) -> String {
     encoded
 }
 
-/// What is wrong where a version of ours should be: it is another, or the target has a space in it.
+/// Classifies a version error: either the version is unsupported or the target contains a space.
 fn not_a_version(found: &[u8]) -> HeadRefusal {
     let begins_like_one = found
         .iter()
@@ -180,7 +180,7 @@ fn not_a_version(found: &[u8]) -> HeadRefusal {
     }
 }
 
-/// What stands for the host where a client names none, as HTTP/1.0 allows: many a health check does so.
+/// The default host for HTTP/1.0 requests without `Host`, which many health checks send.
 const NO_HOST: &[u8] = b"localhost";
 
 fn host<'b>(fields: &Fields<'_, 'b>, is_http10: bool) -> Result<&'b [u8], HeadRefusal> {
@@ -235,9 +235,9 @@ fn is_port(port: &[u8]) -> bool {
     super::decimal(port).is_some_and(|port| u16::try_from(port).is_ok())
 }
 
-/// The target as servers expect it, which must be one of this host (RFC 9112, 3.2).
+/// Converts the target to origin form. An absolute target must match `host` (RFC 9112, 3.2).
 fn origin_form<'b>(method: &str, target: &'b str, host: &[u8]) -> Result<&'b str, HeadRefusal> {
-    // What is not ASCII is encoded on its way.
+    // Non-ASCII bytes are percent-encoded when the request is forwarded.
     let is_printable = |byte: u8| byte > b' ' && byte != 0x7f && byte != b'#';
     if !target.bytes().all(is_printable) {
         return Err(HeadRefusal::Target);
@@ -290,8 +290,8 @@ fn check_coding(coding: &[u8]) -> Result<(), HeadRefusal> {
     if coding.eq_ignore_ascii_case(b"chunked") {
         return Ok(());
     }
-    // Well-formed, and chunked last as it must be: not wrong, just not supported. Anything else
-    // is a disguise of `chunked` that some other parser might see through.
+    // A well-formed list that ends in `chunked` is valid but unsupported. Anything else may be an
+    // obfuscated `chunked` that another parser would accept.
     let Ok(coding) = str::from_utf8(coding) else {
         return Err(HeadRefusal::TransferEncoding);
     };

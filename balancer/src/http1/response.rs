@@ -10,23 +10,22 @@ use super::field::Field;
 use super::fields::{Fields, HeaderSlots};
 use super::{Framing, HEAD_BYTES_MAX, RESPONSE_HEADERS_MAX};
 
-/// A response head that may be passed on.
+/// A response head that is safe to forward.
 #[derive(Debug)]
 pub(crate) struct Response<'r, 'b> {
     pub(crate) status: u16,
     pub(crate) reason: &'b str,
     pub(crate) is_http10: bool,
-    /// How what follows on the connection is framed. Without a body: a length of zero, whatever the
-    /// head says.
+    /// The framing of the body. A response that cannot have one has length zero, regardless of its headers.
     pub(crate) framing: Framing,
-    /// `Content-Length`, also where there is no body.
+    /// `Content-Length`, even if there is no body.
     pub(crate) length: Option<u64>,
-    /// Whether it stands in the head once, and as anybody would write it.
+    /// Whether `Content-Length` occurs once and in canonical form.
     pub(crate) is_length_plain: bool,
     pub(crate) fields: Fields<'r, 'b>,
 }
 
-/// Why a response may not be passed on.
+/// Why a response cannot be forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unfit {
     #[error("it is not HTTP/1")]
@@ -42,7 +41,7 @@ pub(crate) enum Unfit {
 }
 
 impl<'r, 'b> Response<'r, 'b> {
-    /// Reads the head at the front of `bytes`, and says where it ends. `None` if it has not all come.
+    /// Parses the head at the front of `bytes` and returns it with its length. `None` if it is incomplete.
     pub(crate) fn parse(
         bytes: &'b [u8],
         room: &'r mut HeaderSlots<'b, RESPONSE_HEADERS_MAX>,
@@ -90,9 +89,9 @@ impl<'r, 'b> Response<'r, 'b> {
             } else {
                 framing
             },
-            // What comes in chunks says its length by them alone (RFC 9112, 6.3).
+            // `Transfer-Encoding` overrides `Content-Length` (RFC 9112, 6.3).
             length: length.filter(|_| !fields.has(Field::TransferEncoding)),
-            // Some would read zeros in front as octal.
+            // Some parsers read a leading zero as octal.
             is_length_plain: said.is_some_and(|said| !said.starts_with(b"0")),
             fields,
         };
@@ -111,8 +110,7 @@ impl<'r, 'b> Response<'r, 'b> {
         }
     }
 
-    /// How long the server keeps the connection without a request, if it says so: `Keep-Alive: timeout=5`
-    /// (RFC 2068, 19.7.1.1).
+    /// The server's idle timeout, if announced as in `Keep-Alive: timeout=5` (RFC 2068, 19.7.1.1).
     pub(crate) fn idle_max(&self) -> Option<Duration> {
         let mut said = self.fields.elements(Field::KeepAlive);
         let seconds = said.find_map(|one| one.strip_prefix(b"timeout="))?;
@@ -120,7 +118,7 @@ impl<'r, 'b> Response<'r, 'b> {
     }
 }
 
-/// The stated length. It may be stated several times, if always the same (RFC 9112, 6.3).
+/// Parses `Content-Length`, which may be repeated if all values are equal (RFC 9112, 6.3).
 fn content_length(fields: &Fields<'_, '_>) -> Result<Option<u64>, Unfit> {
     let mut lengths = fields.values(Field::ContentLength).map(super::decimal);
     let Some(first) = lengths.next() else {

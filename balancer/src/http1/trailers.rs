@@ -7,7 +7,7 @@
 use super::HEADERS_MAX;
 use super::field::Field;
 
-/// Of these lines, those that are passed on, each as one would write it.
+/// Returns the trailer lines to forward, in canonical form.
 pub(super) fn passed_on(lines: &[u8]) -> Vec<u8> {
     let section = [lines, b"\r\n"].concat();
     let mut room = [httparse::EMPTY_HEADER; HEADERS_MAX];
@@ -50,7 +50,7 @@ mod tests {
                 "Transfer-Encoding: chunked\r\nConnection: close\r\nTE: x\r\n",
                 "",
             ),
-            // What may be read in two ways is not passed on in either.
+            // Ambiguous trailers are dropped entirely.
             ("X-Sum: 7\r\nno header line\r\n", ""),
             ("X-Sum : 7\r\n", ""),
             ("X-Sum: 7\r\n folded\r\n", ""),

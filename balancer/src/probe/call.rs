@@ -13,19 +13,19 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 
 use crate::target::Stream;
 
-/// What is called. An app whose health is at this path is asked in this way.
+/// The gRPC health method. Using it as the health path selects a gRPC check.
 pub(super) const METHOD: &str = "/grpc.health.v1.Health/Check";
 
-/// Asks for the app as a whole: a message that is not compressed and has no bytes.
+/// An empty, uncompressed message, which requests the overall health of the server.
 const QUESTION: &[u8] = &[0; 5];
 
 /// A message of two bytes: its first field, the status, is `SERVING`.
 const SERVING: &[u8] = &[0, 0, 0, 0, 2, 8, 1];
 
-/// More than any answer has.
+/// Larger than any valid response.
 const ANSWER_BYTES_MAX: usize = 4096;
 
-/// Why the app is not known to be well.
+/// Why the check failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CallError {
     #[error("gRPC request failed: {0}")]
@@ -38,7 +38,7 @@ pub(super) enum CallError {
     NotServing,
 }
 
-/// Asks once.
+/// Performs one check.
 pub(super) async fn check(stream: Box<dyn Stream>, scheme: Scheme) -> Result<(), CallError> {
     let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
     let (mut sender, connection) = handshake.await?;
@@ -55,7 +55,7 @@ pub(super) async fn check(stream: Box<dyn Stream>, scheme: Scheme) -> Result<(),
         let (head, body) = sender.send_request(request).await?.into_parts();
         let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
         let body = body.map_err(|_| CallError::Answer)?;
-        // Without a message, the status is in the head.
+        // A trailers-only response has the status in its headers.
         let status = |fields: &HeaderMap| fields.get("grpc-status").cloned();
         let status = body
             .trailers()

@@ -41,8 +41,7 @@ impl Tally {
         self.unhealthy_threshold = unhealthy.max(1);
     }
 
-    /// Takes in the result of a check at `now`: its latency, or what was wrong. True if the
-    /// verdict changed.
+    /// Records a check's latency or error. Returns whether the verdict changed.
     pub(super) fn record(&mut self, now: SystemTime, result: Result<Duration, String>) -> bool {
         match result {
             Ok(latency) => {
@@ -70,7 +69,7 @@ impl Tally {
         is_transition
     }
 
-    /// What has been found; it stands since `began` if there is no verdict yet.
+    /// The current health. Its `since` is `began` if there is no verdict yet.
     pub(super) fn health(&self, began: SystemTime) -> AppHealth {
         AppHealth {
             state: self.state,

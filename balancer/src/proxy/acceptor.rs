@@ -25,11 +25,11 @@ use crate::metrics::ProxyMetrics;
 /// How long to wait after accepting failed, so that a lack of file descriptors does not spin.
 const FAILURE_PAUSE: Duration = Duration::from_millis(50);
 
-/// Connections are brief if between two looks this many times as many came as are open. Those who come
-/// all at once to stay, some of whom are handed over, must not seem to be.
+/// Connections count as short-lived if more than this many times the open count arrived between two
+/// samples. A burst of long-lived connections, some of which are handed over, must stay below it.
 const BRIEF: usize = 4;
 
-/// A client's connection on its way to being served.
+/// An accepted client connection.
 #[derive(Debug)]
 pub(super) struct Accepted<S = TcpStream> {
     pub(super) stream: S,
@@ -38,28 +38,28 @@ pub(super) struct Accepted<S = TcpStream> {
     pub(super) permit: Permit,
 }
 
-/// That a connection may be open.
+/// A connection's slot in the global and per-client limits.
 #[derive(Debug)]
 pub(super) struct Permit {
     _among_all: OwnedSemaphorePermit,
     _of_client: Place,
 }
 
-/// Who is connected, and may be as far as it concerns the client.
+/// A connection that has passed the per-client limit.
 type Connected = (TcpStream, SocketAddr, Place);
 
-/// A connection for another worker. No runtime watches it.
+/// A connection in transit to another worker, not registered with any runtime.
 pub(super) type HandedOver = Accepted<net::TcpStream>;
 
-/// A worker as the others see it.
+/// A handle to another worker.
 #[derive(Clone, Debug)]
 pub(super) struct Colleague {
     pub(super) sender: mpsc::Sender<HandedOver>,
-    /// Its open connections, and those on their way to it.
+    /// Its open connections, including those being handed over to it.
     pub(super) load: Arc<AtomicUsize>,
 }
 
-/// What a worker accepts with. It closes its listener when it is dropped.
+/// A worker's accept loop state. Dropping it closes the listener.
 #[derive(Debug)]
 pub(super) struct Acceptor {
     listener: TcpListener,
@@ -68,21 +68,21 @@ pub(super) struct Acceptor {
     metrics: Arc<ProxyMetrics>,
     own_load: Arc<AtomicUsize>,
     others: Vec<Colleague>,
-    /// Connections accepted since the last look.
+    /// Connections accepted since the last sample.
     recent: usize,
-    /// Most connections end before the next look, and with them whatever is uneven.
+    /// Most connections close before the next sample, so any imbalance is temporary.
     are_brief: bool,
-    /// Who is connected and waits for a permit.
+    /// An accepted connection that is waiting for a permit.
     waiting: Option<Connected>,
-    /// After a failure, when to go on.
+    /// When to resume accepting after a failure.
     resume: Option<Instant>,
 }
 
 impl HandedOver {
-    /// As a connection of this runtime.
+    /// Registers the connection with the current runtime.
     ///
     /// # Errors
-    /// The system cannot watch it.
+    /// The socket could not be registered.
     pub(super) fn taken_over(self) -> io::Result<Accepted> {
         Ok(Accepted {
             stream: TcpStream::from_std(self.stream)?,
@@ -93,10 +93,11 @@ impl HandedOver {
 }
 
 impl Acceptor {
-    /// For the worker of `own_load`, within its runtime. `listener` does not block.
+    /// Creates the acceptor for the worker that owns `own_load`, on that worker's runtime.
+    /// `listener` must be non-blocking.
     ///
     /// # Errors
-    /// The system cannot watch the listener.
+    /// The listener could not be registered with the runtime.
     pub(super) fn new(
         listener: net::TcpListener,
         (permits, client_connections): (Arc<Semaphore>, Arc<ClientConnections>),
@@ -118,15 +119,15 @@ impl Acceptor {
         })
     }
 
-    /// Looks, from time to time, how long connections last: by Little's law as many are open as come in
-    /// that time.
+    /// Periodically estimates connection lifetime. By Little's law, the number of open connections
+    /// equals the number that arrive in one mean lifetime.
     pub(super) fn look(&mut self) {
         let recent = std::mem::take(&mut self.recent);
         let open = self.own_load.load(Ordering::Relaxed);
         self.are_brief = recent > BRIEF * open.max(1);
     }
 
-    /// The next connection that this worker serves. Nobody is lost when it is cancelled.
+    /// Returns the next connection for this worker. Cancel safe.
     pub(super) async fn next(&mut self) -> Accepted {
         loop {
             if let Some(resume) = self.resume {
@@ -158,7 +159,7 @@ impl Acceptor {
         }
     }
 
-    /// Accepts no more, but for those who are connected already, as far as there are permits.
+    /// Stops accepting. Returns the connections that are already established, as far as permits allow.
     pub(super) fn close(mut self) -> Vec<Accepted> {
         let mut last = Vec::new();
         let waiting = self.waiting.take();
@@ -168,7 +169,7 @@ impl Acceptor {
         {
             last.push(self.admit(connected, permit));
         }
-        // The runtime may not have heard of them yet, so the system is asked.
+        // The runtime may not have seen their readiness yet, so call `accept` directly.
         let listener = SockRef::from(&self.listener);
         while let Some(permit) = permit()
             && let Ok((socket, peer)) = listener.accept()
@@ -185,7 +186,7 @@ impl Acceptor {
         last
     }
 
-    /// Closes the connection of a client that has as many as it may have.
+    /// Applies the per-client limit, closing the connection if it is exceeded.
     fn let_in(&self, stream: TcpStream, peer: SocketAddr) -> Option<Connected> {
         let place = self.client_connections.enter(peer.ip());
         if place.is_none() {
@@ -200,7 +201,7 @@ impl Acceptor {
             return Some(permit);
         }
         self.metrics.accept_pauses.add_one();
-        // Nobody closes the semaphore.
+        // The semaphore is never closed.
         permits.acquire_owned().await.ok()
     }
 
@@ -217,7 +218,7 @@ impl Acceptor {
         }
     }
 
-    /// Gives a connection to a worker that has clearly less to do, if there is one.
+    /// Hands the connection to a clearly less loaded worker, if there is one.
     fn keep_or_hand_over(&self, accepted: Accepted) -> Option<Accepted> {
         if self.are_brief {
             return Some(accepted);
@@ -231,7 +232,7 @@ impl Acceptor {
         if own <= least + least / 8 + 1 {
             return Some(accepted);
         }
-        // One that is behind takes no more, and one that has ended.
+        // Fails if that worker's queue is full or it has exited.
         let Ok(place) = other.sender.try_reserve() else {
             return Some(accepted);
         };
@@ -259,7 +260,7 @@ mod tests {
 
     use super::*;
 
-    /// An acceptor, where it listens, and what comes to the one beside it, who has nothing to do.
+    /// An acceptor, its address, and the inbox of an idle second worker.
     fn pair() -> (Acceptor, SocketAddr, mpsc::Receiver<HandedOver>) {
         let listener = net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         listener.set_nonblocking(true).unwrap();
@@ -277,7 +278,7 @@ mod tests {
         (acceptor.unwrap(), address, inbox)
     }
 
-    /// Has 20 clients come, and returns how many of them were kept.
+    /// Connects 20 clients and returns how many the acceptor kept.
     async fn kept_of_20(
         acceptor: &mut Acceptor,
         address: SocketAddr,
@@ -306,17 +307,17 @@ mod tests {
         let kept = kept_of_20(&mut acceptor, address, &mut inbox).await;
         assert!((10..=12).contains(&kept), "{kept} of 20 were kept");
 
-        // They are still there: as many as came.
+        // All of those connections are still open.
         acceptor.look();
         let kept = kept_of_20(&mut acceptor, address, &mut inbox).await;
         assert!((10..=12).contains(&kept), "{kept} of 20 were kept");
 
-        // All but a few have ended since.
+        // All but a few have closed since.
         acceptor.own_load.store(3, Ordering::Relaxed);
         acceptor.look();
         assert_eq!(kept_of_20(&mut acceptor, address, &mut inbox).await, 20);
 
-        // And now they stay again.
+        // Now connections are long-lived again.
         acceptor.look();
         assert!(kept_of_20(&mut acceptor, address, &mut inbox).await < 20);
     }

@@ -26,23 +26,23 @@ use crate::http1::{Field, Request};
 use crate::metrics::ProxyMetrics;
 use crate::spans::RequestSpan;
 
-/// Bytes after which a block is handed on.
+/// The size in bytes at which a block is sent to the writer thread.
 const BLOCK_BYTES: usize = 32 * 1024;
 
-/// Blocks that wait to be written.
+/// Maximum number of queued blocks.
 const BLOCKS_MAX: usize = 64;
 
-/// Most bytes of a client's text in a line; the rest is left out.
+/// Maximum length of a client-supplied value, in bytes. Longer values are truncated.
 const TEXT_BYTES_MAX: usize = 2048;
 
-/// The file, with a thread that writes it. It ends when all journals are gone.
+/// A handle to the log's writer thread, which exits when all journals are dropped.
 #[derive(Clone, Debug)]
 pub(super) struct AccessLog {
     config: Arc<AccessLogConfig>,
     blocks: SyncSender<Block>,
 }
 
-/// Some whole lines.
+/// A batch of complete lines.
 #[derive(Debug, Default)]
 struct Block {
     bytes: Vec<u8>,
@@ -79,7 +79,7 @@ fn write_blocks(mut file: LogFile, inbox: &Receiver<Block>, metrics: &ProxyMetri
     }
 }
 
-/// A file that is appended to, wherever its path leads.
+/// An append-only file that is reopened after rotation.
 struct LogFile {
     path: PathBuf,
     file: File,
@@ -107,16 +107,16 @@ fn is_at(file: &File, path: &Path) -> bool {
     }
 }
 
-/// What a line says of a request, taken down when its head is read. Empty without a log.
+/// The parts of a log line that come from the request head. Empty if logging is disabled.
 #[derive(Debug, Default)]
 pub(super) struct Entry {
     /// The line up to the status.
     before: Vec<u8>,
-    /// What of the client's own words comes after it.
+    /// The client-supplied fields that follow the status.
     behind: Vec<u8>,
 }
 
-/// What is noted of a request while it is served. A connection has room for one.
+/// Per-request logging and tracing state. A connection reuses one instance.
 #[derive(Default)]
 pub(super) struct Notes {
     pub(super) id: RequestId,
@@ -125,7 +125,7 @@ pub(super) struct Notes {
     pub(super) span: Option<Box<RequestSpan>>,
 }
 
-/// What is known of a request at its end, told by whoever gets that far.
+/// A request's outcome, filled in as the request progresses.
 #[derive(Debug, Default)]
 pub(super) struct Account {
     /// 0 until the client gets a response.
@@ -133,7 +133,7 @@ pub(super) struct Account {
     /// Bytes sent to the client, heads included.
     pub(super) bytes: Cell<u64>,
     pub(super) attempts: Cell<u32>,
-    /// Who was asked last.
+    /// The endpoint of the last attempt.
     pub(super) node: RefCell<Option<EndpointId>>,
     /// When the response was held for replication.
     pub(super) held: RefCell<Option<Range<SystemTime>>>,
@@ -143,11 +143,11 @@ pub(super) struct Account {
 pub(super) struct End<'a> {
     pub(super) account: &'a Account,
     pub(super) duration: Duration,
-    /// The response broke off, or never came.
+    /// The response was truncated or never arrived.
     pub(super) is_cut: bool,
 }
 
-/// The lines of one worker.
+/// One worker's buffer of log lines.
 #[derive(Debug)]
 pub(super) struct Journal {
     log: AccessLog,
@@ -164,8 +164,7 @@ impl Journal {
         }
     }
 
-    /// Takes down what is known of a request at its beginning.
-    /// It came from `client`, by this version of HTTP.
+    /// Records the start of a request from `client` over this HTTP version.
     pub(super) fn begin(
         &self,
         entry: &mut Entry,
@@ -180,7 +179,7 @@ impl Journal {
         let target = without_secrets(request.target);
         let [referer, agent] = [Field::Referer, Field::UserAgent]
             .map(|field| request.fields.only(field).unwrap_or_default());
-        // It is the target of the request before.
+        // The referrer is an earlier request's URL, so it can contain secrets too.
         let referer = without_secrets(&String::from_utf8_lossy(referer));
         let referer = referer.as_bytes();
         match self.log.config.format {
@@ -248,8 +247,8 @@ impl Journal {
         self.end_line();
     }
 
-    /// Writes the line of a request without a sound head, of which `seen` has come. It is never left out, and says
-    /// nothing of what is not known.
+    /// Logs a request with an invalid head, of which `seen` was received. Such lines bypass
+    /// sampling and omit unknown fields.
     pub(super) fn refuse(&mut self, client: &str, seen: &[u8], status: u16, bytes: usize) {
         let now = SystemTime::now();
         let asked = asked(seen);
@@ -291,7 +290,7 @@ impl Journal {
         }
     }
 
-    /// Hands on what there is.
+    /// Sends the buffered lines to the writer thread.
     pub(super) fn flush(&mut self) {
         if self.block.lines == 0 {
             return;
@@ -310,19 +309,19 @@ impl Drop for Journal {
     }
 }
 
-/// The method and the target of a request that begins so, if it names a path. What is behind a `#` or before the
-/// path may be a secret, and no server gets it.
+/// Extracts the method and target from a partial request, if the target is a path. A fragment or
+/// anything before the path is not logged, because it may be a secret that servers never see.
 fn asked(seen: &[u8]) -> Option<(&[u8], String)> {
     let mut words = seen.split(|byte| matches!(byte, b' ' | b'#' | b'\r' | b'\n'));
     let (method, target) = (words.next()?, words.next()?);
-    // No more of it is written, so that a long one may go on.
+    // Only this prefix is logged, so a longer target need not be complete.
     let written = &target[..target.len().min(TEXT_BYTES_MAX)];
     let is_whole = words.next().is_some() || target.len() > written.len();
     let is_sound = target.starts_with(b"/") && method.iter().all(u8::is_ascii_graphic);
     (is_whole && is_sound).then(|| (method, without_secrets(&String::from_utf8_lossy(written))))
 }
 
-/// Adds a string to a JSON object that has a member already.
+/// Appends a string member to a non-empty JSON object.
 fn push_member(line: &mut Vec<u8>, name: &str, text: &[u8]) {
     let text = &text[..text.len().min(TEXT_BYTES_MAX)];
     line.extend_from_slice(format!(",\"{name}\":").as_bytes());
@@ -330,7 +329,7 @@ fn push_member(line: &mut Vec<u8>, name: &str, text: &[u8]) {
     let _ = serde_json::to_writer(&mut *line, &String::from_utf8_lossy(text));
 }
 
-/// Adds text so that it stays on its line and within its quotes, as nginx writes it.
+/// Appends text, escaped as nginx does so that it cannot break out of its line or quotes.
 fn push_escaped(line: &mut Vec<u8>, text: &[u8]) {
     for byte in &text[..text.len().min(TEXT_BYTES_MAX)] {
         match byte {
@@ -342,7 +341,7 @@ fn push_escaped(line: &mut Vec<u8>, text: &[u8]) {
     }
 }
 
-/// The time as the common log format has it.
+/// Formats a time for the Common Log Format.
 fn common_time(now: SystemTime) -> String {
     const MONTHS: [&str; 12] = [
         "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
@@ -359,9 +358,9 @@ fn common_time(now: SystemTime) -> String {
     )
 }
 
-/// A target without the values of query parameters that are secrets by their name.
+/// Redacts the values of query parameters with secret-like names.
 fn without_secrets(target: &str) -> String {
-    /// Parts of names.
+    /// Matched as substrings of the name.
     const SECRETS: [&str; 10] = [
         "token",
         "passw",
@@ -374,7 +373,7 @@ fn without_secrets(target: &str) -> String {
         "jwt",
         "credential",
     ];
-    /// Names that are parts of harmless ones, too.
+    /// Matched only as whole names, because they also occur in harmless ones.
     const ALONE: [&str; 4] = ["pass", "sig", "code", "otp"];
     let Some((path, query)) = target.split_once('?') else {
         return target.to_owned();

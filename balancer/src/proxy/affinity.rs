@@ -16,18 +16,19 @@ use crate::http1::Fields;
 
 const NAME: &str = "basic-node";
 
-/// The keys of the cookies that keep clients at their endpoints, the same on every proxy: one that makes them, and
-/// those of older ones. `Debug` shows none of them. All clones have the same keys, replaced ones too.
+/// The keys for session affinity cookies, identical on every proxy: the signing key, followed by
+/// older keys that only verify. `Debug` does not print them. Clones share the keys, including
+/// replacements.
 #[derive(Clone)]
 pub struct AffinityKeys(Arc<ArcSwap<Vec<[u8; 32]>>>);
 
 impl AffinityKeys {
-    /// The first one makes cookies. Without any, nobody gets one.
+    /// The first key signs cookies. With no keys, no cookies are set.
     pub fn new(keys: Vec<[u8; 32]>) -> Self {
         Self(Arc::new(ArcSwap::from_pointee(keys)))
     }
 
-    /// Has all proxies that were given these keys use others from now on.
+    /// Replaces the keys for every proxy that holds a clone.
     pub fn replace(&self, keys: Vec<[u8; 32]>) {
         self.0.store(Arc::new(keys));
     }
@@ -39,15 +40,15 @@ impl fmt::Debug for AffinityKeys {
     }
 }
 
-/// Where a client wants to stay.
+/// The endpoint that a client's cookie selects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Stay {
     pub(super) endpoint: EndpointId,
-    /// Its cookie is of a key that may be gone soon.
+    /// The cookie was signed with an old key, which may be retired soon.
     pub(super) is_old: bool,
 }
 
-/// Makes cookies, and knows them again.
+/// Signs and verifies affinity cookies.
 #[derive(Clone, Debug)]
 pub(super) struct Affinity {
     keys: AffinityKeys,
@@ -58,7 +59,7 @@ impl Affinity {
         Self { keys }
     }
 
-    /// Where the client that sent these fields wants to stay.
+    /// Reads the sticky endpoint from a request's cookie.
     pub(super) fn read(&self, fields: &Fields<'_, '_>) -> Option<Stay> {
         let told = str::from_utf8(fields.cookie(NAME)?).ok()?;
         let (id, _) = told.rsplit_once('.')?;
@@ -70,8 +71,7 @@ impl Affinity {
         })
     }
 
-    /// Writes the line that keeps the client at this endpoint. One whose name is not fit for a cookie keeps
-    /// nobody.
+    /// Writes the `Set-Cookie` line for this endpoint, unless its name is not valid in a cookie.
     pub(super) fn write(&self, out: &mut Vec<u8>, id: &str) {
         let keys = self.keys.0.load();
         if let Some(value) = keys.first().and_then(|key| value(key, id)) {

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream as StdUnixStream;
 
 use tokio::net::{TcpStream, UnixStream};
 
-/// Both ends of a bridge: the one that passes for a socket of TCP, and the other.
+/// Creates a socket pair whose first end is wrapped as a `TcpStream`.
 pub(super) fn pair() -> io::Result<(TcpStream, UnixStream)> {
     let (near, far) = StdUnixStream::pair()?;
     near.set_nonblocking(true)?;
@@ -14,7 +14,7 @@ pub(super) fn pair() -> io::Result<(TcpStream, UnixStream)> {
     Ok((as_tcp(near)?, UnixStream::from_std(far)?))
 }
 
-/// The same socket under another name. What only TCP knows must not be asked of it.
+/// Wraps a Unix socket as a `TcpStream`. TCP-specific operations must not be used on it.
 pub(super) fn as_tcp(stream: StdUnixStream) -> io::Result<TcpStream> {
     TcpStream::from_std(std::net::TcpStream::from(OwnedFd::from(stream)))
 }

@@ -12,22 +12,22 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, ReadBuf};
 
-/// Room in front of what is read. More than is added to most heads.
+/// Headroom before the data, larger than what the proxy adds to most heads.
 const HEAD_ROOM: usize = 1024;
 
-/// Room that reading leaves behind, for the line end of a chunk.
+/// Space reserved after the data for a chunk's line ending.
 const TAIL_ROOM: usize = 2;
 
-/// Bytes of a buffer for heads, which are mostly short.
+/// The size of a buffer for heads, which are usually short.
 const SMALL: usize = 8 * 1024;
 
-/// Bytes of a buffer for bodies.
+/// The size of a buffer for bodies.
 const LARGE: usize = 64 * 1024 + HEAD_ROOM + TAIL_ROOM;
 
-/// Buffers of each size that are kept while nobody needs them.
+/// Maximum number of pooled buffers of each size.
 const SPARE_MAX: usize = 64;
 
-/// Where the room of buffers comes from and goes back to.
+/// A pool of buffer memory.
 #[derive(Debug, Default)]
 pub(super) struct Buffers {
     small: RefCell<Vec<Box<[u8]>>>,
@@ -68,12 +68,12 @@ impl Buffers {
     }
 }
 
-/// Some bytes, with room before and behind them.
+/// A byte buffer with headroom and tailroom.
 #[derive(Debug)]
 pub(super) struct Buffer {
     home: Rc<Buffers>,
     size: usize,
-    /// Empty as long as no byte needed it.
+    /// Empty until it is first needed.
     room: Box<[u8]>,
     start: usize,
     end: usize,
@@ -111,7 +111,7 @@ impl Buffer {
         self.start = (self.start + count).min(self.end);
     }
 
-    /// Drops all bytes behind the first `length`.
+    /// Keeps only the first `length` bytes.
     pub(super) fn truncate(&mut self, length: usize) {
         self.end = self.end.min(self.start + length);
     }
@@ -123,13 +123,13 @@ impl Buffer {
         self.end += bytes.len();
     }
 
-    /// Puts `bytes` before those from `place` on.
+    /// Inserts `bytes` at offset `place`.
     pub(super) fn insert(&mut self, place: usize, bytes: &[u8]) {
         self.push(bytes);
         self.bytes_mut()[place..].rotate_right(bytes.len());
     }
 
-    /// Puts `front` in the place of the first `count` bytes.
+    /// Replaces the first `count` bytes with `front`.
     pub(super) fn replace_front(&mut self, count: usize, front: &[u8]) {
         self.start = (self.start + count).min(self.end);
         self.make_room(front.len(), 0);
@@ -137,8 +137,8 @@ impl Buffer {
         self.room[self.start..self.start + front.len()].copy_from_slice(front);
     }
 
-    /// Reads once from `stream`: how many bytes came, zero at its end. A full buffer grows first;
-    /// whoever reads on bounds how much it holds.
+    /// Reads once from `stream` and returns the byte count, zero at EOF. A full buffer grows first,
+    /// so the caller must enforce a size limit.
     pub(super) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -157,14 +157,14 @@ impl Buffer {
         Poll::Ready(Ok(read))
     }
 
-    /// Gives its room back if it holds nothing: it will be some time until it does.
+    /// Returns an empty buffer's memory to the pool, before a long wait.
     pub(super) fn rest(&mut self) {
         if self.is_empty() {
             self.release();
         }
     }
 
-    /// An empty buffer has all its room before it.
+    /// Resets an empty buffer to its full capacity, borrowing memory if necessary.
     fn begin(&mut self) {
         if self.room.is_empty() {
             self.room = self.home.lend(self.size);
@@ -177,7 +177,7 @@ impl Buffer {
         self.home.take_back(std::mem::take(&mut self.room));
     }
 
-    /// Makes sure that so many bytes fit before and behind what there is.
+    /// Reserves `before` bytes of headroom and `behind` bytes after the data.
     fn make_room(&mut self, before: usize, behind: usize) {
         if self.is_empty() {
             self.begin();
@@ -277,7 +277,7 @@ mod tests {
     }
 
     proptest! {
-        /// Against a plain vector.
+        /// Uses a plain vector as the model.
         #[test]
         fn it_holds_what_was_put_into_it(
             steps in prop::collection::vec((0u8..6, 0usize..3_000), 0..40),

@@ -10,16 +10,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ipnet::IpNet;
 
-/// The connections of all clients, for all workers.
+/// Connection counts per client, shared by all workers.
 #[derive(Debug)]
 pub(super) struct ClientConnections {
-    /// Most connections of one client.
+    /// The per-client limit.
     most: usize,
     trusted: Vec<IpNet>,
     open: Mutex<HashMap<IpAddr, usize>>,
 }
 
-/// A place among the connections of a client, until dropped.
+/// A slot in a client's connection limit, released on drop.
 #[derive(Debug)]
 pub(super) struct Place(Option<(Arc<ClientConnections>, IpAddr)>);
 
@@ -32,9 +32,9 @@ impl ClientConnections {
         })
     }
 
-    /// One more connection from this address, if it may have one more.
+    /// Acquires a slot for this address; `None` if the client is at its limit.
     pub(super) fn enter(self: &Arc<Self>, address: IpAddr) -> Option<Place> {
-        // A listener for both families gives IPv4 addresses as IPv6 ones.
+        // A dual-stack listener reports IPv4 clients as IPv4-mapped addresses.
         let address = address.to_canonical();
         let is_trusted = || {
             self.trusted

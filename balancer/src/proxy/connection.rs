@@ -29,7 +29,7 @@ use super::timeouts::{Interrupt, Lane, Timers};
 use super::worker::{Open, Worker};
 use crate::http1::HeadRefusal;
 
-/// Most bytes thrown away after the last response, and for how long.
+/// The limits on discarding input after the last response (lingering close).
 const LINGER_BYTES_MAX: usize = 1024 * 1024;
 const LINGER_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -41,29 +41,29 @@ const DISCARD_IDLE_MAX: Duration = Duration::from_secs(5);
 /// How a connection ended.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Ended {
-    /// Requests that were in flight and were cut because the proxy stopped.
+    /// In-flight requests that were aborted because the proxy stopped.
     pub(super) cut: usize,
-    /// The client must not take what it got last for whole.
+    /// The last response is incomplete, and the client must be able to tell.
     pub(super) is_broken: bool,
 }
 
 /// Why there is no next request.
 enum NoRequest {
-    /// The client has closed, or has idled for long enough, or the proxy stops.
+    /// The client closed the connection or timed out while idle, or the proxy is stopping.
     Ended,
-    /// It speaks HTTP/2.
+    /// The client sent the HTTP/2 preface.
     Http2,
-    /// It speaks TLS.
+    /// The client started a TLS handshake.
     Tls,
-    /// What it sent is no request.
+    /// The request head is invalid.
     Refused(HeadRefusal),
-    /// What it sent did not become a request in time.
+    /// The request head timed out.
     Late,
 }
 
-/// Serves one connection, which counts as open for as long.
+/// Serves one connection, which counts as open until this returns.
 ///
-/// What is awaited here is a part of every connection's memory, idle or not.
+/// The futures awaited here add to every connection's memory, even an idle one's.
 pub(super) async fn serve(worker: Rc<Worker>, accepted: Accepted, open: Open) {
     let _permit = accepted.permit;
     let manner = Manner::default();
@@ -71,7 +71,7 @@ pub(super) async fn serve(worker: Rc<Worker>, accepted: Accepted, open: Open) {
     open.count_cut(ended.cut);
 }
 
-/// Serves the client at `address`, which has come in this manner.
+/// Serves the client at `address` over the protocols that `manner` describes.
 async fn serve_as(
     worker: Rc<Worker>,
     mut stream: TcpStream,
@@ -97,7 +97,7 @@ async fn serve_as(
         match next.await {
             Ok(()) => {}
             Err(NoRequest::Http2) => {
-                // What few need is no part of every connection's memory.
+                // Boxed, so that this rarely used future does not enlarge every connection.
                 return Box::pin(serve_http2(worker, stream, buffer, address, manner)).await;
             }
             Err(NoRequest::Tls) if !manner.is_secure && worker.config.tls.is_some() => {
@@ -128,7 +128,7 @@ async fn serve_as(
         };
         match exchange.run().await {
             After::Next => {}
-            // Who has not asked for the end may have sent another request.
+            // If the client did not request the close, it may have pipelined another request.
             After::Close { lingers: false } if !is_last => return Ended::default(),
             After::Close { .. } => {
                 if !order.payload.is_whole() {
@@ -151,7 +151,7 @@ async fn serve_as(
     }
 }
 
-/// Waits for the next request, which `order` becomes.
+/// Reads the next request into `order`.
 async fn next_order(
     worker: &Worker,
     timers: &Timers,
@@ -164,7 +164,7 @@ async fn next_order(
     if buffer.is_empty() {
         await_bytes(worker, timers, stream, buffer).await?;
     }
-    // Most heads come whole, and then there is nothing to wait for.
+    // Most heads arrive in one read and need no timer.
     let mut lookout = Lookout::default();
     if look(worker, client, notes, buffer, order, &mut lookout)? {
         return Ok(());
@@ -188,7 +188,7 @@ async fn next_order(
     }
 }
 
-/// Waits while there is no request.
+/// Waits on an idle connection for the first bytes of a request.
 async fn await_bytes(
     worker: &Worker,
     timers: &Timers,
@@ -198,7 +198,7 @@ async fn await_bytes(
     loop {
         let limit = match worker.sweep.lifecycle() {
             Lifecycle::Serving => worker.timeouts().client_idle,
-            // One that is on its way is still answered.
+            // A request that is already in transit still gets a response.
             Lifecycle::Draining => worker.config.drain_idle,
             Lifecycle::Stopped => return Err(NoRequest::Ended),
         };
@@ -217,7 +217,7 @@ async fn await_bytes(
     }
 }
 
-/// Takes the request at the front of `buffer` if its head is whole, and says whether it is.
+/// Parses the request at the front of `buffer`. Returns whether its head is complete.
 fn look(
     worker: &Worker,
     client: &Client,
@@ -243,7 +243,7 @@ fn look(
         })
 }
 
-/// Serves a client whose first bytes, which are in `buffer`, say that it speaks HTTP/2.
+/// Serves an HTTP/2 client. `buffer` holds the bytes already read.
 async fn serve_http2(
     worker: Rc<Worker>,
     stream: TcpStream,
@@ -264,7 +264,7 @@ async fn serve_http2(
     ended
 }
 
-/// Serves a client whose first bytes, which are in `buffer`, begin a handshake of TLS.
+/// Serves a TLS client. `buffer` holds the start of its handshake.
 fn serve_tls(
     worker: Rc<Worker>,
     stream: TcpStream,
@@ -290,14 +290,14 @@ fn serve_tls(
     })
 }
 
-/// The stream from its beginning, of which the buffer holds what has been read.
+/// Prepends the bytes already read to the stream.
 fn with_first(stream: TcpStream, buffer: Buffer) -> impl AsyncRead + AsyncWrite + Unpin {
     let first = io::Cursor::new(buffer.bytes().to_vec());
     let (reads, writes) = stream.into_split();
     tokio::io::join(first.chain(reads), writes)
 }
 
-/// What a client is told that has sent `seen` instead of a request; `None` where there is nothing to say.
+/// The error response for a client that sent `seen` instead of a request, if one is needed.
 fn refuse(worker: &Worker, client: &Client, seen: &[u8], why: &NoRequest) -> Option<Vec<u8>> {
     let refused = |refusal: HeadRefusal| {
         worker.metrics.refused.add_one(refusal.into());
@@ -305,7 +305,7 @@ fn refuse(worker: &Worker, client: &Client, seen: &[u8], why: &NoRequest) -> Opt
     };
     let problem = match why {
         NoRequest::Ended | NoRequest::Http2 => return None,
-        // What is answered is of no use to it, but tells whoever looks at the bytes.
+        // A TLS client cannot read this response, but it helps anyone who inspects the traffic.
         NoRequest::Tls => refused(HeadRefusal::Malformed),
         NoRequest::Refused(refusal) => refused(*refusal),
         NoRequest::Late => {
@@ -323,9 +323,9 @@ fn refuse(worker: &Worker, client: &Client, seen: &[u8], why: &NoRequest) -> Opt
     Some(worker.refuse(client, seen, &problem, &asked))
 }
 
-/// Parts from a client that brings no more requests, with this answer.
+/// Sends a final response and closes the connection.
 async fn part(worker: &Worker, mut stream: TcpStream, answer: Vec<u8>) {
-    // If the client is gone or takes nothing, there is nobody to tell.
+    // Ignore errors: the client is gone or is not reading.
     let _ = tokio::time::timeout(LINGER_TIME_MAX, stream.write_all(&answer)).await;
     close_gently(stream, worker.buffers.small()).await;
 }
@@ -344,10 +344,10 @@ async fn discard_upload(timers: &Timers, stream: &mut TcpStream, mut buffer: Buf
     }
 }
 
-/// Closes without losing what was sent last.
+/// Performs a lingering close, so that the last response is not lost.
 ///
-/// A socket that is closed with unread bytes sends a reset, which may overtake the response. So the
-/// client is told that nothing more comes, and what it still sends is thrown away, within bounds.
+/// Closing a socket with unread data sends a reset, which may discard the response. This shuts down
+/// the write side first and then discards a bounded amount of input.
 async fn close_gently(mut stream: impl AsyncRead + AsyncWrite + Unpin, mut buffer: Buffer) {
     let drained = async {
         stream.shutdown().await?;
@@ -361,12 +361,12 @@ async fn close_gently(mut stream: impl AsyncRead + AsyncWrite + Unpin, mut buffe
         }
         io::Result::Ok(())
     };
-    // Whichever way this ends, the socket closes.
+    // The socket is closed regardless of the result.
     let _ = tokio::time::timeout(LINGER_TIME_MAX, drained).await;
 }
 
-/// Has the connection break when it is dropped, so that the client cannot take what it got for a
-/// complete response.
+/// Makes the socket send a reset when dropped, so that the client cannot mistake a partial response
+/// for a complete one.
 fn reset(stream: &TcpStream) {
     // If it fails the connection is gone already.
     let _ = SockRef::from(stream).set_linger(Some(Duration::ZERO));

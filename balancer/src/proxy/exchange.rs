@@ -33,16 +33,16 @@ use crate::retry::{self, Failed};
 use crate::routes::{Route, RouteSlot};
 use crate::target::HttpVersion;
 
-/// What becomes of a client's connection.
+/// What to do with the client's connection after a request.
 #[derive(Debug)]
 pub(super) enum After {
-    /// It can bring another request, of which the buffer may hold a part.
+    /// Keep it open. The buffer may already hold part of the next request.
     Next,
-    /// It closes. With `lingers`, the client may be sending still, and has to get the answer first.
+    /// Close it. With `lingers`, the client may still be sending, so a lingering close is needed.
     Close { lingers: bool },
-    /// It breaks, so that what was sent is not taken for a whole response.
+    /// Reset it, so that a partial response is not mistaken for a complete one.
     Reset,
-    /// The same, because the proxy stopped.
+    /// Reset it because the proxy stopped.
     Cut,
 }
 
@@ -59,7 +59,7 @@ pub(super) struct Exchange<'a, R, W> {
 }
 
 impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
-    /// Answers the request.
+    /// Serves the request.
     pub(super) async fn run(&mut self) -> After {
         let route = self.terms.options.route();
         let _in_flight = InFlight::new(&*self.worker.metrics, route);
@@ -85,7 +85,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         self.worker.journal.is_some() || self.notes.span.is_some()
     }
 
-    /// Attempts until an endpoint answers, or the retry policy or the endpoints are exhausted.
+    /// Makes attempts until an endpoint responds, or the retries or endpoints are exhausted.
     async fn forward(&mut self, account: &Account) -> Result<After, Failure> {
         if self.terms.is_loop {
             return Err(Failure::Loop);
@@ -113,7 +113,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         answered.await.map(|(after, _)| after)
     }
 
-    /// Waits for all of a body that is short enough to be sent again.
+    /// Buffers the whole body if it is small enough for retries.
     async fn keep_body(&mut self) -> Result<(), Failure> {
         let bytes_max = self.worker.config.retry.body_bytes_max;
         if self.payload.is_longer_than(bytes_max) {
@@ -133,7 +133,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         Ok(())
     }
 
-    /// Tells a client to send its body that waits for that (RFC 9110, 10.1.1).
+    /// Sends `100 Continue` if the client expects it (RFC 9110, 10.1.1).
     async fn tell_to_continue(&mut self) -> Result<(), Failure> {
         if !std::mem::take(&mut self.payload.awaits_continue) {
             return Ok(());
@@ -149,7 +149,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             })
     }
 
-    /// Sends the request to one endpoint and brings its response to the client.
+    /// Sends the request to one endpoint and relays its response to the client.
     async fn attempt(
         &mut self,
         attempt: Attempt<'_>,
@@ -271,7 +271,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         }
     }
 
-    /// A connection to an endpoint that has served before.
+    /// Takes a pooled connection to the endpoint, if the attempt may use one.
     fn pooled(
         &self,
         picked: &Picked,
@@ -282,7 +282,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         if via != Via::PooledOrNew {
             return None;
         }
-        // What cannot be sent again must not meet a connection that is closing.
+        // A request that cannot be retried must not race with the server closing the connection.
         let must_be_quiet = !(request.idempotent && request.body_kept);
         let upstream = self.worker.pool.take(picked, now, must_be_quiet)?;
         self.worker.metrics.upstream_reuses.add_one();
@@ -302,7 +302,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
                 worker.metrics.upstream_connects.add_one();
                 Ok(upstream)
             }
-            // That the client has no time is no fault of the endpoint.
+            // The client's deadline expired, which is not the endpoint's fault.
             Err(ConnectError::TimedOut(_)) if limit < timeouts.connect => {
                 Err(AttemptError::Client(Failure::Deadline))
             }
@@ -318,8 +318,8 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         }
     }
 
-    /// Sends what there is of the request: whether that is all of it. An endpoint that does not take
-    /// it to the end may have answered already.
+    /// Sends the buffered part of the request and returns whether the whole request was sent. An
+    /// endpoint that stops reading early may already have responded.
     async fn send(&self, upstream: &mut Upstream, reused: bool) -> Result<bool, AttemptError> {
         let limit = self.worker.timeouts().response_head;
         let ready = self.payload.ready(self.buffer);
@@ -331,7 +331,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             Err(Trouble::Stopped) => return Err(AttemptError::Client(Failure::Stopped)),
             Err(Trouble::Overdue) => FailureKind::Timeout,
             Err(_) if rest.len() < ready.len() => return Ok(false),
-            // Nothing of it was sent.
+            // Nothing was sent.
             Err(_) if reused => FailureKind::Reset,
             Err(_) => FailureKind::Connect,
         };
@@ -344,7 +344,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         Err(AttemptError::Endpoint(failed, error))
     }
 
-    /// Answers with a problem of our own, if anybody is there to be answered.
+    /// Sends a proxy error response, if the client is still connected.
     async fn refuse(&mut self, failure: Failure, account: &Account) -> After {
         match &failure {
             Failure::Stopped => return After::Cut,
@@ -381,7 +381,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
     }
 }
 
-/// An exchange while it asks endpoints.
+/// Adapts an exchange to the retry loop.
 struct Asking<'e, 'a, R, W> {
     exchange: &'e mut Exchange<'a, R, W>,
     request: retry::Request,
@@ -404,8 +404,8 @@ impl<R: AsyncRead + Unpin, W: Recipient> Asker for Asking<'_, '_, R, W> {
     }
 }
 
-/// Uploads while the answer is waited for, which may come first. While the endpoint still takes the
-/// request, it is not late with the answer.
+/// Runs the upload concurrently with the response, which may arrive first. The response timeout is
+/// restarted as long as the upload continues.
 async fn alongside(
     mut upload: Pin<&mut impl Future<Output = Result<(), UploadError>>>,
     mut answered: Pin<&mut impl Future<Output = Result<Relayed, RelayError>>>,
@@ -433,7 +433,7 @@ async fn alongside(
     .await
 }
 
-/// A request in flight, until dropped.
+/// Counts a request as in flight until dropped.
 pub(super) struct InFlight<M: Deref<Target = ProxyMetrics>> {
     metrics: M,
     route: Option<RouteSlot>,

@@ -14,19 +14,18 @@ use crate::http1::{HEAD_BYTES_MAX, HEADERS_MAX, TARGET_BYTES_MAX, encode_target,
 
 pub use leading::leading;
 
-/// A message, taken apart: what must be the same before and after.
+/// The parts of a message that forwarding must preserve.
 #[derive(Debug, PartialEq, Eq)]
 struct Message {
     first: String,
     data: Vec<u8>,
 }
 
-/// What a client sends; the first byte says in pieces of which length. Every request that is passed on
-/// is exactly one for whoever reads it next, with the same meaning; and where the bytes are cut makes no
-/// difference.
+/// Checks client input; the first byte sets the piece length. Every forwarded request must parse as
+/// exactly one request with the same meaning, however the input is split.
 ///
 /// # Panics
-/// Where that does not hold.
+/// If the property is violated.
 pub fn request(input: &[u8]) {
     let Some((&piece, bytes)) = input.split_first() else {
         return;
@@ -46,8 +45,7 @@ pub fn request(input: &[u8]) {
     }
 }
 
-/// Whether a head may have become larger than what is read here, by the lines that were added to it, or by characters
-/// of its target that were encoded.
+/// Whether added headers or percent-encoding may have pushed a head over the parser's limits.
 fn is_crowded(message: &[u8]) -> bool {
     let lines = message.iter().filter(|byte| **byte == b'\n').count();
     let first = message.iter().position(|byte| *byte == b'\n');
@@ -56,7 +54,7 @@ fn is_crowded(message: &[u8]) -> bool {
         || first.is_some_and(|length| length > TARGET_BYTES_MAX)
 }
 
-/// The requests among `bytes`, as endpoints get them.
+/// The requests in `bytes`, as forwarded to endpoints.
 fn pass_on(bytes: &[u8], piece: usize) -> Vec<Vec<u8>> {
     let (hop, guide) = (Hop::new("n1", Vec::new()), Guide::default());
     let client = hop.client([192, 0, 2, 7].into(), Manner::default());
@@ -101,7 +99,8 @@ fn pass_on(bytes: &[u8], piece: usize) -> Vec<Vec<u8>> {
     passed
 }
 
-/// The request at the front of `bytes`, and what is behind it; `None` where there is no whole one.
+/// Parses the request at the front of `bytes` and returns it with the rest. `None` if it is
+/// incomplete or invalid.
 fn read_request(mut bytes: &[u8]) -> Option<(Message, &[u8])> {
     while let Some(rest) = bytes.strip_prefix(b"\r\n") {
         bytes = rest;
@@ -128,12 +127,12 @@ fn read_request(mut bytes: &[u8]) -> Option<(Message, &[u8])> {
     Some((Message { first, data }, behind))
 }
 
-/// The data of the body at the front of `bytes`, and what is behind it.
+/// Returns the data of the body at the front of `bytes`, and the rest.
 fn read_body(framing: Framing, bytes: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     read_body_in(bytes.len(), framing, bytes)
 }
 
-/// The same, where it comes in pieces.
+/// Like `read_body`, with the input split into pieces.
 fn read_body_in(piece: usize, framing: Framing, bytes: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let mut body = Body::new(framing);
     let (mut data, mut consumed) = (Vec::new(), 0);
@@ -146,7 +145,7 @@ fn read_body_in(piece: usize, framing: Framing, bytes: &[u8]) -> Option<(Vec<u8>
     body.may_end().then(|| (data, &bytes[consumed..]))
 }
 
-/// Status, framing and data of the response that comes in such pieces, if it is one.
+/// The status, framing and data of a valid response that arrives in pieces of `piece` bytes.
 fn read_response(piece: usize, bytes: &[u8], is_to_head: bool) -> Option<(u16, Framing, Vec<u8>)> {
     let mut has_come = 0;
     while has_come < bytes.len() {
@@ -161,12 +160,11 @@ fn read_response(piece: usize, bytes: &[u8], is_to_head: bool) -> Option<(u16, F
     None
 }
 
-/// What an endpoint sends; the first byte says what it was asked, and in pieces of which length its answer comes.
-/// A response that is passed on is one for the client too, with the same meaning; and where the bytes are cut makes
-/// no difference.
+/// Checks endpoint output; the first byte sets the kind of request and the piece length. A
+/// forwarded response must parse with the same meaning for the client, however the input is split.
 ///
 /// # Panics
-/// Where that does not hold.
+/// If the property is violated.
 pub fn response(input: &[u8]) {
     let Some((&asked, bytes)) = input.split_first() else {
         return;

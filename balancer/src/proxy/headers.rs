@@ -17,67 +17,67 @@ use super::trace::{Randoms, RequestId, Trace};
 use crate::http1::{Field, Fields, Framing, Request, Response, is_host, percent_encode};
 use crate::strategy::seed;
 
-/// Most bytes of a node's name that clients are told.
+/// Maximum length of the node name sent to clients, in bytes.
 const NODE_CHARS_MAX: usize = 256;
 
-/// Longest host that a connection remembers: no name is longer (RFC 1035, 2.3.4), and its port.
+/// Maximum length of a cached host: the longest DNS name (RFC 1035, 2.3.4) plus a port.
 const HOST_CHARS_MAX: usize = 261;
 
-/// Room for what is said of most clients' requests on the way.
+/// Enough capacity for typical forwarding headers.
 const USUAL_BYTES: usize = 256;
 
-/// This proxy, as the headers name it.
+/// This proxy's identity and trust settings for forwarding headers.
 #[derive(Debug)]
 pub(super) struct Hop {
     /// Its name in `Via`.
     pseudonym: String,
-    /// Those whose word about their own clients counts.
+    /// Proxies whose forwarding headers are trusted.
     trusted: Vec<IpNet>,
 }
 
-/// How a client has come.
+/// The protocols of a client connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Manner {
-    /// It speaks HTTP/2, not one of the versions before that.
+    /// The client uses HTTP/2 rather than HTTP/1.
     pub(super) is_http2: bool,
-    /// It speaks TLS.
+    /// The client uses TLS.
     pub(super) is_secure: bool,
 }
 
-/// A client, as the headers name it.
+/// A client, as described in forwarding headers.
 #[derive(Debug)]
 pub(super) struct Client {
     /// Its address in `X-Forwarded-For`.
     address: String,
-    /// The same in `Forwarded`, where it is written differently.
+    /// Its address in `Forwarded`, if the syntax differs.
     node: Option<String>,
-    /// What was said of it last in a request that had passed no other proxy. It mostly asks the same host.
+    /// The forwarding headers of its last direct request, cached because the host rarely changes.
     usual: RefCell<Usual>,
     /// A hash of its address, the same on every proxy.
     key: u64,
-    /// It is a proxy whose word about its own clients counts.
+    /// Whether it is a trusted proxy.
     is_trusted: bool,
-    /// Of HTTP, as it speaks it.
+    /// Its HTTP version.
     version: &'static str,
-    /// How its requests came, as a URI says it.
+    /// The URI scheme of its requests.
     scheme: &'static str,
 }
 
-/// The lines that say whence a request comes that has passed no other proxy.
+/// Cached forwarding headers for a request that passed no other proxy.
 #[derive(Debug, Default)]
 struct Usual {
-    /// The host that it asks.
+    /// The requested host.
     host: Vec<u8>,
     lines: Vec<u8>,
 }
 
 impl Client {
-    /// Where its connection comes from.
+    /// The connection's source address.
     pub(super) fn address(&self) -> &str {
         &self.address
     }
 
-    /// The version of HTTP in which `request` came.
+    /// The HTTP version of `request`.
     pub(super) fn version(&self, request: &Request<'_, '_>) -> &'static str {
         if request.is_http10 {
             "1.0"
@@ -88,7 +88,7 @@ impl Client {
 }
 
 impl Hop {
-    /// The proxy of this instance name. What is not fit for a `Via` pseudonym becomes a dash.
+    /// Creates the hop for this instance. Characters not allowed in a `Via` pseudonym become dashes.
     pub(super) fn new(instance: &str, trusted: Vec<IpNet>) -> Self {
         let fit = |c: char| {
             if c.is_ascii_alphanumeric() || c == '.' {
@@ -110,8 +110,8 @@ impl Hop {
             .any(|network| network.contains(&address))
     }
 
-    /// The address from which a request with these fields comes: that of the client, or of whoever is behind
-    /// it where it is a proxy that is trusted. What was written before one that is not is anybody's word.
+    /// The request's originating address. Follows `X-Forwarded-For` back through trusted proxies
+    /// and stops at the first untrusted address, because earlier entries can be spoofed.
     pub(super) fn origin<'c>(&self, client: &'c Client, fields: &Fields<'_, '_>) -> Cow<'c, str> {
         let mut origin = Cow::Borrowed(client.address.as_str());
         if client.is_trusted {
@@ -126,7 +126,7 @@ impl Hop {
         origin
     }
 
-    /// What is the same for all requests from there, on every proxy.
+    /// A hash of the originating address, identical on every proxy.
     pub(super) fn key(&self, client: &Client, fields: &Fields<'_, '_>) -> u64 {
         if client.is_trusted {
             seed(self.origin(client, fields).as_bytes())
@@ -135,7 +135,7 @@ impl Hop {
         }
     }
 
-    /// The client at `address`, which has come in this manner.
+    /// Describes the client at `address`.
     pub(super) fn client(&self, address: IpAddr, manner: Manner) -> Client {
         let version = if manner.is_http2 { "2.0" } else { "1.1" };
         let scheme = if manner.is_secure { "https" } else { "http" };
@@ -166,9 +166,8 @@ impl Hop {
         })
     }
 
-    /// Writes the head of a client's request as ours to an endpoint. `upgrade` is the protocol that
-    /// the client asks to switch to, where that may be asked of the endpoint. `id` becomes the one by
-    /// which the request is known from here on.
+    /// Writes the request head to send to an endpoint. `upgrade` is the protocol that the client
+    /// requests, if that may be forwarded. Sets `id` to the request's id.
     pub(super) fn write_request(
         &self,
         out: &mut Vec<u8>,
@@ -182,9 +181,9 @@ impl Hop {
         let trace = Trace::new(fields.only(Field::Traceparent), randoms);
         id.set(fields.only(Field::XRequestId), &trace);
         let keeps = |field| match field {
-            // Answered here, when the body is first read.
+            // The proxy handles this when it first reads the body.
             Field::Expect => false,
-            // Follows, as it was understood.
+            // Written below from the parsed value.
             Field::ContentLength => false,
             Field::XForwardedHost
             | Field::XForwardedProto
@@ -224,8 +223,7 @@ impl Hop {
     }
 }
 
-/// An address as it is written; without the machinery of `Display`, which costs more than all else that is said of a
-/// client.
+/// Formats an address without `Display`, which costs more than all other per-client header work.
 fn text_of(address: IpAddr) -> String {
     let IpAddr::V4(address) = address else {
         return address.to_string();
@@ -240,7 +238,7 @@ fn text_of(address: IpAddr) -> String {
     text
 }
 
-/// A target in the characters that a URI may have (RFC 3986, 2.1). Who types one with others means their bytes.
+/// Percent-encodes the non-ASCII bytes of a target (RFC 3986, 2.1).
 fn encoded(target: &str) -> Cow<'_, str> {
     if target.is_ascii() {
         return Cow::Borrowed(target);
@@ -248,7 +246,7 @@ fn encoded(target: &str) -> Cow<'_, str> {
     Cow::Owned(percent_encode(target.as_bytes()))
 }
 
-/// Whether the client takes trailers (RFC 9110, 10.1.4). What else it takes is between it and this proxy.
+/// Whether the client accepts trailers (RFC 9110, 10.1.4). Other `TE` values apply only to this hop.
 fn takes_trailers(fields: &Fields<'_, '_>) -> bool {
     fields
         .elements(Field::Te)
@@ -256,7 +254,7 @@ fn takes_trailers(fields: &Fields<'_, '_>) -> bool {
 }
 
 impl Hop {
-    /// Writes whence a request comes.
+    /// Writes the forwarding headers.
     fn write_origin(&self, out: &mut Vec<u8>, request: &Request<'_, '_>, client: &Client) {
         let host = request.host;
         let by_proxies = [
@@ -273,7 +271,7 @@ impl Hop {
             if usual.host != host {
                 usual.host = host.to_vec();
                 usual.lines.clear();
-                // Enough for most, so that a connection with one request does not pay for their growth.
+                // Usually enough, so that a single-request connection does not pay for reallocation.
                 usual.lines.reserve(USUAL_BYTES);
                 self.write_anew(&mut usual.lines, request, client);
             }
@@ -282,7 +280,7 @@ impl Hop {
         self.write_anew(out, request, client);
     }
 
-    /// Writes it for this request, behind what other proxies said.
+    /// Writes the forwarding headers without the cache, appending to those of earlier proxies.
     fn write_anew(&self, out: &mut Vec<u8>, request: &Request<'_, '_>, client: &Client) {
         let fields = &request.fields;
         let claim = |field, parameter| {
@@ -318,7 +316,7 @@ impl Hop {
         if !(client.is_trusted && fields.has(Field::XForwardedHost)) {
             write(out, &[b"X-Forwarded-Host: ", host, b"\r\n"]);
         }
-        // Who reads this reads it instead of all others.
+        // Servers that use `X-Real-IP` ignore the other forwarding headers.
         if !client.is_trusted && fields.has(Field::XRealIp) {
             write(out, &[b"X-Real-IP: ", address, b"\r\n"]);
         }
@@ -340,8 +338,8 @@ fn claimed<'b>(fields: &Fields<'_, 'b>, field: Field, parameter: &str) -> Option
     })
 }
 
-/// Whether all quoted strings in a value end (RFC 9110, 5.6.4). One that does not would take in whatever is written
-/// behind it.
+/// Whether all quoted strings in a value are terminated (RFC 9110, 5.6.4). An unterminated one
+/// would swallow the element appended after it.
 fn ends_its_quotes(value: &[u8]) -> bool {
     let mut is_quoted = false;
     let mut bytes = value.iter();
@@ -357,7 +355,7 @@ fn ends_its_quotes(value: &[u8]) -> bool {
     !is_quoted
 }
 
-/// An element of `X-Forwarded-For`, which some write with a port.
+/// Parses an `X-Forwarded-For` element, which may include a port.
 fn read_address(element: &[u8]) -> Option<IpAddr> {
     let text = str::from_utf8(element).ok()?;
     let bare = text
@@ -368,22 +366,22 @@ fn read_address(element: &[u8]) -> Option<IpAddr> {
     address.ok().map(|address| address.to_canonical())
 }
 
-/// What a response to a client depends on beside what the endpoint answered.
+/// The inputs for a response head, other than the endpoint's response.
 pub(super) struct Reply<'a> {
     /// The client speaks HTTP/1.0.
     pub(super) is_http10: bool,
-    /// What becomes of its connection afterwards.
+    /// Whether the connection closes after the response.
     pub(super) closes: bool,
-    /// Who answered.
+    /// The node that responded.
     pub(super) node: &'a str,
-    /// What keeps the client there from now on.
+    /// If present, sets an affinity cookie for that node.
     pub(super) affinity: Option<&'a Affinity>,
     pub(super) request_id: &'a RequestId,
-    /// Now, as `Date` has it; for servers that do not say so themselves.
+    /// The current `Date` value, for responses that lack one.
     pub(super) date: &'a [u8],
 }
 
-/// Writes the head of an endpoint's response as ours to a client.
+/// Writes an endpoint's response head, rewritten for the client.
 pub(super) fn write_response(out: &mut Vec<u8>, response: &Response<'_, '_>, reply: &Reply<'_>) {
     let fields = &response.fields;
     let is_same = response.is_http10 == reply.is_http10;
@@ -431,7 +429,7 @@ pub(super) fn write_response(out: &mut Vec<u8>, response: &Response<'_, '_>, rep
     out.extend_from_slice(b"\r\n\r\n");
 }
 
-/// Writes the head of a response that is not the last to its request: 101, or one such as 103.
+/// Writes the head of an interim response, such as 101 or 103.
 pub(super) fn write_interim(out: &mut Vec<u8>, response: &Response<'_, '_>) {
     let mut digits = itoa::Buffer::new();
     let first = status_line(false, response.status, response.reason, &mut digits);
@@ -476,7 +474,7 @@ fn status_line<'a>(
     [version, status, b" ", reason.as_bytes(), b"\r\n"]
 }
 
-/// Writes what becomes of the connection, where the version of the client does not say it.
+/// Writes `Connection` for a closing connection, or for a persistent HTTP/1.0 one.
 pub(super) fn write_connection(out: &mut Vec<u8>, is_http10: bool, closes: bool) {
     if closes {
         out.extend_from_slice(b"Connection: close\r\n");
@@ -505,9 +503,9 @@ pub(super) fn write_chunk_size(out: &mut Vec<u8>, size: usize) {
 
 const CHUNKED: &[u8] = b"Transfer-Encoding: chunked\r\n";
 
-/// Writes the first line, and then those that pass, in their order: of the fields that `keeps` allows,
-/// those that speak of more than one hop. `is_same`: the first line may stand in the head already; it
-/// does if it is as long, since it is made of parts of that.
+/// Writes the start line and then, in order, the end-to-end fields that `keeps` allows. With
+/// `is_same`, the start line consists of parts of the original, so it is copied if the lengths
+/// match.
 fn write_kept(
     out: &mut Vec<u8>,
     first: &[&[u8]],
@@ -516,7 +514,7 @@ fn write_kept(
     keeps: impl Fn(Field) -> bool,
 ) {
     let names_fields = fields.names_others();
-    // Neighbours that stand as they would be written are copied together.
+    // Adjacent lines in canonical form are copied in one run.
     let length = first.iter().map(|part| part.len()).sum();
     let mut run = 0..0;
     if is_same && fields.begin() == Some(length) {
@@ -554,7 +552,7 @@ fn write_kept(
     flush(out, run);
 }
 
-/// Writes a field that is a list on one line, with an element more than came.
+/// Writes a list-valued field on one line, with `element` appended.
 fn write_appended<'b>(
     out: &mut Vec<u8>,
     name: &str,

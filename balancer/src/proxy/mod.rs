@@ -72,24 +72,24 @@ use crate::metrics::{ProxyMetrics, RouteCounters};
 use crate::routes::Routes;
 use crate::spans::RequestTracer;
 
-/// Connections that wait in the kernel to be accepted.
+/// The listen backlog.
 const BACKLOG: i32 = 1024;
 
-/// Connections that wait to be taken over by another worker. When so many wait, whoever accepted them
-/// serves them.
+/// Maximum number of connections queued for handover to a worker. Beyond it, the accepting worker
+/// serves them itself.
 const HANDOVERS_MAX: usize = 64;
 
-/// What the proxy is about to do with requests.
+/// The proxy's shutdown phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Lifecycle {
     Serving,
-    /// Finish what is there, begin nothing that was not on its way.
+    /// Finish requests that are in flight or in transit, and accept no others.
     Draining,
-    /// Leave everything.
+    /// Abort everything.
     Stopped,
 }
 
-/// A proxy that has its address and serves nobody yet.
+/// A proxy that is bound but not serving yet.
 #[derive(Debug)]
 pub struct Proxy {
     /// One for each worker.
@@ -102,10 +102,10 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Takes `address` at once. Clients that connect from now on wait until [`Proxy::run`].
+    /// Binds `address` immediately. Clients that connect wait until [`Proxy::run`].
     ///
     /// # Errors
-    /// The address is in use, or the system refuses it; either names the address.
+    /// The address is in use or cannot be bound. The error names the address.
     pub fn bind(
         address: SocketAddr,
         balancer: Balancer,
@@ -138,7 +138,7 @@ impl Proxy {
         self
     }
 
-    /// Where it listens; with the port that was given out if none was asked for.
+    /// The listening address, with the assigned port if port 0 was requested.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
@@ -212,7 +212,7 @@ impl Proxy {
     }
 }
 
-/// A proxy that serves. Dropping it stops it at once, and cuts what is in flight.
+/// A running proxy. Dropping it stops it immediately and aborts requests in flight.
 #[derive(Debug)]
 pub struct RunningProxy {
     local_addr: SocketAddr,
@@ -221,7 +221,7 @@ pub struct RunningProxy {
     lifecycle: watch::Sender<Lifecycle>,
     timeouts: Arc<ArcSwap<Timeouts>>,
     threads: Vec<JoinHandle<()>>,
-    /// How many requests each thread cut, sent when it ends.
+    /// The number of requests that each thread aborted, sent when it exits.
     finished: Vec<oneshot::Receiver<usize>>,
 }
 
@@ -243,20 +243,20 @@ impl Reconfigure {
     }
 }
 
-/// How a shutdown went.
+/// The result of a shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Drained {
-    /// Requests that were still in flight when the grace period was over, and were cut.
+    /// Requests that were aborted because they were still in flight after the grace period.
     pub cut: usize,
 }
 
 impl RunningProxy {
-    /// Where it listens.
+    /// The listening address.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
 
-    /// Its rules for some paths.
+    /// The per-path rules.
     pub fn routes(&self) -> &Routes {
         &self.routes
     }
@@ -270,18 +270,17 @@ impl RunningProxy {
         }
     }
 
-    /// What it has counted.
+    /// The proxy's metrics.
     pub fn metrics(&self) -> &Arc<ProxyMetrics> {
         &self.metrics
     }
 
-    /// Stops, and loses nothing that ends within `grace`.
+    /// Shuts down gracefully. Requests that finish within `grace` are not lost.
     ///
-    /// Clients already connected, in the kernel's queue too, are served; new ones are refused.
-    /// Every response now says `Connection: close`. A connection without a request is closed
-    /// after [`ProxyConfig::drain_idle`], so that a request that is on its way is still answered.
-    /// Returns as soon as no connection is left, at the latest when `grace` is over and what is
-    /// then in flight is cut.
+    /// Connected clients are served, including those in the listen backlog, and new ones are
+    /// refused. Every response now carries `Connection: close`. An idle connection is closed after
+    /// [`ProxyConfig::drain_idle`], so that a request in transit still gets a response. Returns
+    /// when no connection is left, or when `grace` expires and the remaining requests are aborted.
     pub async fn shutdown(mut self, grace: Duration) -> Drained {
         self.lifecycle.send_replace(Lifecycle::Draining);
         let deadline = tokio::time::Instant::now() + grace;
@@ -305,7 +304,7 @@ impl RunningProxy {
                 finished.await
             }
         };
-        // A thread that died said so in the log and took its connections with it.
+        // A thread that panicked has already logged it and dropped its connections.
         cut.unwrap_or(0)
     }
 
@@ -326,7 +325,7 @@ impl RunningProxy {
             };
             let is_awaited = started.send(outcome).is_ok();
             if let (Some(runtime), true) = (runtime, is_awaited) {
-                // Nobody waits for the number if the proxy was dropped.
+                // There is no receiver if the proxy was dropped.
                 let _ = finish.send(work(&runtime));
             }
         });
@@ -351,12 +350,13 @@ impl Drop for RunningProxy {
     }
 }
 
-/// So many listeners on one address, which nobody else has.
+/// Binds `count` listeners to one address, exclusively for this process.
 fn listen(address: SocketAddr, count: usize) -> io::Result<(Vec<TcpListener>, SocketAddr)> {
     let first = socket(address)?;
     first.bind(&address.into())?;
     first.listen(BACKLOG)?;
-    // Not before it listens: whoever says this first shares the address with any process of the same user.
+    // Set only after listening. Set earlier, it would let the bind succeed on an address that
+    // another process of the same user shares.
     first.set_reuse_port(true)?;
     let first = TcpListener::from(first);
     let local_addr = first.local_addr()?;
@@ -374,9 +374,9 @@ fn listen(address: SocketAddr, count: usize) -> io::Result<(Vec<TcpListener>, So
 fn socket(address: SocketAddr) -> io::Result<Socket> {
     let family = Domain::for_address(address);
     let socket = Socket::new(family, Type::STREAM, Some(Protocol::TCP))?;
-    // A restart must not wait for the connections of the process before to be forgotten.
+    // A restart must not wait for the previous process's connections to leave `TIME_WAIT`.
     socket.set_reuse_address(true)?;
-    // What is accepted has it too.
+    // Accepted sockets inherit this option.
     socket.set_tcp_nodelay(true)?;
     socket.set_nonblocking(true)?;
     Ok(socket)

@@ -11,10 +11,10 @@ use super::upstream::Upstream;
 use crate::balancer::{IdleCount, Picked};
 use crate::config::PoolConfig;
 
-/// How long before an endpoint closes a connection nothing more is sent on it: the two could meet.
+/// A safety margin before the endpoint's idle timeout, so that a request does not race with the close.
 const CLOSING: Duration = Duration::from_secs(1);
 
-/// Idle connections, by the endpoint that they lead to.
+/// Idle connections, by endpoint.
 pub(super) struct Pool {
     config: PoolConfig,
     /// A list, because endpoints are few.
@@ -25,7 +25,7 @@ struct Idle {
     upstream: Upstream,
     /// When its last response began. The server's idle timer cannot have started earlier.
     responded: Instant,
-    /// When it is too old.
+    /// When it expires.
     until: Instant,
 }
 
@@ -37,8 +37,9 @@ impl Pool {
         }
     }
 
-    /// Takes the connection to the endpoint that was used last. With `must_be_quiet`, only one that is
-    /// still open and was used too recently for the server to be closing it; this costs a system call.
+    /// Takes the most recently used connection to the endpoint. With `must_be_quiet`, it must be
+    /// verified open, which costs a system call, and be too recently used for the server to be
+    /// closing it.
     pub(super) fn take(
         &self,
         picked: &Picked,
@@ -54,7 +55,7 @@ impl Pool {
         }) = idle.pop()
         {
             if until < now {
-                // Those below it are older still.
+                // The remaining connections are even older.
                 idle.clear();
                 return None;
             }
@@ -70,8 +71,8 @@ impl Pool {
         None
     }
 
-    /// Gives a connection back at `now` whose last response has been read to its end. The endpoint may have said
-    /// how long it keeps it at most.
+    /// Returns a connection whose last response was read completely. `said` is the idle timeout
+    /// that the endpoint announced, if any.
     pub(super) fn give_back(
         &self,
         picked: &Picked,
@@ -101,8 +102,7 @@ impl Pool {
         }
     }
 
-    /// Closes the connections that are too old, and those that the other side has closed; forgets
-    /// endpoints without any. Counts what is left.
+    /// Drops expired and remotely closed connections and empty pools, and updates the idle counts.
     pub(super) fn evict_idle(&self, now: Instant) {
         self.idle.borrow_mut().retain_mut(|(count, idle)| {
             idle.retain(|idle| now <= idle.until && idle.upstream.transport.seems_open());

@@ -8,10 +8,10 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncWrite, ReadBuf};
 use tokio::net::tcp::WriteHalf;
 
-/// The side of a client's connection that takes responses.
+/// The write side of a client connection.
 pub(super) trait Recipient: AsyncWrite + Unpin {
-    /// Hears of the client while it waits: one and more if it sends its next request, zero if it sends
-    /// nothing more, an error if it is gone. Nothing of what it sends is taken.
+    /// Peeks at the waiting client without consuming input. Returns a positive count for a
+    /// pipelined request, zero for a half-close, and an error for a disconnect.
     fn poll_heard(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>>;
 }
 

@@ -20,52 +20,52 @@ use crate::http1::{
 };
 use crate::spans::RequestSpan;
 
-/// Bytes that a body of known length has to bring in the time for which one may stand still.
+/// Bytes that a body of known length must deliver within each idle timeout.
 const PACE: u64 = 500;
 
-/// A request whose head is at the front of its buffer, ready to be sent; by default, room for one.
+/// A request whose rewritten head is at the front of its buffer. The default is an empty placeholder.
 #[derive(Default)]
 pub(super) struct ClientRequest {
     pub(super) terms: Terms,
     pub(super) payload: Payload,
 }
 
-/// What has been asked for, and how.
+/// The properties of a request that affect forwarding.
 #[derive(Default)]
 pub(super) struct Terms {
     pub(super) is_http10: bool,
     /// It is a HEAD: the response has no body.
     pub(super) is_head: bool,
-    /// Carrying it out twice does what carrying it out once does.
+    /// It is idempotent, and therefore safe to retry.
     pub(super) is_idempotent: bool,
     /// It has passed this proxy before.
     pub(super) is_loop: bool,
     pub(super) options: RequestOptions,
-    /// The endpoint is asked to switch to another protocol.
+    /// It asks the endpoint for a protocol upgrade.
     pub(super) asks_upgrade: bool,
-    /// The client wants no other request on this connection.
+    /// The client wants the connection closed after this request.
     pub(super) closes: bool,
 }
 
-/// The bytes of a request: where in its buffer they are, and whether more belong to it.
+/// The position of a request's bytes in its buffer, and the state of its body.
 #[derive(Default)]
 pub(super) struct Payload {
-    /// The client sends its body only when it is told to.
+    /// The client waits for `100 Continue` before sending its body.
     pub(super) awaits_continue: bool,
     body: Body,
-    /// Bytes of the head.
+    /// The length of the head.
     head: usize,
     /// Bytes at the front of the buffer that go to the endpoint.
     ready: usize,
-    /// Where in the buffer begins what has not been looked at.
+    /// The offset of the first unparsed byte in the buffer.
     seen: usize,
-    /// Since when the body has to bring [`PACE`], and how much of it was left then.
+    /// When the current [`PACE`] period began, and how much of the body remained then.
     paced: Option<(Instant, u64)>,
 }
 
 impl ClientRequest {
-    /// Becomes the request at the front of `buffer`, and says whether it did: not if its head has not all
-    /// come. `id` becomes the one that it is known by, and `note` sees it as it came.
+    /// Parses the request at the front of `buffer` into `self`. Returns false if its head is
+    /// incomplete. Sets `id` to the request's id, and calls `note` with the original request.
     pub(super) fn take(
         &mut self,
         (buffer, scratch): (&mut Buffer, &mut Vec<u8>),
@@ -122,7 +122,7 @@ impl ClientRequest {
 }
 
 impl Payload {
-    /// Looks at what has come since. What belongs to the body is put behind what is ready.
+    /// Parses newly received bytes and appends the body's to the ready part.
     pub(super) fn take(&mut self, buffer: &mut Buffer) -> Result<(), BodyRefusal> {
         let bytes = buffer.bytes_mut();
         let taken = self.body.take(&mut bytes[self.seen..], Keep::Chunks)?;
@@ -139,19 +139,19 @@ impl Payload {
         Ok(())
     }
 
-    /// Whether all of the body has come.
+    /// Whether the whole body has arrived.
     pub(super) fn is_whole(&self) -> bool {
         self.body.is_done()
     }
 
-    /// Whether more than this has to be held for the whole body. What comes beside its bytes, as the
-    /// extensions of chunks, is held as well.
+    /// Whether buffering the whole body takes more than `bytes_max`, including framing such as
+    /// chunk extensions.
     pub(super) fn is_longer_than(&self, bytes_max: usize) -> bool {
         let here = self.seen.saturating_sub(self.head) as u64;
         here.saturating_add(self.body.left()) > bytes_max as u64
     }
 
-    /// Has the head tell the endpoint how long the client still waits, where that has told it by itself.
+    /// Updates `Basic-Timeout` to the remaining time, if the client sent that header.
     pub(super) fn tell_time_left(&mut self, buffer: &mut Buffer, left: Duration) {
         const NAME: &[u8] = b"Basic-Timeout:";
         let mut place = 0;
@@ -191,10 +191,10 @@ impl Payload {
         [self.head, self.ready, self.seen] = [head.len(); 3];
     }
 
-    /// How long more of the body may take to come, asked at `now`, where a body may stand still for `limit`.
+    /// The time left at `now` for the next part of the body, given the idle timeout `limit`.
     pub(super) fn timers(&mut self, now: Instant, limit: Duration) -> Duration {
         let left = self.body.left();
-        // One without a length may be one side of a conversation.
+        // A body without a length may be an interactive stream, so it has no minimum rate.
         let drips = |(_, before): &(_, u64)| self.body.has_length() && before - left < PACE;
         let (since, before) = self.paced.filter(drips).unwrap_or((now, left));
         self.paced = Some((since, before));
@@ -206,23 +206,22 @@ impl Payload {
         &buffer.bytes()[..self.ready]
     }
 
-    /// What was ready has been sent and is not needed again.
+    /// Discards the ready bytes after they have been sent.
     pub(super) fn sent(&mut self, buffer: &mut Buffer) {
         buffer.consume(self.seen);
         (self.ready, self.seen) = (0, 0);
     }
 }
 
-/// Tells when it is worth looking for a head, so that one that comes byte by byte is not read anew for
-/// each of them.
+/// Decides when to try parsing a head, so that one that arrives byte by byte is not reparsed for each byte.
 #[derive(Debug, Default)]
 pub(super) struct Lookout {
-    /// How much of the buffer has been looked at in vain.
+    /// The number of buffered bytes already scanned.
     seen: usize,
 }
 
 impl Lookout {
-    /// Whether the head at the front of `buffer` may have become whole.
+    /// Whether the head at the front of `buffer` may now be complete.
     pub(super) fn may_see_a_head(&mut self, buffer: &mut Buffer) -> bool {
         // RFC 9112, 2.2: empty lines before a request line are to be ignored.
         while buffer.bytes().starts_with(b"\r\n") {
@@ -236,17 +235,17 @@ impl Lookout {
                 .get(seen..)
                 .is_some_and(|new| new.contains(&b'\n'))
         };
-        // Without the end of a line nothing becomes whole, but it can become too long.
+        // Without a new line ending the head cannot be complete, but it can become too long.
         let is_worth_it = seen == 0 || has_line_end() || buffer.len() > HEAD_BYTES_MAX;
         // A CR alone may be half of an empty line.
         is_worth_it && buffer.bytes() != b"\r"
     }
 }
 
-/// The protocol that a client asks to switch to, if an endpoint may be asked for it.
+/// The protocol that the client asks to upgrade to, if the upgrade may be forwarded.
 ///
-/// Not HTTP/2: a server that switches to it would take requests past this proxy. Nor with a body, or
-/// several protocols to choose from, which nobody needs.
+/// HTTP/2 is excluded, because its requests would then bypass this proxy. Upgrades with a body or
+/// with several protocols are also excluded, since they are not needed in practice.
 fn upgrade<'b>(request: &Request<'_, 'b>) -> Option<&'b [u8]> {
     let fields = &request.fields;
     if !fields.has(Field::Upgrade) || request.is_http10 || request.framing != Framing::Length(0) {

@@ -13,20 +13,20 @@ use crate::retry;
 use crate::routes::{Access, HashKey, Repeat, Route, Routes, path_of};
 use crate::strategy::{Spread, seed};
 
-/// What is to be respected when an endpoint is picked, and waited for.
+/// The options that control endpoint selection and timeouts for one request.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RequestOptions {
-    /// The configured rule that holds for the path.
+    /// The configured route for the path.
     pub(super) route: Option<Arc<Route>>,
-    /// How the endpoint is chosen, if not as for all others.
+    /// The path's strategy override, if any.
     pub(super) spread: Option<Arc<Spread>>,
-    /// The endpoint at which the client stays.
+    /// The client's sticky endpoint.
     pub(super) stay: Option<EndpointId>,
     /// The method is safe (RFC 9110, 9.2.1).
     pub(super) is_safe: bool,
-    /// The cookie that says so is to be replaced.
+    /// The affinity cookie was signed with an old key and must be replaced.
     pub(super) is_stay_old: bool,
-    /// Requests with the same one are to meet the same endpoint.
+    /// The hash key. Requests with the same key go to the same endpoint.
     pub(super) key: u64,
     /// How long the client waits for the head of a response once its request has been sent.
     pub(super) timeout: Option<Duration>,
@@ -43,13 +43,13 @@ impl RequestOptions {
         access.map_or(!self.is_safe, |access| access == Access::Write)
     }
 
-    /// How long the client still waits, where that is less than it has told: an endpoint is to be told this instead.
+    /// The remaining time to send to the endpoint, if it is less than the client's original timeout.
     pub(super) fn time_to_tell(&self, left: Option<Duration>) -> Option<Duration> {
         left.filter(|left| Some(*left) < self.timeout)
     }
 }
 
-/// By what requests are led.
+/// The affinity and route settings from which request options are derived.
 #[derive(Debug, Default)]
 pub(super) struct Guide {
     affinity: Option<Affinity>,
@@ -61,7 +61,7 @@ impl Guide {
         Self { affinity, routes }
     }
 
-    /// What the client wishes that is known by `client` where requests are told apart by their clients.
+    /// Derives a request's options. `client` is the key used when hashing by client.
     pub(super) fn options(&self, request: &Request<'_, '_>, client: u64) -> RequestOptions {
         let fields = &request.fields;
         let rules = self.routes.now();
@@ -88,7 +88,7 @@ impl Guide {
         }
     }
 
-    /// Whether to carry a request out twice does what to carry it out once does.
+    /// Whether the request is idempotent, according to its route or else its method and headers.
     pub(super) fn is_idempotent(
         &self,
         request: &Request<'_, '_>,
@@ -103,14 +103,15 @@ impl Guide {
         }
     }
 
-    /// What keeps a client at `node` from now on that stayed elsewhere, or nowhere, or by an old cookie.
+    /// The signer, if the client needs a new cookie for `node` because its cookie is missing, names
+    /// another node or uses an old key.
     pub(super) fn move_to(&self, node: &EndpointId, options: &RequestOptions) -> Option<&Affinity> {
         let affinity = self.affinity.as_ref();
         affinity.filter(|_| options.is_stay_old || options.stay.as_ref() != Some(node))
     }
 }
 
-/// A time as `Basic-Timeout` tells it: seconds, with decimals or without.
+/// Parses a `Basic-Timeout` value: seconds, with optional decimals.
 fn seconds(value: &[u8]) -> Option<Duration> {
     let is_number = value.iter().all(|c| c.is_ascii_digit() || *c == b'.');
     let seconds = str::from_utf8(value).ok().filter(|_| is_number)?;

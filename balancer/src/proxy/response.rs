@@ -24,10 +24,10 @@ use super::writes::Write;
 use crate::balancer::{FailureKind, Outcome, Picked};
 use crate::http1::{Body, Framing, HeaderSlots, Keep, Response, Unfit};
 
-/// How far a request has come, told by its two directions to each other.
+/// The progress of an exchange, shared by its upload and its response.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// The endpoint has taken all of it.
+    /// The endpoint has accepted the whole request.
     pub(super) is_sent: Cell<bool>,
     /// The client has been sent a part of the response.
     pub(super) is_answered: Cell<bool>,
@@ -39,30 +39,30 @@ pub(super) struct Progress {
 #[derive(Debug)]
 pub(super) enum Relayed {
     Whole {
-        /// The endpoint's connection can serve another request ...
+        /// Whether the endpoint's connection can be reused.
         endpoint_stays: bool,
-        /// ... within this time, if it said so.
+        /// The idle timeout that the endpoint announced, if any.
         idle_max: Option<Duration>,
-        /// The client was told that its own closes.
+        /// Whether the client was told that its connection closes.
         client_closes: bool,
     },
-    /// Both sides speak another protocol from here on. These are the first bytes of the endpoint's.
+    /// The connection was upgraded. Holds the endpoint's first bytes of the new protocol.
     Switched(Buffer),
 }
 
-/// Why no whole response has reached the client.
+/// Why the client did not receive a complete response.
 pub(super) enum RelayError {
-    /// The endpoint failed, and said this. The client knows nothing of it.
+    /// The endpoint failed with this error, before any of its response reached the client.
     Endpoint(FailureKind, String),
-    /// The endpoint is no longer worth waiting for, and this request goes elsewhere.
+    /// The endpoint is presumed lost, and the request is retried elsewhere.
     Forsaken(String),
-    /// There is nobody to be answered, or no time.
+    /// The client disconnected or timed out, or the proxy stopped.
     Client(Failure),
-    /// The response broke off.
+    /// The response was truncated.
     Cut,
 }
 
-/// What a response depends on beside its endpoint.
+/// The context for relaying one response.
 pub(super) struct ResponseRelay<'a> {
     pub(super) worker: &'a Worker,
     pub(super) timers: &'a Timers,
@@ -73,25 +73,25 @@ pub(super) struct ResponseRelay<'a> {
     pub(super) picked: &'a Picked,
     /// When the endpoint was picked.
     pub(super) began: Instant,
-    /// Whether the request may leave the endpoint for another.
+    /// Whether the request may abandon this endpoint for another.
     pub(super) may_leave: bool,
-    /// How long the endpoint may take for the head.
+    /// The timeout for the response head.
     pub(super) limit: Duration,
-    /// How long the client waits for it, if it has said so.
+    /// The time left until the client's deadline, if it set one.
     pub(super) time_left: Option<Duration>,
     /// Set if the response must be held until it is replicated.
     pub(super) write: Option<&'a Write<'a>>,
 }
 
-/// How a body goes on to the client.
+/// How a body is forwarded to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Delivery {
     keep: Keep,
-    /// It ends with the endpoint's connection, and is put into chunks, so that the client sees its end.
+    /// A close-delimited body is converted to chunks, so that the client can detect its end.
     in_chunks: bool,
 }
 
-/// The head of a final response, as it goes to the client.
+/// The forwarding state derived from a final response head.
 struct Head {
     body: Body,
     delivery: Delivery,
@@ -101,7 +101,7 @@ struct Head {
 }
 
 impl Head {
-    /// Puts the trailers behind the last of the body, for a client to whom it goes in chunks.
+    /// Appends the trailers after the last chunk, if the client receives chunks.
     fn push_trailers(&mut self, buffer: &mut Buffer) {
         if self.delivery.keep == Keep::Chunks
             && let Some(trailers) = self.body.trailers()
@@ -111,18 +111,18 @@ impl Head {
     }
 }
 
-/// What came of reading a head.
+/// The result of parsing a response head.
 enum Step {
-    /// The final one. The buffer begins with it, and with what of the body came with it.
+    /// A final response. The buffer holds its head and the body received so far.
     Final(Head),
-    /// One that others follow. It has been written to the buffer's front, and is so long.
+    /// An interim response of this length, rewritten at the front of the buffer.
     Interim(usize),
     Switched(usize),
     Partial,
 }
 
 impl ResponseRelay<'_> {
-    /// Brings the response from the endpoint to the client.
+    /// Relays the response from the endpoint to the client.
     pub(super) async fn relay(
         &self,
         endpoint: &mut ReadHalf<'_>,
@@ -134,7 +134,7 @@ impl ResponseRelay<'_> {
             match self.read_head(&mut buffer)? {
                 Step::Final(head) => break head,
                 Step::Partial => {
-                    // Byte by byte it may not take longer than at once.
+                    // The timeout covers the whole head, even if it arrives byte by byte.
                     begun = (!buffer.is_empty()).then(|| begun.unwrap_or(self.timers.now()));
                     self.read(endpoint, client, &mut buffer, begun).await?;
                 }
@@ -181,7 +181,7 @@ impl ResponseRelay<'_> {
         Ok(PENDING.len())
     }
 
-    /// Reads on until there is a head, of which a part may have come since it was `begun`.
+    /// Reads more of the response head. `begun` is when its first bytes arrived, if any have.
     async fn read(
         &self,
         endpoint: &mut ReadHalf<'_>,
@@ -207,7 +207,7 @@ impl ResponseRelay<'_> {
             Ok(1..) => Ok(()),
             Ok(0) => failed(FailureKind::Reset, "it closed the connection".to_owned()),
             Err(Trouble::Io(error)) => failed(FailureKind::Reset, error.to_string()),
-            // That the client has no time is no fault of the endpoint.
+            // The client's deadline expired, which is not the endpoint's fault.
             Err(Trouble::Overdue) if limit < own => Err(RelayError::Client(Failure::Deadline)),
             Err(Trouble::Overdue) => {
                 let limit = self.limit;
@@ -219,7 +219,7 @@ impl ResponseRelay<'_> {
         }
     }
 
-    /// Reads once from the endpoint: how many bytes, zero at the end.
+    /// Reads once from the endpoint and returns the byte count, zero at EOF.
     fn hear(
         &self,
         limit: Duration,
@@ -228,12 +228,12 @@ impl ResponseRelay<'_> {
         way_out: Option<WayOut<'_>>,
         buffer: &mut Buffer,
     ) -> impl Future<Output = Result<usize, Trouble>> {
-        // While the client still sends, whoever reads that sees it leave.
+        // While the client is still sending, the upload detects a disconnect.
         let client = self.progress.is_sent.get().then_some(client);
         transfer::hear(self.timers, limit, endpoint, client, way_out, buffer)
     }
 
-    /// Writes to the client. That it has left is nobody's failure.
+    /// Writes to the client. A disconnect does not count as an endpoint failure.
     async fn write(&self, client: &mut impl Recipient, mut bytes: &[u8]) -> Result<(), RelayError> {
         let limit = self.worker.timeouts().body_idle;
         let all = bytes.len();
@@ -248,7 +248,7 @@ impl ResponseRelay<'_> {
         })
     }
 
-    /// Looks whether a head is at the front of `buffer`, and puts ours in its place.
+    /// Parses the head at the front of `buffer`, if complete, and replaces it with the rewritten one.
     fn read_head(&self, buffer: &mut Buffer) -> Result<Step, RelayError> {
         let malformed = |error: String| RelayError::Endpoint(FailureKind::Malformed, error);
         if buffer.is_empty() {
@@ -274,7 +274,7 @@ impl ResponseRelay<'_> {
                 return Ok(Step::Switched(scratch.len()));
             }
             100..=199 => {
-                // The client was told to continue when its body was needed.
+                // The proxy already sent its own `100 Continue` when it needed the body.
                 if response.status != 100 && !self.terms.is_http10 {
                     headers::write_interim(&mut scratch, &response);
                 }
@@ -287,7 +287,7 @@ impl ResponseRelay<'_> {
         let framing = response.framing;
         let status = response.status;
         self.account.status.set(status);
-        // The body that came with it, before anything is promised.
+        // Validate the body received so far before committing to this response.
         let bytes = &mut buffer.bytes_mut()[end..];
         let behind = bytes.len();
         let taken = head
@@ -295,7 +295,7 @@ impl ResponseRelay<'_> {
             .take(bytes, head.delivery.keep)
             .map_err(|refusal| malformed(refusal.to_string()))?;
         self.record_answer(status);
-        // What belongs to nothing makes the connection useless.
+        // Extra bytes after the response make the connection unusable.
         head.endpoint_stays &= taken.consumed == behind;
         buffer.truncate(end + taken.kept);
         head.push_trailers(buffer);
@@ -307,7 +307,7 @@ impl ResponseRelay<'_> {
         Ok(Step::Final(head))
     }
 
-    /// The endpoint has answered, be it by another protocol.
+    /// Records a response, including a protocol switch.
     fn record_answer(&self, status: u16) {
         let (now, options) = (Instant::now(), &self.terms.options);
         self.progress.responded.set(Some(now));
@@ -315,7 +315,7 @@ impl ResponseRelay<'_> {
             .record_answer(now, self.picked, self.began, options, status);
     }
 
-    /// Writes our head, and says what comes after it.
+    /// Writes the rewritten head and returns how to forward the body.
     fn write_head(&self, response: &Response<'_, '_>, out: &mut Vec<u8>) -> Head {
         let is_http10 = self.terms.is_http10;
         let ends_visibly = !is_http10 || matches!(response.framing, Framing::Length(_));
@@ -347,7 +347,7 @@ impl ResponseRelay<'_> {
         }
     }
 
-    /// Brings over the body, of which what `buffer` holds has been written.
+    /// Streams the rest of the body. The contents of `buffer` have already been written.
     async fn relay_body(
         &self,
         endpoint: &mut ReadHalf<'_>,

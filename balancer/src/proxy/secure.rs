@@ -19,14 +19,14 @@ use super::bridge;
 use super::connection::Ended;
 use super::worker::Worker;
 
-/// With what a handshake begins: the type of its record (RFC 8446, 5.1). No request does.
+/// The first byte of a TLS handshake: its record type (RFC 8446, 5.1). No HTTP request starts with it.
 pub(super) const HANDSHAKE: u8 = 22;
 
-/// How long a client may take to say that it closes, too.
+/// How long to wait for the client to close its side.
 const FAREWELL: Duration = Duration::from_secs(1);
 
-/// Serves the client behind `stream` by `serve`, which gets a socket in its place, and whether HTTP/2 was
-/// agreed on in the handshake (RFC 7301): then nothing else may come (RFC 9113, 3.2).
+/// Terminates TLS on `stream` and calls `serve` with a plaintext socket and whether ALPN selected
+/// HTTP/2 (RFC 7301), in which case no other protocol may follow (RFC 9113, 3.2).
 pub(super) async fn serve(
     worker: Rc<Worker>,
     stream: impl AsyncRead + AsyncWrite + Unpin,
@@ -72,7 +72,7 @@ pub(super) async fn serve(
         let mut is_up = false;
         loop {
             tokio::select! {
-                // Whether it has broken must be known before its socket is seen to close.
+                // Whether the response was aborted must be known before the socket's close is seen.
                 biased;
                 ended = &mut served => break ended,
                 () = &mut down, if !is_down => is_down = true,
@@ -82,13 +82,13 @@ pub(super) async fn serve(
     };
     is_broken.set(ended.is_broken);
     if !is_down {
-        // What was written last is still on its way.
+        // The last bytes written are still being forwarded.
         let _ = tokio::time::timeout(timeouts.body_idle, down).await;
     }
     if ended.is_broken {
         return ended;
     }
-    // A socket that is closed with unread bytes sends a reset, which may overtake that.
+    // Closing a socket with unread data sends a reset, which may discard those bytes.
     let mut nowhere = tokio::io::sink();
     let rest = tokio::io::copy(&mut from_client, &mut nowhere);
     let _ = tokio::time::timeout(FAREWELL, rest).await;

@@ -19,10 +19,10 @@ use slab::Slab;
 use super::Lifecycle;
 use crate::balancer::Prospect;
 
-/// Time between two looks.
+/// The interval between sweeps.
 pub(super) const LOOK: Duration = Duration::from_millis(100);
 
-/// All connections of a worker.
+/// The deadlines of all of a worker's connections.
 #[derive(Debug)]
 pub(super) struct Sweep {
     now: Cell<Instant>,
@@ -33,14 +33,14 @@ pub(super) struct Sweep {
 /// What one connection waits for.
 #[derive(Debug, Default)]
 struct Waiting {
-    /// When each of its waits is over.
+    /// The deadline of each lane.
     deadlines: [Cell<Option<Instant>>; LANES],
-    /// Of the endpoint that it waits for, if it may go elsewhere.
+    /// The endpoint being awaited, if the request may be retried elsewhere.
     prospect: RefCell<Option<Prospect>>,
     waker: RefCell<Option<Waker>>,
 }
 
-/// A connection can wait for two things at once: what its client sends, and what becomes of that.
+/// A connection can have two concurrent waits: one for the request and one for the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane {
     Request,
@@ -49,11 +49,11 @@ pub(super) enum Lane {
 
 const LANES: usize = 2;
 
-/// Why a wait ended without what was waited for.
+/// Why a wait was interrupted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Interrupt {
     Overdue,
-    /// The proxy has come as far as [`Timers::idle`] or [`Timers::within`] goes.
+    /// The proxy reached the shutdown phase that ends [`Timers::idle`] or [`Timers::within`].
     Lifecycle,
 }
 
@@ -66,7 +66,7 @@ impl Sweep {
         }
     }
 
-    /// The time of the last look.
+    /// The time of the last sweep.
     pub(super) fn now(&self) -> Instant {
         self.now.get()
     }
@@ -75,7 +75,7 @@ impl Sweep {
         self.lifecycle.get()
     }
 
-    /// Wakes whoever has waited for too long.
+    /// Wakes connections that have timed out or whose endpoint is presumed lost.
     pub(super) fn look(&self, now: Instant) {
         self.now.set(now);
         for (_, connection) in &*self.connections.borrow() {
@@ -85,7 +85,7 @@ impl Sweep {
         }
     }
 
-    /// Tells all connections how far the proxy has come.
+    /// Sets the shutdown phase and wakes all connections.
     pub(super) fn enter(&self, lifecycle: Lifecycle) {
         self.lifecycle.set(lifecycle);
         for (_, connection) in &*self.connections.borrow() {
@@ -122,7 +122,7 @@ impl Waiting {
         }
     }
 
-    /// Has the task behind `waker` woken. It is the same one for as long as a connection lives.
+    /// Registers the waker. A connection keeps the same task for its lifetime.
     fn remember(&self, waker: &Waker) {
         let mut known = self.waker.borrow_mut();
         if !known.as_ref().is_some_and(|known| known.will_wake(waker)) {
@@ -131,7 +131,7 @@ impl Waiting {
     }
 }
 
-/// The waits of one connection.
+/// The timeouts of one connection.
 #[derive(Debug)]
 pub(super) struct Timers {
     sweep: Rc<Sweep>,
@@ -140,13 +140,13 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    /// Waits for `future` for as long as `limit`, and until the proxy stops.
+    /// Waits for `future` until `limit` expires or the proxy stops.
     pub(super) fn within<F>(&self, lane: Lane, limit: Duration, future: F) -> Wait<'_, F> {
         self.until(lane, limit, Lifecycle::Stopped, future)
     }
 
-    /// Waits for `future` while there is no request, for as long as `limit` and until the proxy goes
-    /// on from where it is.
+    /// Waits for `future` on an idle connection, until `limit` expires or the proxy enters its next
+    /// shutdown phase.
     pub(super) fn idle<F>(&self, limit: Duration, future: F) -> Wait<'_, F> {
         let next = match self.sweep.lifecycle() {
             Lifecycle::Serving => Lifecycle::Draining,
@@ -155,18 +155,18 @@ impl Timers {
         self.until(Lane::Request, limit, next, future)
     }
 
-    /// The wait in this lane begins anew.
+    /// Restarts the timeout in this lane.
     pub(super) fn restart(&self, lane: Lane) {
         self.waiting.deadlines[lane as usize].set(None);
     }
 
-    /// Has this connection woken also when `prospect` is lost, and again at each look after that.
+    /// Also wakes this connection when `prospect` is lost, and on every sweep after that.
     pub(super) fn watch(&self, prospect: Prospect) -> Watch<'_> {
         self.waiting.prospect.replace(Some(prospect));
         Watch(&self.waiting)
     }
 
-    /// The time of the last look.
+    /// The time of the last sweep.
     pub(super) fn now(&self) -> Instant {
         self.sweep.now()
     }
@@ -183,15 +183,15 @@ impl Timers {
     }
 }
 
-/// A wait that ends in time. What is waited for is pinned by whoever needs that: most waits are for a call of
-/// the kernel, and a future around it that moves about would cost more than the wait.
+/// A future with a timeout. The caller pins the inner future if necessary: most waits wrap a single
+/// system call, and moving a large wrapper future would cost more than the wait.
 #[derive(Debug)]
 #[must_use]
 pub(super) struct Wait<'p, F> {
     timers: &'p Timers,
     lane: Lane,
     limit: Duration,
-    /// How far the proxy may come meanwhile.
+    /// The shutdown phase that interrupts the wait.
     end: Lifecycle,
     future: F,
 }
@@ -225,13 +225,13 @@ impl<F> Wait<'_, F> {
             return (deadline <= now).then_some(Interrupt::Overdue);
         }
         waiting.remember(cx.waker());
-        // The last look may be almost a whole interval ago.
+        // The cached time may be almost a whole interval old.
         deadline.set(now.checked_add(self.limit.saturating_add(LOOK)));
         None
     }
 }
 
-/// Looks after a prospect until dropped.
+/// Watches an endpoint's prospect until dropped.
 #[derive(Debug)]
 pub(super) struct Watch<'a>(&'a Waiting);
 

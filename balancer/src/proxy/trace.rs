@@ -4,7 +4,7 @@
 //! The proxy writes `traceparent` only for a request that it samples (`spans.rs`). Its format is in
 //! W3C Trace Context, 3.2: version, trace id, parent id, flags, in lower-case hexadecimal.
 
-/// Most characters of a request id of a client. It ends up in logs.
+/// Maximum length of a client's request id, which appears in logs.
 const REQUEST_ID_CHARS_MAX: usize = 128;
 
 /// Length of a `traceparent` of version 00.
@@ -13,20 +13,20 @@ const TRACEPARENT_CHARS: usize = 55;
 /// Digits of a trace id.
 const TRACE_DIGITS: usize = 32;
 
-/// The random numbers that one request takes.
+/// The random numbers that one request needs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Randoms {
     pub(super) trace: u128,
 }
 
-/// The id to know a request by. A connection has room for one, so that none is allocated or moved.
+/// A request id. Each connection reuses one, which avoids allocations and moves.
 pub(super) struct RequestId {
     text: [u8; REQUEST_ID_CHARS_MAX],
     length: usize,
 }
 
 impl Default for RequestId {
-    /// Room for an id.
+    /// An empty id.
     fn default() -> Self {
         Self {
             text: [0; REQUEST_ID_CHARS_MAX],
@@ -36,7 +36,7 @@ impl Default for RequestId {
 }
 
 impl RequestId {
-    /// Becomes the client's own if that can be kept, else the id of the trace.
+    /// Sets the id to the client's if that is valid, or else to the trace id.
     pub(super) fn set(&mut self, sent: Option<&[u8]>, trace: &Trace) {
         let id = match sent {
             Some(id) if is_request_id(id) => id,
@@ -72,7 +72,8 @@ fn is_request_id(id: &[u8]) -> bool {
     (1..=REQUEST_ID_CHARS_MAX).contains(&id.len()) && id.iter().all(is_plain)
 }
 
-/// The trace id. Of a version after 00, what version 00 knows of it (4.2).
+/// Returns the trace id. For versions after 00, only the version 00 fields are parsed (W3C Trace
+/// Context, 4.2).
 pub(crate) fn parse_traceparent(sent: &[u8]) -> Option<[u8; TRACE_DIGITS]> {
     let mut parts = sent.splitn(5, |byte| *byte == b'-');
     let (version, trace) = (parts.next()?, parts.next()?);
@@ -95,7 +96,7 @@ fn is_hexadecimal(text: &[u8], length: usize) -> bool {
             .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// The last `DIGITS` digits of a number, a multiple of eight of them.
+/// The last `DIGITS` hexadecimal digits of a number. `DIGITS` must be a multiple of eight.
 fn hexadecimal<const DIGITS: usize>(number: u128) -> [u8; DIGITS] {
     let mut text = [b'0'; DIGITS];
     let bytes = number.to_le_bytes();
@@ -105,8 +106,8 @@ fn hexadecimal<const DIGITS: usize>(number: u128) -> [u8; DIGITS] {
     text
 }
 
-/// All digits at once: each half of a byte is moved to a byte of its own, and what is above nine is
-/// moved on to the letters.
+/// Converts all digits at once: spreads each nibble into its own byte, then shifts values above
+/// nine into the letters.
 fn eight_digits(number: u32) -> [u8; 8] {
     const ONES: u64 = 0x0101_0101_0101_0101;
     let mut digits = u64::from(number);

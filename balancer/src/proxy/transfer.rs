@@ -19,13 +19,12 @@ use super::transport::ReadHalf;
 use crate::balancer::Picked;
 use crate::retry::RetryBudget;
 
-/// How long a client that sends nothing more is still answered, if nothing comes to be sent to it.
-/// It may have closed one direction only, or be gone: that is told by the next byte sent to it, and until then the
-/// kernel does not know either. Mostly it is gone, and others need its place at the endpoint: nginx, Envoy and, since
-/// 3.3, HAProxy do not wait at all.
+/// How long to wait for response data after the client has closed its write side. A half-close and
+/// a disconnect look the same until the next write. Usually the client is gone, and other requests
+/// need its slot at the endpoint; nginx, Envoy and HAProxy (since 3.3) do not wait at all.
 const HALF_CLOSED: Duration = Duration::from_secs(5);
 
-/// Why bytes did not move.
+/// Why a read or write failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Trouble {
     #[error("the transfer timed out")]
@@ -34,7 +33,7 @@ pub(super) enum Trouble {
     Stopped,
     #[error("the client disconnected")]
     ClientLeft,
-    /// Whoever waits goes elsewhere, and has paid for that.
+    /// The endpoint was abandoned for a retry, which has been charged to the budget.
     #[error("it stopped responding while other endpoints still respond")]
     Forsaken,
     #[error(transparent)]
@@ -50,7 +49,7 @@ impl From<Interrupt> for Trouble {
     }
 }
 
-/// Reads once into `buffer`: how many bytes, zero at the end.
+/// Reads once into `buffer` and returns the byte count, zero at EOF.
 pub(super) async fn read(
     timers: &Timers,
     lane: Lane,
@@ -68,7 +67,8 @@ pub(super) async fn read(
     Ok(timers.within(lane, limit, read).await??)
 }
 
-/// Writes all of `rest`, which is what has not been taken yet. `limit` is for each time that nothing is.
+/// Writes all of `rest`, advancing it past the bytes written. `limit` is an idle timeout that
+/// applies to each write.
 pub(super) async fn write(
     timers: &Timers,
     lane: Lane,
@@ -86,8 +86,8 @@ pub(super) async fn write(
     Ok(())
 }
 
-/// How a request that waits for its answer leaves an endpoint that has been given up meanwhile: at the
-/// expense of the budget for repeats. While that is spent, it waits on.
+/// Lets a waiting request abandon an endpoint that is presumed lost, at the cost of one retry from
+/// the budget. While the budget is exhausted, the request keeps waiting.
 #[derive(Clone, Copy)]
 pub(super) struct WayOut<'a> {
     pub(super) picked: &'a Picked,
@@ -96,8 +96,8 @@ pub(super) struct WayOut<'a> {
     pub(super) budget: &'a RefCell<RetryBudget>,
 }
 
-/// Reads once from `endpoint`: how many bytes, zero at its end. `client` is who waits for it; where it
-/// is given, its leaving ends the wait. So does the end of all hope, where there is a way out.
+/// Reads once from `endpoint` and returns the byte count, zero at EOF. With `client`, a disconnect
+/// ends the wait. With `way_out`, so does the loss of the endpoint.
 pub(super) async fn hear(
     timers: &Timers,
     limit: Duration,
@@ -106,7 +106,7 @@ pub(super) async fn hear(
     way_out: Option<WayOut<'_>>,
     buffer: &mut Buffer,
 ) -> Result<usize, Trouble> {
-    // Most answers come before it is worth giving back the buffer and looking after the client.
+    // Most responses arrive before it is worth releasing the buffer and watching the client.
     let read_soon = poll_fn(|cx| buffer.poll_read(cx, endpoint));
     match timers
         .within(Lane::Response, limit.min(LOOK), read_soon)
@@ -129,8 +129,7 @@ pub(super) async fn hear(
     }
 }
 
-/// Waits until the endpoint has something to read, the client is seen to leave, or there is no use in
-/// waiting.
+/// Waits until the endpoint is readable, the client closes, or the endpoint is abandoned.
 async fn await_either(
     timers: &Timers,
     limit: Duration,
@@ -146,7 +145,7 @@ async fn await_either(
         if let Some(waiting) = &mut client {
             match waiting.poll_heard(cx) {
                 Poll::Pending => {}
-                // The next request, for which there is time later.
+                // A pipelined request, which is handled later.
                 Poll::Ready(Ok(1..)) => client = None,
                 Poll::Ready(Ok(0)) => return Poll::Ready(Ok(Heard::EndOfClient)),
                 Poll::Ready(Err(_)) => return Poll::Ready(Ok(Heard::LossOfClient)),
@@ -164,13 +163,13 @@ async fn await_either(
     Ok(timers.within(Lane::Response, limit, either).await??)
 }
 
-/// Who was heard of while an endpoint was waited for.
+/// The event that ended the wait for an endpoint.
 enum Heard {
     Endpoint,
-    /// The client sends nothing more.
+    /// The client closed its write side.
     EndOfClient,
-    /// The connection to it is broken.
+    /// The client's connection is broken.
     LossOfClient,
-    /// The endpoint has been given up.
+    /// The endpoint was abandoned.
     LossOfHope,
 }

@@ -18,7 +18,7 @@ use super::timeouts::{Interrupt, Lane, Timers};
 use super::upstream::Upstream;
 use super::worker::Worker;
 
-/// Carries bytes in both directions until there are no more.
+/// Copies bytes in both directions until both have ended.
 pub(super) async fn tunnel(
     worker: &Worker,
     timers: &Timers,
@@ -62,7 +62,7 @@ pub(super) async fn tunnel(
     }
 }
 
-/// Carries bytes in one direction to its end, which is told to the other side.
+/// Copies one direction until EOF, then shuts down the writer.
 async fn carry(
     buffers: &Rc<Buffers>,
     from: &mut (impl AsyncRead + Unpin),

@@ -15,11 +15,11 @@ use super::transfer::{self, Trouble};
 use super::transport::WriteHalf;
 use crate::config::Timeouts;
 
-/// Why a body did not arrive whole.
+/// Why an upload did not complete.
 pub(super) enum UploadError {
-    /// The client failed, and there is nothing to wait for.
+    /// The client failed, so no response is awaited.
     Client(Failure),
-    /// The endpoint takes no more of it. It may have answered before.
+    /// The endpoint stopped reading. It may have responded already.
     Endpoint,
 }
 
@@ -43,7 +43,7 @@ pub(super) async fn read_body(
     }
 }
 
-/// Sends the rest of a body. What of it was in `buffer` has been sent; what is behind it stays there.
+/// Sends the rest of a body whose buffered part has been sent. Bytes after the body stay in `buffer`.
 pub(super) async fn upload(
     timers: &Timers,
     timeouts: &Timeouts,
@@ -53,7 +53,7 @@ pub(super) async fn upload(
     payload: &mut Payload,
     buffer: &mut Buffer,
 ) -> Result<(), UploadError> {
-    // What is behind a body that is not whole is nothing.
+    // The body is incomplete, so the old buffer holds no pipelined data.
     *buffer = buffers.large();
     while !payload.is_whole() {
         read_body(timers, timeouts, client, payload, buffer)

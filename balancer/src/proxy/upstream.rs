@@ -16,7 +16,7 @@ use crate::balancer::FailureKind;
 use crate::config::Timeouts;
 use crate::target::{HttpVersion, Target, connect_unix};
 
-/// Why there is no connection.
+/// Why connecting failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectError {
     #[error("no connection within {0:?}")]
@@ -26,13 +26,13 @@ pub(super) enum ConnectError {
 }
 
 impl ConnectError {
-    /// Whose fault it is.
+    /// Distinguishes local resource exhaustion from an endpoint failure.
     pub(super) fn kind(&self) -> FailureKind {
-        /// ENOMEM, ENFILE, EMFILE, EADDRNOTAVAIL, ENOBUFS: what this host lacks (connect(2), socket(2)).
+        /// Local resource errors: ENOMEM, ENFILE, EMFILE, EADDRNOTAVAIL, ENOBUFS (connect(2), socket(2)).
         const LACKS: [i32; 5] = [12, 23, 24, 99, 105];
         match self {
             Self::Refused(error)
-                // A way that is full says so.
+                // A custom connector at capacity reports `ResourceBusy`.
                 if error.kind() == io::ErrorKind::ResourceBusy
                     || error
                         .raw_os_error()
@@ -48,12 +48,12 @@ impl ConnectError {
 /// An open connection to an endpoint.
 pub(super) struct Upstream {
     pub(super) transport: Transport,
-    /// Whether the endpoint may leave unread what it is sent, for longer than its host may be silent.
+    /// Whether the TCP user timeout is currently extended for a slow reader.
     is_patient: bool,
 }
 
 impl Upstream {
-    /// Connects to `target` in the time that is allowed for it.
+    /// Connects to `target` within `limit`.
     pub(super) async fn connect(
         target: &Target,
         version: HttpVersion,
@@ -65,7 +65,7 @@ impl Upstream {
                 Target::Tcp(address) => {
                     connect_tcp(*address, timeouts).await.map(Transport::Socket)
                 }
-                // Apart, so that connections to addresses need no room for it.
+                // Boxed, so that it does not enlarge the future for TCP connections.
                 Target::Unix(_) | Target::Via(_) => {
                     Box::pin(connect_otherwise(target, version)).await
                 }
@@ -81,19 +81,19 @@ impl Upstream {
         })
     }
 
-    /// Lets the endpoint read in its own time, from now on, for as long as `limit` without a byte.
+    /// Extends the TCP user timeout, so that the endpoint may stop reading for up to `limit`.
     ///
-    /// The kernel cannot tell a host that is gone from a server that does not read: where the receiver has no
-    /// room it counts the time since then, though every probe is acknowledged. What fits the receiver's room
-    /// anyway need not care, but a long body must.
+    /// The timeout does not distinguish a dead host from a server that is not reading: it also runs
+    /// while the receive window is zero, even though the probes are acknowledged. This matters only
+    /// for bodies that exceed the receiver's buffer.
     pub(super) fn be_patient(&mut self, limit: Duration) {
         self.is_patient = self.set_user_timeout(limit);
     }
 
-    /// Before it serves another request.
+    /// Restores the normal timeout before the connection is reused.
     pub(super) fn be_strict_again(&mut self, timeouts: &Timeouts) {
         if std::mem::take(&mut self.is_patient) {
-            // It was possible before.
+            // Setting the option succeeded before, so the result is ignored.
             self.set_user_timeout(timeouts.unheard);
         }
     }
@@ -119,13 +119,13 @@ async fn connect_otherwise(target: &Target, version: HttpVersion) -> io::Result<
     target.connect(version).await.map(Transport::from_stream)
 }
 
-/// Lets the kernel end the connection when the other host acknowledges nothing for so long.
+/// Makes the kernel close the connection if the other host acknowledges nothing for `limit`.
 ///
-/// Without this, a request that is at a host which then vanishes waits for its response as if the
-/// endpoint were slow. Data that was sent is repeated and has to be acknowledged in time
-/// (TCP_USER_TIMEOUT, RFC 5482); while nothing is under way, probes take its place.
+/// Otherwise a request to a host that vanishes would wait as if the endpoint were merely slow. Sent
+/// data must be acknowledged in time (`TCP_USER_TIMEOUT`, RFC 5482), and keepalive probes cover
+/// periods with no data in flight.
 fn end_when_unheard(stream: &TcpStream, limit: Duration) -> io::Result<()> {
-    // The kernel counts probes in whole seconds, and refuses none.
+    // Keepalive times are in whole seconds, and the kernel rejects zero.
     let second = Duration::from_secs(1);
     let socket = SockRef::from(stream);
     let probes = TcpKeepalive::new()

@@ -44,7 +44,7 @@ use crate::retry::RetryBudget;
 use crate::routes::Routes;
 use crate::spans::{RequestSpan, RequestTracer, TraceContext};
 
-/// How often idle connections to endpoints are looked through, and the date is told anew.
+/// How often idle upstream connections are evicted and the cached date is refreshed.
 const UPKEEP: Duration = Duration::from_secs(1);
 
 /// What a worker shares with the others.
@@ -67,7 +67,7 @@ pub(super) struct Context {
     pub(super) others: Vec<Colleague>,
 }
 
-/// What the connections of a worker share.
+/// The state shared by a worker's connections.
 pub(super) struct Worker {
     pub(super) balancer: Balancer,
     pub(super) config: Arc<ProxyConfig>,
@@ -77,9 +77,9 @@ pub(super) struct Worker {
     pub(super) pool: Pool,
     pub(super) links: Links,
     pub(super) budget: RefCell<RetryBudget>,
-    /// Where heads are written before they take their place in a buffer.
+    /// Scratch space for writing a head before it is copied into a buffer.
     pub(super) scratch: RefCell<Vec<u8>>,
-    /// Now, as `Date` has it.
+    /// The cached `Date` header value.
     pub(super) date: RefCell<Vec<u8>>,
     pub(super) journal: Option<RefCell<Journal>>,
     pub(super) hop: Hop,
@@ -88,7 +88,7 @@ pub(super) struct Worker {
     pub(super) tracer: Option<Arc<dyn RequestTracer>>,
     /// A copy of the current timeouts, so that reading them needs no synchronization.
     timeouts: Cell<Timeouts>,
-    /// Ids need not be secret, only different.
+    /// Not cryptographic: ids must be unique, but not secret.
     random: RefCell<SmallRng>,
 }
 
@@ -128,8 +128,8 @@ impl Worker {
         self.timeouts.get()
     }
 
-    /// Takes a request off the front of `buffer`, and says whether it did: not if its head has not all come.
-    /// `order` and `notes` become those of this request.
+    /// Parses the request at the front of `buffer` into `order` and `notes`. Returns false if its
+    /// head is incomplete.
     pub(super) fn take_order(
         &self,
         order: &mut ClientRequest,
@@ -165,12 +165,12 @@ impl Worker {
         Ok(taken)
     }
 
-    /// A random number, for whoever picks.
+    /// A random number for endpoint selection.
     pub(super) fn draw(&self) -> u64 {
         self.random.borrow_mut().random()
     }
 
-    /// An endpoint has answered at `now` what was asked of it at `began`, with these wishes.
+    /// Records a response at `now` to an attempt that started at `began`.
     pub(super) fn record_answer(
         &self,
         now: Instant,
@@ -187,7 +187,7 @@ impl Worker {
         self.balancer.record(now, picked, outcome);
     }
 
-    /// A request with these wishes is answered by an error of ours.
+    /// Counts a request that gets a proxy error response.
     pub(super) fn count_failure(&self, failure: &Failure, options: &RequestOptions) {
         failure.count(&self.metrics);
         if let Some(route) = options.route() {
@@ -195,7 +195,7 @@ impl Worker {
         }
     }
 
-    /// Writes down that a request has ended.
+    /// Reports a finished request to the tracer and the access log.
     pub(super) fn write_down(&self, notes: &Notes, end: &End<'_>) {
         if let (Some(span), Some(tracer)) = (&notes.span, &self.tracer) {
             tracer.end(RequestSpan {
@@ -214,7 +214,8 @@ impl Worker {
         }
     }
 
-    /// What a client is answered whose request has no sound head, which is written down. `seen` is what came of it.
+    /// Builds and logs the error response for a request with an invalid head. `seen` holds the
+    /// bytes received.
     pub(super) fn refuse(
         &self,
         client: &Client,
@@ -246,8 +247,8 @@ fn date() -> Vec<u8> {
     httpdate::fmt_http_date(SystemTime::now()).into_bytes()
 }
 
-/// Serves connections until there are no more, and says how many requests it cut.
-// `scripts/bench proxy --instructions` counts what happens within it, and finds it by its name.
+/// Serves connections until shutdown, and returns the number of aborted requests.
+// `scripts/bench proxy --instructions` finds this function by name to count its instructions.
 #[inline(never)]
 pub(super) fn run(
     runtime: &LocalRuntime,
@@ -298,14 +299,14 @@ async fn serve(
     let mut is_told = true;
     let take = |accepted| {
         let open = Open::new(&worker.metrics, load, &tally);
-        // What is spawned is moved several times, which costs more than a box for its kilobytes.
+        // Spawning moves the future several times, which costs more than boxing its kilobytes.
         spawn_local(Box::pin(connection::serve(
             Rc::clone(&worker),
             accepted,
             open,
         )));
     };
-    // The others end their side of the inbox when they stop accepting.
+    // The other workers close their ends of the inbox when they stop accepting.
     while acceptor.is_some() || is_open || tally.open.get() > 0 {
         tokio::select! {
             accepted = next(&mut acceptor) => take(accepted),
@@ -353,7 +354,7 @@ async fn next(acceptor: &mut Option<Acceptor>) -> Accepted {
     }
 }
 
-/// The connections of a worker. They are many and may be brief, so none is waited for by itself.
+/// Counts a worker's connections, which are too many and too short-lived to be joined individually.
 #[derive(Default)]
 struct Tally {
     open: Cell<usize>,
@@ -380,7 +381,7 @@ impl Open {
         }
     }
 
-    /// That many requests of it were cut.
+    /// Counts aborted requests of this connection.
     pub(super) fn count_cut(&self, requests: usize) {
         self.tally.cut.update(|cut| cut + requests);
     }

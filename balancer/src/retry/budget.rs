@@ -11,18 +11,18 @@
 
 use std::time::{Duration, Instant};
 
-/// Into how many slots the window is cut. More slots forget more smoothly.
+/// The number of slots in the window. More slots expire deposits more smoothly.
 const SLOTS: usize = 10;
 
-/// What one repeat costs. Deposits are shares of this.
+/// The cost of one retry. Deposits are fractions of this.
 const REPEAT: i64 = 1_000;
 
-/// How much of the traffic of one worker may be repeats.
+/// The fraction of one worker's traffic that may be retries.
 #[derive(Clone, Debug)]
 pub struct BudgetConfig {
-    /// Repeats for each request of the window, from 0 (none) to 1,000. Default 0.2.
+    /// Retries allowed per request in the window, from 0 (none) to 1,000. Default 0.2.
     pub share: f64,
-    /// Repeats a second that are allowed even without traffic. Default 10.
+    /// Retries per second that are allowed regardless of traffic. Default 10.
     pub per_second_min: u32,
     /// How far back requests count. Default 10 s; at least 10 ms.
     pub window: Duration,
@@ -38,7 +38,7 @@ impl Default for BudgetConfig {
     }
 }
 
-/// The account of one worker.
+/// The retry budget of one worker.
 #[derive(Debug)]
 pub(crate) struct RetryBudget {
     deposit: i64,
@@ -65,14 +65,14 @@ impl RetryBudget {
         }
     }
 
-    /// A request came in.
+    /// Credits the budget for one request.
     pub(crate) fn deposit(&mut self, now: Instant) {
         self.advance(now);
         let slot = &mut self.slots[self.current];
         *slot = slot.saturating_add(self.deposit);
     }
 
-    /// Takes one repeat from the account, if there is one in it.
+    /// Withdraws one retry, if the balance allows it.
     pub(crate) fn withdraw(&mut self, now: Instant) -> bool {
         self.advance(now);
         let saved = self
@@ -86,7 +86,7 @@ impl RetryBudget {
         true
     }
 
-    /// Forgets the slots that have left the window.
+    /// Clears the slots that have left the window.
     fn advance(&mut self, now: Instant) {
         for _ in 0..SLOTS {
             if now < self.current_ends {
@@ -96,14 +96,14 @@ impl RetryBudget {
             self.slots[self.current] = 0;
             self.current_ends += self.slot_length;
         }
-        // Nothing of the window is left, so where the next slot begins is free.
+        // The whole window has expired, so the next slot can start now.
         if self.current_ends <= now {
             self.current_ends = now + self.slot_length;
         }
     }
 }
 
-/// A share as what one request deposits. A share that is no number counts as none.
+/// Converts a share to the deposit per request. NaN counts as zero.
 #[expect(
     clippy::cast_possible_truncation,
     reason = "clamped to at most a million"
@@ -174,7 +174,7 @@ mod tests {
     }
 
     proptest! {
-        /// Within one window, repeats never exceed the allowance plus the share of requests.
+        /// Within one window, retries never exceed the allowance plus the share of requests.
         #[test]
         fn repeats_are_bounded_by_traffic(
             steps in prop::collection::vec((any::<bool>(), 0u64..100), 1..100),

@@ -4,8 +4,7 @@
 //! (draft-ietf-httpapi-idempotency-key-header) has arranged with the server that repeats of any
 //! method are recognised. Methods not known here are taken not to be idempotent.
 
-/// Whether carrying out twice a request of this method, with this `Idempotency-Key` if any, does what
-/// carrying it out once does.
+/// Whether a request with this method and optional `Idempotency-Key` is idempotent.
 pub(crate) fn is_idempotent(method: &str, key: Option<&[u8]>) -> bool {
     let by_method = matches!(
         method,

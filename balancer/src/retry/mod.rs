@@ -17,12 +17,12 @@ pub(crate) use idempotency::is_idempotent;
 use crate::balancer::FailureKind;
 use crate::config::RetryConfig;
 
-/// What the decision needs to know of a request.
+/// The properties of a request that the retry policy needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Request {
-    /// Carrying it out twice does what carrying it out once does.
+    /// The request is idempotent.
     pub(crate) idempotent: bool,
-    /// Its whole body is at hand to be sent again.
+    /// Its whole body is buffered and can be resent.
     pub(crate) body_kept: bool,
 }
 
@@ -30,16 +30,16 @@ pub(crate) struct Request {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Failed {
     pub(crate) kind: FailureKind,
-    /// A byte of it may have left.
+    /// Part of the request may have been sent.
     pub(crate) sent: bool,
-    /// It was sent, or was to be sent, on a connection that had served others before.
+    /// The attempt used a reused connection.
     pub(crate) reused: bool,
-    /// The budget has paid for its repeat already.
+    /// The retry has already been charged to the budget.
     pub(crate) paid: bool,
 }
 
 impl Failed {
-    /// How an attempt failed that had been sent, in part at least.
+    /// A failure after at least part of the request was sent.
     pub(crate) fn after_sending(kind: FailureKind, reused: bool) -> Self {
         Self {
             kind,
@@ -50,26 +50,25 @@ impl Failed {
     }
 }
 
-/// To send it again, and to whom.
+/// Where to retry a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
-    /// To an endpoint that has not been tried.
+    /// On an endpoint that has not been tried.
     Elsewhere,
-    /// To the same endpoint over a new connection: the old one had gone stale, which says nothing
-    /// about the endpoint.
+    /// On the same endpoint over a new connection. The old one was stale, which is not the endpoint's fault.
     SamePlaceNewConnection,
 }
 
-/// Why it is not sent again.
+/// Why a request is not retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refused {
-    /// It may have been carried out, and carrying it out twice may do harm.
+    /// It is not idempotent and may have been processed.
     NotIdempotent,
-    /// Its body was longer than what is kept.
+    /// Its body exceeded the retry buffer.
     BodyNotKept,
-    /// It has been tried often enough.
+    /// It reached the attempt limit.
     AttemptsSpent,
-    /// Too much of the traffic is repeats already.
+    /// The retry budget is exhausted.
     OverBudget,
 }
 
@@ -81,12 +80,12 @@ pub(crate) struct Attempts {
 }
 
 impl Attempts {
-    /// Whether the attempt that is under way may be given up for another, as far as the budget allows.
+    /// Whether the current attempt may be abandoned for another, subject to the budget.
     pub(crate) fn may_repeat(&self, request: Request, config: &RetryConfig) -> bool {
         request.idempotent && request.body_kept && self.sent.saturating_add(1) < config.attempts_max
     }
 
-    /// Decides at `now` what follows a failure.
+    /// Decides whether and where to retry after a failure.
     pub(crate) fn after_failure(
         &mut self,
         now: Instant,
@@ -249,7 +248,7 @@ mod tests {
     }
 
     proptest! {
-        /// TESTING, invariant 7: whatever happened before, once sent it is never sent again.
+        /// Regardless of earlier failures, a non-idempotent request is never retried once it was sent.
         #[test]
         fn a_request_that_is_not_idempotent_is_sent_at_most_once(
             failures in prop::collection::vec(any_failure(), 1..40),

@@ -9,28 +9,28 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::mixed;
 use crate::table::Entry;
 
-/// Endpoints to choose among. Those without a weight are among them only if none has one.
+/// The endpoints to choose from. Those with weight zero are included only if all have weight zero.
 #[derive(Debug, Default)]
 pub(crate) struct Candidates {
     list: Vec<Candidate>,
-    /// The length of the line.
+    /// The total number of points.
     length: u64,
-    /// How far apart on the line two successive turns are; see [`Candidates::in_turn`].
+    /// The distance in points between successive turns; see [`Candidates::in_turn`].
     stride: u64,
 }
 
-/// One of them.
+/// An endpoint and its range of points.
 #[derive(Debug)]
 pub(crate) struct Candidate {
     pub(crate) entry: Arc<Entry>,
-    /// Its points on the line; at least one.
+    /// Its number of points; at least one.
     pub(crate) weight: u64,
-    /// The first point after its own.
+    /// The exclusive end of its range.
     end: u64,
 }
 
 impl Candidate {
-    /// How many requests it has now.
+    /// Its requests in flight.
     pub(crate) fn in_flight(&self) -> u64 {
         self.entry.learned.counters.in_flight.value()
     }
@@ -42,7 +42,7 @@ impl Candidate {
 }
 
 impl Candidates {
-    /// Lays out `entries` with their weights.
+    /// Assigns each entry a range of points according to its weight.
     pub(crate) fn new(entries: impl Iterator<Item = (Arc<Entry>, u64)>) -> Self {
         let mut entries: Vec<_> = entries.collect();
         if entries.iter().all(|(_, weight)| *weight == 0) {
@@ -79,32 +79,31 @@ impl Candidates {
         self.list.iter()
     }
 
-    /// The length of the line: all weights together.
+    /// The total number of points, which is the sum of the weights.
     pub(crate) fn length(&self) -> u64 {
         self.length
     }
 
-    /// How many requests they have now, all together.
+    /// The total number of requests in flight.
     pub(crate) fn in_flight(&self) -> u64 {
         self.iter().map(Candidate::in_flight).sum()
     }
 
-    /// The owner of a point of the line; `None` beyond its end.
+    /// The candidate that owns `point`; `None` if it is out of range.
     pub(crate) fn at(&self, point: u64) -> Option<&Candidate> {
         self.list
             .get(self.list.partition_point(|owner| owner.end <= point))
     }
 
-    /// Any of them, as often as its weight says, by a number drawn at random.
+    /// A weighted random choice.
     pub(crate) fn drawn(&self, random: u64) -> Option<&Candidate> {
         self.at(scaled(random, self.length))
     }
 
-    /// Two of them; the first is drawn as often as its weight says, and so is the second among the rest.
-    /// Without a second where there is only one.
+    /// Two weighted random choices, without replacement. The second is `None` if there is only one candidate.
     pub(crate) fn two_drawn(&self, random: u64) -> Option<(&Candidate, Option<&Candidate>)> {
         let first = self.drawn(random)?;
-        // The line without the points of the first.
+        // Draw from the points that the first does not own.
         let point = scaled(mixed(random), self.length - first.weight);
         let skipped = if point < first.start() {
             0
@@ -114,14 +113,14 @@ impl Candidates {
         Some((first, self.at(point + skipped)))
     }
 
-    /// Who is next if each comes as often as its weight says.
+    /// The next candidate in weighted round-robin order.
     ///
-    /// The turns walk over the line with a stride of about the golden section that shares no factor
-    /// with its length. So every point is met once in each round, which makes the shares exact, and
-    /// the turns of one candidate lie as far apart as they can (the three-distance theorem: V. T.
-    /// Sós, 1958), which makes them smooth.
+    /// Turns advance by a stride that is close to the golden section of the length and coprime with
+    /// it. Every point is therefore visited once per round, which makes the shares exact. A
+    /// candidate's turns are also spaced as evenly as possible (the three-distance theorem: V. T.
+    /// Sós, 1958), which makes the order smooth.
     pub(crate) fn in_turn(&self, turns: &Turns) -> Option<&Candidate> {
-        // Before the turn is used up, and before anything is divided by zero.
+        // Check first, to avoid consuming a turn or dividing by zero.
         if self.is_empty() {
             return None;
         }
@@ -131,7 +130,7 @@ impl Candidates {
     }
 }
 
-/// Counts turns, for all workers together.
+/// A round-robin counter shared by all workers.
 #[derive(Debug, Default)]
 pub(crate) struct Turns(AtomicU64);
 
@@ -141,15 +140,15 @@ impl Turns {
     }
 }
 
-/// The turns of the preferred, and those of all others. What one group takes from the other would not be
-/// spread evenly any more, so each has its own.
+/// Separate counters for the preferred and the other endpoints. With a shared one, each group would
+/// skip turns and be served unevenly.
 #[derive(Debug, Default)]
 pub(crate) struct GroupTurns {
     pub(crate) preferred: Turns,
     pub(crate) others: Turns,
 }
 
-/// A time on a clock that only choices move on: when an endpoint is due to be chosen.
+/// A virtual time that advances only with selections: when an endpoint is next due.
 #[derive(Debug, Default)]
 pub(crate) struct Due(AtomicU64);
 
@@ -163,18 +162,18 @@ impl Due {
     }
 }
 
-/// Brings a number that may be anything evenly into `0..length`.
+/// Maps a 64-bit number uniformly to `0..length`.
 fn scaled(number: u64, length: u64) -> u64 {
     let scaled = (u128::from(number) * u128::from(length)) >> 64;
     u64::try_from(scaled).unwrap_or_default()
 }
 
-/// 0.618…, the smaller to the larger part of the golden section, times 2^64.
+/// The inverse golden ratio, 0.618…, times 2^64.
 const GOLDEN_SECTION: u64 = 0x9e37_79b9_7f4a_7c15;
 
 fn stride(length: u64) -> u64 {
     let golden = scaled(GOLDEN_SECTION, length).max(1);
-    // One more than the length shares no factor with it, so that there always is one.
+    // `length + 1` is coprime with `length`, so the search always succeeds.
     (golden..=length + 1)
         .find(|stride| gcd(*stride, length) == 1)
         .unwrap_or(1)
@@ -207,12 +206,12 @@ pub(crate) mod tests {
         Candidates::new(weights.iter().enumerate().map(entry))
     }
 
-    /// Which of [`candidates`] it is.
+    /// The index of `chosen` in [`candidates`].
     pub(crate) fn index(chosen: &Candidate) -> usize {
         chosen.entry.endpoint.id.as_str().parse().unwrap()
     }
 
-    /// Gives a candidate so many more requests.
+    /// Adds in-flight requests to a candidate.
     pub(crate) fn load(candidates: &Candidates, index: usize, requests: usize) {
         for _ in 0..requests {
             let learned = &candidates.list[index].entry.learned;

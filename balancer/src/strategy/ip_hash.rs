@@ -12,7 +12,7 @@ use super::mixed;
 use crate::config::OverloadConfig;
 use crate::load::is_overload;
 
-/// The place of the client with this key; `None` if there is nobody.
+/// The endpoint for this key; `None` if there are no candidates.
 pub(super) fn choose<'c>(
     candidates: &'c Candidates,
     key: u64,
@@ -24,7 +24,7 @@ pub(super) fn choose<'c>(
         is_overload(candidate.in_flight(), fair, 1, overload)
     };
     let is_even = candidates.length() == candidates.len() as u64;
-    // Not all can have more than their fair part; if they all do between two looks, hash decides.
+    // Not all can exceed their fair share. If concurrent updates make it seem so, the hash decides.
     let ranked = candidates.iter().map(|candidate| {
         (
             is_overloaded(candidate),
@@ -37,7 +37,7 @@ pub(super) fn choose<'c>(
         .map(|(.., candidate)| candidate)
 }
 
-/// A number for an endpoint or a client, made of its name: the same in every process that ever runs.
+/// Hashes the name of an endpoint or client. The result must be stable across processes and releases.
 pub(crate) fn seed(name: &[u8]) -> u64 {
     // FNV-1a, mixed because its high bits are weak.
     let fnv = name.iter().fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
@@ -46,14 +46,14 @@ pub(crate) fn seed(name: &[u8]) -> u64 {
     mixed(fnv)
 }
 
-/// How long the client would wait for this endpoint if endpoints came by at random, each as often
-/// as its weight says. The first to come is its place.
+/// The rendezvous score: an exponentially distributed waiting time whose rate is the endpoint's
+/// weight. The lowest score wins.
 fn waiting_time(key: u64, candidate: &Candidate, is_even: bool) -> f64 {
     let drawn = mixed(key ^ candidate.entry.seed);
-    // Between 0 and 1, but neither.
+    // Strictly between 0 and 1.
     let part = ((drawn >> 12) as f64 + 0.5) / (1u64 << 52) as f64;
     if is_even {
-        // The order is the same, and a logarithm costs more than all the rest.
+        // With equal weights this gives the same order and avoids the expensive logarithm.
         return 1.0 - part;
     }
     -part.ln() / candidate.weight as f64

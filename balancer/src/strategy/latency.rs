@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use super::candidates::{Candidate, Candidates};
 
-/// What the second may cost of the first's cost to be chosen instead.
+/// The second sample wins only if its cost is below this fraction of the first's.
 const CLEARLY_FASTER: f64 = 0.75;
 
-/// The faster of two; `None` if there is nobody.
+/// The faster of two samples; `None` if there are no candidates.
 pub(super) fn choose(
     candidates: &Candidates,
     random: u64,
@@ -31,11 +31,11 @@ pub(super) fn choose(
     }
 }
 
-/// The time that an endpoint is expected to take, in seconds.
+/// The expected response time, in seconds.
 fn cost(candidate: &Candidate, mean: f64, now: Instant, memory: Duration) -> f64 {
     let latency = &candidate.entry.learned.latency;
     match candidate.in_flight() {
-        // One that never answered is tried at once, by a single request.
+        // An endpoint that has never responded is tried immediately, with a single request.
         0 => latency.faded(now, memory).unwrap_or(0.0),
         in_flight => {
             let busy = in_flight as f64 * mean / candidate.weight as f64;

@@ -10,7 +10,7 @@
 
 use super::candidates::{Candidate, Candidates, Due};
 
-/// The least loaded; `None` if there is nobody. `clock` says for whom it has been time so far.
+/// The least loaded candidate; `None` if there are none. `clock` is the scheduler's virtual time.
 pub(super) fn choose<'c>(candidates: &'c Candidates, clock: &Due) -> Option<&'c Candidate> {
     let now = clock.get();
     let mut best: Option<(f64, f64, &Candidate)> = None;
@@ -19,7 +19,7 @@ pub(super) fn choose<'c>(candidates: &'c Candidates, clock: &Due) -> Option<&'c 
         if best.is_some_and(|(least, ..)| load > least) {
             continue;
         }
-        // Who was busy or away does not make up for the turns that it missed.
+        // An endpoint that was busy or absent does not catch up on missed turns.
         let due = one.entry.learned.due.get().max(now);
         if best.is_none_or(|(least, first, _)| load < least || due < first) {
             best = Some((load, due, one));

@@ -20,17 +20,17 @@ use crate::config::Config;
 pub(crate) use candidates::{Candidate, Candidates, Due, GroupTurns, Turns};
 pub(crate) use ip_hash::seed;
 
-/// How requests are spread over endpoints.
+/// How requests are distributed across endpoints.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Strategy {
-    /// Each endpoint in turn, as often as its weight says.
+    /// Weighted round robin.
     #[default]
     RoundRobin,
     /// The endpoint with the fewest requests in flight for its weight.
     LeastConnections,
-    /// The one with fewer requests in flight for its weight, of two endpoints drawn at random.
+    /// The less loaded of two random endpoints, relative to their weights.
     TwoChoices,
-    /// The same endpoint for the same client, by [`Ask::key`]; without a key, any.
+    /// Consistent hashing of [`Ask::key`], so a client keeps its endpoint. Random without a key.
     IpHash,
     /// The faster of two endpoints drawn at random.
     Latency,
@@ -57,19 +57,19 @@ impl Strategy {
         }
     }
 
-    /// What else it is called, here and in the configuration of nginx, HAProxy and Envoy.
+    /// Alternative names, including those that nginx, HAProxy and Envoy use.
     fn aliases(self) -> &'static [&'static str] {
         match self {
             Strategy::RoundRobin => &["roundrobin", "weighted", "weighted-round-robin"],
             Strategy::LeastConnections => &["least-conn", "leastconn"],
-            // Envoy means this by its name.
+            // Envoy's least-request policy is a choice of two.
             Strategy::TwoChoices => &["random", "random-two", "least-request"],
             Strategy::IpHash => &["source"],
             Strategy::Latency => &["ewma", "peak-ewma", "least-time"],
         }
     }
 
-    /// The one of `candidates` that it chooses; `None` if there are none.
+    /// Selects one of `candidates`; `None` if there are none.
     pub(crate) fn choose<'c>(
         self,
         candidates: &'c Candidates,
@@ -79,7 +79,7 @@ impl Strategy {
         config: &Config,
     ) -> Option<&'c Candidate> {
         match self {
-            // A repeat takes no turn: it would be missed by whoever comes after.
+            // A retry must not consume a turn, or the next endpoint in the rotation would lose it.
             Strategy::RoundRobin if !ask.tried.is_empty() => candidates.drawn(ask.random),
             Strategy::RoundRobin => round_robin::choose(candidates, turns),
             Strategy::LeastConnections => least_connections::choose(candidates, clock),
@@ -101,8 +101,8 @@ impl fmt::Display for Strategy {
     }
 }
 
-/// A strategy for some of the requests, with turns of its own: those that it shared with others would not
-/// spread evenly what is left.
+/// A strategy override for some requests. It has its own round-robin counters, because shared ones
+/// would skew the distribution of the other requests.
 #[derive(Debug)]
 pub struct Spread {
     pub(crate) strategy: Strategy,
@@ -110,7 +110,7 @@ pub struct Spread {
 }
 
 impl Spread {
-    /// Spreads the requests that are asked for with it by this strategy.
+    /// Creates an override that uses this strategy.
     pub fn new(strategy: Strategy) -> Self {
         Self {
             strategy,
@@ -129,7 +129,7 @@ pub struct UnknownStrategy(String);
 impl FromStr for Strategy {
     type Err = UnknownStrategy;
 
-    /// Takes the names that other proxies use as well, with underscores or hyphens.
+    /// Also accepts other proxies' names, with underscores or hyphens.
     fn from_str(name: &str) -> Result<Self, Self::Err> {
         let wanted = name.to_ascii_lowercase().replace('_', "-");
         let is_called =
@@ -141,8 +141,7 @@ impl FromStr for Strategy {
     }
 }
 
-/// Spreads a number over all 64 bits, so that similar ones have nothing in common (the finaliser of
-/// SplitMix64).
+/// Mixes a number so that similar inputs give unrelated outputs (the SplitMix64 finaliser).
 pub(crate) fn mixed(number: u64) -> u64 {
     let mut mixed = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

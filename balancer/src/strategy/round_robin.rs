@@ -6,7 +6,7 @@
 
 use super::candidates::{Candidate, Candidates, Turns};
 
-/// Whose turn it is; `None` if there is nobody. No turn is used up then.
+/// The next candidate in turn. Without candidates, returns `None` and consumes no turn.
 pub(super) fn choose<'c>(candidates: &'c Candidates, turns: &Turns) -> Option<&'c Candidate> {
     candidates.in_turn(turns)
 }

@@ -7,7 +7,7 @@
 use super::candidates::{Candidate, Candidates};
 use super::least_connections::load;
 
-/// The less loaded of two, and of equal ones the first; `None` if there is nobody.
+/// The less loaded of two samples, or the first on a tie; `None` if there are no candidates.
 pub(super) fn choose(candidates: &Candidates, random: u64) -> Option<&Candidate> {
     let (first, second) = candidates.two_drawn(random)?;
     let better = second.filter(|second| load(second) < load(first));

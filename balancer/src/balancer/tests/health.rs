@@ -14,7 +14,7 @@ fn answered(status: u16) -> Outcome<'static> {
     }
 }
 
-/// Requests that reach this endpoint end so, until it has had so many.
+/// Records `outcome` for `number` requests to this endpoint.
 fn give(balancer: &Balancer, now: Instant, id: &str, number: usize, outcome: Outcome<'_>) {
     let others: Vec<EndpointId> = balancer
         .snapshot(now)
@@ -199,12 +199,12 @@ fn when_few_are_left_those_in_doubt_serve_again_but_not_the_dead() {
     let panic = picks(&ten, now, 80);
     assert_eq!(panic.len(), 8, "{panic:?}");
     assert!(!panic.contains_key("n0") && !panic.contains_key("n9"));
-    // What cannot be connected to leaves also then.
+    // Connect failures eject even in panic mode.
     give(&ten, now, "n5", 2, REFUSED);
     assert!(!picks(&ten, now, 80).contains_key("n5"));
 }
 
-/// Three servers; one of them answers each route as it says.
+/// Three servers, of which `n1` has the given behaviour per route.
 fn one_of_three(routes: usize, n1: impl Fn(usize) -> Reply + 'static) -> Simulation {
     let mut simulation = Simulation::new(Config::default(), 3);
     simulation.routes = routes;
@@ -225,7 +225,7 @@ fn a_server_whose_every_answer_is_a_500_while_others_do_well_is_ejected() {
     for rate in [20, 200, 2_000] {
         let mut simulation = one_of_three(5, |_| status(500));
         simulation.rate = rate;
-        // In the time that a window, and after it thirty requests, can take.
+        // Long enough for one window followed by thirty requests.
         let at_first = simulation.run(15 * SECOND);
         assert!(at_first.failed > 0);
         let ejected = ejection(&simulation.balancer, simulation.now, "n1");
@@ -343,7 +343,7 @@ fn a_server_that_breaks_many_more_connections_than_others_is_ejected() {
     simulation.run(3 * SECOND);
     let known = known(&simulation.balancer, simulation.now, "n1");
     assert!(ejections(&known) > 0);
-    // Between ejections it does well for a moment, which is not forgiveness.
+    // Brief successes between ejections do not reset the backoff.
     let half = simulation.run(120 * SECOND);
     assert!(half.share("n1") < 0.05, "{half:?}");
 }
@@ -397,7 +397,7 @@ proptest! {
     }
 }
 
-/// Answers that take this long never come, as far as these tests are concerned.
+/// A response time that these tests treat as infinite.
 const NEVER: Duration = Duration::from_secs(100_000);
 
 #[test]
@@ -463,7 +463,7 @@ fn who_waits_hears_that_an_endpoint_is_given_up_but_not_while_there_is_no_better
     assert!(!tell(ACCEPTING, ACCEPTING));
 }
 
-/// It would fail somebody for whom nothing can be done, where others would have tried without harm.
+/// A failed trial should hit a request that can be retried without harm.
 #[test]
 fn who_cannot_be_repeated_or_stays_elsewhere_tries_only_where_nobody_else_has() {
     let stays = EndpointId::from("n2");

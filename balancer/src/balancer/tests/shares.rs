@@ -27,7 +27,7 @@ fn random(request: usize) -> u64 {
         .fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
-/// Where each of so many clients is sent, one after the other.
+/// The endpoint for each of `clients` sequential clients.
 fn places(balancer: &Balancer, now: Instant, clients: usize) -> Vec<String> {
     let place = |client| {
         let ask = Ask {
@@ -40,7 +40,7 @@ fn places(balancer: &Balancer, now: Instant, clients: usize) -> Vec<String> {
     (0..clients).map(place).collect()
 }
 
-/// Asserts that each endpoint is in `places` as often as its weight says, to within this part of it.
+/// Asserts that each endpoint's share of `places` matches its weight, within the relative `tolerance`.
 fn assert_shares(places: &[String], weights: &[u32], tolerance: f64) {
     let total: u32 = weights.iter().sum();
     for (index, weight) in weights.iter().enumerate() {
@@ -94,7 +94,7 @@ fn in_turn_requests_that_are_repeated_take_no_turn_from_others() {
     let (mut first, mut second) = (Vec::new(), Vec::new());
     for request in 0..9_000 {
         let picked = balancer.next_attempt(ask(now)).unwrap();
-        // A third of all requests, all of one endpoint's, go on to another.
+        // The third of the requests that pick n0 are all retried elsewhere.
         if picked.id().as_str() == "n0" {
             let again = balancer.next_attempt(Ask {
                 tried: &[picked.id().clone()],
@@ -110,7 +110,7 @@ fn in_turn_requests_that_are_repeated_take_no_turn_from_others() {
     assert!(to_n1.abs_diff(1_500) < 150, "{to_n1} of {}", second.len());
 }
 
-/// Requests that come and go in step with each other find the same endpoints idle again and again.
+/// Requests that start and finish in lockstep keep finding the same endpoints idle.
 #[test]
 fn by_load_requests_at_a_steady_pace_are_spread_evenly() {
     for rate in [400, 600, 900, 1_100, 2_500] {
@@ -158,7 +158,7 @@ fn by_hash_a_join_moves_only_the_clients_of_the_newcomer_and_a_leave_only_those_
     }
 }
 
-/// Equal weights are compared in another way than different ones, with the same result.
+/// Equal weights use a faster scoring path, which must give the same result.
 #[test]
 fn by_hash_clients_move_only_once_while_a_newcomer_gets_its_share_slowly() {
     let now = Instant::now();
@@ -201,7 +201,7 @@ fn by_hash_an_overloaded_endpoint_is_passed_over() {
         .collect::<Vec<_>>();
     in_flight.sort_unstable();
     assert_eq!(in_flight.iter().sum::<u64>(), 300);
-    // A quarter more than a third, and one.
+    // 1.25 times its fair share of a third, plus one.
     assert!((125..=126).contains(&in_flight[2]), "{in_flight:?}");
     under_way.truncate(15);
     drop(under_way);
@@ -337,7 +337,7 @@ fn what_is_too_much_for_those_who_are_preferred_spills_over() {
     };
     assert_eq!(at_home(16), 16, "a few are never too many");
     assert_eq!(at_home(16), 16, "more than a quarter of all");
-    // A quarter more than its part of a quarter, and one.
+    // 1.25 times its fair share of a quarter, plus one.
     let later = at_home(368);
     assert!((125..=126).contains(&later), "{later}");
 }
@@ -401,7 +401,7 @@ fn an_endpoint_gets_no_more_than_it_may_have_in_flight() {
         picked.push(next);
     }
     let ids: Vec<&str> = picked.iter().map(|picked| picked.id().as_str()).collect();
-    // Who is to finish is spared, however much the others have to do.
+    // A draining endpoint is not used, however loaded the others are.
     assert_eq!(ids, ["n0", "n0", "n1", "n1"]);
     assert!(balancer.has_others(&[]));
     picked.remove(2);

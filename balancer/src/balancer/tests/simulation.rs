@@ -20,7 +20,7 @@ pub(super) struct Reply {
 /// What a server does with requests of each route, which are numbered from 0.
 type Behaviour = Box<dyn Fn(usize) -> Reply>;
 
-/// An answer of 200 after this time.
+/// A 200 response after this delay.
 pub(super) fn ok(after: Duration) -> Behaviour {
     Box::new(move |_| Reply {
         after,
@@ -28,7 +28,7 @@ pub(super) fn ok(after: Duration) -> Behaviour {
     })
 }
 
-/// An answer of this status, at once as errors are.
+/// An immediate response with this status, as is typical for errors.
 pub(super) fn status(status: u16) -> Reply {
     Reply {
         after: Duration::from_millis(1),
@@ -36,17 +36,17 @@ pub(super) fn status(status: u16) -> Reply {
     }
 }
 
-/// How requests went in some stretch of time.
+/// The request outcomes of one period.
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
     /// Picks by endpoint.
     pub(super) picked: BTreeMap<String, usize>,
-    /// Requests whose last answer was an error, or none.
+    /// Requests whose last attempt got an error or no response.
     pub(super) failed: usize,
 }
 
 impl Traffic {
-    /// The part of all picks that this endpoint had.
+    /// This endpoint's fraction of all picks.
     pub(super) fn share(&self, id: &str) -> f64 {
         let all: usize = self.picked.values().sum();
         self.picked.get(id).copied().unwrap_or(0) as f64 / all as f64
@@ -58,10 +58,10 @@ pub(super) struct Simulation {
     pub(super) now: Instant,
     /// Requests a second.
     pub(super) rate: u32,
-    /// How many routes are asked for, each as often as the others.
+    /// The number of routes, which are requested equally often.
     pub(super) routes: usize,
     behaviours: HashMap<String, Behaviour>,
-    /// By the time of their end, and a number of their own.
+    /// Keyed by completion time and a unique number.
     under_way: BTreeMap<(Instant, u64), (Picked, Reply)>,
     number: u64,
     next_look: Instant,
@@ -86,12 +86,12 @@ impl Simulation {
         }
     }
 
-    /// From now on this server behaves so.
+    /// Changes a server's behaviour.
     pub(super) fn set(&mut self, id: &str, behaviour: Behaviour) {
         self.behaviours.insert(id.to_owned(), behaviour);
     }
 
-    /// Lets requests arrive for so long.
+    /// Simulates traffic for `duration`.
     pub(super) fn run(&mut self, duration: Duration) -> Traffic {
         let mut traffic = Traffic::default();
         let end = self.now + duration;

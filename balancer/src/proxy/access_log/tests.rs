@@ -57,7 +57,7 @@ impl Scene {
         self.journal.end(&notes, &end, dice);
     }
 
-    /// The lines of a file, when there are so many.
+    /// Waits for the file to have `count` lines and returns them.
     fn lines(&mut self, name: &str, count: usize) -> Vec<String> {
         self.journal.flush();
         let path = self.directory.path().join(name);

@@ -10,18 +10,18 @@ use crate::proxy::trace::{Randoms, RequestId};
 use crate::routes::{HashKey, RouteConfig, Routes, SpreadRule};
 use crate::strategy::{Strategy, seed};
 
-/// Paths with rules of their own.
+/// Paths with a configured route.
 const RULES: [&str; 5] = ["/", "/a", "/a/b", "/a/b/c", "/d/"];
 
-/// Paths for whose requests another strategy was decided on, which changes nothing else for them.
+/// Paths with a strategy override, which must change nothing else for their requests.
 const DECIDED: [&str; 4] = ["/a/b", "/a/b/", "/a/b/c/d", "/d"];
 
-/// What a client sends; the first byte says whether it is a proxy that is trusted. Nobody is led to an endpoint
-/// without its cookie, or passes for another client, or hides who he is from endpoints; and the rule that holds is
-/// that with the longest path.
+/// Checks client input; the first byte selects whether the client is a trusted proxy. A client
+/// cannot select an endpoint without its cookie, impersonate another client or hide its address.
+/// The route with the longest matching path applies.
 ///
 /// # Panics
-/// Where that does not hold.
+/// If the property is violated.
 pub fn leading(input: &[u8]) {
     let Some((&setting, bytes)) = input.split_first() else {
         return;
@@ -91,7 +91,7 @@ pub fn leading(input: &[u8]) {
     }
 }
 
-/// The longest of the rules whose segments a path begins with.
+/// The longest rule whose segments are a prefix of the path.
 fn rule_for(target: &str) -> Option<&'static str> {
     let path: Vec<&str> = target.split('?').next()?.split('/').collect();
     let holds = |rule: &&str| {
@@ -105,7 +105,7 @@ fn rule_for(target: &str) -> Option<&'static str> {
         .max_by_key(|rule| rule.len())
 }
 
-/// The cookie that leads to an endpoint.
+/// The affinity cookie for an endpoint.
 fn cookie(affinity: &Affinity, id: &EndpointId) -> Vec<u8> {
     let mut line = Vec::new();
     affinity.write(&mut line, id.as_str());

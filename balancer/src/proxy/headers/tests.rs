@@ -34,7 +34,7 @@ fn upgraded(trust: bool, upgrade: Option<&[u8]>, lines: &[(&str, &str)]) -> Head
     Head::new(&out)
 }
 
-/// The head that a client gets of a response with this head.
+/// The head that a client receives for this response head.
 fn answered(sent: &str, change: impl FnOnce(&mut Reply<'_>)) -> Head {
     let mut room = HeaderSlots::new();
     let (response, _) = Response::parse(sent.as_bytes(), &mut room, false)
@@ -56,7 +56,7 @@ fn answered(sent: &str, change: impl FnOnce(&mut Reply<'_>)) -> Head {
     Head::new(&out)
 }
 
-/// A head, taken apart as plainly as possible.
+/// A head, parsed as simply as possible.
 #[derive(Debug)]
 struct Head {
     first: String,
@@ -147,7 +147,7 @@ fn connection_cannot_name_away_what_servers_rely_on() {
     }
 }
 
-/// Much is copied as it stands; what is not written as one would write it must come out so all the same.
+/// Canonical lines are copied verbatim; all others must be normalized.
 #[test]
 fn a_head_is_written_anew_however_it_was_written() {
     let unusual = "GET http://a?x=y HTTP/1.1\r\nHOST:a\r\nX-Tab:\t1 \r\nX-Empty:\r\nTE: x\r\n\
@@ -191,7 +191,7 @@ fn each_request_of_a_connection_says_which_host_it_asks() {
         let (mut out, id) = (Vec::new(), &mut RequestId::default());
         hop.write_request(&mut out, &request, &client, None, RANDOMS, id);
         assert_eq!(Head::new(&out).get("x-forwarded-host"), host);
-        // A client could have much remembered of it otherwise.
+        // Otherwise a client could make the cache arbitrarily large.
         assert!(client.usual.borrow().host.len() <= HOST_CHARS_MAX);
     }
 }

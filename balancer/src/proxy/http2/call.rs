@@ -31,17 +31,17 @@ use crate::proxy::request_options::RequestOptions;
 use crate::proxy::timeouts::{Interrupt, Lane, Timers};
 use crate::retry::{self, Failed};
 
-/// The field by which a client says how long it waits.
+/// The header that carries the client's timeout.
 const TIMEOUT: &str = "grpc-timeout";
 
-/// Whether a request is a call of gRPC. Its sibling for browsers, `grpc-web`, is made for HTTP/1 too.
+/// Whether a request is a gRPC call. Excludes `grpc-web`, which also works over HTTP/1.
 pub(super) fn is_call(headers: &HeaderMap) -> bool {
     let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
     let rest = kind.and_then(|kind| kind.strip_prefix(b"application/grpc"));
     rest.is_some_and(|rest| matches!(rest, [] | [b'+' | b';', ..]))
 }
 
-/// Answers a call, whose `head` is as an endpoint is to get it.
+/// Serves a call. `head` has already been rewritten for the endpoint.
 pub(super) async fn serve(
     record: &Record,
     terms: &Terms,
@@ -55,7 +55,7 @@ pub(super) async fn serve(
     let worker = &session.worker;
     let now = Instant::now();
     worker.budget.borrow_mut().deposit(now);
-    // It speaks of one hop, and servers insist on it.
+    // `TE` is hop-by-hop, and gRPC servers require it.
     head.headers
         .insert(TE, HeaderValue::from_static("trailers"));
     let call = Call {
@@ -122,7 +122,7 @@ impl Asker for &Call<'_> {
         Ok((head.map(|()| body), place))
     }
 
-    /// Nobody: hyper drops all of this when the client takes the call back.
+    /// No disconnect check is needed: hyper drops this future when the client cancels the call.
     fn client(&mut self) -> Option<&mut impl Recipient> {
         None::<&mut DuplexStream>
     }
@@ -149,7 +149,7 @@ impl Call<'_> {
         let mut was_over = false;
         let answered = poll_fn(|cx| {
             let polled = sending.as_mut().poll(cx);
-            // While the client may still send, the endpoint is not late with its answer.
+            // The response timeout does not run while the client may still be sending.
             let is_over = self.upload.is_over();
             if !(was_over && is_over) {
                 self.timers.restart(Lane::Response);
@@ -183,7 +183,7 @@ impl Call<'_> {
         }
     }
 
-    /// The head of an endpoint's response as ours to the client.
+    /// Rewrites an endpoint's response head for the client.
     fn response_head(
         &self,
         parts: &response::Parts,
@@ -197,7 +197,7 @@ impl Call<'_> {
             is_http10: false,
             closes: false,
             node: picked.id().as_str(),
-            // Clients of gRPC keep no cookies.
+            // gRPC clients do not store cookies.
             affinity: None,
             request_id: self.record.id(),
             date: &self.record.session.worker.date.borrow(),
@@ -210,7 +210,7 @@ impl Call<'_> {
     }
 }
 
-/// The client has no more time, or the proxy stops.
+/// The client's deadline expired, or the proxy is stopping.
 fn interrupted(interrupt: Interrupt) -> AttemptError {
     AttemptError::Client(interrupt.into())
 }
@@ -223,20 +223,20 @@ fn failed(kind: FailureKind, sent: bool, reused: bool, error: String) -> Attempt
     AttemptError::Endpoint(failed, error)
 }
 
-/// Whether an endpoint has said that it did not look at a request (RFC 9113, 8.7): it refused its stream, or
-/// went away and named an earlier one as the last.
+/// Whether the endpoint indicated that it did not process the request (RFC 9113, 8.7), with
+/// `REFUSED_STREAM` or a `GOAWAY` that names an earlier stream as the last.
 fn is_refused(error: &(dyn Error + 'static)) -> bool {
     match error.downcast_ref::<h2::Error>() {
         Some(error) if error.is_reset() => {
             error.is_remote() && error.reason() == Some(h2::Reason::REFUSED_STREAM)
         }
-        // Requests that it has looked at are not told that it goes.
+        // Only unprocessed streams fail with the `GOAWAY` error.
         Some(error) => error.is_remote() && error.is_go_away(),
         None => error.source().is_some_and(is_refused),
     }
 }
 
-/// What an error says, and all that is behind it.
+/// Formats an error with its chain of sources.
 fn whole_text(error: &dyn Error) -> String {
     match error.source() {
         Some(cause) => format!("{error}: {}", whole_text(cause)),
@@ -244,7 +244,7 @@ fn whole_text(error: &dyn Error) -> String {
     }
 }
 
-/// What a call with so much time left tells its endpoint; `None` where that is beyond what can be told precisely.
+/// Formats the remaining time for `grpc-timeout`. `None` if it is too long to express precisely.
 fn timeout(left: Duration) -> Option<HeaderValue> {
     let units = [(left.as_micros(), 'u'), (left.as_millis(), 'm')];
     let (number, unit) = units

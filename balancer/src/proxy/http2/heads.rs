@@ -9,11 +9,11 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, request,
 
 use crate::http1::{self, Field, Fields, Framing, HeaderSlots, Request, Response, Unfit};
 
-/// Most bytes of a head, whichever way it came.
+/// Maximum size of a head in bytes, for requests and responses.
 #[expect(clippy::cast_possible_truncation, reason = "it is 64 KiB")]
 pub(super) const HEAD_BYTES_MAX: u32 = http1::HEAD_BYTES_MAX as u32;
 
-/// The head of a client's request. `in_chunks`: its body comes so.
+/// Serializes a request head as HTTP/1. `in_chunks` declares a chunked body.
 pub(super) fn of_request(parts: &request::Parts, in_chunks: bool) -> Vec<u8> {
     let mut head = Vec::new();
     let out = &mut head;
@@ -27,7 +27,7 @@ pub(super) fn of_request(parts: &request::Parts, in_chunks: bool) -> Vec<u8> {
     };
     write(out, &[parts.method.as_str(), " ", target, " HTTP/1.1\r\n"]);
     let is_said = |name: &HeaderName, value: &HeaderValue| {
-        // Where both are there and differ, the request has two hosts, and is refused for it.
+        // If `Host` differs from the authority, both are written and the parser rejects the request.
         *name == HOST && value.as_bytes().eq_ignore_ascii_case(authority.as_bytes())
     };
     if !authority.is_empty() {
@@ -38,7 +38,7 @@ pub(super) fn of_request(parts: &request::Parts, in_chunks: bool) -> Vec<u8> {
         .iter()
         .filter(|(name, value)| *name != COOKIE && !is_said(name, value));
     write_fields(out, fields);
-    // RFC 9113, 8.2.3: they may come one by one, and only HTTP/2 allows that.
+    // HTTP/2 may split cookies into several fields; HTTP/1 needs one (RFC 9113, 8.2.3).
     let cookies = parts
         .headers
         .get_all(COOKIE)
@@ -57,7 +57,7 @@ pub(super) fn of_request(parts: &request::Parts, in_chunks: bool) -> Vec<u8> {
     head
 }
 
-/// The head of an endpoint's response.
+/// Serializes a response head as HTTP/1.
 pub(super) fn of_response(parts: &response::Parts) -> Vec<u8> {
     let mut head = Vec::new();
     write(&mut head, &["HTTP/1.1 ", parts.status.as_str(), " \r\n"]);
@@ -85,16 +85,16 @@ fn write(out: &mut Vec<u8>, parts: &[&str]) {
     }
 }
 
-/// A response head as it goes to a client.
+/// A response head for a client.
 pub(super) struct ResponseHead {
     pub(super) response: http::Response<()>,
-    /// How what follows it is framed.
+    /// The framing of its body.
     pub(super) framing: Framing,
-    /// Where it ends.
+    /// Its length in bytes.
     pub(super) end: usize,
 }
 
-/// Reads the response head at the front of `bytes`. `None` if it has not all come.
+/// Parses the response head at the front of `bytes`. `None` if it is incomplete.
 pub(super) fn read_response(bytes: &[u8], is_to_head: bool) -> Result<Option<ResponseHead>, Unfit> {
     let mut room = HeaderSlots::new();
     let Some((head, end)) = Response::parse(bytes, &mut room, is_to_head)? else {
@@ -111,8 +111,8 @@ pub(super) fn read_response(bytes: &[u8], is_to_head: bool) -> Result<Option<Res
     }))
 }
 
-/// Reads the request head at the front of `bytes`, as an endpoint is to get it that speaks HTTP/2.
-/// `None` if there is none.
+/// Parses the request head at the front of `bytes` for an HTTP/2 endpoint. `None` if it is
+/// incomplete or invalid.
 pub(super) fn read_request(bytes: &[u8]) -> Option<request::Parts> {
     let mut room = HeaderSlots::new();
     let (head, _) = Request::parse(bytes, &mut room).ok()??;
@@ -128,7 +128,7 @@ pub(super) fn read_request(bytes: &[u8]) -> Option<request::Parts> {
     Some(parts)
 }
 
-/// Trailers as fields. `lines` are as [`http1::Body::trailers`] brings them.
+/// Parses the trailer lines returned by [`http1::Body::trailers`].
 pub(super) fn read_trailers(lines: &[u8]) -> HeaderMap {
     let lines = lines.split(|byte| *byte == b'\n');
     let fields = lines.filter_map(|line| {
@@ -142,7 +142,7 @@ pub(super) fn read_trailers(lines: &[u8]) -> HeaderMap {
     fields.collect()
 }
 
-/// The fields of a head, but those that HTTP/2 says in another way or not at all (RFC 9113, 8.2.2).
+/// The fields of a head, except those that HTTP/2 forbids or expresses differently (RFC 9113, 8.2.2).
 fn header_map(fields: &Fields<'_, '_>) -> HeaderMap {
     let mut map = HeaderMap::new();
     for (field, line) in fields.iter() {
@@ -156,7 +156,7 @@ fn header_map(fields: &Fields<'_, '_>) -> HeaderMap {
                 | Field::TransferEncoding
                 | Field::Upgrade
         );
-        // The same characters are allowed here as were there.
+        // These accept the same characters as the HTTP/1 parser.
         let name = HeaderName::from_bytes(line.name.as_bytes());
         let value = HeaderValue::from_bytes(line.value);
         if let (false, Ok(name), Ok(value)) = (is_framing, name, value) {
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Nothing that HTTP/2 can say becomes more than one head of HTTP/1, or another one.
+        /// No HTTP/2 head converts to several HTTP/1 heads or to a different one.
         #[test]
         fn a_head_is_one_head_with_the_same_fields(
             target in "/[!-~]{0,20}",

@@ -25,11 +25,11 @@ use crate::metrics::ProxyMetrics;
 use crate::proxy::upstream::{ConnectError, Upstream};
 use crate::target::{HttpVersion, Stream, Target};
 
-/// Requests on one connection. Servers are to allow as many (RFC 9113, 6.5.2).
+/// Maximum concurrent requests per connection. Servers should allow this many (RFC 9113, 6.5.2).
 const PLACES: u32 = 100;
 
-/// Bytes that an endpoint may send of one response, and of all, before any of them is taken. The connection
-/// has room for all of its responses, so that clients who take nothing do not hold up others.
+/// The flow-control windows per response and per connection. The connection window covers all
+/// streams, so that clients that stop reading do not block others.
 const STREAM_WINDOW: u32 = 64 * 1024;
 const CONNECTION_WINDOW: u32 = STREAM_WINDOW * PLACES;
 
@@ -44,11 +44,11 @@ pub(in crate::proxy) struct Links {
 type Opening = LocalBoxFuture<'static, Result<Rc<Link>, Rc<str>>>;
 
 struct Link {
-    /// One while nobody has a place on it.
+    /// One while the connection has no requests, otherwise zero.
     idle: IdleCount,
     sender: SendRequest<CallUpload>,
     taken: Cell<u32>,
-    /// When it was last needed.
+    /// When it was last used.
     needed: Cell<Instant>,
 }
 
@@ -62,7 +62,7 @@ impl Links {
         }
     }
 
-    /// A place on a connection to the endpoint that was picked.
+    /// Acquires a stream slot on a connection to the picked endpoint.
     pub(super) async fn place(
         &self,
         picked: &Picked,
@@ -80,14 +80,14 @@ impl Links {
                 open.push(Rc::clone(&link));
                 self.metrics.upstream_connects.add_one();
             }
-            // So many may have waited for it that it is full.
+            // Other waiters may have filled it already.
             if link.taken.get() < PLACES {
                 return Ok(Place::new(&link, false));
             }
         }
     }
 
-    /// The connection that is being opened to the endpoint, which may begin here.
+    /// Returns the pending connection to the endpoint, starting one if there is none.
     fn opening(&self, picked: &Picked, timeouts: &Timeouts) -> Shared<Opening> {
         let target = picked.target();
         let mut opening = self.opening.borrow_mut();
@@ -103,7 +103,7 @@ impl Links {
         begun
     }
 
-    /// Closes the connections that nobody has needed for long. Counts those that nobody needs now.
+    /// Closes connections that exceeded the idle timeout, and updates the idle counts.
     pub(in crate::proxy) fn evict_idle(&self, now: Instant) {
         self.open.borrow_mut().retain(|link| {
             let is_idle = link.taken.get() == 0;
@@ -144,7 +144,7 @@ async fn connect(target: &Target, timeouts: &Timeouts) -> Result<Box<dyn Stream>
     Ok(upstream.transport.into_stream())
 }
 
-/// What hyper does beside the requests runs on the same worker.
+/// An executor that runs hyper's background tasks on the same worker.
 #[derive(Clone, Copy)]
 struct Local;
 
@@ -160,10 +160,10 @@ impl Link {
     }
 }
 
-/// Room for one request on a connection, until dropped.
+/// A stream slot on a connection, released on drop.
 pub(super) struct Place {
     link: Rc<Link>,
-    /// Others have been on that connection before.
+    /// Whether the connection was already open.
     pub(super) is_reused: bool,
 }
 
@@ -176,7 +176,7 @@ impl Place {
         }
     }
 
-    /// Sends a request. An error gives it back if nothing of it was sent.
+    /// Sends a request. The error returns the request if none of it was sent.
     pub(super) fn send(
         &self,
         request: Request<CallUpload>,

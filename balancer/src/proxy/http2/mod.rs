@@ -36,36 +36,36 @@ use super::headers::Client;
 use super::timeouts::{Interrupt, Lane};
 use super::worker::Worker;
 
-/// What a client sends first (RFC 9113, 3.4).
+/// The client connection preface (RFC 9113, 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Requests of one connection at a time.
+/// Maximum concurrent requests per connection.
 const STREAMS_MAX: u32 = 100;
 
-/// Bytes that a client may send of one request, and of all, before any of them is taken. Four requests that
-/// stand still do not hold up the others of their connection; more may.
+/// The flow-control windows per request and per connection. Stalled requests can block the others
+/// on their connection once four of them have filled their windows.
 const STREAM_WINDOW: u32 = 256 * 1024;
 const CONNECTION_WINDOW: u32 = 1024 * 1024;
 
-/// Bytes of one response that wait in hyper to be sent.
+/// Bytes of one response that hyper buffers for sending.
 const SEND_BUFFER: usize = 32 * 1024;
 
-/// How often a silent client is asked whether it is there, and how long its answer may take. A client that
-/// waits for an answer for long sends nothing, and neither does one that is gone.
+/// The keep-alive ping interval and timeout. Pings distinguish a client that is waiting for a slow
+/// response from one that is gone.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a connection that is to end may take once it has no request: for the last bytes to reach the
-/// client, and for its word that none of its requests is on its way.
+/// How long a closing connection may stay open after its last request, to flush output and for the
+/// client to confirm that no request is in transit.
 const FAREWELL: Duration = Duration::from_secs(5);
 
-/// Whether these are the first bytes, or all, of what a client that speaks HTTP/2 sends first.
+/// Whether `bytes` matches the HTTP/2 preface, as far as it has arrived.
 pub(super) fn is_preface(bytes: &[u8]) -> bool {
     let length = bytes.len().min(PREFACE.len());
     bytes[..length] == PREFACE[..length]
 }
 
-/// Serves one connection. `io` is left as it is when hyper is done with it.
+/// Serves one connection. `io` is left open when hyper finishes.
 pub(super) async fn serve(
     worker: Rc<Worker>,
     client: Client,
@@ -78,7 +78,7 @@ pub(super) async fn serve(
     });
     let connection = builder(session.tasks.clone()).serve_connection(TokioIo::new(io), answer);
     drive(&session, connection).await;
-    // Without a connection, none of them has anything to wait for.
+    // With the connection gone, the request tasks finish promptly.
     session.tasks.ended().await;
     let cut = session.cut.get();
     Ended {
@@ -87,7 +87,7 @@ pub(super) async fn serve(
     }
 }
 
-/// Has hyper serve a connection until it ends, or has done nothing for too long or enough, or the proxy stops.
+/// Drives the connection until it closes, times out or reaches its request limit, or the proxy stops.
 async fn drive<I, S>(session: &Session, connection: http2::Connection<I, S, Tasks>)
 where
     I: hyper::rt::Read + hyper::rt::Write + Unpin,
@@ -100,7 +100,7 @@ where
     while sweep.lifecycle() != Lifecycle::Stopped {
         is_to_end |= sweep.lifecycle() != Lifecycle::Serving || session.is_used_up();
         if is_to_end {
-            // Tells the client to send no other requests, and answers those that are on their way.
+            // Sends `GOAWAY`. Requests already in transit are still served.
             connection.as_mut().graceful_shutdown();
         }
         let limit = limit(session, is_to_end);
@@ -128,16 +128,16 @@ where
     }
 }
 
-/// Why a connection is looked at anew.
+/// Why the connection loop woke up.
 enum Turn {
     End,
-    /// It has brought as many requests as it may.
+    /// The connection reached its request limit.
     LastRequest,
-    /// It has something to do now, or no longer.
+    /// The applicable idle timeout changed.
     OtherLimit,
 }
 
-/// How long nothing may move on a connection.
+/// The idle timeout for the connection's current state.
 fn limit(session: &Session, is_parting: bool) -> Duration {
     let timeouts = &session.worker.timeouts();
     if session.is_busy() {

@@ -20,7 +20,7 @@ pub(super) struct Record {
     notes: Notes,
     account: Account,
     began: Instant,
-    /// The client has got all of a response.
+    /// The client received the complete response.
     pub(super) is_whole: Cell<bool>,
     _busy: Busy,
     _in_flight: InFlight<Arc<ProxyMetrics>>,
@@ -41,24 +41,24 @@ impl Record {
         }
     }
 
-    /// The id that the call is known by.
+    /// The call's request id.
     pub(super) fn id(&self) -> &RequestId {
         &self.notes.id
     }
 
-    /// An endpoint is asked.
+    /// Records an attempt.
     pub(super) fn asked(&self, picked: &Picked) {
         self.account.attempts.set(self.account.attempts.get() + 1);
         self.account.node.replace(Some(picked.id().clone()));
     }
 
-    /// There is a response with this status, and a head of so many bytes.
+    /// Records the response status and the size of its head.
     pub(super) fn answered(&self, status: u16, bytes: usize) {
         self.account.status.set(status);
         self.sent(bytes);
     }
 
-    /// So many bytes went to the client.
+    /// Records bytes sent to the client.
     pub(super) fn sent(&self, bytes: usize) {
         self.account
             .bytes

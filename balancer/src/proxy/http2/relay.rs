@@ -21,19 +21,19 @@ use super::record::Record;
 use super::session::{Delivery, Session};
 use crate::balancer::{FailureKind, Outcome, Picked};
 
-/// What a frame that is kept takes beside its bytes, about: many may have hardly any.
+/// The approximate overhead of a buffered frame, which matters when frames are tiny.
 const FRAME_BYTES: usize = 128;
 
-/// What a client sends. Its beginning is kept until there is an answer, for an endpoint may say that it has
-/// not looked at a call.
+/// A call's request body. Its start is buffered until the response arrives, so that a call that the
+/// endpoint did not process can be retried.
 pub(super) struct Upload {
     session: Rc<Session>,
     body: RefCell<Incoming>,
-    /// The frames that have come; none if they were too many.
+    /// The frames received so far; `None` once they exceed the limit or are no longer needed.
     kept: RefCell<Option<Vec<Kept>>>,
     kept_bytes: Cell<usize>,
     is_over: Cell<bool>,
-    /// Which attempt has it now.
+    /// The number of the attempt that owns the body.
     attempt: Cell<usize>,
 }
 
@@ -55,22 +55,22 @@ impl Upload {
         })
     }
 
-    /// Whether all of it has come.
+    /// Whether the whole body has arrived.
     pub(super) fn is_over(&self) -> bool {
         self.is_over.get()
     }
 
-    /// Whether another attempt could have it from its beginning.
+    /// Whether the body can be replayed for another attempt.
     pub(super) fn is_kept(&self) -> bool {
         self.kept.borrow().is_some()
     }
 
-    /// There is an answer, and no other attempt.
+    /// Drops the buffered frames once a response has ruled out retries.
     pub(super) fn forget(&self) {
         self.kept.replace(None);
     }
 
-    /// The body for the next attempt, from its beginning. That of the last one ends.
+    /// Replays the body for a new attempt, and aborts the previous attempt's body.
     pub(super) fn body(self: &Rc<Self>) -> CallUpload {
         self.attempt.set(self.attempt.get() + 1);
         CallUpload {
@@ -94,11 +94,11 @@ impl Upload {
     }
 }
 
-/// The same, as one attempt sends it.
+/// The request body of one attempt.
 pub(super) struct CallUpload {
     upload: Rc<Upload>,
     attempt: usize,
-    /// How many of the frames that are kept it has sent.
+    /// The number of buffered frames that it has sent.
     repeated: usize,
 }
 
@@ -142,11 +142,11 @@ impl Body for CallUpload {
     }
 }
 
-/// What an endpoint answers.
+/// A call's response body.
 pub(super) struct CallDownload {
     body: Incoming,
     picked: Picked,
-    /// On the connection to the endpoint, for as long as the call lasts.
+    /// Holds the stream slot on the endpoint's connection until the call ends.
     _place: Place,
     record: Record,
     delivery: Delivery,
@@ -173,7 +173,7 @@ impl CallDownload {
         this
     }
 
-    /// All of it is with hyper.
+    /// Records that the whole body was handed to hyper.
     fn end(&mut self) {
         self.delivery.is_whole = true;
         self.record.is_whole.set(true);
@@ -215,7 +215,7 @@ impl Body for CallDownload {
     }
 }
 
-/// The next frame. hyper says of some bodies that were taken back that they have ended.
+/// Polls the next frame. hyper reports some cancelled bodies as ended, so those become errors here.
 fn poll_whole_frame(
     body: &mut Incoming,
     cx: &mut Context<'_>,

@@ -26,7 +26,7 @@ use crate::proxy::request::{ClientRequest, Terms};
 /// The body of a response, from either kind of server.
 pub(super) type Reply = Either<Download, CallDownload>;
 
-/// Answers a request.
+/// Serves a request.
 pub(super) async fn answer(
     session: Rc<Session>,
     request: Request<Incoming>,
@@ -61,12 +61,12 @@ pub(super) async fn answer(
         Err(refusal) => return refuse(refusal, buffer.bytes(), delivery),
     }
     if asked.is_call {
-        // Fields of ours came to those of the client.
+        // The headers that the proxy added can exceed the limit.
         let Some(head) = heads::read_request(order.payload.ready(&buffer)) else {
             return refuse(HeadRefusal::TooManyHeaders, buffer.bytes(), delivery);
         };
         let record = Record::new(&session, notes, &order.terms.options);
-        // Much of it is done when the response begins, and calls may last.
+        // Boxed, so that this state is freed when the response begins. Calls can be long-lived.
         return Box::pin(answer_call(record, &order.terms, head, body, delivery)).await;
     }
     let (near, far) = stream::pipe();
@@ -109,7 +109,7 @@ async fn answer_call(
     }
 }
 
-/// Makes a response of an answer of our own.
+/// Converts a serialized proxy response to a hyper response.
 fn reply(answer: &[u8], asked: &Asked<'_>, delivery: Delivery) -> io::Result<Response<Reply>> {
     let response = Download::of(answer, asked.is_head || asked.is_call, delivery)?;
     Ok(response.map(Either::Left))

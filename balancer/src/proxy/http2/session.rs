@@ -14,16 +14,16 @@ use crate::proxy::Lifecycle;
 use crate::proxy::headers::Client;
 use crate::proxy::worker::Worker;
 
-/// One connection, as its requests see it.
+/// The connection state that its requests share.
 pub(super) struct Session {
     pub(super) worker: Rc<Worker>,
     pub(super) client: Client,
     pub(super) tasks: Tasks,
-    /// Requests that have come.
+    /// The number of requests received.
     requests: Cell<u64>,
-    /// Requests that an endpoint has, or is to have.
+    /// Requests that are at an endpoint or waiting for one.
     busy: Cell<usize>,
-    /// A request came or a part of a response went since this was last looked at.
+    /// Whether a request arrived or a response made progress since the last check.
     has_moved: Cell<bool>,
     /// Requests that were in flight when the proxy stopped.
     pub(super) cut: Cell<usize>,
@@ -42,12 +42,12 @@ impl Session {
         }
     }
 
-    /// A request has come.
+    /// Counts a received request.
     pub(super) fn add_request(&self) {
         self.requests.set(self.requests.get() + 1);
     }
 
-    /// Whether as many have come as one connection may bring.
+    /// Whether the connection has reached its request limit.
     pub(super) fn is_used_up(&self) -> bool {
         let most = self.worker.config.connection_requests_max;
         most.is_some_and(|most| self.requests.get() >= most)
@@ -66,8 +66,8 @@ impl Session {
     }
 }
 
-/// The tasks of one connection. hyper starts one for each request. Those that are left when the
-/// connection is gone end with it.
+/// The tasks of one connection; hyper spawns one per request. Any that remain are aborted when the
+/// set is dropped.
 #[derive(Clone, Default)]
 pub(super) struct Tasks(Rc<RefCell<JoinSet<()>>>);
 
@@ -80,7 +80,7 @@ impl Tasks {
         self.0.borrow().is_empty()
     }
 
-    /// Forgets those that have ended. Ready when none is left.
+    /// Reaps finished tasks. Ready when none is left.
     pub(super) fn poll_ended(&self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             match self.0.borrow_mut().poll_join_next(cx) {
@@ -105,7 +105,7 @@ impl<F: Future<Output = ()> + 'static> hyper::rt::Executor<F> for Tasks {
     }
 }
 
-/// A request that an endpoint has, or is to have, until dropped.
+/// Counts a request as at an endpoint, or waiting for one, until dropped.
 pub(super) struct Busy(Rc<Session>);
 
 impl Busy {
@@ -121,10 +121,10 @@ impl Drop for Busy {
     }
 }
 
-/// The way of one response to its client. Dropped when the client has it, or will not get it.
+/// Tracks the delivery of one response. Dropped when it is complete or aborted.
 pub(super) struct Delivery {
     session: Rc<Session>,
-    /// All of it is with hyper.
+    /// The whole response was handed to hyper.
     pub(super) is_whole: bool,
 }
 
@@ -137,7 +137,7 @@ impl Delivery {
         }
     }
 
-    /// A part of it has gone.
+    /// Records progress.
     pub(super) fn moved(&self) {
         self.session.moved();
     }

@@ -25,18 +25,18 @@ use crate::proxy::exchange::Exchange;
 use crate::proxy::recipient::Recipient;
 use crate::proxy::request::ClientRequest;
 
-/// Bytes of a response that wait for the client. When there are so many, the endpoint waits.
+/// Bytes of a response that are buffered for the client before backpressure reaches the endpoint.
 const WAITING_MAX: usize = 16 * 1024;
 
-/// Bytes that are taken of them at a time.
+/// Bytes read from the pipe at a time.
 const PIECE: usize = 16 * 1024;
 
-/// The two ends of what is between an exchange and hyper.
+/// Creates the in-memory pipe between an exchange and hyper.
 pub(super) fn pipe() -> (DuplexStream, DuplexStream) {
     tokio::io::duplex(WAITING_MAX)
 }
 
-/// The exchange's end. Nothing is ever sent to it, so that whatever it hears is the end.
+/// The exchange's end of the pipe. Nothing is written to it, so a completed read means a disconnect.
 impl Recipient for DuplexStream {
     fn poll_heard(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let mut byte = [0];
@@ -45,7 +45,7 @@ impl Recipient for DuplexStream {
     }
 }
 
-/// Brings a request to a server, and its response into `pipe`.
+/// Forwards a request and writes its response into `pipe`.
 pub(super) async fn exchange(
     session: Rc<Session>,
     mut order: ClientRequest,
@@ -65,21 +65,21 @@ pub(super) async fn exchange(
         payload: &mut order.payload,
         buffer: &mut buffer,
     };
-    // What becomes of its connection means nothing here: the response says itself whether it is whole.
+    // The connection disposition is irrelevant here: the response's framing shows whether it is complete.
     exchange.run().await;
 }
 
-/// The body of a request as bytes of HTTP/1.
+/// A request body, encoded as HTTP/1.
 pub(super) struct Upload {
     body: Incoming,
     in_chunks: bool,
-    /// What has come and was not read.
+    /// Encoded data that has not been read yet.
     pieces: VecDeque<Bytes>,
     is_over: bool,
 }
 
 impl Upload {
-    /// `in_chunks`: its length was not told.
+    /// `in_chunks` selects chunked encoding, for a body without a declared length.
     pub(super) fn new(body: Incoming, in_chunks: bool) -> Self {
         Self {
             is_over: body.is_end_stream(),
@@ -90,7 +90,7 @@ impl Upload {
     }
 
     fn push(&mut self, data: Bytes) {
-        // An empty chunk would be the last.
+        // An empty chunk would terminate the body.
         if self.in_chunks && !data.is_empty() {
             self.pieces
                 .push_back(format!("{:x}\r\n", data.len()).into());
@@ -108,7 +108,7 @@ impl Upload {
         self.end_with(&HeaderMap::new());
     }
 
-    /// Where the length was told, there is no place for trailers.
+    /// Ends the body. Trailers are dropped unless it is chunked.
     fn end_with(&mut self, trailers: &HeaderMap) {
         self.is_over = true;
         if self.in_chunks {
@@ -151,7 +151,7 @@ impl AsyncRead for Upload {
                     }
                 },
                 None if self.body.is_end_stream() => self.end(),
-                // Also where the client has taken it back without calling that an error.
+                // The client cancelled the stream without signalling an error.
                 None => return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
                 Some(Err(error)) => return Poll::Ready(Err(io::Error::other(error))),
             }
@@ -159,18 +159,18 @@ impl AsyncRead for Upload {
     }
 }
 
-/// The body of a response, out of bytes of HTTP/1.
+/// A response body, decoded from HTTP/1.
 pub(super) struct Download {
     pipe: DuplexStream,
     buffer: BytesMut,
     body: http1::Body,
-    /// They have come, and hyper has not got them.
+    /// Trailers that have not been handed to hyper yet.
     trailers: Option<HeaderMap>,
     delivery: Delivery,
 }
 
 impl Download {
-    /// Waits for a response, and takes its head off.
+    /// Waits for the response head and parses it.
     pub(super) async fn receive(
         mut pipe: DuplexStream,
         is_to_head: bool,
@@ -188,7 +188,7 @@ impl Download {
         }
     }
 
-    /// The response that these bytes are.
+    /// Parses a complete response from `bytes`.
     pub(super) fn of(
         bytes: &[u8],
         is_to_head: bool,
@@ -217,7 +217,7 @@ impl Download {
         }
     }
 
-    /// Takes the data out of what has been read.
+    /// Extracts the body data from the buffer.
     fn take(&mut self) -> io::Result<Bytes> {
         let taken = self
             .body
@@ -233,15 +233,15 @@ impl Download {
     }
 }
 
-/// Takes the head of a response off the front of `buffer`, and says what body follows. `None` if it has not
-/// all come.
+/// Consumes the response head at the front of `buffer` and returns it with its body parser. `None`
+/// if it is incomplete.
 fn take_head(
     buffer: &mut BytesMut,
     is_to_head: bool,
 ) -> io::Result<Option<(http::Response<()>, http1::Body)>> {
     while let Some(head) = heads::read_response(buffer, is_to_head).map_err(io::Error::other)? {
         buffer.advance(head.end);
-        // Others follow those that are not final, and hyper cannot pass them on.
+        // Interim responses are skipped, because hyper cannot forward them.
         if !head.response.status().is_informational() {
             return Ok(Some((head.response, http1::Body::new(head.framing))));
         }
