@@ -1,4 +1,4 @@
-"""Measures the fenced writer on MariaDB. Not collected by default; `scripts/bench writer` runs it."""
+"""Measures the fenced writer on MariaDB. Not collected by default: run `scripts/bench writer`."""
 
 import os
 import statistics
