@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from nodes import ITEMS
+from nodes import ITEMS, account
 from support import wait
 
 
@@ -43,6 +43,22 @@ def test_unique_conflicts_are_listed_and_resolved(cluster):
     node.cli("database conflicts resolve", ids[202], "--restore", "--set", "name=prune")
     cluster.wait_items(fig=1, plum=1, prune=2)
     wait_conflicts(cluster, 0)
+
+
+@pytest.mark.engines("postgres")
+def test_a_dead_writers_last_insert_loses_to_an_acknowledged_one(cluster):
+    cluster.start()
+    old, other, _ = cluster.roles()
+    wait(lambda: other.register("before").expect(200))
+    assert not other.status()["failover"]["fenced"]
+    old.agent.kill()
+    account(old.app_port, "register", "ann").expect(200)
+    new = cluster.roles()[0]
+    wait(lambda: other.register("ann").expect(200))
+    acknowledged = new.db.sql("SELECT id, username FROM users")
+    old.start()
+    wait_conflicts(cluster, 1)
+    cluster.wait_rows("SELECT id, username FROM users", acknowledged)
 
 
 @pytest.mark.engines("sqlite")

@@ -75,7 +75,7 @@ impl Failure {
             Failure::NoEndpoint | Failure::NoWriter(_) => metrics.no_endpoint.add_one(),
             Failure::Overload => metrics.shed.add_one(),
             Failure::Unanswered(_) | Failure::Unacknowledged(_) | Failure::Deadline => {
-                metrics.failed.add_one()
+                metrics.failed.add_one();
             }
             Failure::BodyStalled(_) => metrics.refused.add_one(RefusalReason::BodyTimeout),
             Failure::BodyRefused(_) => metrics.refused.add_one(RefusalReason::Body),

@@ -326,8 +326,8 @@ fn seeds() -> std::ops::Range<u64> {
 
 #[test]
 fn no_acknowledged_write_is_lost_and_the_cluster_recovers() {
-    for seed in seeds() {
-        let (size, shape) = [(3, (3, 2)), (2, (1, 1)), (4, (3, 2)), (6, (5, 2))][seed as usize % 4];
+    let shapes = [(3, (3, 2)), (2, (1, 1)), (4, (3, 2)), (6, (5, 2))];
+    for (seed, (size, shape)) in seeds().zip(shapes.into_iter().cycle()) {
         let mut world = World::new(seed, size);
         world.torment();
         assert!(!world.lost, "seed {seed}");

@@ -23,7 +23,10 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a starting node waits for.
 #[derive(Debug)]
-pub struct Isolation(Awaited);
+pub struct Isolation {
+    awaited: Awaited,
+    was_writer: bool,
+}
 
 #[derive(Debug)]
 enum Awaited {
@@ -43,7 +46,10 @@ impl Isolation {
             // The database waits for the members that it knows in any case.
             let is_new = roster.iter().all(|entry| entry.id == *own);
             let first = config.peer.seeds.first().filter(|_| is_new).cloned();
-            return Self(first.map_or(Awaited::Nothing, Awaited::FirstSeed));
+            return Self {
+                awaited: first.map_or(Awaited::Nothing, Awaited::FirstSeed),
+                was_writer: false,
+            };
         };
         let was_writer = remembered.writer() == own.as_str();
         let awaited = roster.iter().filter(|entry| match entry.last_state {
@@ -52,16 +58,22 @@ impl Isolation {
             state => state.is_running() || !was_writer,
         });
         let names: BTreeSet<_> = awaited.map(|entry| entry.id.to_string()).collect();
-        Self(if names.is_empty() {
-            Awaited::Nothing
-        } else {
-            Awaited::Members(names)
-        })
+        let awaited = match names.is_empty() {
+            true => Awaited::Nothing,
+            false => Awaited::Members(names),
+        };
+        Self {
+            awaited,
+            was_writer,
+        }
     }
 
     /// Holds the database back from the first poll on, and returns once it has let it go on.
     pub async fn hold(self, database: &Database, cluster: &Cluster, own: SocketAddr) {
-        match self.0 {
+        if self.was_writer {
+            database.note_was_writer();
+        }
+        match self.awaited {
             Awaited::Nothing => return,
             Awaited::FirstSeed(seed) => {
                 database.isolate(format!(

@@ -420,7 +420,7 @@ impl View {
             (Freshness::Current, _) | (_, None) => {}
             (Freshness::Chasing(version, _), _) if version.same_term(&record.version) => {}
             (_, Some(vector)) => {
-                self.fencing.freshness = Freshness::Chasing(record.version, vector)
+                self.fencing.freshness = Freshness::Chasing(record.version, vector);
             }
         }
         // Whoever waits for this node to be ready, such as a rolling restart, counts on its redundancy.

@@ -158,6 +158,11 @@ impl Database {
         }
     }
 
+    /// Notes that this node was the writer when its agent last stopped. Call it before the first round.
+    pub fn note_was_writer(&self) {
+        self.update(|view| view.was_writer = true);
+    }
+
     /// Keeps this node from serving and from founding a cluster, for the given reason, until it has
     /// caught up with a database of the cluster.
     pub fn isolate(&self, reason: String) {

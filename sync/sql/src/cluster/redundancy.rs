@@ -66,7 +66,7 @@ impl View {
         };
         let mut problems = Vec::new();
         let mut warn = |message: String, next: &str| {
-            problems.push(Error::new(Code::Redundancy, message).next(next))
+            problems.push(Error::new(Code::Redundancy, message).next(next));
         };
         let nodes = |condition: &dyn Fn(Option<bool>) -> bool| {
             let nodes = self
@@ -125,7 +125,10 @@ impl View {
             }
             None => {}
             Some(record) => {
-                if others > 0 && record.standbys.is_empty() && record.phase == Phase::Open {
+                if (others > 0 || quorum.connected.len() > 1)
+                    && record.standbys.is_empty()
+                    && record.phase == Phase::Open
+                {
                     warn(
                         format!(
                             "{} writes alone: no standby is in sync, so no node takes over if it fails",

@@ -92,9 +92,14 @@ impl fmt::Display for Report {
                 self.mode
             )?,
         }
+        let alone = if self.nodes.len() == 1 {
+            ", which writes alone"
+        } else {
+            ""
+        };
         self.writer
             .iter()
-            .try_for_each(|writer| write!(f, ", writer {writer}"))
+            .try_for_each(|writer| write!(f, ", writer {writer}{alone}"))
     }
 }
 

@@ -239,10 +239,10 @@ impl World {
             );
             match peer.map(|peer| peer.view().own.clone()) {
                 Some(status) if self.rng.random_bool(0.8) => {
-                    drop(database.update(|view| view.peers.insert(name, status)))
+                    drop(database.update(|view| view.peers.insert(name, status)));
                 }
                 None if self.rng.random_bool(0.1) => {
-                    drop(database.update(|view| view.peers.remove(&name)))
+                    drop(database.update(|view| view.peers.remove(&name)));
                 }
                 _ => {}
             }

@@ -145,6 +145,9 @@ pub(super) struct View {
     pub(super) election: Election,
     pub(super) fencing: Fencing,
     pub(super) isolation: Option<Isolation>,
+    /// It was the writer when its agent stopped, and has not drained its outbox since. Nobody has
+    /// acknowledged what is in there, while a successor may have acknowledged rival rows.
+    pub(super) was_writer: bool,
     /// The members whose agents are known to run without a database.
     pub(super) unconfigured: BTreeSet<String>,
     /// This proxy's write requests, by the node that serves them.
@@ -198,6 +201,7 @@ impl View {
             election,
             fencing: Fencing::default(),
             isolation: None,
+            was_writer: false,
             unconfigured: BTreeSet::new(),
             in_flight,
             captured: 0,

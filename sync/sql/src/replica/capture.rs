@@ -136,7 +136,13 @@ impl Replica {
             if change.deleted && !pair.agrees() {
                 record.write(None, self.stamp(change.micros));
             }
-            record.write(pair.row.as_ref(), self.stamp(change.micros));
+            let is_postdated = self.postdates_inserts && record.visible().is_none();
+            let micros = if is_postdated {
+                super::now_micros()
+            } else {
+                change.micros
+            };
+            record.write(pair.row.as_ref(), self.stamp(micros));
             if record != *old {
                 writes.push((
                     old,

@@ -79,6 +79,8 @@ pub(crate) struct Replica {
     uninserted: BTreeMap<u64, u64>,
     /// Outbox entries deleted since the last VACUUM.
     drained: u64,
+    /// Date new rows by their capture, so that they lose a unique key to any row inserted meanwhile.
+    pub(crate) postdates_inserts: bool,
     /// The number of withheld rows, unless it has changed since it was counted.
     conflict_count: Option<u64>,
 }
@@ -184,6 +186,7 @@ impl Replica {
             drained: 0,
             written: Default::default(),
             recent: Arc::default(),
+            postdates_inserts: false,
             conflict_count: None,
         };
         replica.reload()?;

@@ -11,13 +11,14 @@ use super::super::value::{Raw, Setting};
 use super::super::*;
 use super::Given;
 
-/// A file in which every key has another value than its default.
+/// A file in which every key is set, to another value than its default where the others allow that.
 const EVERY_KEY: &str = r#"
 [node]
 cluster = "c1"
 id = "n1"
 data_dir = "data"
 labels = { zone = "a", rack = "3" }
+witness = false
 [peer]
 listen = "127.0.0.1:1"
 advertise = "127.0.0.2:1"

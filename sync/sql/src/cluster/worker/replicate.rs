@@ -68,6 +68,8 @@ impl Worker {
             return Ok(());
         }
         self.schedule.polled = now;
+        let was_writer = self.database.view().was_writer;
+        self.replica()?.postdates_inserts = was_writer;
         let changed = self.replica()?.has_changes()?;
         if changed {
             self.schedule.note_change(requested, self.now());
@@ -79,6 +81,10 @@ impl Worker {
         if changed {
             let entries = self.replica()?.capture()?;
             self.schedule.note_drain(entries, self.now());
+        }
+        if was_writer {
+            self.replica()?.postdates_inserts = false;
+            self.database.update(|view| view.was_writer = false);
         }
         self.publish();
         if requested {
