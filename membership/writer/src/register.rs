@@ -406,9 +406,9 @@ impl Register {
             self.apply(rest.take_committed_entries());
             self.raft.advance_apply();
         }
-        // A leader that has committed its own removal stays in office and drops every proposal.
+        // After its own removal, a leader would drop every proposal, and a candidate panic if it won.
         let raft = &mut self.raft.raft;
-        if raft.state == StateRole::Leader && !raft.promotable() {
+        if raft.state != StateRole::Follower && !raft.promotable() {
             raft.become_follower(raft.term, raft::INVALID_ID);
         }
         for message in &messages {
