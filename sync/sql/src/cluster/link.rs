@@ -129,7 +129,8 @@ impl Database {
 
     /// Applies what the other cluster exported for `base`, an earlier position of this node.
     pub async fn import(&self, delta: Transfer, base: Position, joining: Joining) -> Result<()> {
-        let delta = Delta::open(delta.0, self.0.config.url.dialect)?;
+        let mut delta = Delta::open(delta.0, self.0.config.url.dialect)?;
+        delta.clear_terms();
         self.on_worker(move |worker| {
             let replica = worker.member()?;
             let own = Position {

@@ -357,6 +357,13 @@ fn acknowledged_writes_survive_partitions_and_crashes() {
 }
 
 #[test]
+fn a_deposed_writer_does_not_roll_back_its_successors_writes() {
+    let mut world = World::new(39, true);
+    world.torment();
+    assert!(world.is_consistent());
+}
+
+#[test]
 fn without_a_majority_updates_are_lost_and_reported() {
     let mut world = World::new(1, false);
     world.isolate(world.writer().unwrap());

@@ -101,6 +101,7 @@ impl Replica {
             Journal::new(&this.config).append(merging.lost, merge.loss())?;
             this.head.migrating = None;
             this.head.term = this.term_after(merge, &theirs);
+            this.head.merged_term = this.head.merged_term.max(delta.newest_term());
             this.head.vector.join(&theirs.vector);
             this.head.clocks.join(&theirs.clocks);
             this.head.low_watermark.join(&theirs.low_watermark);

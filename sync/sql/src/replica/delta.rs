@@ -163,6 +163,16 @@ impl Delta {
         self.header.head.term
     }
 
+    /// The newest term of which it may hold writes.
+    pub(crate) fn newest_term(&self) -> u64 {
+        self.term().max(self.header.head.merged_term)
+    }
+
+    /// The terms of another cluster mean nothing here.
+    pub(crate) fn clear_terms(&mut self) {
+        (self.header.head.term, self.header.head.merged_term) = (0, 0);
+    }
+
     pub(crate) fn lineage(&self) -> Option<Lineage> {
         self.header.head.lineage
     }

@@ -97,6 +97,8 @@ pub(crate) struct Head {
     clocks: Vector,
     /// The newest term whose fenced writer has accepted what this replica holds. Zero after a join.
     pub(crate) term: u64,
+    /// The newest term of any delta that it has merged. It may hold acknowledged writes of that term.
+    merged_term: u64,
     /// Tombstones up to here may be missing, and up to `collected` this replica has deleted its own.
     low_watermark: Vector,
     collected: Vector,

@@ -162,7 +162,13 @@ impl Worker {
         let base = self.replica()?.head.vector.clone();
         let delta = (self.fetch)(node, base)?;
         // Terms may have changed since the peer's last status.
-        let merge = self.database.view().merge_from(node, delta.term());
+        let view = self.database.view();
+        // A writer that has not heard of its successor must not judge the successor's writes.
+        let is_known = view
+            .record()
+            .is_none_or(|record| delta.newest_term() <= record.version.term);
+        let merge = view.merge_from(node, delta.term()).filter(|_| is_known);
+        drop(view);
         merge.map_or(Ok(()), |merge| self.replica()?.apply_as(delta, merge))
     }
 
