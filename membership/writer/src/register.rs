@@ -406,11 +406,6 @@ impl Register {
             self.apply(rest.take_committed_entries());
             self.raft.advance_apply();
         }
-        // After its own removal, a leader would drop every proposal, and a candidate panic if it won.
-        let raft = &mut self.raft.raft;
-        if raft.state != StateRole::Follower && !raft.promotable() {
-            raft.become_follower(raft.term, raft::INVALID_ID);
-        }
         for message in &messages {
             // If the snapshot is lost, the next append finds that out.
             if message.msg_type == MessageType::MsgSnapshot {
@@ -443,6 +438,11 @@ impl Register {
                 };
                 let applied = self.raft.apply_conf_change(&change);
                 applied.expect("the leader that proposed a removal was another voter");
+                // After its own removal, a leader or candidate would make the library panic.
+                let raft = &mut self.raft.raft;
+                if raft.state != StateRole::Follower && !raft.promotable() {
+                    raft.become_follower(raft.term, raft::INVALID_ID);
+                }
             }
         }
     }
