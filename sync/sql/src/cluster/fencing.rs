@@ -423,7 +423,7 @@ impl View {
                 self.fencing.freshness = Freshness::Chasing(record.version, vector);
             }
         }
-        // Whoever waits for this node to be ready, such as a rolling restart, counts on its redundancy.
+        // A rolling restart stops the next node once this one is ready, so it must be a standby by then.
         let is_placed = record.holders().any(|node| *node == quorum.node)
             || record.standbys.len() >= STANDBYS_MAX
             || quorum.failure.is_some()
