@@ -35,7 +35,7 @@ use super::extract::{JsonBody, Params};
 use super::problem::{Problem, Reply};
 use super::state::Documents;
 
-/// Backups and restores under way at once, each with some megabytes of memory.
+/// Maximum concurrent backups and restores. Each uses a few megabytes of memory.
 pub(super) const TRANSFERS_MAX: usize = 2;
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -108,7 +108,7 @@ fn collections(caller: &Caller, text: &str) -> Result<BTreeSet<Collection>, Prob
     names.collect()
 }
 
-/// One of the places there are.
+/// Acquires one of the transfer permits.
 pub(super) fn transfer(transfers: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, Problem> {
     transfers.clone().try_acquire_owned().map_err(|_| {
         let detail =
@@ -119,7 +119,8 @@ pub(super) fn transfer(transfers: &Arc<Semaphore>) -> Result<OwnedSemaphorePermi
     })
 }
 
-/// The backup as it is asked for. One that fails is cut off, which its reader cannot take for its end.
+/// Streams the backup on demand. A failure aborts the body, so that the client cannot mistake it
+/// for a complete backup.
 fn pieces(
     backup: Backup,
     rows: Option<impl io::Read + Send + 'static>,
@@ -179,7 +180,7 @@ async fn restore(
     };
     let actor = caller.actor(query.by, query.why)?;
     let permit = transfer(&transfers)?;
-    // It comes to its end, and is recorded, also when the client is gone.
+    // Spawned so that the restore finishes and is audited even if the client disconnects.
     let restoring = tokio::spawn(async move {
         let _permit = permit;
         maintenance

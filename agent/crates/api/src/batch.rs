@@ -26,7 +26,7 @@ use super::problem::Problem;
 use super::sessions::SessionHeader;
 use super::state::Documents;
 
-/// Largest body: all the documents that one write may hold, their keys, and what stands around them.
+/// Maximum body size: the document limit of one write, plus keys and JSON overhead.
 const BODY_MAX: usize = VALUE_BYTES_MAX + 512 * 1024;
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -85,11 +85,11 @@ fn operations(caller: &Caller, body: &Bytes) -> Result<Vec<Operation>, Problem> 
     operations.collect()
 }
 
-/// Which operation it was, where it was one.
+/// Converts a write error, naming the operation that caused it if there is one.
 fn failed(error: WriteError, names: &[String]) -> Problem {
     let index = match (&error, names.len()) {
         (WriteError::Refused(WriteRefused::Operation { index, .. }), _) => Some(*index),
-        // Of one operation alone the replica says no number.
+        // For a single operation, the replica reports no index.
         (
             WriteError::Refused(
                 WriteRefused::ConditionFailed { .. }

@@ -56,7 +56,7 @@ impl Caller {
             .map_err(|error| Problem::bad_request(error.to_string()))
     }
 
-    /// Protects what `--insecure` does not open to other hosts.
+    /// Guards the operations that `--insecure` does not open to other hosts.
     pub(crate) fn require_verified_admin(&self, action: &str) -> Result<(), Problem> {
         match self.token {
             Some(_) if self.role() == Role::Admin => Ok(()),

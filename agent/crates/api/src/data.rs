@@ -34,24 +34,24 @@ use super::sessions::{Session, SessionHeader};
 use super::state::Documents;
 use super::{Api, history};
 
-/// Documents on one page of a list unless asked otherwise, and at most.
+/// The default and maximum page size of a list.
 const PAGE_DEFAULT: usize = 100;
 pub(super) const PAGE_MAX: usize = 1000;
-/// How long a request waits for other nodes unless asked otherwise, and at most: for what its session has seen, and a
-/// write for the disks of peers.
+/// The default and maximum time that a request waits for other nodes: for its session's
+/// dependencies, and for peers to acknowledge a write.
 const WAIT_DEFAULT: Duration = Duration::from_secs(5);
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// How long a document may be made to live.
+/// The allowed range of a document's TTL.
 const TTL_MIN: Duration = Duration::from_secs(1);
 const TTL_MAX: Duration = Duration::from_secs(10 * 366 * 24 * 3600);
 
 /// The only patch format that is supported.
 const MERGE_PATCH: &str = "application/merge-patch+json";
 
-/// What to do where this node takes no writes.
+/// The suggested next step when this node refuses writes.
 const ELSEWHERE: &str = "write on another node meanwhile; `basic-agent status` shows what is wrong";
-/// What to do where nobody knows whether a write was done.
+/// The suggested next step when a write's outcome is unknown.
 const READ_AGAIN: &str =
     "read the document again before you repeat the write; `basic-agent status` shows what is wrong";
 
@@ -132,7 +132,7 @@ async fn get(
     Ok(session.leave(&store, answer))
 }
 
-/// That there is none rests on writes too: on that which deleted it.
+/// Reads a document. A 404 also advances the session token, to the tombstone's version.
 fn document(
     store: &Documents,
     key: &Key,
@@ -289,7 +289,7 @@ async fn list(
     Ok(session.leave(&store, Ok(Json(listing(page)).into_response())))
 }
 
-/// `limit` of a query.
+/// Parses the `limit` query parameter.
 pub(super) fn page_limit(text: Option<&str>) -> Result<usize, Problem> {
     let Some(text) = text else {
         return Ok(PAGE_DEFAULT);
@@ -300,7 +300,7 @@ pub(super) fn page_limit(text: Option<&str>) -> Result<usize, Problem> {
         .ok_or_else(|| Problem::bad_request(format!("limit must be a number from 1 to {PAGE_MAX}")))
 }
 
-/// A stored document as JSON text within JSON text.
+/// Wraps a stored document so that it can be embedded in JSON verbatim.
 pub(super) fn raw(document: &[u8]) -> Option<Box<RawValue>> {
     // Checked to be JSON before it was stored.
     RawValue::from_string(String::from_utf8(document.to_vec()).ok()?).ok()
@@ -363,14 +363,14 @@ async fn write(
     .await
 }
 
-/// For whom a write waits, and how long at most.
+/// Which acknowledgements a write waits for, and its timeout.
 pub(super) struct Wait {
     acks: AckTarget,
     limit: Duration,
 }
 
 impl Wait {
-    /// By `acks` and `timeout` of a query.
+    /// Parses the `acks` and `timeout` query parameters.
     pub(super) fn of(acks_text: Option<&str>, timeout: Option<&str>) -> Result<Self, Problem> {
         let acks = acks(acks_text)?;
         let limit = wait_limit(timeout)?;
@@ -378,8 +378,8 @@ impl Wait {
     }
 }
 
-/// Writes, as a part of the session that the headers name: says the receipt in words of `written`, a refusal in those
-/// of `failed`.
+/// Performs a write within the request's session. `written` builds the response from the receipt,
+/// and `failed` maps an error.
 pub(super) async fn carry_out(
     store: &Documents,
     caller: &Caller,
@@ -413,7 +413,7 @@ pub(super) async fn carry_out(
             })
         }
         Err(error) => {
-            // What was found instead is told, so that it is known from now on.
+            // The error reveals the current version, so the session now depends on it.
             if let WriteError::Refused(refused) = &error
                 && let WriteRefused::ConditionFailed {
                     key,
@@ -428,7 +428,7 @@ pub(super) async fn carry_out(
     Ok(session.leave(store, answer))
 }
 
-/// Refuses what only the agents write.
+/// Rejects writes to the reserved collections.
 pub(super) fn writable(collection: &str) -> Result<(), Problem> {
     if !collection.starts_with(RESERVED_PREFIX) {
         return Ok(());
@@ -464,8 +464,8 @@ pub(super) fn not_found(key: &Key) -> Problem {
     )
 }
 
-/// Whether `If-None-Match` of a read names the document's tag (RFC 9110, section 13.1.2), so
-/// that the reader has it. What is not a tag names none.
+/// Whether a read's `If-None-Match` lists the document's entity tag (RFC 9110, section 13.1.2).
+/// Malformed values match nothing.
 fn is_known(headers: &HeaderMap, (_, tag): &(HeaderName, String)) -> bool {
     let lines = headers.get_all(header::IF_NONE_MATCH).iter();
     let mut known = lines
@@ -498,7 +498,7 @@ pub(super) fn wait_limit(text: Option<&str>) -> Result<Duration, Problem> {
         .ok_or_else(|| Problem::bad_request("timeout must be a duration up to 60s, such as 500ms"))
 }
 
-/// How long the document is to live.
+/// Parses the `ttl` query parameter.
 pub(super) fn ttl(text: Option<&str>) -> Result<Option<Duration>, Problem> {
     let Some(text) = text else { return Ok(None) };
     let ttl = basic_agent_config::durations::parse_duration(text).ok();
@@ -508,7 +508,7 @@ pub(super) fn ttl(text: Option<&str>) -> Result<Option<Duration>, Problem> {
     })
 }
 
-/// What became of the agents' own records.
+/// Maps an error from the agents' own records to a response.
 pub(super) fn record_failed(error: RecordError) -> Problem {
     match error {
         RecordError::Key(error) => Problem::bad_request(error.to_string()),
@@ -519,14 +519,14 @@ pub(super) fn record_failed(error: RecordError) -> Problem {
     }
 }
 
-/// Why a write was not done, in words for who asked for it.
+/// Maps a write error to a response.
 pub(super) fn write_failed(error: WriteError) -> Problem {
     let (status, next) = match &error {
         WriteError::HeldBack(_) | WriteError::DiskStuck(_) => {
             (StatusCode::SERVICE_UNAVAILABLE, Some(ELSEWHERE))
         }
         WriteError::Stopped | WriteError::Unknown => (StatusCode::SERVICE_UNAVAILABLE, None),
-        // Not 503, which invites clients to repeat what may have been done.
+        // Not 503, which invites clients to retry a write that may have been applied.
         WriteError::Unanswered(_) => (StatusCode::GATEWAY_TIMEOUT, Some(READ_AGAIN)),
         WriteError::Refused(refused) => match refused {
             WriteRefused::Operation { reason, .. } => {
@@ -548,7 +548,7 @@ pub(super) fn write_failed(error: WriteError) -> Problem {
             }
             WriteRefused::NotExported(_) => (StatusCode::CONFLICT, None),
             WriteRefused::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, Some(ELSEWHERE)),
-            // The whole reason is in the log: the driver tells the first of a row.
+            // The full cause is in the log: the driver logs the first of consecutive failures.
             WriteRefused::Storage(_) => (StatusCode::INTERNAL_SERVER_ERROR, Some(READ_AGAIN)),
         },
     };

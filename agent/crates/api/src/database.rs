@@ -34,7 +34,7 @@ use super::extract::{JsonBody, Named, Params};
 use super::problem::{Problem, Reply};
 use super::{Api, backup};
 
-/// How long an upload may stand still.
+/// The idle timeout of an upload.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A request by an administrator to an agent with a database.

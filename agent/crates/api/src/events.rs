@@ -29,12 +29,12 @@ use super::extract::Params;
 use super::limits::{self, WatchPermit, WatchSlot};
 use super::problem::Problem;
 
-/// How often a stream without events says that it is alive, and how far it has come.
+/// How often an idle stream sends a keep-alive with its cursor.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
-/// Events of a page, unless asked for otherwise, and at most.
+/// The default and maximum number of events per page.
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
-/// Events that a stream takes out of the journal at once.
+/// Number of events that a stream reads from the journal at once.
 const STREAM_PAGE: usize = 100;
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -86,7 +86,8 @@ async fn events(
         })?),
     };
     if follows {
-        // Where it begins has to be there, so that a client learns at once that it is not.
+        // Validate the cursor first, so that the client gets an immediate error if it is not
+        // retained.
         let cursor = from.unwrap_or(*journal.newest().borrow());
         journal.after(cursor, 1).await.map_err(refusal)?;
         let follower = Follower::new(journal.clone(), filter, cursor);
@@ -105,7 +106,7 @@ async fn events(
     Ok(Json(page).into_response())
 }
 
-/// The first events after a cursor that pass the filter, and the last one that was looked at.
+/// The first matching events after a cursor, and the id of the last event scanned.
 async fn page(
     journal: &Journal,
     filter: &Filter,
@@ -205,13 +206,13 @@ fn refusal(error: ReadError) -> Problem {
     }
 }
 
-/// A client's place in the journal.
+/// A client's position in the journal.
 struct Follower {
     journal: Journal,
     newest: watch::Receiver<EventId>,
     filter: Filter,
     cursor: EventId,
-    /// Taken out of the journal and not sent yet.
+    /// Events read from the journal but not yet sent.
     page: std::vec::IntoIter<Arc<Record>>,
     ended: bool,
 }
@@ -266,7 +267,7 @@ impl Follower {
             self.newest.borrow_and_update();
             let records = self.journal.after(self.cursor, STREAM_PAGE).await?;
             if records.is_empty() {
-                // It lives as long as the journal, of which there is a handle here.
+                // The sender lives as long as the journal, and `self` holds a handle to that.
                 let _ = self.newest.changed().await;
             }
             self.page = records.into_iter();
@@ -279,7 +280,7 @@ fn progress(cursor: EventId, comment: &str) -> Event {
 }
 
 fn event(record: &Record) -> Event {
-    // A record was written as JSON before, or has a time that only a faulty clock gives.
+    // Serialization fails only for a time that a faulty clock gives.
     let data = serde_json::to_string(record).unwrap_or_default();
     Event::default()
         .id(record.id.to_string())

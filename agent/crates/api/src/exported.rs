@@ -15,7 +15,7 @@ use super::extract::{JsonBody, Params};
 use super::problem::{Problem, Reply};
 use super::{Api, data};
 
-/// Largest decision, in bytes, and most documents that it names.
+/// Maximum size of a decision request, in bytes.
 const BODY_MAX: usize = 1024 * 1024;
 
 #[derive(Debug, Deserialize, IntoParams)]

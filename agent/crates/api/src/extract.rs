@@ -21,8 +21,8 @@ pub(super) struct JsonBody<T, const MAX: usize = 16_384>(pub(super) T);
 /// The parts of the path, decoded.
 pub(super) struct Named<T>(pub(super) T);
 
-/// The parameters of the query. One that is not known is refused, because a misspelt
-/// one would silently mean nothing.
+/// The query parameters. Unknown ones are rejected, because a misspelt one would otherwise be
+/// silently ignored.
 pub(super) struct Params<T>(pub(super) T);
 
 impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Named<T> {
@@ -56,7 +56,7 @@ impl<S: Send + Sync, T: DeserializeOwned, const MAX: usize> FromRequest<S> for J
     }
 }
 
-/// All of a body of at most `most` bytes.
+/// Reads a whole body of at most `most` bytes.
 pub(super) async fn collect(body: Body, most: usize) -> Result<Bytes, Problem> {
     let collecting = Limited::new(body, most).collect();
     let collected = timeout(BODY_TIMEOUT, collecting)

@@ -45,14 +45,15 @@ impl Guard {
             ));
         }
         let needs_json = match *request.method() {
-            // A shared file has any type. Browsers send a cross-site PUT only after a preflight, which fails.
+            // A shared file can have any content type. Browsers send a cross-site PUT only after a
+            // preflight, which fails.
             Method::PUT => !request.uri().path().starts_with("/v1/config/"),
             // Its preview is a POST, but changes nothing.
             Method::POST => !is_config_preview(request.uri().path()),
             Method::PATCH => true,
             _ => false,
         };
-        // A form that sends nothing says its origin all the same.
+        // A form with an empty body still sends `Origin`.
         if needs_json && has_body(headers) && !is_ours(headers) {
             return Some(Problem::new(
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
@@ -99,7 +100,7 @@ fn has_body(headers: &HeaderMap) -> bool {
     headers.contains_key(header::TRANSFER_ENCODING) || length.is_some_and(|length| length != "0")
 }
 
-/// JSON, or a backup: kinds that a form cannot send.
+/// Whether the content type is JSON or a backup, neither of which a form can send.
 fn is_ours(headers: &HeaderMap) -> bool {
     let kind = headers
         .get(header::CONTENT_TYPE)

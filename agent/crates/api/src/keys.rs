@@ -130,7 +130,7 @@ fn not_retired(error: RetireError) -> Problem {
     }
 }
 
-/// What to do about members that lack a key, by name: where, and which command.
+/// The suggested next step for members that lack a key: which nodes, and which command.
 fn next_step(members: &[NodeId], way: Way) -> String {
     let names: Vec<&str> = members.iter().map(NodeId::as_str).collect();
     let names = names.join(", ");

@@ -76,52 +76,52 @@ use basic_agent_peer::{ClientCertificate, Statistics};
 
 pub use listeners::Listeners;
 
-/// What the handlers see of the agent.
+/// The parts of the agent that the handlers use.
 #[derive(Debug)]
 pub struct Parts {
     /// The settings.
     pub config: Config,
     /// The membership.
     pub cluster: Cluster,
-    /// The data.
+    /// The document store.
     pub replica: Handle,
-    /// The endpoints.
+    /// The balancer and its endpoints.
     pub balancer: Balancer,
-    /// What the proxy has counted.
+    /// The proxy's counters.
     pub proxy: Arc<ProxyMetrics>,
     /// Where the proxy listens.
     pub proxy_address: SocketAddr,
-    /// What the probe of the app finds.
+    /// The result of the app's health probe.
     pub app_health: tokio::sync::watch::Receiver<AppHealth>,
-    /// What the peer port has counted.
+    /// The peer port's counters.
     pub peer_port: Arc<Statistics>,
-    /// What has happened.
+    /// The event journal and hooks.
     pub events: Events,
     /// The keys of the cluster.
     pub keys: Keys,
     /// The agents' own records.
     pub records: Records,
-    /// What operators decide about nodes.
+    /// Operator decisions about nodes.
     pub operations: Operations,
-    /// How requests are spread.
+    /// The load-balancing overrides.
     pub strategies: Strategies,
-    /// Keeps writes back while this node's clock is ahead.
+    /// Refuses writes while this node's clock is ahead.
     pub clock: ClockGuard,
-    /// What comparisons of all data have found.
+    /// The result of the last scrub.
     pub scrub: Scrub,
     /// The servers without an agent.
     pub registry: Registry,
-    /// The tasks that it was given.
+    /// The sync tasks.
     pub sync_tasks: SyncTasks,
     /// Asks the agent to leave and stop.
     pub stop: tokio::sync::watch::Sender<bool>,
     /// When the agent started.
     pub began: Instant,
-    /// Room for backups and restores.
+    /// Limits concurrent backups and restores.
     pub transfers: Arc<Semaphore>,
 }
 
-/// Room for the backups and restores that may be under way at once.
+/// Creates the semaphore that limits concurrent backups and restores.
 pub fn transfers() -> Arc<Semaphore> {
     Arc::new(Semaphore::new(backup::TRANSFERS_MAX))
 }
@@ -162,14 +162,14 @@ impl std::fmt::Debug for Features {
 }
 
 impl Api {
-    /// Around the parts of a running agent.
+    /// Creates the API without features.
     pub fn new(parts: Parts) -> Self {
         let (_, settings) = tokio::sync::watch::channel(Arc::new(parts.config.clone()));
         let monitor = parts.monitor(None, settings);
         Self::with_features(parts, monitor, Features::default())
     }
 
-    /// The same, with features.
+    /// Creates the API with features.
     pub fn with_features(parts: Parts, monitor: Monitor, mut features: Features) -> Self {
         let access = Arc::new(access::Access::new(&parts));
         features.monitored.push(access.clone());
@@ -213,7 +213,7 @@ impl std::ops::Deref for Api {
     }
 }
 
-/// Serves the API until `closed` says that the agent stops.
+/// Serves the API until `closed` becomes true.
 pub async fn serve(listener: TcpListener, api: Api, closed: tokio::sync::watch::Receiver<bool>) {
     match Listeners::open(&api.config.access).await {
         Ok(listeners) => serve_with(listener, listeners, api, closed).await,

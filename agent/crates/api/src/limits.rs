@@ -19,7 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::problem::Problem;
 
-/// Connections for requests at once; newcomers wait in the kernel's queue.
+/// Maximum concurrent request connections. Further clients wait in the kernel's backlog.
 const REQUESTS_MAX: usize = 4096;
 
 /// The permits for connections that are not watches.
@@ -43,7 +43,7 @@ impl Connections {
 pub(super) struct ConnectionPermit(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
 
 impl ConnectionPermit {
-    /// Gives it to another connection.
+    /// Frees the permit for another connection.
     fn release(&self) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
@@ -63,7 +63,7 @@ impl Watches {
     }
 }
 
-/// Where a request may become a watch.
+/// Lets a request upgrade its connection to a watch.
 pub(super) struct WatchSlot {
     watches: Watches,
     permit: Option<ConnectionPermit>,
@@ -84,12 +84,12 @@ impl<S: Send + Sync> FromRequestParts<S> for WatchSlot {
     }
 }
 
-/// A permit among the watches, for as long as it is held.
+/// Counts as one watch until it is dropped.
 #[derive(Debug)]
 pub(super) struct WatchPermit(#[expect(dead_code, reason = "held, not read")] OwnedSemaphorePermit);
 
 impl WatchSlot {
-    /// Makes the connection that of a watch; where no more are taken, says so.
+    /// Upgrades the connection to a watch, or fails if the limit is reached.
     pub(super) fn acquire(self) -> Result<WatchPermit, Problem> {
         let Watches { permits, max } = self.watches;
         let permit = permits.try_acquire_owned().map_err(|_| {
@@ -107,7 +107,7 @@ impl WatchSlot {
     }
 }
 
-/// The answer that begins a watch: nothing comes after it on its connection.
+/// Marks a watch's response so that the connection closes after it.
 pub(super) fn close_after(mut response: Response) -> Response {
     let close = HeaderValue::from_static("close");
     response.headers_mut().insert(header::CONNECTION, close);
@@ -131,7 +131,7 @@ mod tests {
         let watching = slot(&permit).acquire().unwrap();
         assert_eq!(permits.0.available_permits(), REQUESTS_MAX);
         assert_eq!(watches.permits.available_permits(), 0);
-        // Who is refused stays what it was.
+        // A rejected connection keeps its request permit.
         let other = permits.next().await;
         assert!(slot(&other).acquire().is_err());
         assert_eq!(permits.0.available_permits(), REQUESTS_MAX - 1);

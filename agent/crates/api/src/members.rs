@@ -48,7 +48,7 @@ async fn one(State(monitor): State<Monitor>, Named(id): Named<String>) -> Reply<
     found.map(Json).ok_or_else(|| not_a_member(&id))
 }
 
-/// The states that are asked for; none stands for all.
+/// Parses the requested states. An empty list means all.
 fn states(names: Option<&str>) -> Result<Vec<&'static str>, Problem> {
     let names = names.unwrap_or_default().split(',').map(str::trim);
     let names = names.filter(|name| !name.is_empty());

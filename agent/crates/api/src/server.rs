@@ -30,15 +30,14 @@ use super::listeners::{self, Accepted};
 use super::problem::Problem;
 use super::write_timeout::{WRITE_TIMEOUT, WriteTimeout};
 
-/// How long a request's head may take, and how long a connection may be idle.
+/// The timeout for a request's headers, which is also the idle timeout.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// How large a request's head may be, and how much of an answer, besides the piece that is
-/// under way, may wait for a client that is slow to take it: what ten thousand of them cost
-/// is this many times that.
+/// Limits the size of a request's headers, and how much of a response is buffered for a slow client
+/// besides the chunk being written. Memory use grows by this much per slow client.
 const BUFFER_MAX: usize = 64 * 1024;
-/// How long answers under way may take when the agent stops; watches are cut off then.
+/// How long responses in progress may take during shutdown. Watches are closed after that.
 const CLOSE_MAX: Duration = Duration::from_millis(500);
-/// Pause after accepting has failed, mostly for lack of file descriptors.
+/// Backoff after `accept` fails, usually for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// What one listener serves.
@@ -173,6 +172,6 @@ impl Connection {
 }
 
 async fn told_to_close(closed: &mut watch::Receiver<bool>) {
-    // Whoever could say so being gone means the same.
+    // A dropped sender also means shutdown.
     let _ = closed.wait_for(|closed| *closed).await;
 }

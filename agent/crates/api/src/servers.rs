@@ -20,7 +20,7 @@ use super::caller::Caller;
 use super::extract::{Params, collect};
 use super::problem::Problem;
 
-/// Largest body of a registration, in bytes.
+/// Maximum size of a registration request, in bytes.
 const BODY_MAX: usize = 64 * 1024;
 
 #[derive(Debug, Deserialize, IntoParams)]

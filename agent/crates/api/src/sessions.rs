@@ -18,9 +18,9 @@ use super::problem::Problem;
 use super::state::Documents;
 
 const HEADER: &str = "basic-session";
-/// What begins a session.
+/// The header value that starts a session.
 const NEW: &str = "new";
-/// Origins that a refusal names.
+/// Maximum number of origins listed in an error.
 const NAMED_MAX: usize = 3;
 
 /// Describes the header.
@@ -36,15 +36,15 @@ pub(super) struct SessionHeader {
 /// The session of one request.
 #[derive(Debug)]
 pub(super) struct Session {
-    /// Whether the client wants to hear of it.
+    /// Whether the client asked for a session token.
     wanted: bool,
-    /// What the client rests on: by its token, and by what this answer tells it.
+    /// The client's causal dependencies: those in its token, plus what this response reveals.
     rests_on: Frontier,
 }
 
 impl Session {
-    /// The session that a request is part of, once this node has all that it rests on. Returns what is left of `limit`
-    /// too.
+    /// Reads the request's session and waits until this node has all its dependencies. Also returns
+    /// the remainder of `limit`.
     pub(super) async fn enter(
         store: &Documents,
         headers: &HeaderMap,
@@ -55,7 +55,7 @@ impl Session {
             return Ok((session, limit));
         }
         let began = Instant::now();
-        // In a box, so that requests without a session need no room for it.
+        // Boxed, so that requests without a session do not pay for this future's size.
         let waited = Box::pin(store.replica.wait_for(&session.rests_on, limit)).await;
         waited.map_err(|error| not_here(&error, limit, &store.replica.status().borrow()))?;
         Ok((session, limit.saturating_sub(began.elapsed())))
@@ -84,19 +84,20 @@ impl Session {
         Ok(session)
     }
 
-    /// What the answer rests on is added here.
+    /// The frontier to which the response's dependencies are added.
     pub(super) fn seen(&mut self) -> &mut Frontier {
         &mut self.rests_on
     }
 
-    /// The answer tells of this state of a document: the request has written it, or was refused because of it.
+    /// Adds a revision that the response reveals: one that the request wrote, or that caused its
+    /// rejection.
     pub(super) fn told(&mut self, revision: &Revision) {
         if self.wanted {
             self.rests_on.note(revision.version.dot);
         }
     }
 
-    /// The answer, be it a refusal, with the token for the next request.
+    /// Adds the next session token to the response, even if it is an error.
     pub(super) fn leave(
         mut self,
         store: &Documents,
@@ -106,7 +107,7 @@ impl Session {
         if self.wanted {
             sessions::trim(&mut self.rests_on, everywhere(&store.replica));
             let token = sessions::encode(&self.rests_on, &store.cluster);
-            // base64url is fit for a header.
+            // base64url is always a valid header value.
             if let Ok(token) = HeaderValue::try_from(token) {
                 response.headers_mut().insert(HEADER, token);
             }
@@ -115,7 +116,7 @@ impl Session {
     }
 }
 
-/// Whether every peer has said that it has a write, and all before it.
+/// Whether every peer has reported having a write and all earlier ones of its origin.
 fn everywhere(replica: &Handle) -> impl Fn(Dot) -> bool {
     let status = replica.status().borrow().clone();
     move |dot| {

@@ -22,7 +22,7 @@ use super::extract::{Named, Params, collect, decode};
 use super::problem::Problem;
 use super::{Api, data};
 
-/// Largest body: the largest document, and what stands around it.
+/// Maximum body size: the largest document, plus the task's other fields.
 const BODY_MAX: usize = VALUE_BYTES_MAX + 64 * 1024;
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -34,7 +34,7 @@ struct ListQuery {
     limit: Option<String>,
 }
 
-/// What tells a `ServiceSyncTask` from a `ClusterSyncTask`.
+/// The field that distinguishes a `ServiceSyncTask` from a `ClusterSyncTask`.
 #[derive(Deserialize)]
 struct ForService {
     #[serde(rename = "target_service")]

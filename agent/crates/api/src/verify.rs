@@ -26,7 +26,7 @@ use super::extract::{JsonBody, Params};
 use super::problem::{Problem, Reply};
 use super::state::Documents;
 
-/// How long it may take unless asked otherwise, and at most.
+/// The default timeout.
 const LIMIT_DEFAULT: Duration = Duration::from_secs(60);
 
 const LIMIT_MAX: Duration = Duration::from_secs(3600);
@@ -113,7 +113,7 @@ async fn repair(
     if query.dry_run {
         return maintenance.verify(options).await.map(Json).map_err(problem);
     }
-    // It goes on, and is recorded, also when nobody waits for the answer any more.
+    // Spawned so that the repair finishes and is audited even if the client disconnects.
     match tokio::spawn(maintenance.repair(options, actor)).await? {
         Ok(report) => Ok(Json(report)),
         Err(RepairError::Record(error)) => Err(error.into()),

@@ -34,11 +34,11 @@ use super::state::Documents;
 
 /// About how many bytes an event takes besides its key and its document.
 const HEAD_BYTES: usize = 224;
-/// What stands before the document in an event.
+/// The text that precedes the document in an event.
 const VALUE: &[u8] = b",\"value\":";
-/// How often a watch without changes says that it is alive.
+/// How often an idle watch sends a keep-alive.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
-/// What the event between the documents and the changes is named.
+/// The name of the event that separates the snapshot from the changes.
 const SNAPSHOT_END: &str = "snapshot-end";
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -52,15 +52,15 @@ struct WatchQuery {
     from: Option<String>,
 }
 
-/// What became of a document.
+/// The effect of a change on a document.
 pub(super) struct Effect {
     pub(super) op: &'static str,
-    /// `expired`: it has ended by itself.
+    /// `expired` if the document's TTL ran out.
     pub(super) reason: Option<&'static str>,
 }
 
 impl Effect {
-    /// It is there.
+    /// The document was written.
     const PUT: Self = Self {
         op: "put",
         reason: None,
@@ -117,7 +117,7 @@ async fn watch(
     Ok(limits::close_after((headers, body).into_response()))
 }
 
-/// Where a watch of changes begins; `None` is now.
+/// The cursor at which a watch starts; `None` means now.
 fn place(store: &Documents, from: Option<&str>) -> Result<Option<Cursor>, Problem> {
     let cursor = match from {
         None => return Ok(None),
@@ -142,18 +142,18 @@ fn refusal(error: WatchError) -> Problem {
     }
 }
 
-/// What a watcher is being sent.
+/// The state of one watch's response stream.
 struct Sending {
     caller: Caller,
-    /// The documents that come first, and how many have come.
+    /// The initial snapshot, and the number of documents sent from it.
     snapshot: Option<(Snapshot, u64)>,
     watch: Watch,
     _watching: WatchPermit,
 }
 
 impl Sending {
-    /// When the watch cannot go on, the stream ends; the client comes back with its cursor
-    /// and learns why.
+    /// If the watch cannot continue, the stream ends. The client then reconnects with its cursor
+    /// and gets the error.
     fn stream(
         caller: Caller,
         snapshot: Option<Snapshot>,
@@ -199,7 +199,7 @@ impl Sending {
             if !text.is_empty() {
                 return Some(text.into());
             }
-            // A long stretch of documents that do not fit must not hold up others.
+            // A long run of non-matching documents must not starve other tasks.
             tokio::task::yield_now().await;
         }
         match timeout(KEEP_ALIVE, self.next_changes()).await {
@@ -248,7 +248,7 @@ fn event(item: &FeedItem, cursor: Cursor) -> Bytes {
     text.into()
 }
 
-/// An event as the HTML standard draws it (9.2.6).
+/// Appends a server-sent event (HTML standard, section 9.2.6).
 fn push_event(text: &mut Vec<u8>, id: Option<&Cursor>, change: &model::Change, effect: Effect) {
     if let Some(id) = id {
         // Writing to memory cannot fail.
@@ -264,10 +264,11 @@ fn push_event(text: &mut Vec<u8>, id: Option<&Cursor>, change: &model::Change, e
         value: None,
     };
     text.extend_from_slice(b"data: ");
-    // Text only, and to memory: it can always be written.
+    // Serializing strings to memory cannot fail.
     let _ = serde_json::to_writer(&mut *text, &head);
     if let Some(document) = &entry.value {
-        // It was checked to be JSON before it was stored, and becomes the last member as it is.
+        // The document was validated as JSON when it was stored, so it is appended verbatim as the
+        // last field.
         text.pop();
         text.extend_from_slice(VALUE);
         push_document(text, document);
@@ -276,10 +277,10 @@ fn push_event(text: &mut Vec<u8>, id: Option<&Cursor>, change: &model::Change, e
     text.extend_from_slice(b"\n\n");
 }
 
-/// A line of data ends where a document was written over several lines; whoever reads it joins
-/// them again.
+/// Appends a document, starting a new `data:` line at each line break. The client joins the lines
+/// again.
 fn push_document(text: &mut Vec<u8>, document: &[u8]) {
-    // Most have one line, which is seen much sooner than they are divided.
+    // Fast path: most documents have one line, and checking that is much cheaper than splitting.
     if !document.contains(&b'\n') && !document.contains(&b'\r') {
         text.extend_from_slice(document);
         return;

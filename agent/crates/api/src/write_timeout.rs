@@ -12,14 +12,14 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-/// How long a peer may take nothing.
+/// How long a write may make no progress.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// See the module's documentation.
+/// A stream whose writes fail after `timeout` without progress.
 pub(super) struct WriteTimeout<S> {
     stream: S,
     timeout: Duration,
-    /// Ends the wait under way; there is none while the peer takes what it gets.
+    /// The timer for the pending write; `None` while writes make progress.
     limit: Option<Pin<Box<Sleep>>>,
 }
 
@@ -32,7 +32,7 @@ impl<S> WriteTimeout<S> {
         }
     }
 
-    /// What has come of a write, or the end of the wait for it.
+    /// Passes a write's result through, or fails a pending write once the timer expires.
     fn check<T>(
         &mut self,
         written: Poll<io::Result<T>>,
@@ -110,7 +110,7 @@ mod tests {
             let written = near.write_all(&[7; 32]).await;
             (written, began.elapsed())
         });
-        // Each time just before timeout is at its end.
+        // Read just before each timeout would expire.
         for _ in 0..2 {
             sleep(WRITE_TIMEOUT - Duration::from_secs(1)).await;
             far.read_exact(&mut [0; 8]).await.unwrap();

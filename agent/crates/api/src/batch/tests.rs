@@ -25,7 +25,7 @@ fn read(body: &Value) -> Result<Vec<Operation>, Value> {
     operations(&body).map_err(|problem| serde_json::to_value(problem).unwrap())
 }
 
-/// What a batch is refused for whose second operation is this one.
+/// The error for a batch whose second operation is `second`.
 fn refusal(second: Value) -> Value {
     let first = json!({"op": "put", "collection": "users", "key": "u1", "value": 1});
     read(&json!({"operations": [first, second]})).unwrap_err()
@@ -173,7 +173,8 @@ fn a_refusal_of_the_replica_names_the_operation_that_it_is_about() {
 }
 
 proptest! {
-    /// Whatever a body is, it is read or refused; what is read is what a client could have said by single writes.
+    /// Any body is either parsed or rejected. A parsed batch contains only operations that are also
+    /// valid as single writes.
     #[test]
     fn any_body_is_read_or_refused_without_a_panic(
         text in ".{0,60}",

@@ -20,7 +20,7 @@ use crate::limits::{WatchSlot, close_after};
 use crate::problem::Problem;
 
 const WAIT_MAX: Duration = Duration::from_secs(300);
-/// Shorter than the silence after which clients reconnect.
+/// Shorter than the idle timeout after which clients reconnect.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// Characters of a listener's name that are kept.
 const NAME_MAX: usize = 100;
