@@ -147,7 +147,7 @@ pub struct Change<'a> {
     pub value: Option<Box<RawValue>>,
 }
 
-/// A member that is there, be it `null`, which is a document as any other.
+/// Deserializes a present field as `Some`, even if it is `null`, which is a valid document.
 fn present<'de, D: serde::Deserializer<'de>>(member: D) -> Result<Option<Box<RawValue>>, D::Error> {
     Box::<RawValue>::deserialize(member).map(Some)
 }

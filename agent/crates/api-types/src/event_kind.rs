@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 pub enum Kind {
     /// A node was seen for the first time.
     Joined,
-    /// A node announces other settings than before.
+    /// A node's announced settings changed.
     Updated,
-    /// A node that runs is in another state.
+    /// A running node changed state.
     StateChanged,
-    /// This node has begun to doubt that a node lives.
+    /// This node suspects that a node has failed.
     Suspected,
     /// A node's heartbeats stopped without an announcement.
     Failed,
@@ -32,17 +32,17 @@ pub enum Kind {
     IdentityConflict,
     /// Gossip failed on this node and was started again.
     GossipRestarted,
-    /// An operator has decided something; the audit has the record.
+    /// An operator made a decision; the audit log has the record.
     Operator,
-    /// The server beside a node, or one without an agent, no longer passes its health checks.
+    /// A node's app, or a server without an agent, no longer passes its health checks.
     AppUnhealthy,
-    /// The server beside a node, or one without an agent, passes its health checks again.
+    /// A node's app, or a server without an agent, passes its health checks again.
     AppHealthy,
     /// A node has other keys installed, or uses another one.
     KeysChanged,
     /// This node's agent has started.
     NodeStarted,
-    /// This node's agent stops in order.
+    /// This node's agent is stopping gracefully.
     NodeStopped,
     /// Events came faster than they could be recorded, and some are missing here.
     Missed,
@@ -87,7 +87,7 @@ impl Kind {
         found.map(|(_, kind)| *kind)
     }
 
-    /// Whether only this node can see it, so that no other can tell of it in this node's place.
+    /// Whether only this node can observe the event, so that no other node can report it instead.
     pub fn is_own_affair(self) -> bool {
         matches!(
             self,

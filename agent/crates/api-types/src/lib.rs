@@ -56,8 +56,8 @@ pub struct Attribution {
     pub why: Option<String>,
 }
 
-/// A moment as RFC 3339 text in UTC. One after the year 9999, which only a faulty
-/// peer can announce, is no text.
+/// Formats a time as RFC 3339 in UTC. A time after the year 9999, which only a faulty peer can
+/// announce, gives an empty string.
 pub fn rfc3339(time: std::time::SystemTime) -> String {
     const YEAR_10000: std::time::Duration = std::time::Duration::from_secs(253_402_300_800);
     let since = time

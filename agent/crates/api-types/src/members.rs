@@ -141,7 +141,7 @@ pub struct DecisionView {
 }
 
 impl DecisionView {
-    /// Of a directive about a node that joined at `joined`.
+    /// The view of a directive for a node that joined at `joined`.
     pub fn of(directive: &Directive, joined: JoinMark) -> Self {
         Self {
             drain: directive.drain,

@@ -114,7 +114,7 @@ pub enum TargetStatus {
 }
 
 impl Target {
-    /// One that has not confirmed yet.
+    /// A target that has not confirmed yet.
     pub fn waiting() -> Self {
         Self {
             status: TargetStatus::Waiting,

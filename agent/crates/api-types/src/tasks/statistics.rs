@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 
 /// Targets that are counted by name; further ones are counted together as [`OTHERS`].
 const TARGETS_MAX: usize = 256;
-/// The name for them, which no node can have.
+/// The name under which further targets are counted. It is not a valid node name.
 const OTHERS: &str = "(others)";
 
 /// Counts since the start of the agent.
