@@ -206,7 +206,8 @@ impl Apps {
         }
     }
 
-    /// From then on the health check keeps the node out of rotation.
+    /// Waits until the member reports its app as unhealthy. From then on, the health check keeps it
+    /// out of rotation.
     async fn await_unhealthy(&self, member: &Member) {
         let mut members = self.cluster.watch();
         let unhealthy = members.wait_for(|members| {

@@ -48,7 +48,8 @@ pub struct Supervisor {
     status: watch::Sender<AppProcess>,
     /// `None` while the shared file is missing.
     variables: watch::Sender<Option<Variables>>,
-    /// The state to enter, `Starting` or `Stopped`, and who waits for the old process to be gone.
+    /// The state to enter, `Starting` or `Stopped`, and a channel that signals when the old process
+    /// has exited.
     requests: mpsc::Sender<(ProcessState, oneshot::Sender<()>)>,
 }
 

@@ -9,7 +9,7 @@ use basic_agent_config::ScalingConfig;
 
 /// Evaluations for which a higher count is held.
 const COOLDOWN: usize = 5;
-/// The highest utilization at which nodes are given back.
+/// The highest utilization at which the node count is reduced.
 const SHRINK_UTILIZATION: f64 = 0.8;
 /// Below this utilization, more nodes would not make responses faster.
 const BUSY_UTILIZATION: f64 = 0.5;
