@@ -64,15 +64,15 @@ fn table(records: &[AuditEntry]) -> Table {
     table
 }
 
-/// The fields that differ, such as `weight 100 -> 300`; behind the path, where a decision is about the requests to one.
+/// The fields that differ, such as `weight 100 -> 300`. A path override's changes follow its path.
 fn changed(before: &Value, after: &Value) -> Option<String> {
     let fields = after.as_object()?.iter();
-    // When a server was registered is the record's own date.
+    // A server's registration time is the same as the entry's own time.
     let fields = fields.filter(|(name, _)| *name != "registered");
     let fields = fields.filter_map(|(name, now)| {
         let was = before.get(name).unwrap_or(&Value::Null);
         (was != now).then(|| match before {
-            // It tells how far something is.
+            // An entry without a previous state reports progress.
             Value::Null => format!("{name} {}", plain(now)),
             _ => format!("{name} {} -> {}", plain(was), plain(now)),
         })

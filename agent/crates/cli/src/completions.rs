@@ -17,7 +17,8 @@ pub(super) struct Completions {
 
 impl Completions {
     pub(super) fn execute(self, output: &mut Output) -> Result<(), CliError> {
-        // Into memory first: the generator panics where writing fails, and a closed pipe is no reason to.
+        // Generate into memory first, because the generator panics on a write error such as a
+        // closed pipe.
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut Cli::command(), "basic-agent", &mut script);
         output.bytes(&script)

@@ -51,7 +51,8 @@ impl ConfigCommand {
         match self.action {
             Action::Check { settings } => {
                 let loaded = Config::load(&settings.sources(environment))?;
-                // Read, so that a secret that cannot be used is told now, and not made: nothing is started.
+                // Read the secret so that an unusable one is reported now. Do not create it,
+                // because nothing is started.
                 let secret_exists = loaded.peer_secret.read()?.is_some();
                 read_certificates(&loaded.config)?;
                 output.text(&summary(&loaded, secret_exists))
@@ -74,7 +75,7 @@ impl ConfigCommand {
     }
 }
 
-/// Reads the certificates that are configured, for one that cannot be used to be told now, too.
+/// Reads the configured certificates, so that an unusable one is reported now.
 fn read_certificates(config: &Config) -> Result<(), CliError> {
     if let Some(files) = config.access.certificate() {
         files.open_as(basic_agent_peer::ClientCertificate::API)?;
@@ -82,7 +83,8 @@ fn read_certificates(config: &Config) -> Result<(), CliError> {
     if let Some(files) = config.proxy.certificate() {
         files.open()?;
     }
-    // It has to name the node, so one whose name is kept in the data directory is told at its start.
+    // The certificate must name the node. If the id is only in the data directory, it is checked at
+    // startup instead.
     if let (Some(files), Some(id)) = (config.peer.certificate_files(), &config.node.id) {
         let cluster = config.node.cluster.as_str();
         Credentials::from_files(&files, cluster, id.as_str()).map_err(SetupError::Credentials)?;

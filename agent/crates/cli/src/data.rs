@@ -22,10 +22,11 @@ use super::output::Output;
 use super::table::{Cell, Table};
 use super::watch::Watch;
 
-/// Largest document that is read from a file or a pipe, in bytes. The agent's own limit is lower and is told by the
-/// agent; this one keeps a wrong file from filling the memory.
+/// Maximum size of a document read from a file or a pipe, in bytes. The agent enforces its own,
+/// lower limit; this one keeps a wrong file from exhausting memory.
 const DOCUMENT_MAX: u64 = 16 * 1024 * 1024;
-/// Documents of a page: with each of the largest size, a page is still one that the client takes.
+/// The page size. Even with documents of the maximum size, a page stays within the client's
+/// response limit.
 const PAGE_SIZE: usize = 200;
 /// Characters of a document that the list shows.
 const EXCERPT_CHARS: usize = 100;
@@ -79,7 +80,8 @@ struct Get {
     place: Place,
     #[command(flatten)]
     client: ClientArgs,
-    // A document is JSON already; the flag is taken because every command that prints data has it.
+    // A document is already JSON. The flag is accepted because every command that prints data has
+    // it.
     #[command(flatten)]
     _format: FormatArgs,
 }
@@ -164,7 +166,7 @@ pub enum DocumentError {
     Unreadable {
         /// The file, or standard input.
         place: String,
-        /// What the operating system says.
+        /// The IO error.
         source: io::Error,
     },
     /// Larger than any document may be.
@@ -287,7 +289,7 @@ impl List {
                 }
             }
             left = left.map(|left| left.saturating_sub(page.items.len()));
-            // A page that is empty, or that does not lead on, would be asked for over and over.
+            // Stop on a page that is empty or does not advance, or it would be requested forever.
             let leads_on = !page.items.is_empty() && page.next.is_some() && page.next != after;
             if !leads_on || left == Some(0) {
                 break;
@@ -321,7 +323,8 @@ impl List {
     }
 }
 
-/// The version alone on standard output, for scripts; how many peers have it on standard error.
+/// Prints the version on standard output, for scripts, and the number of acknowledgements on
+/// standard error.
 fn print_written(answer: Response, json: bool, output: &mut Output) -> Result<(), CliError> {
     let is_partial = answer.is_partial;
     let receipt: Written = answer.json()?;
@@ -339,14 +342,14 @@ fn print_written(answer: Response, json: bool, output: &mut Output) -> Result<()
     Ok(())
 }
 
-/// How many peers have a write, where any do.
+/// Prints how many peers acknowledged a write, if any did.
 pub(super) fn print_acks(acks: usize, output: &mut Output) {
     if acks > 0 {
         output.remark(format_args!("also on disk on {acks} peers"));
     }
 }
 
-/// An error where fewer peers have a write than were asked for.
+/// Fails if fewer peers acknowledged a write than were requested.
 pub(super) fn all_acks(is_partial: bool, acks: usize) -> Result<(), CliError> {
     let acks = acks as u64;
     (!is_partial)
@@ -354,7 +357,7 @@ pub(super) fn all_acks(is_partial: bool, acks: usize) -> Result<(), CliError> {
         .ok_or(CliError::FewerAcks { acks })
 }
 
-/// The document that an argument stands for, known to be JSON.
+/// Reads the document that an argument refers to, and validates it as JSON.
 pub(super) fn read_document(argument: &str, input: impl Read) -> Result<Bytes, DocumentError> {
     let (place, bytes) = match argument.strip_prefix('@') {
         Some(path) => {
@@ -374,7 +377,7 @@ pub(super) fn read_document(argument: &str, input: impl Read) -> Result<Bytes, D
     match serde_json::from_slice::<IgnoredAny>(&bytes) {
         Ok(_) => Ok(bytes.into()),
         Err(error) => {
-            // The position is told in front, so it is taken off the end.
+            // The position is reported separately, so strip it from the message.
             let text = error.to_string();
             let end = format!(" at line {} column {}", error.line(), error.column());
             let reason = text.strip_suffix(&end).unwrap_or(&text).to_owned();

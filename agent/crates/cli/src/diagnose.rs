@@ -26,7 +26,8 @@ pub(super) struct Doctor {
     format: FormatArgs,
 }
 
-/// The flag of most commands. The nearest that there is here, `--api-listen`, would change what is examined.
+/// Rejects `--api`, which most commands have, with an explanation. The closest flag here,
+/// `--api-listen`, would change what is checked.
 fn no_api() -> Arg {
     let instead = "`doctor` checks this host using the agent's configuration (--config); to query a running agent, use \
                    `basic-agent status --api URL`";
@@ -38,7 +39,7 @@ fn no_api() -> Arg {
 }
 
 impl Doctor {
-    /// Ends with an error if a check failed; warnings and what could not be told are none.
+    /// Fails if a check failed. Warnings and unknown results do not count.
     pub(super) fn execute(
         self,
         environment: Environment,
@@ -61,10 +62,10 @@ impl Doctor {
             .build()
             .map_err(CliError::Runtime)?;
         let report = runtime.block_on(doctor::examine_with(&sources, &credentials));
-        // What was given up, such as a name that does not resolve, must not delay the end.
+        // Abandoned work, such as a pending DNS lookup, must not delay the exit.
         runtime.shutdown_background();
         if self.format.json {
-            // Strings and numbers under names: it cannot fail.
+            // Serializing a struct of strings and numbers cannot fail.
             let json = serde_json::to_vec_pretty(&report).unwrap_or_default();
             output.document(&json)?;
         } else {

@@ -17,13 +17,13 @@ use super::data::DocumentError;
 use super::launch::LaunchError;
 use super::setup::SetupError;
 
-/// Why a command was not done.
+/// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
     /// The configuration is wrong.
     #[error(transparent)]
     Config(#[from] ConfigErrors),
-    /// There is no secret to start with.
+    /// The peer secret cannot be loaded.
     #[error(transparent)]
     Secret(#[from] SecretError),
     /// The certificate for clients of the proxy cannot be used.
@@ -32,13 +32,13 @@ pub enum CliError {
     /// Logging cannot be set up.
     #[error(transparent)]
     Telemetry(#[from] TelemetryError),
-    /// The operating system gives no threads or no event queue.
+    /// The async runtime cannot be created.
     #[error("the asynchronous runtime cannot be started")]
     Runtime(#[source] io::Error),
     /// The agent ended with an error.
     #[error(transparent)]
     Agent(Box<dyn Error + Send + Sync>),
-    /// The address of the agent's API is not one.
+    /// The API's address is invalid.
     #[error("the agent's address {} {fault}", Printable::quoted(&.value.to_string_lossy()))]
     ApiUrl {
         /// What was given by `--api` or `BASIC_AGENT_API`.
@@ -46,7 +46,7 @@ pub enum CliError {
         /// What is wrong with it.
         fault: UrlFault,
     },
-    /// The agent did not do it.
+    /// The request to the agent failed.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// A backup was not taken, cannot be used, or was not restored.
@@ -62,10 +62,10 @@ pub enum CliError {
     StillThere {
         /// The node.
         node: String,
-        /// How long was waited.
+        /// The timeout that expired.
         waited: Duration,
     },
-    /// A decision is stored, but what it is for has not come about in time.
+    /// A decision is stored, but did not take effect in time.
     #[error(
         "the decision about {node} is stored, but the command timed out after {} waiting for {awaited}", humantime::format_duration(*.waited)
     )]
@@ -74,10 +74,10 @@ pub enum CliError {
         node: String,
         /// What was waited for.
         awaited: String,
-        /// How long was waited.
+        /// The timeout that expired.
         waited: Duration,
     },
-    /// A running node would be removed, and nobody has confirmed it.
+    /// Removing a running node was not confirmed.
     #[error(
         "{node} is {state}: removing it stops its agent; repeat with --yes to do so. Nothing was changed"
     )]
@@ -101,7 +101,7 @@ pub enum CliError {
     /// An app or a local cluster was not started.
     #[error(transparent)]
     Launch(#[from] LaunchError),
-    /// A rotation goes on.
+    /// A key rotation is still in progress.
     #[error(
         "key {id} was created, but after {} it is not yet in use on {missing}; the rotation continues automatically, and `basic-agent keys list` shows the progress", humantime::format_duration(*.waited)
     )]
@@ -110,21 +110,22 @@ pub enum CliError {
         id: String,
         /// The members that do not use it.
         missing: String,
-        /// How long was waited.
+        /// The timeout that expired.
         waited: Duration,
     },
-    /// A write is not on as many disks as was asked for.
+    /// Fewer peers acknowledged a write than were requested.
     #[error(
         "written on this node, but only {acks} peers acknowledged it in time, fewer than requested; replication continues in the background"
     )]
     FewerAcks {
-        /// How many have it.
+        /// The number of acknowledgements.
         acks: u64,
     },
-    /// It was done, and what it found needs attention. All about it has been printed.
+    /// The command completed, but its result needs attention. The details have already been
+    /// printed.
     #[error("something needs attention")]
     Attention,
-    /// The answer cannot be written.
+    /// The output cannot be written.
     #[error("the output cannot be written")]
     Output(#[source] io::Error),
     /// The token, tenant or CA file is unusable; nothing was sent.
@@ -138,13 +139,13 @@ pub enum CliError {
 }
 
 impl CliError {
-    /// What the process ends with.
+    /// The process's exit code.
     pub fn exit_code(&self) -> ExitCode {
         ExitCode::from(self.code())
     }
 
-    /// The error and its causes for a person, one line each; none where there is nobody left to read it, or nothing to
-    /// add to what was printed.
+    /// The error and its causes, one line each. `None` if the output is closed, or if everything
+    /// has already been printed.
     pub fn report(&self) -> Option<String> {
         if self.is_broken_pipe() || matches!(self, Self::Attention) {
             return None;
@@ -164,7 +165,7 @@ impl CliError {
         Some(report)
     }
 
-    /// The same as a number.
+    /// The exit code as a number.
     pub(super) fn code(&self) -> u8 {
         match self {
             Self::Config(_) | Self::ApiUrl { .. } | Self::Document(_) => 2,
@@ -202,7 +203,7 @@ impl CliError {
         }
     }
 
-    /// Whether the reader of the output, such as `head`, has what it wanted.
+    /// Whether the reader of the output, such as `head`, has closed the pipe.
     fn is_broken_pipe(&self) -> bool {
         matches!(self, Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe)
     }

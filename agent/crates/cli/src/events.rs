@@ -15,7 +15,7 @@ use super::flags::{ClientArgs, FormatArgs};
 use super::follow::follow;
 use super::output::{Colour, Output};
 
-/// Events shown first when they are followed and nothing else is asked for.
+/// The number of recent events shown before following, by default.
 const LEAD: u16 = 10;
 
 /// Flags of `events`.
@@ -80,11 +80,11 @@ impl Events {
         self.follow(client, output, cursor).await
     }
 
-    /// Prints the latest events; returns the place after them.
+    /// Prints the latest events, and returns the cursor after them.
     async fn lead(&self, client: &Client, output: &mut Output) -> Result<String, CliError> {
         let limit = match (self.limit, &self.since) {
             (Some(limit), _) => Some(limit),
-            // All of that time, as far as one page goes.
+            // All events since that time, up to one page.
             (None, Some(_)) => None,
             (None, None) => Some(LEAD),
         };

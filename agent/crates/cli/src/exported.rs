@@ -73,10 +73,10 @@ impl Exported {
             let answer = client.get(target).await?;
             let page: ExportedList = answer.json()?;
             if self.format.json {
-                // A document a page, as the agent gives them.
+                // Print one JSON document per page, as the agent sends them.
                 output.document(&answer.body)?;
             }
-            // One that leads back would be asked for for ever.
+            // Ignore a cursor that does not advance, or the page would be requested forever.
             let next = page
                 .next
                 .filter(|next| from.is_none_or(|from| *next > from));

@@ -11,7 +11,7 @@ use super::CliError;
 use super::credentials::CredentialArgs;
 use super::setup::FILE_DEFAULT;
 
-/// Where the API is if only its host is named.
+/// The default API port, for an address that has only a host.
 const API_PORT: &str = ":9401";
 
 /// How a command finds the agent.
@@ -56,7 +56,8 @@ impl ClientArgs {
             .connection(self.url(environment)?, environment)
     }
 
-    /// The agent's API: what a flag says, else `BASIC_AGENT_API`, else where the configuration says that it listens.
+    /// The agent's API address: the flag, else `BASIC_AGENT_API`, else the configured listen
+    /// address.
     fn url(&self, environment: &Environment) -> Result<HttpUrl, CliError> {
         let given = self
             .api
@@ -64,7 +65,8 @@ impl ClientArgs {
             .map(|api| api.as_ref())
             .or_else(|| environment.api().filter(|_| self.config.is_none()));
         if let Some(value) = given {
-            // A value that is not UTF-8 is no URL; what stands in for its bytes is none either.
+            // Lossy conversion is safe: a value that is not UTF-8 is still an invalid URL
+            // afterwards.
             let text = value.to_string_lossy();
             // `members` shows addresses without a scheme, and most agents listen on one port.
             let is_host = !text.is_empty() && !text.contains([':', '/']);

@@ -16,12 +16,12 @@ use super::output::Output;
 const RECONNECT: RetryPolicy =
     RetryPolicy::unlimited(Duration::from_millis(200), Duration::from_secs(5));
 
-/// Hands each event after `cursor` to `take`, once and in order, until there were `count`; then says where to go on.
-/// `target` says what to ask for, given the cursor.
+/// Passes each event after `cursor` to `take`, once and in order. After `count` events, prints the
+/// cursor to resume from. `target` builds the request for a cursor.
 ///
 /// # Errors
-/// What `take` fails with, and what another connection would not change. An agent that was never there is an answer;
-/// one that went away is expected back.
+/// An error from `take`, or one that reconnecting would not fix. An agent that was never reachable
+/// is an error; one that disconnects later is expected to return.
 pub(super) async fn follow(
     client: &Client,
     output: &mut Output,
@@ -46,9 +46,9 @@ pub(super) async fn follow(
 
 /// How far a stream was followed.
 struct Progress {
-    /// The event to go on after, or where to begin.
+    /// The id to resume after, or the starting position.
     cursor: Option<String>,
-    /// How many events are enough.
+    /// The number of events after which to stop.
     count: Option<NonZeroU64>,
     is_connected: bool,
     events: u64,
@@ -84,7 +84,7 @@ impl Progress {
         }
     }
 
-    /// Takes the events of one connection until it ends or there were enough.
+    /// Reads one connection's events until it closes or the count is reached.
     async fn connection(
         &mut self,
         client: &Client,
@@ -92,7 +92,7 @@ impl Progress {
         target: Target,
         take: &mut impl FnMut(&Event, &mut Output) -> Result<(), CliError>,
     ) -> Result<ControlFlow<()>, CliError> {
-        // The one to continue after, where there is one; where to begin is for the target to say.
+        // Send the last event id only when resuming. The initial position is part of the target.
         let last_id = self.cursor.as_deref().filter(|_| self.is_connected);
         let mut events = client.events(target, last_id).await?;
         self.is_connected = true;
@@ -101,7 +101,7 @@ impl Progress {
             let event = match next {
                 Ok(Some(event)) => event,
                 Ok(None) | Err(_) => {
-                    // An id that came without an event is as good a place to go on from.
+                    // An id sent without an event is also a valid resume point.
                     self.move_to(events.last_id());
                     return next
                         .map(|_| ControlFlow::Continue(()))

@@ -12,7 +12,7 @@ use super::flags::{ClientArgs, FormatArgs};
 use super::output::Output;
 use super::table::{Cell, Table};
 
-/// Versions of a page.
+/// The number of versions per page.
 const PAGE_SIZE: usize = 200;
 
 /// Flags of `data history`.
@@ -60,7 +60,7 @@ impl History {
                 .iter()
                 .for_each(|version| table.row(row(version)));
             left = left.map(|left| left.saturating_sub(page.versions.len()));
-            // A page that is empty, or that does not lead on, would be asked for over and over.
+            // Stop on a page that is empty or does not advance, or it would be requested forever.
             let leads_on = !page.versions.is_empty() && page.next.is_some() && page.next != before;
             if !leads_on || left == Some(0) {
                 break;

@@ -98,8 +98,8 @@ impl Init {
     }
 }
 
-/// The secret that the node will use. Where it has keys of a cluster already, these say which; else it is the one in the
-/// file that the configuration names, which is made if it is not there.
+/// The secret that the node will use. If it already has cluster keys, they determine it. Otherwise
+/// it is read from the configured file, which is created if it is missing.
 fn read_or_make_secret(node: &NewNode) -> Result<PeerSecret, CliError> {
     let ring = KeyFile::in_directory(&node.loaded.config.node.data_dir).read();
     let ring = ring.map_err(SetupError::Keys)?;
@@ -113,7 +113,7 @@ fn read_or_make_secret(node: &NewNode) -> Result<PeerSecret, CliError> {
             Ok(secret)
         }
         Ok(Some(secret)) => Ok(match ring {
-            // As the start will do it: a secret that was rotated or retired is not used.
+            // Choose as startup will: a secret that was rotated or retired is not used.
             Some(mut ring) => {
                 ring.adopt(&secret);
                 ring.in_use().secret.clone()

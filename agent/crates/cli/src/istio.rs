@@ -96,7 +96,7 @@ fn is_serving(member: &Member) -> bool {
         && member.weight > 0
 }
 
-/// An RFC 1123 label. A name that is none gets a hash, so that `db_1` and `DB-1` stay distinct.
+/// An RFC 1123 label. An invalid name gets a hash suffix, so that `db_1` and `DB-1` stay distinct.
 fn dns_label(name: &str) -> String {
     let mut label = name
         .to_ascii_lowercase()

@@ -26,9 +26,9 @@ use basic_agent_control::keys::JoinToken;
 use basic_agent_peer::{ConnectError, Connector, Credentials, PeerKeys, Protocol};
 use basic_agent_wiring::namesake;
 
-/// Most bytes that are read from standard input.
+/// Maximum number of bytes read from standard input.
 const INPUT_MAX: u64 = 64 << 10;
-/// Time for each address of the token.
+/// The timeout for each address in the token.
 const ATTEMPT_MAX: Duration = Duration::from_secs(3);
 
 /// Flags of `join`.
@@ -56,9 +56,9 @@ struct Own<'a> {
 enum Outcome {
     /// A node of the cluster, with the same secret.
     Reached { node: String },
-    /// It is there, and a person has to change something.
+    /// The node is reachable, but an operator must fix something.
     Refused { reason: String },
-    /// It may be there later.
+    /// The node is unreachable, perhaps temporarily.
     Away { reason: String },
 }
 
@@ -83,14 +83,15 @@ impl Join {
         if let Some(id) = configured.as_ref().filter(|_| !self.setup.force) {
             refuse_taken(id, config, &token)?;
         }
-        // Before the node counts as joined anew: it would come back from its removal although this was refused.
+        // Check this before marking the node as rejoined, or a failed join would still undo its
+        // removal.
         let place = place_of_secret(&node.loaded, token.secret())?;
         let identity = Identity::rejoin(&config.node.data_dir, configured, SystemTime::now())
             .map_err(SetupError::Identity)?;
         if let Some(path) = place {
             write_secret(path, token.secret())?;
         }
-        // Last, so that a failure leaves nothing that stands in the way of another try.
+        // Write the file last, so that a failure leaves nothing that blocks another attempt.
         if !is_kept {
             node.write()?;
         }
@@ -134,7 +135,8 @@ impl Join {
             }
             None => {
                 let text = environment.join_token().ok_or(SetupError::NoToken)?;
-                // What stands in for bytes that are not UTF-8 is no part of a token either.
+                // Lossy conversion is safe: the replacement character is not valid in a token
+                // either.
                 Ok(text.to_string_lossy().parse()?)
             }
         }
@@ -252,7 +254,7 @@ impl Outcome {
 }
 
 impl Outcome {
-    /// Another node cannot be where this one tells all others that it is.
+    /// Turns a success into a refusal if another node responds at this node's advertised address.
     fn unless_advertised(self, reached: SocketAddr, own: &Own<'_>) -> Self {
         match self {
             Self::Reached { node } if reached == own.advertised && node != own.id => {
@@ -268,8 +270,9 @@ impl Outcome {
     }
 }
 
-/// Refuses the id of another node that lives, before anything is written. A node that comes back has its id in its data
-/// directory. Where nobody answers, the nodes find out when they meet.
+/// Rejects an id that another live node has, before anything is written. A returning node is
+/// exempt, because its id is in its data directory. If no node responds, the conflict is detected
+/// when the nodes meet.
 fn refuse_taken(id: &NodeId, config: &Config, token: &JoinToken) -> Result<(), CliError> {
     let kept = Identity::persisted(&config.node.data_dir).map_err(SetupError::Identity)?;
     if kept.is_some() {
@@ -277,7 +280,8 @@ fn refuse_taken(id: &NodeId, config: &Config, token: &JoinToken) -> Result<(), C
     }
     let connector = connector(id, config, token)?;
     block_on(async {
-        // All at once, and one answer is enough. A token has an address.
+        // Ask all addresses concurrently; one response is enough. A token always has at least one
+        // address.
         let addresses = token.addresses().iter();
         let asked = addresses.map(|address| Box::pin(living_at(&connector, address)));
         match select_ok(asked).await {
@@ -287,7 +291,7 @@ fn refuse_taken(id: &NodeId, config: &Config, token: &JoinToken) -> Result<(), C
     })
 }
 
-/// Where the node lives that has the connector's id, as the agent at this address knows.
+/// Asks the agent at `address` for the address of the live node that has the connector's id.
 async fn living_at(connector: &Connector, address: &HostPort) -> io::Result<Option<SocketAddr>> {
     let found = resolve(address).await.ok_or(io::ErrorKind::NotFound)?;
     namesake::ask(connector, found).await
@@ -304,7 +308,7 @@ async fn resolve(address: &HostPort) -> Option<SocketAddr> {
     }
 }
 
-/// The way to the nodes of a token for one with this id.
+/// A connector to the token's nodes that presents this id.
 fn connector(id: &NodeId, config: &Config, token: &JoinToken) -> Result<Connector, SetupError> {
     let keys = [PeerKeys::derive(token.secret().expose().as_bytes())];
     let cluster = config.node.cluster.as_str();
@@ -333,7 +337,8 @@ fn kept(file: PathBuf, flags: &[FlagValue], token: &JoinToken) -> Result<NewNode
     Ok(NewNode { file, loaded })
 }
 
-/// What the token says goes before what was given: its cluster cannot be another, its seeds are as good as any.
+/// Adds the token's cluster and seeds, which override the given flags: the cluster must match, and
+/// its seeds are as good as any.
 fn with_seeds(mut flags: Vec<FlagValue>, token: &JoinToken) -> Vec<FlagValue> {
     let mut push = |flag: &str, value: String| {
         flags.push(FlagValue {
@@ -347,8 +352,8 @@ fn with_seeds(mut flags: Vec<FlagValue>, token: &JoinToken) -> Vec<FlagValue> {
     flags
 }
 
-/// Where the token's secret has to be written for the configuration to find it, which is in the data directory or
-/// refused; `None` where it is there already.
+/// Where to write the token's secret so that the configuration finds it; `None` if it is already
+/// there. Fails unless that place is in the data directory.
 fn place_of_secret<'a>(
     loaded: &'a Loaded,
     secret: &PeerSecret,

@@ -22,7 +22,7 @@ use super::output::{Colour, Output};
 use super::table::{Cell, Table};
 use basic_agent_config::Printable;
 
-/// Time between two looks at how far a rotation is.
+/// How often a rotation's progress is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Flags of `keys`.
@@ -81,7 +81,7 @@ struct Order {
     format: FormatArgs,
 }
 
-/// How far a rotation is, by the live members.
+/// A rotation's progress among the live members.
 #[derive(Debug, PartialEq, Eq)]
 enum Progress {
     /// All use this key, the one that was made or a later one of another rotation.
@@ -212,7 +212,7 @@ async fn rotate(
     }
 }
 
-/// Says which key all use at the end of a rotation to `id`.
+/// Reports which key all members use after a rotation to `id`.
 fn report(
     order: &Order,
     rotation: &KeyRotation,
@@ -246,7 +246,8 @@ fn report(
         Printable::plain(&users.join(", ")),
         Printable::plain(previous),
     ))?;
-    // Who retires the old one alone would believe that nobody with an older one is let in.
+    // Otherwise an operator who retires only the previous key would believe that no older key is
+    // accepted.
     if !older.is_empty() {
         output.text(&format!(
             "older keys still accepted: {}\n",
@@ -268,7 +269,7 @@ fn live(view: &KeyRing) -> impl Iterator<Item = &KeyHolder> {
 fn progress(view: &KeyRing, id: &str) -> Progress {
     let users_of = |key: &str| live(view).all(|member| stage(member, key) == IN_USE);
     let is_known = view.keys.iter().any(|key| key.id == id);
-    // Another key is later only if the node that is asked has both and says so.
+    // Another key counts as later only if the contacted node has both and reports it as the newest.
     let later = Some(view.newest.as_str()).filter(|_| is_known);
     let candidates = [Some(id), later].into_iter().flatten();
     let used = candidates
@@ -297,7 +298,8 @@ mod tests {
 
     use super::*;
 
-    /// What a node answers that has these keys, the last of which is the newest, and sees these members.
+    /// The response of a node that has these keys, the last being the newest, and sees these
+    /// members.
     fn view(keys: &[&str], in_use: &[&str]) -> KeyRing {
         let keys_of = |id: &&str| InstalledKey {
             id: (*id).to_owned(),

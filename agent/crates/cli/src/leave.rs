@@ -15,7 +15,7 @@ use super::flags::ClientArgs;
 use super::operate::user;
 use super::output::Output;
 
-/// Time between two looks at whether the agent is gone.
+/// How often to check whether the agent has stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long an agent may take to stop once its requests have ended.
@@ -55,7 +55,7 @@ impl Leave {
         let words = json!(Attribution { by, why: self.why }).to_string();
         let answer: Leaving = match client.delete_with(target, words.into()).await {
             Ok(answer) => answer.json().unwrap_or_default(),
-            // An agent may be gone before its answer is complete; whether it is, shows next.
+            // The agent may stop before its response is complete. The wait below confirms that.
             Err(ClientError::Broken { .. }) => Leaving::default(),
             Err(error) => return Err(error.into()),
         };
@@ -98,7 +98,7 @@ impl Leave {
                     let status = answer.json::<Status>().unwrap_or_default();
                     cut |= status.requests_cut;
                     let state = status.state;
-                    // Its last state is what the result says.
+                    // The final state is printed with the result.
                     if !["", "left", &last_state].contains(&state.as_str()) {
                         output.remark(format_args!(
                             "{node} is {}",
@@ -107,7 +107,7 @@ impl Leave {
                         last_state = state;
                     }
                 }
-                // It is busy stopping, or in the midst of it.
+                // The agent is shutting down.
                 Err(_) => {}
             }
             sleep(POLL_INTERVAL).await;

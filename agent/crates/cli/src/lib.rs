@@ -190,10 +190,10 @@ enum Command {
 }
 
 impl Cli {
-    /// Does what was asked. `agent` is what `run` starts.
+    /// Runs the command. `agent` is what `run` starts.
     ///
     /// # Errors
-    /// Whatever kept the command from being done; it says with which exit code the process should end.
+    /// Why the command failed. The error determines the process's exit code.
     pub fn execute<A, F, E>(self, agent: A) -> Result<(), CliError>
     where
         A: FnOnce(Loaded, PeerSecret) -> F,
@@ -329,7 +329,7 @@ fn block_on(command: impl Future<Output = Result<(), CliError>>) -> Result<(), C
         .build();
     let runtime = runtime.map_err(CliError::Runtime)?;
     let outcome = runtime.block_on(command);
-    // What was given up, such as a name that does not resolve, must not delay the end.
+    // Abandoned work, such as a pending DNS lookup, must not delay the exit.
     runtime.shutdown_background();
     outcome
 }

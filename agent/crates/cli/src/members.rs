@@ -89,7 +89,7 @@ fn table(members: &List, now: SystemTime) -> Table {
         let is_own = member.id == members.own_id;
         let id = &member.id;
         let state = &member.state;
-        // Of an agent that is gone it is known only what it said last of its app.
+        // For an agent that is down, the app's health is only its last report, so it is not shown.
         let is_gone = member.live == Some(false) && member.agent;
         let app_said = Some(&member.app).filter(|_| !is_gone);
         let (app, app_colour) = match app_said.and_then(|app| app.healthy) {
@@ -101,7 +101,7 @@ fn table(members: &List, now: SystemTime) -> Table {
             Some(by) => format!("{app}, says {by}"),
             None => app.to_owned(),
         };
-        // What the agent that is asked finds itself counts beside what the member's own agent says.
+        // Show the contacted agent's own view in addition to what the member reports.
         let (app, app_colour) = match member.reachable.ok {
             Some(false) if !is_gone => (format!("{app}, unreachable"), Some(Colour::Bad)),
             _ => (app, app_colour),

@@ -22,7 +22,7 @@ use super::flags::ClientArgs;
 use super::output::Output;
 use basic_agent_config::Printable;
 
-/// Time between two looks at whether the decision shows.
+/// How often to check whether the decision has taken effect.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Flags of `drain`, `undrain`, `fail` and `revive`.
@@ -86,7 +86,7 @@ pub(super) enum Verb {
     Revive,
     Weight,
     Remove,
-    /// To remove a server, which has no agent to stop and no way back by joining.
+    /// Removes a server, which has no agent to stop and cannot rejoin.
     Unregister,
 }
 
@@ -109,7 +109,7 @@ impl Verb {
         }
     }
 
-    /// What is true of a node about which this was decided.
+    /// Describes the decision's effect on the node.
     fn effect(self, decision: &DecisionView) -> String {
         let effect = match self {
             Self::Drain => "gets no new requests",
@@ -175,7 +175,7 @@ fn running_state(member: &Member) -> Option<&str> {
     (!matches!(state, "left" | "failed" | "removed" | "maintenance")).then_some(state)
 }
 
-/// Asks at a terminal. Where nobody can be asked, the answer is no.
+/// Asks for confirmation on a terminal. Without a terminal, the removal is refused.
 fn confirm(node: &str, state: &str) -> Result<(), CliError> {
     let refused = || CliError::Unconfirmed {
         node: node.to_owned(),
@@ -195,7 +195,7 @@ fn confirm(node: &str, state: &str) -> Result<(), CliError> {
     let asked = stderr
         .write_all(question.as_bytes())
         .and_then(|()| stderr.flush());
-    // Without an answer it is no.
+    // A failure to ask or to read counts as a refusal.
     if asked
         .and_then(|()| stdin.lock().read_line(&mut answer))
         .is_err()
@@ -275,7 +275,7 @@ impl Decide {
         Ok(())
     }
 
-    /// What was perhaps meant where the decision does not do it.
+    /// A hint for when the decision probably does not do what the operator intended.
     fn hint(&self, verb: Verb, decided: &Decided, unchanged: bool) -> Option<String> {
         let node = &self.node;
         match verb {
@@ -289,8 +289,8 @@ impl Decide {
         }
     }
 
-    /// Waits until the decision shows here, and a node that is drained has nothing in flight here. Returns the node's
-    /// state.
+    /// Waits until the contacted agent reflects the decision and, for a drain, has no requests in
+    /// flight to the node. Returns the node's state.
     async fn wait(
         &self,
         verb: Verb,
@@ -331,7 +331,7 @@ impl Decide {
     }
 }
 
-/// What is to be waited for if the agent's own proxy still has requests at this node.
+/// Describes the wait if the agent's own proxy still has requests in flight to this node.
 async fn in_flight(client: &Client, node: &str) -> Result<Option<String>, ClientError> {
     let status: Status = client.get(Target::new("/v1/status")).await?.json()?;
     let mut endpoints = status.proxy.endpoints.iter();
@@ -345,7 +345,7 @@ async fn in_flight(client: &Client, node: &str) -> Result<Option<String>, Client
     })
 }
 
-/// Who is logged in; where the shell does not say it, as in a job of cron, the name of the process's user.
+/// The login name. If the environment lacks it, as in a cron job, the name of the process's user.
 pub(super) fn user() -> Option<String> {
     let names = ["USER", "LOGNAME"].into_iter();
     let mut named = names.filter_map(|name| std::env::var(name).ok());

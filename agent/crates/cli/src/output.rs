@@ -17,20 +17,20 @@ pub(super) struct Output {
     progress: Option<Progress>,
 }
 
-/// A line about how far a long command is, written over again and again.
+/// A progress line for a long command, redrawn in place.
 struct Progress {
     shown: Option<Instant>,
 }
 
-/// How often it is.
+/// How often the progress line is redrawn.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A colour with a meaning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Colour {
-    /// As it should be.
+    /// Healthy.
     Good,
-    /// Worth a look.
+    /// Needs attention.
     Doubtful,
     /// Wrong.
     Bad,
@@ -60,7 +60,7 @@ impl Output {
         }
     }
 
-    /// Streams of a test's own.
+    /// Writes to the given streams, for tests.
     #[cfg(test)]
     pub(super) fn to(
         data: impl Write + 'static,
@@ -75,7 +75,7 @@ impl Output {
         }
     }
 
-    /// Writes data as it is and passes it on at once.
+    /// Writes data verbatim and flushes it.
     pub(super) fn bytes(&mut self, bytes: &[u8]) -> Result<(), CliError> {
         self.data
             .write_all(bytes)
@@ -94,12 +94,12 @@ impl Output {
         self.bytes(&[bytes, line_break].concat())
     }
 
-    /// Writes a line about what is going on. That nobody can read it does not keep a command from being done.
+    /// Writes a message to standard error. A write failure does not fail the command.
     pub(super) fn remark(&mut self, remark: impl Display) {
         let _ = writeln!(self.remarks, "{remark}");
     }
 
-    /// Shows how many bytes of how many are done, to a person who waits.
+    /// Shows the progress in bytes on a terminal.
     pub(super) fn progress(&mut self, verb: &str, bytes: u64, of: Option<u64>) {
         self.show(|| match of {
             Some(of) => format!("{verb} {} of {}", ByteSize(bytes), ByteSize(of)),
@@ -107,7 +107,7 @@ impl Output {
         });
     }
 
-    /// The same for documents of a collection.
+    /// Shows the progress through a collection's documents.
     pub(super) fn count(&mut self, verb: &str, collection: &str, documents: u64) {
         self.show(|| format!("{verb} {documents} documents, now in {collection}"));
     }
@@ -124,7 +124,7 @@ impl Output {
         }
     }
 
-    /// Takes the line about progress away.
+    /// Erases the progress line.
     pub(super) fn end_progress(&mut self) {
         let shown = self
             .progress

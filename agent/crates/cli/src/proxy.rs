@@ -16,7 +16,7 @@ use super::output::{Colour, Output};
 use super::table::{Cell, Table};
 use basic_agent_config::Printable;
 
-/// What takes a decision back.
+/// The argument that removes an override.
 const DEFAULT: &str = "default";
 
 /// Flags of `proxy`.
@@ -119,7 +119,7 @@ fn routes(routes: &[Route]) -> Table {
     table
 }
 
-/// How requests are spread, and who decided it.
+/// The load-balancing rules, and who set them.
 fn rules(proxy: &Response) -> Table {
     let mut table = Table::new(&["REQUESTS", "STRATEGY", "HASH", "PREFER", "BY", "WHY"]);
     let mut row = |words: [Option<&str>; 4], order: Option<&StrategyOverride>| {
@@ -256,7 +256,7 @@ impl Strategy {
             None if path.is_empty() => {
                 format!("{already}every proxy uses its configured strategy; this one uses {here}\n")
             }
-            // What is decided for a shorter path, or for all requests, may hold for them now.
+            // An override for a shorter path, or the global one, may now apply to these requests.
             None => format!("{already}there is no override{path}; this proxy uses {here}\n"),
         })
     }

@@ -13,7 +13,7 @@ use basic_agent_observe::telemetry;
 use super::settings::SettingsArgs;
 use super::{CliError, launch};
 
-/// How long threads that are blocked in the system may delay the end.
+/// How long threads blocked in system calls may delay the exit.
 const RUNTIME_CLOSE_MAX: Duration = Duration::from_secs(1);
 
 /// Flags of `run`.
@@ -27,7 +27,7 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// Everything that is wrong with the configuration is told before anything is opened, bound or written.
+    /// Reports all configuration errors before anything is opened, bound or written.
     pub(super) fn execute<A, F, E>(self, environment: Environment, agent: A) -> Result<(), CliError>
     where
         A: FnOnce(Loaded, PeerSecret) -> F,
@@ -61,7 +61,7 @@ impl Run {
             .build()
             .map_err(CliError::Runtime)?;
         let outcome = runtime.block_on(agent(loaded, secret));
-        // A name that is still being resolved must not delay the end.
+        // A pending DNS lookup must not delay the exit.
         runtime.shutdown_timeout(RUNTIME_CLOSE_MAX);
         outcome.map_err(|error| CliError::Agent(Box::new(error)))
     }

@@ -28,7 +28,7 @@ const DATA_DIR_DEFAULT: &str = "basic-agent-data";
 pub(super) struct NewNode {
     /// The file.
     pub(super) file: PathBuf,
-    /// What it says.
+    /// The loaded settings.
     pub(super) loaded: Loaded,
 }
 
@@ -53,7 +53,8 @@ pub enum SetupError {
         /// The token's cluster.
         expected: String,
     },
-    /// The secret of the configuration that is there is not ours to replace.
+    /// The existing configuration has another secret, from a source that this command must not
+    /// overwrite.
     #[error(
         "the peer secret from {place} differs from the token's; remove that setting so that this node stores its secret in its data directory, and join again"
     )]
@@ -66,7 +67,7 @@ pub enum SetupError {
     Unwritable {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The IO error.
         source: io::Error,
     },
     /// The working directory is gone, or a path is empty.
@@ -74,7 +75,7 @@ pub enum SetupError {
     Path {
         /// As it was given.
         path: PathBuf,
-        /// What the system says.
+        /// The IO error.
         source: io::Error,
     },
     /// No token was given.
@@ -85,7 +86,7 @@ pub enum SetupError {
     /// The token cannot be read from standard input.
     #[error("the token cannot be read from standard input")]
     Input(#[source] io::Error),
-    /// It is no token.
+    /// The token is invalid.
     #[error(transparent)]
     Token(#[from] TokenError),
     /// There is no secret that a token could hold.
@@ -93,13 +94,13 @@ pub enum SetupError {
         "this node has no secret yet; start it once with `basic-agent run`, or set it up with `basic-agent init`"
     )]
     NoSecret,
-    /// The node's id.
+    /// The node's identity cannot be loaded or saved.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The node's id, or the cluster's name.
+    /// The node's id or the cluster's name is invalid.
     #[error(transparent)]
     Name(#[from] basic_membership::NameError),
-    /// The node's keys.
+    /// The node's key file is unusable.
     #[error(transparent)]
     Keys(#[from] KeyFileError),
     /// Another node has the id.
@@ -109,22 +110,22 @@ pub enum SetupError {
     IdTaken {
         /// The id.
         id: NodeId,
-        /// Where the node is that has it.
+        /// The address of the node that has it.
         at: SocketAddr,
     },
-    /// The certificates for the attempt to reach the cluster.
+    /// The credentials for contacting the cluster cannot be created.
     #[error(transparent)]
     Credentials(#[from] basic_agent_peer::CredentialsError),
-    /// The cluster answered, and will not have this node.
+    /// The cluster responded and rejected this node.
     #[error("the files were written, but the cluster rejects this node: {reason}")]
     Refused {
-        /// What it said.
+        /// The reason.
         reason: String,
     },
 }
 
 impl SetupError {
-    /// What the process ends with.
+    /// The process's exit code.
     pub(super) fn code(&self) -> u8 {
         match self {
             Self::FileExists { .. }
@@ -161,7 +162,7 @@ pub(super) fn existing(file: &Path) -> Result<Loaded, ConfigErrors> {
 }
 
 impl NewNode {
-    /// A node with these settings, and with what follows from them.
+    /// Plans a node from the given settings and those derived from them.
     pub(super) fn plan(file: PathBuf, given: Vec<FlagValue>) -> Result<Self, CliError> {
         let draft = Draft { given };
         let data_dir = draft.value("--data-dir").unwrap_or(DATA_DIR_DEFAULT);
@@ -178,7 +179,8 @@ impl NewNode {
             data_dir.join(SECRET_FILE_NAME).display(),
         ));
         let full_data_dir = flag(SET, format_args!("node.data_dir={}", data_dir.display()));
-        // The later wins: what was given before what follows from it, except for the path, which is made a full one.
+        // Later flags win. Given flags override derived ones, except that the data directory is
+        // made absolute.
         let flags = derived
             .into_iter()
             .chain(draft.given)
@@ -191,8 +193,7 @@ impl NewNode {
         Ok(Self { file, loaded })
     }
 
-    /// Writes the file (mode 0600, its directory 0700), in the place of what was there. It holds the one or the other
-    /// whole at any time.
+    /// Atomically replaces the file (mode 0600, its directory 0700).
     pub(super) fn write(&self) -> Result<(), SetupError> {
         self.replace().map_err(|source| SetupError::Unwritable {
             path: self.file.clone(),

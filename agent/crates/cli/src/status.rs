@@ -57,7 +57,8 @@ impl Status {
     }
 }
 
-/// The whole text. What comes from the agent is made fit for a terminal; writing to a string cannot fail.
+/// The full report. Text from the agent is sanitized for the terminal. Writing to a string cannot
+/// fail.
 fn describe(status: &Report, now: SystemTime, output: &Output) -> String {
     let mut text = verdict(status, output);
     for finding in &status.findings {
@@ -239,7 +240,7 @@ fn replication(status: &Report) -> Option<String> {
     Some(text)
 }
 
-/// The numbers that show how well the others are heard, and this node by them.
+/// Gossip statistics: how reliably this node and its peers receive each other's heartbeats.
 fn gossip(status: &Report) -> Option<String> {
     let gossip = reported(&status.gossip)?;
     let mut facts = Vec::new();

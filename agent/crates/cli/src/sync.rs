@@ -23,10 +23,10 @@ use super::table::{Cell, Table};
 use super::time::{age, age_of};
 use super::verify::{Mending, Verify};
 
-/// A write that has been on its way for so long is late: it is pushed at once, and what was lost on the way is asked for
-/// within two seconds.
+/// A write that has not arrived after this long is late. Writes are pushed immediately, and lost
+/// ones are fetched within two seconds.
 const LATE_MS: u64 = 3_000;
-/// A peer says every second what it has; one that has not for so long does not do well.
+/// A peer reports its vector every second, so a silence this long indicates a problem.
 pub(super) const SILENT_MS: u64 = 3_000;
 /// Characters of a replica's identity that are shown: enough to tell those of one cluster apart.
 const REPLICA_CHARS: usize = 8;
@@ -181,7 +181,7 @@ fn origins(lacking: &[&OriginProgress]) -> Table {
     table
 }
 
-/// The stores that are, or were, copies of the data: a node that was given up has more than one.
+/// The current and former replicas. A node that was fenced has more than one.
 fn replicas(lines: &[ReplicaLine]) -> Table {
     let mut table = Table::new(&["NODE", "REPLICA", "COUNTS", "ABSENT"]);
     for line in lines {
@@ -200,7 +200,7 @@ fn replicas(lines: &[ReplicaLine]) -> Table {
     table
 }
 
-/// Why nothing is taken from a peer, and what to do; nothing where all is well.
+/// Why a peer's writes are not accepted, and what to do; `None` if they are.
 fn trust(peer: &PeerProgress) -> Option<String> {
     let id = shown(&peer.id);
     let words = match peer.trust.as_str() {
@@ -218,7 +218,7 @@ fn trust(peer: &PeerProgress) -> Option<String> {
     Some(format!("not replicating from {id}: {words}\n"))
 }
 
-/// What is to be said of this node itself.
+/// Remarks about this node itself.
 fn own_words(sync: &SyncPeers) -> String {
     let mut text = String::new();
     if let Some(filling) = &sync.filling {
@@ -280,12 +280,12 @@ fn totals(sync: &SyncPeers) -> String {
     format!("{node}: {count}, {linked} linked{far}; {distance}\n")
 }
 
-/// What is wrong with a peer, in sentences; nothing where all is well or on its way.
+/// Describes a peer's problems. Empty if it is healthy or catching up.
 fn words(peer: &PeerProgress, now: SystemTime) -> String {
     let id = shown(&peer.id);
     let mut text = String::new();
     if is_far(peer) {
-        // Nobody links to it from here, and that is as it should be.
+        // This node has no direct link to the peer, which is expected.
     } else if !peer.linked {
         let since = peer.since.as_ref().and_then(|since| age_of(since, now));
         let since = since.map(|age| format!(" for {}", shown(&age)));
@@ -343,7 +343,7 @@ fn late(ms: Option<u64>) -> Option<Colour> {
     ms.is_some_and(is_late).then_some(Colour::Doubtful)
 }
 
-/// Enough of a replica's identity, or of an origin, which begins with it.
+/// Abbreviates a replica id, or an origin, which begins with one.
 fn short(id: &str) -> String {
     id.chars().take(REPLICA_CHARS).collect()
 }

@@ -23,7 +23,7 @@ pub(super) struct Cell {
 }
 
 impl Cell {
-    /// A text, made fit for one line of a terminal.
+    /// A cell whose text is sanitized for one terminal line.
     pub(super) fn new(text: impl AsRef<str>) -> Self {
         Self {
             text: Printable::plain(text.as_ref()).to_string(),
@@ -36,7 +36,7 @@ impl Cell {
         text.map_or_else(|| Self::new("-"), Self::new)
     }
 
-    /// The same in a colour.
+    /// Sets the cell's colour.
     pub(super) fn painted(self, colour: Option<Colour>) -> Self {
         Self { colour, ..self }
     }

@@ -21,7 +21,7 @@ pub(super) struct Token {
 }
 
 impl Token {
-    /// The token has the secret in use, which after a rotation is another one than the configured.
+    /// The token holds the active secret, which after a rotation differs from the configured one.
     pub(super) fn execute(
         self,
         environment: Environment,

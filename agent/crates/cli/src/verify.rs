@@ -25,9 +25,10 @@ use super::sinks;
 use super::sync::span;
 use super::table::{Cell, Table};
 
-/// The agent ends at the time limit, and may have to wait for a node before it does.
+/// Extra time for the response. The agent stops at the time limit, but may first have to wait for a
+/// node.
 pub(super) const SLACK: Duration = Duration::from_secs(60);
-/// Time between two remarks about how far it is.
+/// The interval between progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Longest value that a table shows, in characters; `--json` has more of it.
 const VALUE_MAX: usize = 60;
@@ -135,7 +136,7 @@ pub(super) fn limit(timeout: Duration) -> String {
     format!("{}ms", timeout.as_millis())
 }
 
-/// Asks, and says on a terminal how far it is.
+/// Sends the request, and shows its progress on a terminal.
 async fn ask(
     client: &Client,
     target: Target,
@@ -283,7 +284,7 @@ fn reason(one: &DifferingKey) -> &'static str {
     }
 }
 
-/// What came out, in sentences.
+/// Describes the result in sentences.
 fn words(report: &Verification, repair: bool) -> String {
     let mut text = String::new();
     for node in report.nodes.iter().filter(|node| !node.compared) {

@@ -58,7 +58,7 @@ struct Take {
 /// Where the bytes go.
 enum Sink {
     Stdout,
-    /// Once it is known which cluster it is of, if that makes the name.
+    /// The file name depends on the cluster's name, which is not known yet.
     Unnamed,
     File(Destination),
 }
@@ -89,7 +89,7 @@ impl Take {
     async fn execute(self, client: &Client, output: &mut Output) -> Result<(), CliError> {
         let key = self.key_file.as_deref().map(key::read).transpose()?;
         self.check_collections(client).await?;
-        // What is wrong with the place is known before the agent begins.
+        // Detect problems with the destination before the agent starts the backup.
         let mut sink = match &self.output {
             Some(path) if path.as_os_str() == "-" => Sink::Stdout,
             Some(path) => Sink::File(Destination::create(path.clone(), self.force)?),
@@ -122,9 +122,9 @@ impl Take {
         }
     }
 
-    /// A name that is mistyped would give a backup of nothing.
+    /// Checks that the collections exist, because a mistyped name would give an empty backup.
     async fn check_collections(&self, client: &Client) -> Result<(), CliError> {
-        // The agents' own are not named there.
+        // The agents' own collections are not listed there.
         let mut named = self
             .collections
             .iter()

@@ -10,7 +10,7 @@ use rustix::io::Errno;
 
 use super::ArchiveError;
 
-/// A file on its way. What is not finished is removed when this is dropped.
+/// A file being written. If it is unfinished when dropped, it is removed.
 pub(super) struct Destination {
     path: PathBuf,
     draft: PathBuf,
@@ -19,7 +19,8 @@ pub(super) struct Destination {
 }
 
 impl Destination {
-    /// Begins a file beside `path` (mode 0600), which takes the place of one that is there only if it may `replace`.
+    /// Creates a temporary file beside `path` (mode 0600). An existing file at `path` is an error
+    /// unless `replace` is set.
     pub(super) fn create(path: PathBuf, replace: bool) -> Result<Self, ArchiveError> {
         if !replace && path.symlink_metadata().is_ok() {
             return Err(ArchiveError::Exists { path });
@@ -56,7 +57,7 @@ impl Destination {
         written.map_err(|source| self.unwritable(source))
     }
 
-    /// Makes it durable and gives it its name.
+    /// Syncs the file and renames it to its final name.
     pub(super) fn finish(mut self) -> Result<(), ArchiveError> {
         match self.publish() {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -83,7 +84,7 @@ impl Destination {
             return fs::rename(&self.draft, &self.path);
         }
         match renameat_with(CWD, &self.draft, CWD, &self.path, RenameFlags::NOREPLACE) {
-            // Not every file system can do it in one step.
+            // Not every file system supports an atomic rename without replacement.
             Err(Errno::INVAL | Errno::NOSYS) if self.path.symlink_metadata().is_err() => {
                 fs::rename(&self.draft, &self.path)
             }
@@ -102,7 +103,7 @@ impl Destination {
 
 impl Drop for Destination {
     fn drop(&mut self) {
-        // It has its name, or is of no use.
+        // The temporary file has either been renamed or is incomplete.
         let _ = fs::remove_file(&self.draft);
     }
 }

@@ -8,7 +8,7 @@ use basic_sync::backup::{BackupError, ScratchError};
 /// Why a backup was not taken, cannot be used, or was not restored.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    /// The file is no whole, undamaged backup, or needs another key.
+    /// The file is incomplete or corrupt, or needs another key.
     #[error("{}: {fault}; nothing was changed", .path.display())]
     Unsound {
         /// The file.
@@ -16,7 +16,7 @@ pub enum ArchiveError {
         /// What is wrong with it.
         fault: BackupError,
     },
-    /// What the agent sent is no whole backup.
+    /// The agent sent an incomplete or corrupt backup.
     #[error("the agent's backup is incomplete: {0}; no file was written. See the agent's log")]
     Stream(BackupError),
     /// There is no such collection.
@@ -24,7 +24,7 @@ pub enum ArchiveError {
     NoCollection {
         /// Its name.
         name: String,
-        /// Those that there are.
+        /// The existing collections.
         known: String,
     },
     /// The file to write is there already.
@@ -44,7 +44,7 @@ pub enum ArchiveError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the operating system says.
+        /// The IO error.
         source: io::Error,
     },
     /// The file cannot be written.
@@ -52,7 +52,7 @@ pub enum ArchiveError {
     Unwritable {
         /// The file.
         path: PathBuf,
-        /// What the operating system says.
+        /// The IO error.
         source: io::Error,
     },
     /// The key's file cannot be used.
@@ -63,29 +63,29 @@ pub enum ArchiveError {
         /// What is wrong with it.
         fault: &'static str,
     },
-    /// The operating system has no random numbers.
+    /// The system's random source failed.
     #[error("cannot generate random bytes for encryption")]
     Random(#[source] getrandom::Error),
-    /// The documents of the backup cannot be put together in a directory for a while.
+    /// The backup's documents cannot be assembled in a temporary directory.
     #[error("the backup cannot be unpacked in {}; nothing was changed. Set TMPDIR to use another directory", .path.display())]
     Scratch {
         /// The directory.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: ScratchError,
     },
-    /// The agent took some of the documents and refused others.
+    /// The agent rejected some of the documents.
     #[error("{count} documents could not be rolled back; the first is {first}")]
     NotAll {
-        /// How many.
+        /// The number rejected.
         count: usize,
-        /// Which is the first, and why.
+        /// The first one, and the reason.
         first: String,
     },
 }
 
 impl ArchiveError {
-    /// The exit code: 2 where another command line would do it, 1 where it would not.
+    /// The exit code: 2 if different arguments would fix the error, otherwise 1.
     pub(crate) fn code(&self) -> u8 {
         match self {
             Self::Unsound { fault, .. } => match fault {

@@ -6,12 +6,12 @@ use basic_agent_api_types::data::{BatchOperation as Operation, Op};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-/// Elements that a set takes at once.
+/// Maximum number of set elements per operation.
 const ELEMENTS_MAX: usize = 4096;
 
-/// Ways to do an operation that was refused, each as batches one after the other: alone; over nothing, since what is
-/// there may be of another kind (a counter where there was a list); and a set, which takes so many elements at once, in
-/// parts.
+/// Fallbacks for a rejected operation, each a sequence of batches. First the operation is retried
+/// alone. Then it is retried after a delete, because the current document may have another type
+/// (such as a counter instead of a list). Finally, a large set is written in parts.
 pub(super) fn attempts(operation: &Operation) -> Vec<Vec<Vec<Operation>>> {
     let mut ways = vec![vec![vec![operation.clone()]]];
     let Some(value) = operation

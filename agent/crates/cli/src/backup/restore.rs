@@ -27,7 +27,7 @@ use super::{key, rollback};
 use basic_agent_api_types::BACKUP_TYPE;
 use basic_agent_config::Printable;
 
-/// How long the agent may take for one frame, and for its answer after the last.
+/// The timeout for sending one frame, and for the response after the last.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// Flags of `restore`.
@@ -47,7 +47,8 @@ pub(crate) struct Restore {
     #[arg(long)]
     as_new: bool,
     /// With --as-new: delete data created since the backup, in the collections and tables that it contains.
-    // What conflicts with --as-new would make clap forget that it is needed.
+    // clap skips `requires` when a flag that conflicts with --as-new is present, so the conflict is
+    // declared here too.
     #[arg(long, requires = "as_new", conflicts_with = "merge")]
     delete_newer: bool,
     /// The reason, for the audit log.
@@ -94,7 +95,7 @@ impl Restore {
         self.print(&sent?, &survey, output)
     }
 
-    /// Sends the file without its seal.
+    /// Decrypts the file and uploads it.
     async fn send(
         &self,
         key: Option<&BackupKey>,
@@ -112,11 +113,11 @@ impl Restore {
         let mut next = Some(Bytes::copy_from_slice(&sealer.header()));
         while let Some(piece) = next {
             tokio::select! {
-                // The agent has said all it has to say.
+                // The agent responded early, so stop sending.
                 answer = &mut answer => return Ok(answer?),
                 sent = timeout(PAUSE_MAX, bytes.send(piece)) => match sent {
                     Ok(Ok(())) => {}
-                    // The connection has ended; the answer says how.
+                    // The connection has closed; the response explains why.
                     Ok(Err(_)) => break,
                     Err(_) => return Err(client.gave_up(PAUSE_MAX).into()),
                 },

@@ -31,10 +31,11 @@ use super::source::Source;
 use super::survey::moment;
 use basic_agent_api_types::access::{public_name, split_collection};
 
-/// Operations and bytes of a batch; the agent takes 256 and 1.5 MiB, and a document alone may have 1 MiB.
+/// The limits of a batch. The agent accepts 256 operations and 1.5 MiB, and a single document may
+/// have 1 MiB.
 const OPERATIONS_MAX: usize = 256;
 const BATCH_BYTES: usize = 512 * 1024;
-/// A document that lives no longer than this need not come back.
+/// A document with no more TTL left than this is not restored.
 const TTL_MIN_MS: u64 = 1_000;
 
 /// What was done.
@@ -43,7 +44,7 @@ struct Done {
     written: u64,
     deleted: u64,
     same: u64,
-    /// Made since, and not deleted.
+    /// Documents created since the backup that were not deleted.
     kept: u64,
     refused: Vec<String>,
     /// The database tables restored, if the backup has a database.
@@ -144,7 +145,7 @@ pub(super) async fn execute(
         },
     };
     if let Err(error) = record(words, ended, client).await {
-        // That it was begun is recorded, and what it did is done.
+        // The start is already in the audit log, and the writes have taken effect.
         output.remark(format_args!(
             "cannot write the result of the restore to the audit log: {error}"
         ));
@@ -154,7 +155,7 @@ pub(super) async fn execute(
 }
 
 impl Rollback {
-    /// Compares all that the backup has, but for what is the agents' own.
+    /// Compares every collection in the backup, except the agents' own.
     async fn collections(
         &mut self,
         scratch: &Scratch,
@@ -217,7 +218,7 @@ impl Rollback {
     }
 
     async fn set_back(&mut self, change: &Change, now: Option<&str>) -> Result<(), CliError> {
-        // A document that a page lists has a text, which was checked to be JSON.
+        // A listed document always has a value, which was validated as JSON.
         let text = change.entry.value.as_deref().map(<[u8]>::to_vec);
         let Some(Ok(text)) = text.map(String::from_utf8) else {
             return Ok(());
@@ -272,7 +273,7 @@ impl Rollback {
         Ok(())
     }
 
-    /// Writes the batch; where that is refused, one by one.
+    /// Writes the batch. If it is rejected, retries its operations one by one.
     async fn send(&mut self) -> Result<(), CliError> {
         let batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
@@ -331,7 +332,7 @@ async fn write(client: &Client, operations: &[Operation]) -> Result<(), ClientEr
     answer.await.map(drop)
 }
 
-/// Whether the agent would take other documents.
+/// Whether the error concerns particular documents, so that others may still be accepted.
 pub(super) fn is_about_documents(error: &ClientError) -> bool {
     match error {
         ClientError::Refused { refusal } => {
@@ -400,7 +401,7 @@ impl Done {
     }
 }
 
-/// A directory that is removed with all that is in it.
+/// A temporary directory that is removed recursively when dropped.
 struct Directory(PathBuf);
 
 impl Directory {
@@ -423,11 +424,11 @@ impl Drop for Directory {
 }
 
 fn remove(path: &Path) {
-    // What cannot be removed is where nobody else can read it.
+    // Anything that cannot be removed stays in a private directory.
     let _ = fs::remove_dir_all(path);
 }
 
-/// Has the agent put on record how far it is.
+/// Asks the agent to record the rollback's stage in the audit log.
 async fn record(
     words: &Attribution,
     stage: RollbackStage,

@@ -9,7 +9,7 @@ use basic_sync::model::{Change, Collection};
 
 use super::super::client::{Client, ClientError, Target};
 
-/// Documents read at once.
+/// Number of documents read per page.
 const PAGE: usize = 200;
 
 /// The documents of the backup, one by one.

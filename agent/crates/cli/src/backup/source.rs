@@ -12,7 +12,7 @@ use super::survey::Survey;
 /// Bytes read at once.
 const READ_BYTES: usize = 256 * 1024;
 
-/// A file as it is read.
+/// A backup file being read.
 pub(super) struct Source {
     path: PathBuf,
     file: File,
@@ -43,17 +43,17 @@ impl Source {
         })
     }
 
-    /// Bytes of the file.
+    /// The file's length in bytes.
     pub(super) fn length(&self) -> u64 {
         self.length
     }
 
-    /// Bytes of it that have been read.
+    /// The number of bytes read so far.
     pub(super) fn position(&self) -> u64 {
         self.reader.position()
     }
 
-    /// The next piece; `None` after the end, which has been seen to be one.
+    /// The next piece; `None` after the end marker has been verified.
     pub(super) fn next_piece(&mut self) -> Result<Option<Piece>, ArchiveError> {
         loop {
             let piece = self.reader.next_piece();

@@ -12,12 +12,12 @@ use super::super::output::Output;
 use super::super::table::{Cell, Table};
 use basic_agent_config::Printable;
 
-/// Collections that are counted one by one.
+/// Maximum number of collections that are counted separately.
 const COLLECTIONS_MAX: usize = 1024;
-/// As which the others are counted.
+/// The name under which further collections are counted.
 const OTHERS: &str = "(others)";
 
-/// What has been seen of a backup.
+/// A summary of a backup's contents.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     pub(super) manifest: Manifest,
@@ -39,7 +39,7 @@ impl Survey {
         }
     }
 
-    /// Takes note of a piece.
+    /// Adds a piece to the summary.
     pub(super) fn note(&mut self, piece: &Piece) {
         self.frames += 1;
         self.database |= piece.frame.is_attachment();
@@ -62,7 +62,7 @@ impl Survey {
         }
     }
 
-    /// One line for a person.
+    /// A one-line summary.
     pub(super) fn line(&self, file: &str) -> String {
         let Totals {
             writes, deletions, ..
@@ -83,7 +83,7 @@ impl Survey {
         )
     }
 
-    /// The same for a program.
+    /// The summary as JSON.
     pub(super) fn json(&self, file: &str) -> String {
         json!({
             "file": file,
@@ -117,9 +117,9 @@ impl Survey {
     }
 }
 
-/// A moment as text.
+/// Formats milliseconds since the Unix epoch as RFC 3339.
 pub(super) fn moment(ms: u64) -> String {
-    // Later ones are of a broken clock, and have no text.
+    // Later times come from a broken clock and cannot be formatted.
     const YEAR_10000_MS: u64 = 253_402_300_800_000;
     let since = Duration::from_millis(ms.min(YEAR_10000_MS - 1));
     humantime::format_rfc3339_seconds(UNIX_EPOCH + since).to_string()

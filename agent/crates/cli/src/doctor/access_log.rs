@@ -11,12 +11,12 @@ use super::report::Check;
 
 const NAME: &str = "access log";
 
-/// Nothing where none is configured.
+/// `None` if no access log is configured.
 pub(super) fn examine(subject: &Subject) -> Option<Check> {
     subject.config.proxy.access_log.as_deref().map(judge)
 }
 
-/// Nothing is made that is not there.
+/// Checks the path without creating the file.
 fn judge(path: &Path) -> Check {
     let written = match OpenOptions::new().append(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {

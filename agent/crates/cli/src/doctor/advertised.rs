@@ -18,7 +18,7 @@ use super::{CONNECT_MAX, Subject};
 use basic_agent_peer::ConnectError;
 
 const NAME: &str = "advertised address";
-/// The others begin an exchange with every member within a second or two.
+/// Peers start an exchange with every member within a second or two.
 const INBOUND_MAX: Duration = Duration::from_secs(10);
 const NEXT: &str =
     "set [peer] advertise to the address and port at which other nodes reach this one's peer port";
@@ -65,7 +65,7 @@ enum Arrival {
     Here,
     /// It was accepted by something else.
     Elsewhere,
-    /// Nowhere.
+    /// The connection failed.
     Nowhere(String),
 }
 
@@ -81,7 +81,7 @@ async fn arrives(listener: &TcpListener, address: SocketAddr) -> Arrival {
     let expected = async {
         loop {
             match listener.accept().await {
-                // A mapping may change the address, and hardly ever the port.
+                // Address translation may change the source address, but rarely the port.
                 Ok((_, source)) if source == from || source.port() == from.port() => return true,
                 Ok(_) => {}
                 Err(_) => return false,

@@ -15,12 +15,13 @@ use basic_agent_wiring::settings;
 
 const NAME: &str = "app";
 const ADVERTISED: &str = "app as advertised";
-/// Time to answer a check.
+/// The timeout of a health check.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// The field by which the agents' proxies tell which node answered.
+/// The header in which an agent's proxy names the node that responded.
 const BASIC_NODE: &str = "basic-node";
 
-/// The server at `[app] url`, and at the address that `[app] advertise` tells other nodes.
+/// Checks the app at `[app] url`, and at the address that `[app] advertise` announces to other
+/// nodes.
 pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
     if subject.config.node.is_witness() {
         return vec![Check::ok(NAME, "this node is a witness, and has no app")];
@@ -74,7 +75,8 @@ async fn examine_at(name: &str, target: Target, url: &AppUrl, app: &AppConfig) -
     let asked = fetch::get_with(&target, &host, path, options.headers.clone(), ANSWER_MAX).await;
     let took = began.elapsed();
     let is_agent = match &asked {
-        // Its health path may be none of ours, so it is asked for something that only agents have.
+        // An agent may not serve the configured health path, so request a path that only agents
+        // have.
         Ok(answer) if !answer.status.is_success() => {
             let status = fetch::get(&target, &host, "/v1/status", ANSWER_MAX).await;
             status.ok().and_then(|answer| running::understood(&answer))

@@ -8,7 +8,7 @@ use basic_agent_peer::ClientCertificate;
 
 const NAME: &str = "client certificate";
 
-/// Nothing where none is configured.
+/// Yields no check for a certificate that is not configured.
 pub(super) fn examine(subject: &Subject) -> impl Iterator<Item = Check> {
     let (proxy, api) = (
         subject.config.proxy.certificate(),

@@ -9,7 +9,7 @@ use basic_agent_api_types::members::Member;
 const NAME: &str = "clocks";
 /// Beyond this a node's writes can be ordered wrongly against others'.
 const OFFSET_MAX_MS: u64 = 500;
-/// Beyond this it needs a hand now.
+/// Beyond this offset, the check fails.
 const OFFSET_ERROR_MS: u64 = 60_000;
 
 /// Judges the largest offset.

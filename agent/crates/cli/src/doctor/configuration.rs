@@ -6,7 +6,7 @@ use basic_agent_config::{ConfigErrors, Loaded, PeerSecret, SecretError};
 const NAME: &str = "configuration";
 const SECRET: &str = "secret";
 
-/// A configuration that `run` would refuse: one check for each thing that is wrong with it.
+/// One failed check for each error in a configuration that `run` would reject.
 pub(super) fn refused(errors: &ConfigErrors) -> Vec<Check> {
     let problems = errors.problems().iter().map(|problem| {
         let subject = problem
@@ -24,7 +24,7 @@ pub(super) fn refused(errors: &ConfigErrors) -> Vec<Check> {
     problems.collect()
 }
 
-/// A configuration that `run` would take.
+/// The check for a configuration that `run` would accept.
 pub(super) fn accepted(loaded: &Loaded) -> Check {
     let file = match &loaded.file {
         Some(path) => path.display().to_string(),

@@ -20,13 +20,13 @@ const IDENTITY: &str = "node id";
 /// Whether a process has the store open.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Store {
-    /// Nobody, or there is none.
+    /// No process has it open, or it does not exist.
     Free,
-    /// Somebody; who, if that can be seen from here.
+    /// A process has it open; the holder, if it is visible from here.
     Open(Option<Holder>),
-    /// It cannot be told.
+    /// The state cannot be determined.
     Unknown {
-        /// Why.
+        /// The reason.
         reason: String,
     },
 }
@@ -50,13 +50,13 @@ impl Store {
     }
 }
 
-/// The id that the directory keeps, if it keeps one.
+/// The node id stored in the directory, if any.
 pub(super) fn identity(directory: &Path) -> Result<Option<NodeId>, IdentityError> {
     let kept = Identity::persisted(directory)?;
     Ok(kept.map(|(id, _)| id))
 }
 
-/// The node's name: the configured one, else the kept one.
+/// The node's id: the configured one, or else the stored one.
 pub(super) fn id(
     config: &Config,
     persisted: &Result<Option<NodeId>, IdentityError>,
@@ -86,7 +86,7 @@ pub(super) fn existing(directory: &Path) -> PathBuf {
     found.unwrap_or(Path::new(".")).to_owned()
 }
 
-/// What can be seen of the directory without touching it.
+/// The directory's state, determined without modifying it.
 #[derive(Debug)]
 enum Directory {
     /// It does not exist; this is where it would be made, and whether it can be.

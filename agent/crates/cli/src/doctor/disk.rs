@@ -11,16 +11,18 @@ use basic_agent_control::host::{DiskSpace, bytes};
 
 const SPACE: &str = "disk space";
 const LATENCY: &str = "disk latency";
-/// Writes that are measured.
+/// The number of writes measured.
 const WRITES: usize = 20;
-/// Bytes of each.
+/// The size of each write.
 const WRITE_BYTES: usize = 4096;
-/// When measuring ends early: the disk is slow then, however many writes are still to come.
+/// The time limit of the measurement. A disk that reaches it is slow, whatever the remaining writes
+/// would show.
 const MEASURE_MAX: Duration = Duration::from_secs(3);
-/// Every write of a client waits at least this long; above it people notice.
+/// The warning threshold. Every client write waits for the disk, and more latency than this is
+/// noticeable.
 const LATENCY_MAX: Duration = Duration::from_millis(30);
 
-/// Room and latency.
+/// Checks free space and write latency.
 pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
     let directory = existing(&subject.config.node.data_dir);
     let (space, latency) = blocking(move || {
@@ -51,7 +53,7 @@ fn judge_space(space: Result<DiskSpace, String>) -> Check {
     }
 }
 
-/// Writes and syncs a file that has no name, so that nothing is left and nobody sees it.
+/// Writes and syncs an unnamed file, which is invisible to others and leaves nothing behind.
 fn measure(directory: &Path) -> io::Result<Vec<Duration>> {
     let mut file = tempfile::tempfile_in(directory)?;
     let block = [0x5a; WRITE_BYTES];
@@ -105,7 +107,7 @@ mod tests {
     fn measuring_leaves_nothing_behind() {
         let directory = tempfile::tempdir().unwrap();
         let before = directory.path().metadata().unwrap().modified().unwrap();
-        // A file system without unnamed files is no failure: nothing is measured then.
+        // A file system without unnamed files is not a failure; nothing is measured then.
         if let Ok(took) = measure(directory.path()) {
             assert_eq!(took.len(), WRITES);
         }

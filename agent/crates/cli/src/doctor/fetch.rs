@@ -10,10 +10,10 @@ use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use tokio::time::timeout;
 
-/// Largest body that is read, in bytes; the members of the largest cluster take less.
+/// Maximum body size in bytes. The member list of the largest cluster is smaller.
 const BODY_MAX: usize = 8 << 20;
 
-/// An answer, of whatever status.
+/// A response with any status.
 #[derive(Clone, Debug)]
 pub(super) struct Answer {
     pub(super) status: StatusCode,
@@ -21,30 +21,30 @@ pub(super) struct Answer {
     pub(super) body: Bytes,
 }
 
-/// Why there is none.
+/// Why there is no response.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum GetError {
     /// Nothing listens.
     #[error("nothing listens on {address}")]
     Refused {
-        /// Where it was tried.
+        /// The address.
         address: Target,
     },
-    /// Any other answer of the kernel.
+    /// Any other connection error.
     #[error("cannot connect to {address}: {source}")]
     Connect {
-        /// Where it was tried.
+        /// The address.
         address: Target,
-        /// What it says.
+        /// The IO error.
         source: io::Error,
     },
     /// It took too long.
     #[error("no response within {}", humantime::format_duration(*.0))]
     TimedOut(Duration),
-    /// What came is no HTTP, or ended too soon.
+    /// The response is not HTTP, or is truncated.
     #[error("the server does not speak HTTP: {0}")]
     NotHttp(#[from] hyper::Error),
-    /// More than is read.
+    /// The body exceeds the size limit.
     #[error("the response is larger than {} MiB", BODY_MAX >> 20)]
     TooLarge,
     /// The request cannot be written.
@@ -53,13 +53,13 @@ pub(super) enum GetError {
 }
 
 impl Answer {
-    /// A field of the head, where it is text.
+    /// A header's value, if it is text.
     pub(super) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
 }
 
-/// Asks `address` for `path`, saying that `host` is meant.
+/// Requests `path` from `address`, with `host` as the `Host` header.
 pub(super) async fn get(
     address: &Target,
     host: &str,
@@ -97,7 +97,7 @@ async fn ask(
     let stream = connected.map_err(|source| {
         let address = address.clone();
         match source.kind() {
-            // A socket file is made by the server that listens there.
+            // A missing socket file also means that nothing is listening.
             io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound => {
                 GetError::Refused { address }
             }

@@ -13,7 +13,7 @@ use std::path::Path;
 /// State of a TCP socket that listens, as the kernel numbers it.
 const LISTENING: &str = "0A";
 
-/// A process that has something.
+/// A process that holds a port or a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Holder {
     /// Its id.
@@ -22,7 +22,7 @@ pub(super) struct Holder {
     program: Option<String>,
 }
 
-/// Which half of a port.
+/// A port's transport protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Half {
     /// Listening sockets.
@@ -32,7 +32,7 @@ pub(super) enum Half {
 }
 
 impl Holder {
-    /// Who has a socket in the way of `address`, if that can be seen from here.
+    /// The process with a socket that conflicts with `address`, if it is visible from here.
     pub(super) fn of_port(address: SocketAddr, half: Half) -> Option<Self> {
         let tables = match half {
             Half::Tcp => ["/proc/net/tcp", "/proc/net/tcp6"],
@@ -79,13 +79,13 @@ impl fmt::Display for Holder {
     }
 }
 
-/// The inodes of the sockets of one table that are in the way of `address`.
+/// The inodes of the sockets in one table that conflict with `address`.
 fn inodes(table: &str, address: SocketAddr, half: Half) -> Vec<u64> {
     let in_the_way = |line: &str| {
         let mut fields = line.split_ascii_whitespace().skip(1);
         let local = parse_address(fields.next()?)?;
         let state = fields.nth(1)?;
-        // Behind the state: queues, timer, retransmissions, user, time-out.
+        // Skip the fields after the state: queues, timer, retransmissions, user and timeout.
         let inode: u64 = fields.nth(5)?.parse().ok()?;
         let everywhere = local.ip().is_unspecified() || address.ip().is_unspecified();
         let overlaps = local.port() == address.port() && (local.ip() == address.ip() || everywhere);
@@ -95,7 +95,8 @@ fn inodes(table: &str, address: SocketAddr, half: Half) -> Vec<u64> {
     table.lines().skip(1).filter_map(in_the_way).collect()
 }
 
-/// An address as the kernel prints it: words of 32 bits in the order of the machine, a colon, the port.
+/// Parses an address as the kernel prints it: 32-bit words in native byte order, a colon, and the
+/// port.
 fn parse_address(text: &str) -> Option<SocketAddr> {
     let (host, port) = text.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;

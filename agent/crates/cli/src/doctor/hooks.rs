@@ -12,7 +12,7 @@ use super::report::Check;
 
 const NAME: &str = "events command";
 
-/// Nothing where no command is configured.
+/// `None` if no command is configured.
 pub(super) fn examine(subject: &Subject) -> Option<Check> {
     let program = subject.config.events.command.words().first()?;
     let path = std::env::var_os("PATH").unwrap_or_default();

@@ -6,7 +6,8 @@ use basic_agent_control::host::OpenFiles;
 
 const NAME: &str = "file limit";
 
-/// How many files and connections the agent may have open: by its own word if it runs, else as it would inherit it.
+/// Checks the file descriptor limit: the one that a running agent reports, or else the one that it
+/// would inherit.
 pub(super) fn examine(subject: &Subject) -> Check {
     let here = OpenFiles::of_this_process();
     match subject.own_agent().map(|running| &running.status.process) {

@@ -50,21 +50,21 @@ pub const CHECK_MAX: Duration = Duration::from_secs(5);
 /// How long one connection to another agent may take, TLS included.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 
-/// What the checks have in common.
+/// The inputs that the checks share.
 struct Subject {
     config: Config,
     /// The node's name: configured, or kept in the data directory.
     id: Option<String>,
     /// What has the store open.
     store: Store,
-    /// What answers where the API should be.
+    /// What responds at the API's address.
     at_api: AtApi,
-    /// How other agents are reached; `None` where there is no secret to do so.
+    /// The connector for reaching other agents; `None` without a secret.
     connector: Option<Connector>,
 }
 
 impl Subject {
-    /// The agent of this configuration, if it runs and answers.
+    /// The agent of this configuration, if it is running and responds.
     fn own_agent(&self) -> Option<&Running> {
         match &self.at_api {
             AtApi::Agent(running) if running.is_of(&self.config, self.id.as_deref()) => {
@@ -74,7 +74,7 @@ impl Subject {
         }
     }
 
-    /// Its process, by its own word or because it has the store open.
+    /// The agent's pid, as it reports it or as the holder of the store's lock.
     fn own_pid(&self) -> Option<u32> {
         let told = self
             .own_agent()
@@ -83,12 +83,12 @@ impl Subject {
     }
 }
 
-/// Makes all checks. What cannot be looked at without a sound configuration is left out if there is none.
+/// Runs all checks. If the configuration is invalid, the checks that depend on it are skipped.
 pub async fn examine(sources: &Sources) -> Report {
     examine_with(sources, &HeaderMap::new()).await
 }
 
-/// The same, sending these headers to the agent's API.
+/// Runs all checks, sending `credentials` to the agent's API.
 pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> Report {
     let loaded = match Config::load(sources) {
         Ok(loaded) => loaded,
@@ -107,7 +107,7 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
     })
     .await;
     if let Some(removed) = removed {
-        // First, for nothing else that is mended brings the node back.
+        // Listed first, because no other fix brings a removed node back.
         checks.insert(0, removed);
     }
     let id = data_dir::id(&loaded.config, &identity);
@@ -126,7 +126,8 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
         &subject.config,
         subject.id.as_deref(),
     ));
-    // First the ports alone: the check of the advertised address binds one of them again.
+    // Check the ports before the others, because the check of the advertised address binds one of
+    // them again.
     let ports = limited("ports", ports::examine(&subject)).await;
     let (data, disk, app, database, seeds, advertised) = tokio::join!(
         limited("data directory", data_dir::examine(&subject, &identity)),
@@ -146,7 +147,7 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
     Report::of(checks)
 }
 
-/// What a check finds within its time.
+/// Runs a check with a timeout.
 async fn limited(name: &str, check: impl Future<Output = Vec<Check>>) -> Vec<Check> {
     let found = timeout(CHECK_MAX, check).await;
     found.unwrap_or_else(|_| {
@@ -158,7 +159,7 @@ async fn limited(name: &str, check: impl Future<Output = Vec<Check>>) -> Vec<Che
     })
 }
 
-/// Runs what waits for the operating system beside everything else.
+/// Runs blocking work without stalling the other checks.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,

@@ -15,7 +15,7 @@ struct Port {
     half: Half,
 }
 
-/// What was found when it was tried.
+/// The result of trying to bind a port.
 enum Found {
     Free,
     Taken(Option<Holder>),
@@ -66,7 +66,7 @@ pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
 }
 
 fn try_port(port: &Port) -> Found {
-    // Bound as the agent would bind it, and let go at once.
+    // Bind as the agent would, and release the port immediately.
     let bound = match port.half {
         Half::Tcp => TcpListener::bind(port.address).map(drop),
         Half::Udp => UdpSocket::bind(port.address).map(drop),
@@ -80,7 +80,7 @@ fn try_port(port: &Port) -> Found {
     }
 }
 
-/// `own_answers`: whether this agent answers at its API; `own_pid`: its process, if known.
+/// `own_answers` is whether this agent responds at its API, and `own_pid` is its pid, if known.
 fn judge(found: &Found, port: &Port, own_answers: bool, own_pid: Option<u32>) -> Check {
     let Port {
         name, key, address, ..

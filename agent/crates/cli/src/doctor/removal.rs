@@ -13,9 +13,9 @@ use super::report::Check;
 use basic_agent_observe::events::record::Decision;
 use basic_agent_observe::events::{self, Removal};
 
-/// Nothing if it was not removed, or has joined again since. Blocks while the disk is read.
+/// `None` if the node was not removed, or has rejoined since. Blocks while the disk is read.
 pub(super) fn examine(directory: &Path) -> Option<Check> {
-    // What is wrong with the identity is told by the check of the node's id.
+    // A problem with the identity is reported by the node id check.
     let (id, joined) = Identity::persisted(directory).ok()??;
     let removal = events::removal(directory, &id)?;
     let joined = SystemTime::UNIX_EPOCH + Duration::from_millis(joined.0);

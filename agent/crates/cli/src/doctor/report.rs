@@ -2,13 +2,13 @@
 
 use serde::Serialize;
 
-/// What comes of one check; the later, the worse.
+/// The result of one check, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Verdict {
-    /// As it should be.
+    /// The check passed.
     Ok,
-    /// It cannot be told, and the evidence says why.
+    /// The result cannot be determined; the evidence says why.
     Unknown,
     /// It works, or may work, and deserves a look.
     Warning,
@@ -28,16 +28,16 @@ impl Verdict {
     }
 }
 
-/// One check and what came of it.
+/// One check and its result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Check {
-    /// What was looked at, such as `peer port (UDP)`.
+    /// What was checked, such as `peer port (UDP)`.
     pub name: String,
-    /// What came of it.
+    /// The result.
     pub verdict: Verdict,
     /// The finding as a sentence.
     pub fact: String,
-    /// How that is known, a line each.
+    /// The evidence, one line each.
     pub evidence: Vec<String>,
     /// What to do now; always there for a warning and a failure.
     pub next: Option<String>,
@@ -68,13 +68,13 @@ impl Check {
         Self::new(name, Verdict::Failure, fact, Some(next.into()))
     }
 
-    /// The same with one more line of evidence.
+    /// Adds a line of evidence.
     pub(super) fn seen(mut self, evidence: impl Into<String>) -> Self {
         self.evidence.push(evidence.into());
         self
     }
 
-    /// The same with one more line of evidence, if there is one.
+    /// Adds a line of evidence, if there is one.
     pub(super) fn seen_if(self, evidence: Option<impl Into<String>>) -> Self {
         match evidence {
             Some(evidence) => self.seen(evidence),
@@ -98,7 +98,7 @@ impl Check {
     }
 }
 
-/// The whole examination.
+/// The results of all checks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Report {
     /// The worst of all checks.

@@ -15,10 +15,10 @@ use super::report::Check;
 use basic_agent_config::{Config, HttpUrl};
 
 const NAME: &str = "agent";
-/// Time to answer; the API is on this host.
+/// The response timeout. It is short because the API is on this host.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// What answers at the API's address.
+/// What responds at the API's address.
 #[derive(Clone, Debug)]
 pub(super) enum AtApi {
     /// Nothing listens.
@@ -27,14 +27,14 @@ pub(super) enum AtApi {
     Denied,
     /// An agent, of whatever cluster.
     Agent(Box<Running>),
-    /// Something that listens and gives no answer.
+    /// A listener that does not respond.
     Silent {
         /// How it failed.
         reason: String,
     },
-    /// Something else.
+    /// A server that is not an agent.
     Stranger {
-        /// What it answered.
+        /// Its response.
         answer: String,
     },
 }
@@ -53,7 +53,7 @@ impl Running {
             && id.is_none_or(|id| id == self.status.own_id)
     }
 
-    /// How many members there are besides itself that live, as far as it says.
+    /// The number of other live members that it reports.
     pub(super) fn others_live(&self) -> usize {
         let others = self
             .members
@@ -106,14 +106,14 @@ pub(super) async fn ask(listen: SocketAddr, credentials: &HeaderMap) -> AtApi {
     AtApi::Agent(Box::new(running))
 }
 
-/// The answer as an agent's status, if it is one.
+/// Parses the response as an agent's status, if it is one.
 pub(super) fn understood(answer: &Answer) -> Option<Status> {
     let status: Status = serde_json::from_slice(&answer.body).ok()?;
     let is_agent = answer.status.is_success() && !status.own_id.is_empty();
     (is_agent && !status.cluster.is_empty()).then_some(status)
 }
 
-/// Whether the agent of this configuration runs, and how it judges itself.
+/// Checks whether the agent of this configuration is running, and what state it reports.
 pub(super) fn examine(at_api: &AtApi, config: &Config, id: Option<&str>) -> Check {
     let listen = config.api.listen;
     match at_api {

@@ -13,21 +13,21 @@ use super::{CONNECT_MAX, Subject};
 use basic_agent_config::HostPort;
 use basic_agent_peer::{ConnectError, Connector, Protocol};
 
-/// Time in which a name must resolve.
+/// The timeout for resolving a name.
 const RESOLVE_MAX: Duration = Duration::from_secs(2);
-/// Addresses of one name that are tried.
+/// Maximum number of addresses tried per name.
 const ADDRESSES_MAX: usize = 8;
-/// Seeds that are tried.
+/// Maximum number of seeds tried.
 const SEEDS_MAX: usize = 32;
 
-/// What answers at an address of a seed, or another address of the peer port.
+/// What responds at a seed's address, or at another peer port address.
 #[derive(Debug)]
 pub(super) enum Answer {
     /// An agent of this cluster, by this name.
     Agent(String),
     /// Something that accepts connections; there was no secret to find out more.
     Something,
-    /// None that can be used.
+    /// The connection failed.
     Failed(ConnectError),
 }
 
@@ -74,7 +74,7 @@ async fn examine_one(subject: &Subject, seed: &HostPort) -> Check {
     judge(name, &join_all(answers).await)
 }
 
-/// Finds out what answers at a peer port.
+/// Identifies what responds at a peer port.
 pub(super) async fn ask(connector: Option<&Connector>, address: SocketAddr) -> Answer {
     let Some(connector) = connector else {
         return match timeout(CONNECT_MAX, TcpStream::connect(address)).await {
@@ -86,7 +86,7 @@ pub(super) async fn ask(connector: Option<&Connector>, address: SocketAddr) -> A
             }),
         };
     };
-    // Gossip's protocol: every agent serves it, and a stream on which nothing is said changes nothing.
+    // Use the gossip protocol: every agent serves it, and an unused stream has no effect.
     match connector.connect(address, Protocol::Gossip).await {
         Ok((_stream, name)) => Answer::Agent(name.into_string()),
         Err(error) => Answer::Failed(error),
@@ -145,7 +145,7 @@ fn judge(name: String, answers: &[(SocketAddr, Answer)]) -> Check {
     check
 }
 
-/// What is wrong with something that answers and is no agent of this cluster, and what to do about it.
+/// The diagnosis and next step for a listener that is not an agent of this cluster.
 fn next_for_stranger(error: &ConnectError) -> Option<(&'static str, &'static str)> {
     match error {
         ConnectError::OtherSecret { .. } => Some((

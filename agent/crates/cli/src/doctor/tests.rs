@@ -162,7 +162,7 @@ async fn a_seed_is_told_by_what_answers_there() {
     let directory = tempfile::tempdir().unwrap();
     let plain = TcpListener::bind("127.0.0.1:0").unwrap();
     let stranger: SocketAddr = plain.local_addr().unwrap();
-    // It hangs up as a web server does that is spoken to in TLS.
+    // Close the connection, as a plain HTTP server does when it receives TLS.
     let served = std::thread::spawn(move || {
         use std::io::{Read as _, Write as _};
         let (mut stream, _) = plain.accept().unwrap();

@@ -11,10 +11,10 @@ use basic_agent_control::keys::{Adoption, KeyFile, KeyFileError, KeyRing};
 use basic_agent_peer::{Connector, Credentials, CredentialsError};
 
 const NAME: &str = "keys";
-/// Under which name the doctor speaks to other agents while this node has none.
+/// The name that `doctor` presents to other agents while this node has no id.
 const NAMELESS: &str = "doctor";
 
-/// Why this node could prove nothing to nobody.
+/// Why this node has no usable credentials.
 #[derive(Debug, thiserror::Error)]
 enum TrustError {
     #[error(transparent)]
@@ -23,7 +23,7 @@ enum TrustError {
     Credentials(#[from] CredentialsError),
 }
 
-/// A way to connect to other agents, where there is a secret, and what there is to say about the keys.
+/// Returns a connector to other agents, if there is a secret, and the check of the keys.
 pub(super) fn examine(
     config: &Config,
     secret: Option<&PeerSecret>,

@@ -7,7 +7,7 @@ use basic_sync::backup::Sealer;
 use super::run;
 use super::server::{Reply, Server, json};
 
-/// An answer that ends with the connection.
+/// A response whose body ends when the connection closes.
 fn stream(body: &[u8]) -> Vec<u8> {
     let head = "HTTP/1.1 200 OK\r\ncontent-type: application/vnd.basic-agent.backup\r\nconnection: close\r\n\r\n";
     [head.as_bytes(), body].concat()

@@ -28,6 +28,6 @@ fn a_join_that_the_configured_secret_forbids_does_not_count_as_one() {
         "{}",
         refused.stderr
     );
-    // The mark of its joining, by which a removed node comes back, would be there.
+    // Otherwise the directory would hold a join mark, which brings a removed node back.
     assert!(!data.exists());
 }

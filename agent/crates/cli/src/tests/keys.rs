@@ -5,7 +5,8 @@ use serde_json::json;
 use super::run;
 use super::server::{Reply, Server, json};
 
-/// What `GET /v1/keys` answers when n1 uses `own` and n2 uses `other` and has all of these.
+/// The response to `GET /v1/keys` when n1 uses `own`, and n2 uses `other` and has the keys in
+/// `has`.
 fn view(own: &str, other: &str, has: &[&str]) -> String {
     json!({
         "self": "n1",
@@ -21,7 +22,8 @@ fn view(own: &str, other: &str, has: &[&str]) -> String {
     .to_string()
 }
 
-/// An agent that begins a rotation to `new`; its list is what `views` says, in order, the last one again and again.
+/// An agent that starts a rotation to `new`. It lists `views` in order, and then repeats the last
+/// one.
 fn rotating(views: Vec<String>) -> Server {
     let mut asked = 0;
     Server::start(move |request| {

@@ -30,7 +30,7 @@ use basic_agent_config::{Environment, Loaded, PeerSecret};
 use super::Cli;
 use super::output::Output;
 
-/// What a command left behind.
+/// A command's exit code and output.
 #[derive(Debug)]
 struct Outcome {
     code: u8,
@@ -69,7 +69,7 @@ fn run_in(variables: &[(&str, &str)], args: &[&str]) -> Outcome {
     }
 }
 
-/// An agent that stops at once, and says so as an error.
+/// An agent that stops immediately, with an error that shows that it was started.
 async fn agent(loaded: Loaded, _secret: PeerSecret) -> Result<(), io::Error> {
     Err(io::Error::other(format!(
         "{} was started",

@@ -7,7 +7,7 @@ use super::{Cli, run};
 
 const DRAINED: &str = r#"{"drain":true,"failed":false,"weight":null,"removed":false}"#;
 
-/// An agent that answers a decision with this result, and whose list then shows it.
+/// An agent that responds to a decision with this result, and then shows it in its member list.
 fn deciding(result: &'static str, decision: &'static str, state: &'static str) -> Server {
     let mut flights = vec![0, 2];
     Server::start(move |request| {

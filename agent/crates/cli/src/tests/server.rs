@@ -1,4 +1,4 @@
-//! A server for tests that answers each request with bytes of the test's choosing and closes the connection.
+//! A mock server that responds to each request with scripted bytes and closes the connection.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -11,7 +11,7 @@ use std::thread::{self, JoinHandle};
 pub(super) struct Request {
     /// Such as `GET /v1/members`.
     pub(super) line: String,
-    /// Head fields in lower case, one a line.
+    /// The headers in lower case, one per line.
     pub(super) head: String,
     pub(super) body: String,
 }
@@ -20,7 +20,7 @@ pub(super) struct Request {
 pub(super) enum Reply {
     /// These bytes are sent and the connection is closed.
     Bytes(Vec<u8>),
-    /// The same, and from then on connections are refused.
+    /// These bytes are sent, and later connections are refused.
     Last(Vec<u8>),
     /// Nothing is sent until the client gives up.
     Silence,
@@ -51,7 +51,7 @@ impl Server {
         }
     }
 
-    /// A server that answers everything alike.
+    /// A server that gives the same response to every request.
     pub(super) fn answering(bytes: Vec<u8>) -> Self {
         Self::start(move |_| Reply::Bytes(bytes.clone()))
     }
@@ -76,7 +76,8 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::SeqCst);
-        // Wakes the thread from its wait for a connection; if it has ended already, nobody is there to be woken.
+        // Wakes the thread from `accept`. The connection fails harmlessly if the thread has already
+        // ended.
         let _ = TcpStream::connect(self.address);
         if let Some(thread) = self.thread.take() {
             thread.join().unwrap();
@@ -120,7 +121,7 @@ fn serve(
         };
         let reply = handler(&request);
         requests.lock().unwrap().push(request);
-        // The client may close before it has read all, which is its right.
+        // The client may close before it has read everything.
         match reply {
             Reply::Bytes(bytes) => drop(stream.write_all(&bytes)),
             Reply::Last(bytes) => {
