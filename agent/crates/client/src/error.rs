@@ -11,52 +11,54 @@ use basic_agent_config::{HttpUrl, Printable};
 
 use super::sse::EventError;
 
-/// Why there is no response to use.
+/// Why a request gave no usable response.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// Nothing could be connected to, so nothing was changed.
+    /// The connection failed, so nothing was changed.
     #[error(
         "no agent responds at {url}: {}. Is it running? Start it with `basic-agent run`, or set its address with --api", plain_cause(.cause)
     )]
     Unreachable {
-        /// Where an agent should be.
+        /// The agent's expected address.
         url: HttpUrl,
-        /// What the operating system says.
+        /// The IO error.
         cause: io::Error,
     },
-    /// Something accepted the connection and said nothing. What was asked for may have been done all the same.
+    /// The server accepted the connection but did not respond. The request may still have been
+    /// applied.
     #[error(
         "the agent at {url} did not respond within {}{}; it may be stopped or overloaded", humantime::format_duration(*.waited), doubt(*.changes)
     )]
     Silent {
         /// The agent.
         url: HttpUrl,
-        /// How long was waited.
+        /// The timeout that expired.
         waited: Duration,
-        /// Whether something was to be changed.
+        /// Whether the request would change something.
         changes: bool,
     },
-    /// Something refused, and not in the way of an agent.
+    /// The server returned an error response that is not an agent's.
     #[error(
         "the server at {url} is not an agent API: it returned {status}. Set the address with --api; `basic-agent doctor` shows which processes hold the configured ports"
     )]
     NoAgent {
-        /// Where an agent should be.
+        /// The agent's expected address.
         url: HttpUrl,
-        /// What came instead.
+        /// The status received.
         status: StatusCode,
     },
-    /// Something answered, and not by HTTP.
+    /// The server responded, but not with HTTP.
     #[error(
         "the server at {url} does not speak HTTP, so it is not an agent API. Set the address with --api; `basic-agent doctor` shows which processes hold the configured ports"
     )]
     NoHttp {
-        /// Where an agent should be.
+        /// The agent's expected address.
         url: HttpUrl,
-        /// What cannot be read.
+        /// The parse error.
         source: hyper::Error,
     },
-    /// The connection ended before the response did. What was asked for may have been done all the same.
+    /// The connection closed before the response was complete. The request may still have been
+    /// applied.
     #[error(
         "the response from {url} was interrupted; if it is an agent, the request may or may not have been applied"
     )]
@@ -69,28 +71,28 @@ pub enum ClientError {
     /// The request cannot be written as HTTP; nothing was sent.
     #[error("the request cannot be sent")]
     Request(#[source] http::Error),
-    /// More than any response of ours.
+    /// The response exceeds the size limit.
     #[error("the response is larger than {} MiB; narrow the request with --prefix or --limit", .max >> 20)]
     AnswerTooLarge {
         /// The limit in bytes.
         max: usize,
     },
-    /// Not what the API answers.
+    /// The response body cannot be parsed.
     #[error("unexpected response for an agent of this version; is something else listening there?")]
     Unintelligible(#[source] serde_json::Error),
-    /// A response without what is needed to go on.
+    /// The response lacks a required field.
     #[error("the response has no field \"{field}\"; is the agent a different version?")]
     Incomplete {
         /// The field.
         field: &'static str,
     },
-    /// The agent said no.
+    /// The agent rejected the request.
     #[error("{refusal}")]
     Refused {
-        /// What it said.
+        /// The error response.
         refusal: Refusal,
     },
-    /// Not a stream of events.
+    /// The event stream is malformed.
     #[error("the agent's change stream cannot be read")]
     Events(#[from] EventError),
     /// The TLS handshake failed; nothing was sent.
@@ -105,7 +107,7 @@ pub enum ClientError {
     },
 }
 
-/// A refusal, told as problem+json (RFC 9457) or by its status alone.
+/// An error response: problem+json (RFC 9457), or only a status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     status: StatusCode,
@@ -113,7 +115,7 @@ pub struct Refusal {
 }
 
 impl ClientError {
-    /// Whether no agent is there, as far as can be told.
+    /// Whether no agent appears to be running at the address.
     pub fn is_unreachable(&self) -> bool {
         match self {
             Self::Unreachable { .. }
@@ -131,12 +133,12 @@ impl ClientError {
         }
     }
 
-    /// Whether the command was wrong: the agent understood it, and it makes no sense.
+    /// Whether the agent rejected the request as invalid, which indicates a usage error.
     pub fn is_wrong_usage(&self) -> bool {
         matches!(self, Self::Refused { refusal } if refusal.status == StatusCode::BAD_REQUEST)
     }
 
-    /// Whether asking again later, unchanged, may go better.
+    /// Whether the error is transient, so that the same request may succeed later.
     pub fn is_passing(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::Silent { .. } | Self::Broken { .. } => true,
@@ -156,7 +158,7 @@ impl ClientError {
 }
 
 impl Refusal {
-    /// A refusal with the body that came with it, whatever that is.
+    /// Parses an error response. A body that is not problem+json is ignored.
     pub(crate) fn new(status: StatusCode, body: &[u8]) -> Self {
         Self {
             status,
@@ -164,7 +166,7 @@ impl Refusal {
         }
     }
 
-    /// Whether it says nothing of itself, as every refusal of an agent does.
+    /// Whether the response lacks the details that an agent always includes.
     pub(crate) fn is_silent(&self) -> bool {
         self.problem.detail.is_empty()
             && self.problem.title.is_empty()
@@ -181,7 +183,7 @@ impl Refusal {
         &self.problem.code
     }
 
-    /// What to do about it: the agent's own words, else what the status suggests.
+    /// The suggested next step: the agent's own, or else one based on the status.
     pub fn next_step(&self) -> Option<String> {
         if let Some(next) = &self.problem.next {
             return Some(Printable::plain(next).to_string());
@@ -219,8 +221,8 @@ fn doubt(changes: bool) -> &'static str {
     }
 }
 
-/// "connection refused" rather than "Connection refused (os error 111)"; errors that are not the system's own, such as
-/// those of name resolution, say what they say.
+/// Gives "connection refused" rather than "Connection refused (os error 111)". Other errors, such
+/// as those of name resolution, keep their message.
 fn plain_cause(cause: &io::Error) -> String {
     let is_plain = cause.raw_os_error().is_some() || cause.get_ref().is_none();
     if is_plain {

@@ -35,16 +35,17 @@ pub use sse::EventError;
 pub use target::Target;
 pub use transfer::Download;
 
-/// Time to connect.
+/// The connect timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time from there to the end of the response.
+/// The timeout from connecting to the end of the response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time until the response to a question begins, which an agent that is well gives at once. A decision or a write may have
-/// to wait for a disk.
+/// The timeout for the response head of a read, which a healthy agent sends immediately. It does
+/// not apply to decisions and writes, which may wait for a disk.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// Largest response, in bytes. A page of documents is the largest: pages are asked for so that they stay well below.
+/// Maximum response size in bytes. Pages of documents are the largest responses, and are requested
+/// in sizes well below this.
 const RESPONSE_MAX: usize = 256 * 1024 * 1024;
-/// Largest refusal that is read, in bytes.
+/// Maximum size of an error response, in bytes.
 const REFUSAL_MAX: usize = 64 * 1024;
 
 /// A client of the agent at one address.
@@ -61,7 +62,7 @@ pub struct Response {
     pub version: Option<String>,
     /// The body as it came.
     pub body: Bytes,
-    /// It is done, and not yet all that was asked for (202).
+    /// The request took effect, but not everything that it asked for is complete (202).
     pub is_partial: bool,
 }
 
@@ -74,7 +75,7 @@ impl Client {
         }
     }
 
-    /// The same with another time limit for a response.
+    /// A copy of the client with another response timeout.
     pub fn with_timeout(&self, response_timeout: Duration) -> Self {
         Self {
             connection: self.connection.clone(),
@@ -82,14 +83,14 @@ impl Client {
         }
     }
 
-    /// The same for another tenant.
+    /// A copy of the client for another tenant.
     pub fn with_tenant(&self, tenant: &Tenant) -> Self {
         let mut client = self.clone();
         client.connection.select(tenant);
         client
     }
 
-    /// Asks for `target`.
+    /// Sends a `GET` for `target`.
     pub async fn get(&self, target: Target) -> Result<Response, ClientError> {
         self.request(Method::GET, target, None).await
     }
@@ -109,7 +110,7 @@ impl Client {
         self.request(Method::POST, target, Some(document)).await
     }
 
-    /// Deletes `target`, with a JSON document that says more about it.
+    /// Deletes `target`, with a JSON request body.
     pub async fn delete_with(
         &self,
         target: Target,
@@ -123,7 +124,7 @@ impl Client {
         self.request(Method::DELETE, target, None).await
     }
 
-    /// Asks for a stream of events, to be continued after the event `last_id` where one is given.
+    /// Opens an event stream, resuming after `last_id` if that is given.
     pub async fn events(
         &self,
         target: Target,
@@ -134,7 +135,7 @@ impl Client {
             .headers_mut()
             .insert(ACCEPT, http::HeaderValue::from_static("text/event-stream"));
         if let Some(id) = last_id {
-            // An id that no header can hold came with an event all the same; the target carries it too.
+            // An event's id may not be a valid header value. The target carries the id too.
             if let Ok(id) = http::HeaderValue::from_str(id) {
                 request.headers_mut().insert("last-event-id", id);
             }
@@ -221,7 +222,7 @@ impl Client {
             })
     }
 
-    /// Sends a request and waits for the head of the response; a refusal becomes an error.
+    /// Sends a request and waits for the response head. An error status becomes an error.
     async fn send<B>(
         &self,
         stream: Box<dyn Stream>,
@@ -308,7 +309,7 @@ impl Client {
 }
 
 impl Response {
-    /// The body as one of the API's answers. Fields that are missing are no error.
+    /// Parses the body as an API response. Missing fields are not an error.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
         serde_json::from_slice(&self.body).map_err(ClientError::Unintelligible)
     }

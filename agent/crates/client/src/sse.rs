@@ -4,48 +4,48 @@
 
 use std::collections::VecDeque;
 
-/// Largest line and largest event, in bytes: a document of 1 MiB, every byte of it escaped, and more.
+/// Maximum size of a line or an event, in bytes. It fits a 1 MiB document with every byte escaped.
 const EVENT_MAX: usize = 8 * 1024 * 1024;
 
 /// One event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// What it says.
+    /// The event's data.
     pub data: String,
-    /// Where to continue after it: the id that was last sent, with this event or before it.
+    /// The id to resume from: the last one sent, with this event or before it.
     pub id: Option<String>,
     /// Its name, where it has one.
     pub kind: Option<String>,
 }
 
 impl Event {
-    /// Whether it is no change, but what stands between the documents and the changes of a watch.
+    /// Whether this is the marker between a watch's snapshot and its changes.
     pub fn ends_snapshot(&self) -> bool {
         self.kind.as_deref() == Some("snapshot-end")
     }
 }
 
-/// Why a stream of events cannot be read on.
+/// Why an event stream cannot be parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum EventError {
-    /// A line or an event without an end.
+    /// A line or an event exceeds the size limit.
     #[error("an event is larger than {} MiB", EVENT_MAX >> 20)]
     TooLarge,
-    /// Not text.
+    /// The stream is not UTF-8.
     #[error("a line of the stream is not UTF-8")]
     NotUtf8,
 }
 
-/// Takes a stream apart.
+/// An incremental parser of an event stream.
 #[derive(Debug, Default)]
 pub(crate) struct Parser {
     line: Vec<u8>,
     /// The last byte was a carriage return, so that a line feed now belongs to it.
     after_return: bool,
-    /// The first line is past, before which a byte order mark may stand.
+    /// The first line, which may begin with a byte order mark, has been read.
     after_first_line: bool,
     data: Option<String>,
-    /// The id that the event in progress will leave behind.
+    /// The id that becomes the last id when the current event ends.
     id: Option<String>,
     last_id: Option<String>,
     kind: Option<String>,
@@ -53,10 +53,10 @@ pub(crate) struct Parser {
 }
 
 impl Parser {
-    /// Takes the next bytes of the stream.
+    /// Parses the next bytes of the stream.
     ///
     /// # Errors
-    /// If the stream cannot be read on. Events that were complete before can still be taken.
+    /// The stream is malformed. Events completed before the error can still be read.
     pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<(), EventError> {
         for &byte in bytes {
             let ends_return = std::mem::replace(&mut self.after_return, byte == b'\r');

@@ -18,14 +18,14 @@ impl Target {
         }
     }
 
-    /// The same with one more segment, whatever characters it has.
+    /// Appends a path segment, escaping it as needed.
     pub fn segment(mut self, segment: &str) -> Self {
         self.text.push('/');
         self.text.push_str(&escape(segment));
         self
     }
 
-    /// The same with a parameter.
+    /// Appends a query parameter.
     pub fn parameter(mut self, name: &'static str, value: &str) -> Self {
         self.text.push(if self.has_query { '&' } else { '?' });
         self.text.push_str(name);
@@ -35,7 +35,7 @@ impl Target {
         self
     }
 
-    /// The same with a parameter if there is a value.
+    /// Appends a query parameter if there is a value.
     pub fn optional(self, name: &'static str, value: Option<&str>) -> Self {
         match value {
             Some(value) => self.parameter(name, value),

@@ -55,7 +55,7 @@ impl Download {
 }
 
 impl Client {
-    /// Asks for something long.
+    /// Starts a streaming download.
     pub async fn download(&self, target: Target) -> Result<Download, ClientError> {
         let request = self.build(Method::GET, &target, None)?;
         let stream = self.connect().await?;
@@ -66,7 +66,7 @@ impl Client {
         })
     }
 
-    /// Posts something long, whose bytes come out of `pieces`. How long it may take, the caller knows.
+    /// Posts a streaming body read from `pieces`. The caller applies the timeout.
     pub async fn upload(
         &self,
         target: Target,
@@ -89,7 +89,7 @@ impl Client {
         })
     }
 
-    /// The agent took too long.
+    /// The error for a request that timed out after `waited`.
     pub fn gave_up(&self, waited: Duration) -> ClientError {
         self.silent(waited, true)
     }
