@@ -14,9 +14,10 @@ use super::value::{Setting, ValueError};
 
 /// Longest DNS name in text form (RFC 1035, section 2.3.4).
 const HOST_MAX: usize = 253;
-/// Longest path of a socket file, in bytes: what the kernel takes, without the zero at its end (unix(7)).
+/// Maximum length of a socket path in bytes: the kernel's limit, without the terminating NUL
+/// (unix(7)).
 const SOCKET_PATH_MAX: usize = 107;
-/// Most seeds. Any one leads to the whole cluster, and a longer list is a mistake of whatever wrote it.
+/// Maximum number of seeds. Any one leads to the whole cluster, so a longer list is a mistake.
 const SEEDS_MAX: usize = 256;
 
 /// A host, by address or by name, and a port other than 0.
@@ -106,11 +107,11 @@ impl Setting for HostPort {
     }
 }
 
-/// Values of which a key has several.
+/// A value type that a key can hold a list of.
 pub(super) trait Listed: Setting {
-    /// What a person is asked for, as in "expected …".
+    /// The description used in "expected …" errors.
     const EXPECTED: &'static str;
-    /// How many there can be.
+    /// The maximum length of the list.
     const MAX: usize;
 }
 
@@ -202,7 +203,7 @@ impl<T: Listed> Setting for Vec<T> {
     }
 }
 
-/// `http://host:port`, nothing more: where a server is, without a word on what to ask it.
+/// A server's base URL: `http://host:port`, without a path or query.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HttpUrl(HostPort, &'static str);
 
@@ -221,7 +222,7 @@ pub enum UrlFault {
     /// It has a path or a query.
     #[error("has a path, but only host and port are allowed; remove it")]
     Path,
-    /// The host is no name and no address, or stands for every interface, or the port is 0.
+    /// The host is invalid or the wildcard address, or the port is 0.
     #[error("has no usable host and port")]
     Host,
 }
@@ -248,10 +249,10 @@ impl HttpUrl {
         )
     }
 
-    /// Reads a URL.
+    /// Parses a URL.
     ///
     /// # Errors
-    /// If it is more, less or other than `http` with host and port.
+    /// The URL is anything other than `http` with a host and port.
     pub fn parse(text: &str) -> Result<Self, UrlFault> {
         host_port_of(text, &Scheme::HTTP, ":80").map(|address| Self(address, "http"))
     }
@@ -318,7 +319,7 @@ impl Setting for HttpUrl {
     }
 }
 
-/// Where the server beside the agent is.
+/// The address of the local app.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AppUrl {
     /// At `http://host:port`.
@@ -339,7 +340,7 @@ impl AppUrl {
         }
     }
 
-    /// What is at `path` there, as people call it.
+    /// Describes `path` on the app, for messages.
     pub fn at(&self, path: &str) -> String {
         match self {
             Self::Http(_) | Self::Https(_) => format!("{self}{path}"),
@@ -347,7 +348,7 @@ impl AppUrl {
         }
     }
 
-    /// The command that shows what answers there.
+    /// A `curl` command that requests `path` from the app.
     pub fn curl(&self, path: &str) -> String {
         match self {
             Self::Http(url) => format!("curl -i {url}{path}"),
@@ -409,7 +410,7 @@ impl Setting for AppUrl {
     }
 }
 
-/// The path, with a query where need be, that is asked for health.
+/// The path of a health check, with an optional query.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HealthPath(String);
 

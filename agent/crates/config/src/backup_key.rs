@@ -7,9 +7,10 @@ use std::path::Path;
 
 use basic_sync::backup::BackupKey;
 
-/// Fewest characters, as for the secret of a cluster: as many hexadecimal digits hold 128 bits.
+/// Minimum key length in characters, as for a cluster secret. That many hexadecimal digits hold 128
+/// bits.
 const CHARS_MIN: usize = 32;
-/// Largest file, in bytes.
+/// Maximum file size in bytes.
 const FILE_MAX: u64 = 4096;
 
 /// The key in a file: a line of 32 characters or more, of any kind, without the white space around it.

@@ -10,18 +10,18 @@ use super::printable::Printable;
 use super::suggestion::Hint;
 use super::value::Choice;
 
-/// Why a collection cannot be configured like that.
+/// Why a collection cannot be configured.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CollectionFault {
-    /// No collection can have this name.
+    /// The name is invalid.
     #[error("{}{hint}", Printable::plain(&.reason.to_string()))]
     Name {
         /// The rule that it breaks.
         reason: InvalidName,
-        /// What might have been meant.
+        /// A suggested correction.
         hint: Hint,
     },
-    /// The collection is one of the agents' own, or could become one.
+    /// The name is reserved for the agents' own collections.
     #[error(
         "{} is reserved for the agents, like every name that begins with \"{RESERVED_PREFIX}\"; choose another name",
         Printable::quoted(.name)

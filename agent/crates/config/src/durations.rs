@@ -4,18 +4,17 @@ use std::time::Duration;
 
 use humantime::DurationError;
 
-/// Digits that a number may have: of fractions of a second, and of anything longer. Larger
-/// ones can add up to more than a [`Duration`] holds, at which the parser below panics
-/// instead of refusing.
+/// Digit limits for numbers with sub-second units and with larger units. Longer numbers can
+/// overflow a [`Duration`], which makes the parser panic instead of returning an error.
 const FRACTION_DIGITS_MAX: usize = 15;
 const DIGITS_MAX: usize = 9;
-/// Characters that a text may have.
+/// Maximum length of the text.
 const TEXT_MAX: usize = 64;
 
-/// Reads a duration.
+/// Parses a duration.
 ///
 /// # Errors
-/// [`DurationError`] says what is wrong with it.
+/// [`DurationError`] describes the problem.
 pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
     if text.len() > TEXT_MAX || has_long_number(text) {
         return Err(DurationError::NumberOverflow);

@@ -17,11 +17,11 @@ const PREFIX: &str = "BASIC_AGENT_";
 
 /// The secret that all agents of the cluster share.
 pub(super) const PEER_SECRET: &str = "BASIC_AGENT_PEER_SECRET";
-/// The configuration file, where no `--config` names one.
+/// The configuration file, unless `--config` is given.
 const CONFIG: &str = "BASIC_AGENT_CONFIG";
-/// The agent that client commands talk to, where no `--api` names one.
+/// The agent that client commands connect to, unless `--api` is given.
 const API: &str = "BASIC_AGENT_API";
-/// The token that `join` takes where none is given as an argument.
+/// The token for `join`, unless one is given as an argument.
 pub(crate) const JOIN_TOKEN: &str = "BASIC_AGENT_JOIN_TOKEN";
 /// The credentials of client commands.
 const CLIENT: [&str; 4] = [
@@ -120,7 +120,8 @@ impl FromIterator<(OsString, OsString)> for Environment {
     /// Keeps the variables that begin with `BASIC_AGENT_`.
     fn from_iter<I: IntoIterator<Item = (OsString, OsString)>>(variables: I) -> Self {
         let ours = variables.into_iter().filter_map(|(name, value)| {
-            // A name that is not UTF-8 cannot be one of ours; it is shown as such if it begins like one.
+            // A name that is not UTF-8 cannot be a valid variable. If it has our prefix, it is
+            // reported as unknown.
             let name = name.to_string_lossy().into_owned();
             name.starts_with(PREFIX).then_some((name, value))
         });
@@ -137,8 +138,9 @@ impl fmt::Debug for Environment {
     }
 }
 
-/// Whether Kubernetes made this variable for the Service with this prefix: `BASIC_AGENT_SERVICE_HOST`,
-/// `BASIC_AGENT_PORT_9401_TCP_ADDR` and so on. Nobody wrote it, so nobody can be asked to take it away. No table is
+/// Whether Kubernetes generated this variable for the Service with this prefix:
+/// `BASIC_AGENT_SERVICE_HOST`, `BASIC_AGENT_PORT_9401_TCP_ADDR` and so on. The user did not set
+/// these and cannot be asked to remove them. They cannot collide with settings, because no table is
 /// called `service` or `port`.
 fn is_link_of(service: &str, variable: &str) -> bool {
     let Some(rest) = variable.strip_prefix(service) else {
@@ -156,7 +158,7 @@ fn is_link_of(service: &str, variable: &str) -> bool {
         || rest.strip_prefix("PORT").is_some_and(is_port)
 }
 
-/// The family in whose tables someone means to set a key.
+/// The family of tables in which a variable tries to set a key.
 fn meant_family(variable: &str) -> Option<&'static str> {
     let names = FAMILIES.map(|family| family.name);
     names.into_iter().find(|name| {
@@ -173,7 +175,7 @@ fn variable_hint(variable: &str) -> Hint {
         .map(String::as_str)
         .chain([PEER_SECRET, CONFIG, API, JOIN_TOKEN])
         .chain(CLIENT);
-    // The prefix is common to all, so only the rest says how near they are.
+    // Compare without the common prefix, which would make all names look similar.
     let rests = names.map(|name| name.trim_start_matches(PREFIX));
     match suggestion::nearest(variable.trim_start_matches(PREFIX), rests) {
         Some(rest) => Hint::Nearest(format!("{PREFIX}{rest}")),

@@ -8,20 +8,21 @@ use super::problem::Fault;
 use super::schema::sink::SINKS;
 use super::schema::{AnyKey, COLLECTIONS, ROUTES};
 
-/// Longest name that is shown without quotation marks, in bytes: as long as that of a collection may be.
+/// Maximum length in bytes of a name shown without quotation marks. It equals the limit on
+/// collection names.
 const HEADER_BARE_MAX: usize = 64;
 
 /// A table of tables.
 pub(super) struct Family {
-    /// What it is called.
+    /// The family's name.
     pub(super) name: &'static str,
     /// The keys of each of its tables.
     pub(super) keys: &'static [&'static dyn AnyKey],
-    /// How many tables there can be.
+    /// The maximum number of tables.
     pub(super) tables_max: usize,
-    /// Whether one may have this name.
+    /// Validates a table's name.
     pub(super) check_name: fn(&str) -> Result<(), Fault>,
-    /// The name of one that might be.
+    /// An example table name.
     pub(super) example: &'static str,
     /// What such a table is for.
     pub(super) doc: &'static str,
@@ -30,7 +31,7 @@ pub(super) struct Family {
 /// A table by its family and its own name.
 pub(super) type Named = (&'static str, String);
 
-/// All of them, in the order in which they are shown.
+/// All families, in display order.
 pub(super) static FAMILIES: [&Family; 6] = [
     &COLLECTIONS,
     &ROUTES,
@@ -53,7 +54,8 @@ impl Family {
 
     /// The header of a table as a file has it: `[collections.users]`, `[collections."a.b"]`.
     pub(super) fn header(&self, name: &str) -> String {
-        // A key of TOML can do without quotation marks if it is made of these. A bad name may be long, and is shortened.
+        // TOML allows a bare key of these characters. An invalid name may be long, and is
+        // shortened.
         let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
         let family = self.name;
         if (1..=HEADER_BARE_MAX).contains(&name.len()) && name.chars().all(is_plain) {

@@ -14,7 +14,7 @@ use super::schema;
 use super::suggestion::Hint;
 use super::value::{self, Raw, ValueError};
 
-/// Largest file, in bytes; real ones have a few thousand.
+/// Maximum file size in bytes; real files have a few thousand.
 const FILE_MAX: u64 = 1024 * 1024;
 
 /// Why a configuration file could not be read at all.
@@ -29,18 +29,18 @@ pub enum FileError {
     /// It is larger than any configuration.
     #[error("larger than 1 MiB, the limit for a configuration file")]
     TooLarge,
-    /// It holds bytes that are no text.
+    /// It is not UTF-8.
     #[error("not UTF-8 from here on; save the file as UTF-8")]
     NotUtf8,
-    /// The operating system refuses.
+    /// Another IO error.
     #[error("cannot be read: {cause}")]
     Unreadable {
-        /// What it says.
+        /// The error message.
         cause: String,
     },
 }
 
-/// Reads a file. What is wrong with it is among the problems of the layer.
+/// Reads a file. Errors are recorded as the layer's problems.
 pub(super) fn read(path: &Path) -> Layer {
     let mut layer = Layer::default();
     match read_bytes(path) {
@@ -61,7 +61,7 @@ fn read_bytes(path: &Path) -> Result<Vec<u8>, FileError> {
     if metadata.is_dir() {
         return Err(FileError::Directory);
     }
-    // The length of a pipe is not known beforehand, so that of a file is not relied upon either.
+    // Limit the read rather than checking the length, which a pipe does not have.
     let mut bytes = Vec::new();
     file.take(FILE_MAX + 1)
         .read_to_end(&mut bytes)
@@ -164,7 +164,8 @@ fn read_table(root: &Table, name: &str, item: &Item, places: &Places<'_>, layer:
     }
     for (key, item) in table.iter() {
         let origin = places.origin_of_value(table, key, item);
-        // An item without a value is one that was taken out of its table, which a parser never does.
+        // An item lacks a value only after being removed from its table, which the parser never
+        // does.
         if let Ok(value) = item.clone().into_value() {
             layer.assign(name, key, Raw::Toml(value), origin);
         }
@@ -182,7 +183,7 @@ fn read_named_table(
     let origin = places.origin_of_key(tables, name, item);
     let Some(table) = item.as_table_like() else {
         let (subject, fault) = if let Some(key) = family.key(name) {
-            // A key where only tables belong: which of them is it for?
+            // A key directly in the family's table does not say which named table it belongs to.
             let hint = Hint::Nearest(key.id().to_string());
             (
                 format!("[{}] {name}", family.name),
@@ -212,7 +213,7 @@ fn item_type_name(item: &Item) -> &'static str {
     }
 }
 
-/// Offsets in a file as lines and columns.
+/// Converts byte offsets in a file to lines and columns.
 struct Places<'a> {
     path: PathBuf,
     bytes: &'a [u8],
@@ -243,7 +244,7 @@ impl<'a> Places<'a> {
             .copied()
             .unwrap_or(0);
         let before = self.bytes.get(start..offset).unwrap_or_default();
-        // Every character has one byte that is no continuation byte.
+        // Every character has exactly one byte that is not a continuation byte.
         let column = before
             .iter()
             .filter(|b| **b & 0b1100_0000 != 0b1000_0000)
@@ -262,7 +263,8 @@ impl<'a> Places<'a> {
     }
 
     fn origin_of_key(&self, table: &dyn TableLike, name: &str, item: &Item) -> Origin {
-        // A table header is where the table is; its key may first occur in another header, such as [node.labels].
+        // Prefer the table's own header, because its key may first occur in another header, such as
+        // [node.labels].
         let header = item.as_table().and_then(Table::span);
         let key = table.key(name).and_then(|key| key.span());
         self.origin(header.or(key).map_or(0, |span| span.start))

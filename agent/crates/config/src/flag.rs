@@ -1,4 +1,5 @@
-//! The flags: the named ones of the schema, and `--set table.key=value` for every key but those of the families.
+//! Command-line settings: the schema's named flags, and `--set table.key=value` for any key outside
+//! the families.
 
 use std::fmt;
 
@@ -10,7 +11,7 @@ use super::redact::redact;
 use super::schema;
 use super::value::Raw;
 
-/// The flag that sets any key but those of the families.
+/// The flag that sets any key outside the families.
 pub const SET: &str = "--set";
 
 /// One flag as it was given.

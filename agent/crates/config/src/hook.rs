@@ -13,7 +13,7 @@ use super::schema::FlagShape;
 use super::suggestion::{self, Hint};
 use super::value::{Choice, Setting, ValueError};
 
-/// Most words of a command.
+/// Maximum number of words in a command.
 const WORDS_MAX: usize = 64;
 
 /// A program and its arguments, run as they are, without a shell; empty if there is none.
@@ -29,11 +29,11 @@ pub struct WebhookUrl {
     path_and_query: String,
 }
 
-/// The kinds of events that hooks are told of.
+/// The event kinds that are delivered to hooks.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EventKinds(Vec<Kind>);
 
-/// Which agents tell the hooks of an event that all of them see.
+/// Which agents deliver an event that all of them observe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
 pub enum HooksOn {
     /// One of them, and another one if it fails.
@@ -71,7 +71,7 @@ impl WebhookUrl {
         &self.authority
     }
 
-    /// What is asked for; it begins with `/`.
+    /// The request target; it begins with `/`.
     pub fn path_and_query(&self) -> &str {
         &self.path_and_query
     }
@@ -84,7 +84,7 @@ impl WebhookUrl {
             _ => return None,
         };
         let authority = uri.authority()?.as_str();
-        // A user name would not be sent, and what is after `#` never is.
+        // Reject a user name or a fragment, since neither would be sent.
         if authority.contains('@') || text.contains('#') {
             return None;
         }
@@ -220,7 +220,7 @@ fn words(words: Vec<&str>) -> Result<CommandLine, ValueError> {
             max: WORDS_MAX,
         });
     }
-    // A NUL ends a word unseen; a program without a name is a mistake.
+    // A NUL would silently truncate a word, and an empty program name is a mistake.
     let bad = words
         .iter()
         .enumerate()

@@ -71,10 +71,10 @@ impl Setting for BTreeMap<String, String> {
     }
 }
 
-/// Labels from anywhere, held to the rules of `[node] labels`.
+/// Validates labels from any source by the rules of `[node] labels`.
 ///
 /// # Errors
-/// If there are too many, a name or a value is not one of a label, or all of them together are too long.
+/// There are too many labels, a name or value is invalid, or their total size is too large.
 pub fn labels<'a>(
     pairs: impl ExactSizeIterator<Item = (&'a str, &'a str)>,
 ) -> Result<BTreeMap<String, String>, ValueError> {

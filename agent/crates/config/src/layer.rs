@@ -12,11 +12,11 @@ use super::schema::{self, AnyKey};
 use super::suggestion::{self, Hint};
 use super::value::Raw;
 
-/// What one source says.
+/// The assignments and problems from one source.
 #[derive(Clone, Default)]
 pub(super) struct Layer {
     pub(super) assignments: Vec<Assignment>,
-    /// Those to the keys of tables whose names the user chooses; each of these tables is here, with keys or without.
+    /// The assignments in user-named tables. Every such table has an entry, even if it has no keys.
     pub(super) named: BTreeMap<Named, Vec<Assignment>>,
     pub(super) problems: Vec<Problem>,
 }
@@ -45,7 +45,7 @@ impl Layer {
         self
     }
 
-    /// Gives a value to the key of `table` called `name`, or notes that there is none.
+    /// Assigns a value to the key `name` of `table`, or records that the key is unknown.
     pub(super) fn assign(&mut self, table: &str, name: &str, raw: Raw, origin: Origin) {
         match schema::find(table, name) {
             Some(key) => self.assignments.push(Assignment { key, raw, origin }),
@@ -58,13 +58,15 @@ impl Layer {
         }
     }
 
-    /// Adds a table of this family. Its name has been judged: where it was refused, its keys still are to be.
+    /// Adds a table of this family. It is added even if its name was rejected, so that its keys are
+    /// still validated.
     pub(super) fn add_table(&mut self, family: &Family, table: &str) {
         let named = (family.name, table.to_owned());
         self.named.entry(named).or_default();
     }
 
-    /// Gives the value of `item` to the key called `name` of a table of this family, or notes that there is none.
+    /// Assigns `item` to the key `name` of a table of this family, or records that the key is
+    /// unknown.
     pub(super) fn assign_to_table(
         &mut self,
         (family, table): (&Family, &str),
@@ -81,7 +83,8 @@ impl Layer {
             let subject = format!("{header} {name}");
             return self.refuse(origin, Some(subject), Fault::UnknownKey { hint });
         };
-        // An item without a value is one that was taken out of its table, which a parser never does.
+        // An item lacks a value only after being removed from its table, which the parser never
+        // does.
         if let Ok(value) = item.clone().into_value() {
             let named = (family.name, table.to_owned());
             let assignments = self.named.entry(named).or_default();
@@ -90,7 +93,7 @@ impl Layer {
         }
     }
 
-    /// Notes a problem.
+    /// Records a problem.
     pub(super) fn refuse(&mut self, origin: Origin, subject: Option<String>, fault: Fault) {
         self.problems.push(Problem {
             origin,
@@ -100,7 +103,7 @@ impl Layer {
     }
 }
 
-/// What might have been meant by a table that does not exist.
+/// A suggestion for an unknown table.
 pub(super) fn table_hint(table: &str) -> Hint {
     let tables = schema::tables()
         .into_iter()
@@ -114,7 +117,7 @@ pub(super) fn table_hint(table: &str) -> Hint {
     }
 }
 
-/// What might have been meant by a key before the first table: the same key within one.
+/// A suggestion for a key before the first table: the tables that have such a key.
 pub(super) fn homeless_key_hint(name: &str) -> Hint {
     let homes: Vec<_> = schema::homes(name).collect();
     match homes.as_slice() {
@@ -127,7 +130,7 @@ pub(super) fn homeless_key_hint(name: &str) -> Hint {
     }
 }
 
-/// What might have been meant by a key that its table does not have; `own` are those it has.
+/// A suggestion for an unknown key. `own` lists the table's valid keys.
 fn key_hint(
     table_header: &str,
     own: impl Iterator<Item = &'static str> + Clone,
@@ -145,7 +148,7 @@ fn key_hint(
     }
 }
 
-/// What was meant by a table within a table of a family: to TOML, `[collections.a.b]` is `b` in that of `a`.
+/// Suggests quoting a dotted name. TOML reads `[collections.a.b]` as the table `b` inside `a`.
 fn dotted_name_hint(family: &Family, table: &str, name: &str, item: &Item) -> Option<Hint> {
     let dotted = format!("{table}.{name}");
     let is_meant = item.is_table_like() && (family.check_name)(&dotted).is_ok();

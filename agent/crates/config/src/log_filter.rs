@@ -23,8 +23,9 @@ impl Setting for LogFilter {
 
     fn from_text(text: &str) -> Result<Self, ValueError> {
         let directives: Vec<_> = text.split(',').map(str::trim).collect();
-        // EnvFilter takes a lone word that is no level for the name of a module and logs all of it, so that "inof"
-        // would quietly mean something else. Asking for `=` costs nothing: `module=trace` says the same.
+        // EnvFilter reads a bare word that is not a level as a module name, so the typo "inof"
+        // would be silently accepted. Requiring `=` loses nothing, because `module=trace` is
+        // equivalent.
         let stray = directives.iter().find(|word| {
             !word.contains(['=', '[']) && !LEVELS.contains(&&*word.to_ascii_lowercase())
         });

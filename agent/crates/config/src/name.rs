@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::value::{Setting, ValueError};
 
-/// Longest name, in characters. Names travel in every gossip message.
+/// Maximum length of a name, in characters. Names are sent in every gossip message.
 const NAME_MAX: usize = 64;
 
 /// Name of a cluster: 1 to 64 letters, digits, `.`, `_` or `-` of ASCII.

@@ -14,7 +14,7 @@ use super::schema::{AnyKey, KeyId};
 /// The source of a value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
-    /// Nobody set it.
+    /// The built-in default.
     Default,
     /// The configuration file as a whole, such as one that cannot be read.
     WholeFile {
@@ -58,7 +58,7 @@ impl fmt::Display for Origin {
 #[derive(Debug, Clone)]
 pub struct Origins {
     pub(super) keys: Vec<Effective>,
-    /// Those of each table whose name the user has chosen.
+    /// The values of each user-named table.
     pub(super) named: BTreeMap<Named, Vec<Effective>>,
     /// The sources and what they contained, for a reload.
     pub(super) sources: Sources,
@@ -86,7 +86,8 @@ impl Origins {
         found.map(|effective| &effective.origin)
     }
 
-    /// The same for a key of a table whose name the user has chosen, such as `users` of `collections`.
+    /// Where the value of a key in a user-named table came from, such as the table `users` of
+    /// `collections`.
     pub fn of_named(&self, family: &str, table: &str, name: &str) -> Option<&Origin> {
         let family = family::find(family)?;
         let named = (family.name, table.to_owned());

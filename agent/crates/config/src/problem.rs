@@ -10,16 +10,16 @@ use super::printable::Printable;
 use super::suggestion::Hint;
 use super::value::ValueError;
 
-/// How many problems are shown: a file that is something else altogether has thousands.
+/// Maximum number of problems shown. A file that is not a configuration at all can have thousands.
 const SHOWN_MAX: usize = 50;
 
-/// All that is wrong with a configuration. Nothing has been opened, bound or started.
+/// All errors in a configuration. Nothing has been opened, bound or started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigErrors {
     problems: Vec<Problem>,
 }
 
-/// One thing that is wrong.
+/// One configuration error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// Where it was written.
@@ -39,19 +39,19 @@ pub enum Fault {
     /// The file is not TOML.
     #[error("not valid TOML: {message}")]
     Syntax {
-        /// What the parser says.
+        /// The parser's message.
         message: String,
     },
     /// No such table.
     #[error("unknown table{hint}")]
     UnknownTable {
-        /// What might have been meant.
+        /// A suggested correction.
         hint: Hint,
     },
     /// A key before the first table.
     #[error("a key outside of any table{hint}")]
     KeyOutsideTable {
-        /// What might have been meant.
+        /// A suggested correction.
         hint: Hint,
     },
     /// Something other than a table where a table belongs.
@@ -63,13 +63,13 @@ pub enum Fault {
     /// No such key in that table.
     #[error("unknown key{hint}")]
     UnknownKey {
-        /// What might have been meant.
+        /// A suggested correction.
         hint: Hint,
     },
-    /// A variable that begins like ours and is none.
+    /// An unknown variable with the agent's prefix.
     #[error("unknown variable{hint}")]
     UnknownVariable {
-        /// What might have been meant.
+        /// A suggested correction.
         hint: Hint,
     },
     /// A variable that is not UTF-8.
@@ -81,19 +81,19 @@ pub enum Fault {
         /// What was given.
         argument: String,
     },
-    /// A value that its key cannot have.
+    /// An invalid value.
     #[error(transparent)]
     Value(#[from] ValueError),
     /// A variable or a flag for a key of a table whose name the user chooses.
     #[error("{table} are set in the configuration file only; write [{table}.NAME] there")]
     FileOnly {
-        /// The table of these tables.
+        /// The family's name.
         table: &'static str,
     },
-    /// A collection that cannot be configured like that.
+    /// An invalid collection.
     #[error(transparent)]
     Collection(#[from] CollectionFault),
-    /// A value that another value does not go with.
+    /// A value that conflicts with another.
     #[error(transparent)]
     Conflict(#[from] Conflict),
     /// A sink that cannot work as configured.

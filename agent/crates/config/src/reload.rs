@@ -73,8 +73,9 @@ impl LiveConfig {
         self.with(parse_shared(content), self.local.clone())
     }
 
-    /// Validates cluster-wide settings beside those that this node reads only at startup, such as its database. Its
-    /// other settings are ignored, because they could override a value that is wrong.
+    /// Validates cluster-wide settings together with those that this node reads only at startup,
+    /// such as its database. Its other settings are ignored, because they could override an invalid
+    /// value.
     pub fn check_shared(&self, content: &[u8]) -> Result<(), ConfigErrors> {
         let Origins { sources, layer, .. } = &self.running.origins;
         let fixed = only(layer, |scope| scope == Scope::Startup);

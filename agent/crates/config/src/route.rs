@@ -6,10 +6,10 @@ use super::address::HealthPath;
 use super::problem::Fault;
 use super::value::{Choice, Setting, ValueError};
 
-/// Whether there may be a rule for this path.
+/// Validates a route's path.
 ///
 /// # Errors
-/// What a path looks like.
+/// The path is malformed; the error describes the expected form.
 pub fn check_path(path: &str) -> Result<(), Fault> {
     if !path.starts_with('/') || path.contains('?') {
         return Err(ValueError::malformed::<HealthPath>(path).into());

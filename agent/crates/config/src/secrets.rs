@@ -16,22 +16,22 @@ pub const KEYS_FILE_NAME: &str = "keys.json";
 use super::environment::{self, Environment};
 use super::settings::Config;
 
-/// Fewest characters. As many hexadecimal digits hold 128 bits.
+/// Minimum length in characters. That many hexadecimal digits hold 128 bits.
 const CHARS_MIN: usize = 32;
-/// Largest file of a secret, in bytes.
+/// Maximum size of a secret file, in bytes.
 const FILE_MAX: u64 = 4096;
-/// Random bytes of a secret that the agent makes.
+/// The number of random bytes in a generated secret.
 const RANDOM_BYTES: usize = 32;
-/// Name, in the data directory, of the secret that the agent makes.
+/// The name of the generated secret's file in the data directory.
 pub const SECRET_FILE_NAME: &str = "peer.secret";
 
 /// The secret that all agents of a cluster share: 32 characters or more. Its `Debug` shows nothing of it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PeerSecret(String);
 
-/// Where the peer secret is to be found: the variable `BASIC_AGENT_PEER_SECRET`, else the file `[peer] secret_file`,
-/// else the file `peer.secret` in the data directory. Where that is missing it is made, unless there are agents to join:
-/// a secret of this node's own would keep it apart from them.
+/// Where the peer secret comes from: `BASIC_AGENT_PEER_SECRET`, else `[peer] secret_file`, else
+/// `peer.secret` in the data directory. A missing `peer.secret` is generated, unless there are
+/// seeds: a new secret would keep the node from joining them.
 #[derive(Debug, Clone)]
 pub struct PeerSecretSource(Source);
 
@@ -39,7 +39,7 @@ pub struct PeerSecretSource(Source);
 enum Source {
     Environment {
         value: OsString,
-        /// The file that would count without the variable.
+        /// The file that would apply without the variable.
         file: PathBuf,
     },
     File(PathBuf),
@@ -50,7 +50,7 @@ enum Source {
     },
 }
 
-/// Why there is no peer secret to start with. Nothing has been changed.
+/// Why the peer secret cannot be loaded. Nothing has been changed.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
     /// Too easy to guess.
@@ -60,7 +60,7 @@ pub enum SecretError {
     TooShort {
         /// Variable or file.
         place: String,
-        /// How many it has, without white space around it.
+        /// Its length, without surrounding white space.
         chars: usize,
     },
     /// Too large for a secret.
@@ -87,7 +87,7 @@ pub enum SecretError {
         /// The file.
         path: PathBuf,
     },
-    /// There are agents to join, and nothing that they and this one have in common.
+    /// Seeds are configured, but this node has no secret to share with them.
     #[error(
         "[peer] seeds names other agents, whose secret this node does not have: there is no {}. Run `basic-agent token` on one of them and `basic-agent join` with it here, or give every node the same secret with BASIC_AGENT_PEER_SECRET or [peer] secret_file", .path.display()
     )]
@@ -95,7 +95,8 @@ pub enum SecretError {
         /// Where this node's own secret would be.
         path: PathBuf,
     },
-    /// The agent's own file is gone, though it has keys of a cluster. A new secret would keep it apart from the others.
+    /// The generated secret's file is missing, although the node has cluster keys. A new secret
+    /// would cut it off from the cluster.
     #[error(
         "the peer secret file {} is missing, but this node already has cluster keys; restore the file, or run `basic-agent join` with a token from `basic-agent token` on another node", .path.display()
     )]
@@ -118,7 +119,7 @@ pub enum SecretError {
     FileUnreadable {
         /// The file.
         path: PathBuf,
-        /// What the operating system says.
+        /// The IO error.
         source: io::Error,
     },
     /// The file cannot be written.
@@ -128,10 +129,10 @@ pub enum SecretError {
     FileUnwritable {
         /// The file.
         path: PathBuf,
-        /// What the operating system says.
+        /// The IO error.
         source: io::Error,
     },
-    /// The operating system has no random numbers.
+    /// The system's random source failed.
     #[error("cannot generate random bytes for a new peer secret")]
     Random(#[source] getrandom::Error),
 }
@@ -142,8 +143,8 @@ impl PeerSecret {
         &self.0
     }
 
-    /// Takes a text without the white space around it, such as the line break at the end of a file. `place` says where
-    /// it was found.
+    /// Parses a secret, trimming white space such as a file's final line break. `place` names its
+    /// source for errors.
     ///
     /// # Errors
     /// [`SecretError::TooShort`].
@@ -159,7 +160,7 @@ impl PeerSecret {
         Ok(Self(text.to_owned()))
     }
 
-    /// A new secret that nobody can guess.
+    /// Generates a random secret.
     ///
     /// # Errors
     /// [`SecretError::Random`].
@@ -197,7 +198,8 @@ impl PeerSecretSource {
         )
     }
 
-    /// Whether an operator gave it. One that the agent made for itself is shared with nobody yet.
+    /// Whether an operator supplied the secret. A generated one is not shared with any other node
+    /// yet.
     pub fn is_given(&self) -> bool {
         !matches!(self.0, Source::DataDir { .. })
     }
@@ -210,8 +212,8 @@ impl PeerSecretSource {
         }
     }
 
-    /// The file with another secret than the variable, which goes before it; none where they do not differ, or where
-    /// the file is not there or cannot be read, since it does not count.
+    /// The file whose different secret the variable overrides. `None` if they are equal, or if the
+    /// file is missing or unreadable, which is harmless because it is not used.
     pub fn overridden(&self) -> Option<&Path> {
         let Source::Environment { value, file } = &self.0 else {
             return None;
@@ -221,10 +223,10 @@ impl PeerSecretSource {
         (written != given).then_some(file)
     }
 
-    /// Reads the secret; none if it is the agent's to make and has not been made.
+    /// Reads the secret. Returns `None` if the agent should generate it and has not yet.
     ///
     /// # Errors
-    /// If there is one and it cannot be used.
+    /// The secret exists but is unusable.
     pub fn read(&self) -> Result<Option<PeerSecret>, SecretError> {
         match &self.0 {
             Source::Environment { value, .. } => read_variable(value).map(Some),
@@ -239,11 +241,11 @@ impl PeerSecretSource {
         }
     }
 
-    /// Reads the secret, and makes it first where it is the agent's to make: the data directory (mode 0700) with the
-    /// file `peer.secret` (mode 0600).
+    /// Reads the secret, generating it first if necessary: creates the data directory (mode 0700)
+    /// and `peer.secret` (mode 0600).
     ///
     /// # Errors
-    /// If there is one and it cannot be used, or it cannot be made.
+    /// The secret is unusable or cannot be created.
     pub fn read_or_create(&self) -> Result<PeerSecret, SecretError> {
         match (self.read()?, &self.0) {
             (Some(secret), _) => Ok(secret),
@@ -327,11 +329,10 @@ fn read_file(path: &Path) -> Result<Option<PeerSecret>, SecretError> {
     }
 }
 
-/// Keeps a secret at `path` (mode 0600, its directory 0700), in the place of what was there. The file holds the one or
-/// the other whole at any time.
+/// Atomically replaces the secret at `path` (mode 0600, its directory 0700).
 ///
 /// # Errors
-/// [`SecretError::FileUnwritable`], [`SecretError::Random`]; what was there is unchanged.
+/// [`SecretError::FileUnwritable`], [`SecretError::Random`]; the previous file is unchanged.
 pub fn write_secret(path: &Path, secret: &PeerSecret) -> Result<(), SecretError> {
     let draft = write_draft(path, secret)?;
     let unwritable = |source| SecretError::FileUnwritable {
@@ -342,8 +343,8 @@ pub fn write_secret(path: &Path, secret: &PeerSecret) -> Result<(), SecretError>
     sync_directory(path).map_err(unwritable)
 }
 
-/// Makes a secret and keeps it at `path`. The file appears there whole or not at all; if another process was quicker,
-/// its secret counts.
+/// Generates a secret and creates `path` atomically. If another process created it first, that
+/// secret is used.
 fn create_file(path: &Path) -> Result<PeerSecret, SecretError> {
     let secret = PeerSecret::random()?;
     let unwritable = |source| SecretError::FileUnwritable {
@@ -352,7 +353,8 @@ fn create_file(path: &Path) -> Result<PeerSecret, SecretError> {
     };
     let draft = write_draft(path, &secret)?;
     let outcome = fs::hard_link(&draft, path);
-    // Whatever happened, the draft is of no more use; one that cannot be removed is as private as the secret.
+    // The temporary file is no longer needed. If it cannot be removed, it is as private as the
+    // secret itself.
     let _ = fs::remove_file(&draft);
     match outcome {
         Ok(()) => {
@@ -382,7 +384,7 @@ fn write_draft(path: &Path, secret: &PeerSecret) -> Result<PathBuf, SecretError>
     getrandom::fill(&mut suffix).map_err(SecretError::Random)?;
     let draft = dir.join(format!("{SECRET_FILE_NAME}.{}", hexadecimal(&suffix)));
     write_new(&draft, secret).map_err(|error| {
-        // What was written of it is of no use.
+        // Remove the partial file.
         let _ = fs::remove_file(&draft);
         unwritable(error)
     })?;

@@ -24,46 +24,46 @@ use super::value::Choice;
 /// Every setting of one agent.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
-    /// Who this node is.
+    /// The node's identity.
     pub node: NodeConfig,
-    /// Where and with whom it talks to other agents.
+    /// The peer port and seeds.
     pub peer: PeerConfig,
-    /// How it notices that another agent is gone.
+    /// Gossip and failure detection.
     pub gossip: GossipConfig,
-    /// The server beside it.
+    /// The local app.
     pub app: AppConfig,
-    /// How the agent launches that server.
+    /// How the agent launches the app.
     pub launch: LaunchConfig,
-    /// That server's database.
+    /// The app's database.
     pub database: DatabaseConfig,
-    /// Its HTTP API and page.
+    /// The HTTP API and dashboard.
     pub api: ApiConfig,
-    /// Who can reach that API.
+    /// Access control for the API.
     pub access: crate::AccessConfig,
-    /// Its proxy for clients.
+    /// The proxy for clients.
     pub proxy: ProxyConfig,
-    /// How data reaches its peers.
+    /// Document replication.
     pub replication: ReplicationConfig,
     /// Scheduled backups.
     pub backup: BackupConfig,
     /// Scaling advice.
     pub scaling: ScalingConfig,
-    /// How it carries out tasks.
+    /// Sync tasks.
     pub sync: SyncConfig,
-    /// Whom it tells of events.
+    /// Event hooks.
     pub events: EventsConfig,
-    /// What it says, and how.
+    /// The log level and format.
     pub log: LogConfig,
-    /// Which log lines it stores.
+    /// The log store.
     pub log_store: crate::LogStoreConfig,
-    /// When it alerts, and whom.
+    /// Alert rules and receivers.
     pub alerts: crate::AlertsConfig,
-    /// Where it exports spans.
+    /// Trace export.
     pub traces: crate::TracesConfig,
     /// The collections of documents with a policy of their own, by name. For all others [`CollectionSettings::default`]
     /// holds.
     pub collections: BTreeMap<String, CollectionSettings>,
-    /// The paths whose requests are carried by rules of their own.
+    /// The routes with their own proxy settings, by path.
     pub routes: BTreeMap<String, RouteSettings>,
     /// The shared files that are delivered to the app, by name.
     pub files: BTreeMap<String, crate::FileSettings>,
@@ -83,7 +83,7 @@ impl Config {
     }
 }
 
-/// Who this node is.
+/// The node's identity.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NodeConfig {
     /// The cluster it belongs to; agents of differently named clusters refuse each other.
@@ -92,7 +92,7 @@ pub struct NodeConfig {
     pub id: Option<NodeName>,
     /// Where identity, keys and data are kept. A relative path is relative to the working directory.
     pub data_dir: PathBuf,
-    /// What operators want to tell nodes apart by; at most 16.
+    /// Operator-defined labels; at most 16.
     pub labels: BTreeMap<String, String>,
 }
 
@@ -106,14 +106,14 @@ impl NodeConfig {
     }
 }
 
-/// Where and with whom the agent talks to other agents.
+/// The peer port, its credentials and the seeds.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PeerConfig {
     /// UDP and TCP address of the peer port.
     pub listen: SocketAddr,
-    /// The address that other agents are told; see [`PeerConfig::advertised`].
+    /// The address announced to other agents; see [`PeerConfig::advertised`].
     pub advertise: Option<SocketAddr>,
-    /// Agents to ask at the start, by address or name. Names are resolved again and again.
+    /// Agents to contact at startup, by address or name. Names are re-resolved periodically.
     pub seeds: Vec<HostPort>,
     /// File with the secret that all agents of the cluster share; see [`super::PeerSecretSource`].
     pub secret_file: Option<PathBuf>,
@@ -123,13 +123,13 @@ pub struct PeerConfig {
     pub tls_key: Option<PathBuf>,
     /// File with the authorities of all agents' certificates.
     pub tls_ca: Option<PathBuf>,
-    /// Whether the operator took it upon herself to leave open what is refused by default.
+    /// Whether the operator has explicitly allowed insecure settings that are rejected by default.
     pub insecure: bool,
 }
 
 impl PeerConfig {
-    /// The files of a certificate of the operator's own, if there are such; `check.rs` has seen to it that they are
-    /// all three given or none.
+    /// The operator's certificate files, if configured. `check.rs` ensures that all three or none
+    /// are set.
     pub fn certificate_files(&self) -> Option<CertificateFiles> {
         Some(CertificateFiles {
             certificate: self.tls_cert.clone()?,
@@ -138,14 +138,14 @@ impl PeerConfig {
         })
     }
 
-    /// The address that other agents are told, where `bound` is what the peer port was bound to: the configured one,
-    /// else `bound`. It is reachable, because an unspecified `listen` is refused without `advertise`.
+    /// The address announced to other agents: the configured one, or else `bound`, the peer port's
+    /// bound address. It is never the wildcard, because a wildcard `listen` requires `advertise`.
     pub fn advertised(&self, bound: SocketAddr) -> SocketAddr {
         self.advertise.unwrap_or(bound)
     }
 }
 
-/// How the agent notices that another agent is gone.
+/// Gossip and failure detection.
 #[derive(Debug, Clone, PartialEq)]
 pub struct GossipConfig {
     /// Time between two rounds.
@@ -155,21 +155,21 @@ pub struct GossipConfig {
     pub phi: f64,
 }
 
-/// The server beside the agent.
+/// The local app.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AppConfig {
     /// Where the agent reaches it.
     pub url: AppUrl,
-    /// PEM file with the certificates by which it is known, where it speaks TLS.
+    /// PEM file with the certificates to trust for an app that uses TLS.
     pub tls_ca: Option<PathBuf>,
-    /// It speaks HTTP/2 alone.
+    /// The app speaks only HTTP/2.
     pub http2: bool,
-    /// What is asked to learn whether it is healthy: any status from 200 to 299 is.
+    /// The health check path. By default any 2xx status is healthy.
     pub health: HealthPath,
     /// Share of the requests relative to other nodes; 0 takes none.
     pub weight: u16,
-    /// Where other nodes go straight to it. Without it they go to the address of the URL if that is this node's for
-    /// them too, and else through this agent.
+    /// The address at which other nodes reach the app directly. Without it, they use the URL's
+    /// address if that refers to this host for them too, and otherwise go through this agent.
     pub advertise: Option<HostPort>,
     /// How the server is probed: http requests the health path, tcp only connects.
     pub probe: ProbeMode,
@@ -181,20 +181,20 @@ pub struct AppConfig {
     pub probe_statuses: Vec<StatusRange>,
     /// Time between two probes.
     pub probe_interval: Duration,
-    /// Time after which a probe without an answer has failed.
+    /// The timeout of a probe.
     pub probe_timeout: Duration,
-    /// Good probes in a row that make it healthy.
+    /// Consecutive successful probes that mark the app healthy.
     pub probes_up: u16,
-    /// Failed ones in a row that make it unhealthy.
+    /// Consecutive failed probes that mark it unhealthy.
     pub probes_down: u16,
 }
 
-/// The agent's HTTP API and page.
+/// The agent's HTTP API and dashboard.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ApiConfig {
     /// TCP address.
     pub listen: SocketAddr,
-    /// Watches at once.
+    /// Maximum concurrent watches.
     pub watches_max: u16,
 }
 
@@ -205,31 +205,31 @@ pub struct ProxyConfig {
     pub listen: SocketAddr,
     /// How the node for a request is chosen.
     pub strategy: Strategy,
-    /// Who is asked before all others.
+    /// Which nodes are preferred.
     pub prefer: Preference,
     /// PEM file with the certificate for clients that speak TLS.
     pub tls_cert: Option<PathBuf>,
     /// PEM file with its private key.
     pub tls_key: Option<PathBuf>,
-    /// What requests have in common that are hashed to the same node.
+    /// The request attribute that ip-hash hashes.
     pub hash: HashKey,
     /// Networks of proxies in front of this one.
     pub trusted: Vec<IpNet>,
     /// Where a member's server may be besides that member's own host.
     pub app_networks: Vec<IpNet>,
-    /// What keeps a client at its node.
+    /// Session affinity.
     pub affinity: Affinity,
-    /// Requests under way at once, in all.
+    /// Maximum concurrent requests in total.
     pub requests_max: u16,
-    /// The same at one app; 0 stands for no limit.
+    /// Maximum concurrent requests per app; 0 means no limit.
     pub app_requests_max: u16,
-    /// How long a request waits while every app has so many; zero: not at all.
+    /// How long a request is queued while every app is at its limit; zero disables queueing.
     pub queue_timeout: Duration,
-    /// How many requests wait so at once.
+    /// Maximum number of queued requests.
     pub queue_max: u16,
-    /// Open connections of one client; 0 stands for no limit.
+    /// Maximum open connections per client; 0 means no limit.
     pub client_connections_max: u16,
-    /// Requests that one connection of a client may bring; 0 stands for no limit.
+    /// Maximum requests per client connection; 0 means no limit.
     pub connection_requests_max: u16,
     /// Worker threads; 0 stands for one per core.
     pub workers: u16,
@@ -237,7 +237,7 @@ pub struct ProxyConfig {
     pub connect_timeout: Duration,
     /// Time from the end of the request to the head of the response.
     pub response_timeout: Duration,
-    /// How long a body may stand still.
+    /// The idle timeout of a body.
     pub body_timeout: Duration,
     /// How long a connection to an app may have been idle and still carry a request that cannot be repeated.
     pub app_idle_timeout: Duration,
@@ -249,7 +249,7 @@ pub struct ProxyConfig {
     pub access_log: Option<PathBuf>,
     /// How such a line is written.
     pub access_log_format: AccessLogFormat,
-    /// Which share of requests is written down; those that failed always are.
+    /// The fraction of requests that are logged. Failed requests are always logged.
     pub access_log_sample: f64,
 }
 
@@ -271,9 +271,9 @@ impl Choice for AccessLogFormat {
 /// How the node for a request is chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
 pub enum Strategy {
-    /// One after the other, by weight.
+    /// Weighted round-robin.
     RoundRobin,
-    /// Who has the fewest requests for its weight.
+    /// The node with the fewest requests relative to its weight.
     LeastConnections,
     /// The less busy of two drawn at random.
     TwoChoices,
@@ -308,12 +308,12 @@ impl ProxyConfig {
     }
 }
 
-/// What keeps a client at its node.
+/// How a client is kept on the same node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
 pub enum Affinity {
-    /// Nothing but the strategy.
+    /// No affinity beyond what the strategy gives.
     None,
-    /// A cookie that its proxy gives it.
+    /// A cookie set by the proxy.
     Cookie,
 }
 
@@ -323,12 +323,12 @@ impl Choice for Affinity {
         &[("none", Self::None), ("cookie", Self::Cookie)];
 }
 
-/// Who is asked before all others, for as long as they are not overloaded.
+/// Which nodes are preferred while they are not overloaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
 pub enum Preference {
-    /// Nobody.
+    /// No preference.
     None,
-    /// The app beside this agent.
+    /// The local app.
     Local,
     /// The nodes with the same label `zone`.
     Zone,
@@ -343,65 +343,65 @@ impl Choice for Preference {
     ];
 }
 
-/// How data reaches the agent's peers.
+/// Document replication.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ReplicationConfig {
-    /// Time between two comparisons with a peer, which find what live pushing missed.
+    /// The anti-entropy interval. Each round with a peer fetches what pushes missed.
     pub pull_interval: Duration,
     /// Memory for changes on their way to peers. A peer further behind is served from disk.
     pub push_buffer: ByteSize,
-    /// How long a deletion is remembered at least.
+    /// The minimum time that a tombstone is kept.
     pub tombstone_age: Duration,
-    /// How long a node may be away, while most are here, before the others no longer remember deletions for it; more
-    /// than `tombstone_age`.
+    /// How long a node may be offline, while a majority is present, before the others stop keeping
+    /// tombstones for it. Greater than `tombstone_age`.
     pub absent_max: Duration,
-    /// Time between two comparisons of what all nodes hold; none if zero.
+    /// The interval between background verifications of all replicas; zero disables them.
     pub verify_interval: Duration,
 }
 
-/// How the agent carries out the tasks that it is given (`POST /v1/sync/tasks`).
+/// How the agent runs sync tasks (`POST /v1/sync/tasks`).
 #[derive(Debug, Clone, PartialEq)]
 pub struct SyncConfig {
-    /// How many at once.
+    /// The number of tasks that run concurrently.
     pub workers: u16,
-    /// How many may wait, but for those that overtake others.
+    /// The queue's capacity. Tasks with a higher priority may exceed it.
     pub queue_max: u16,
-    /// How often one is tried again before it counts as failed.
+    /// The number of retries before a task fails.
     pub retries: u16,
-    /// Time before the first retry; each further one takes twice as long.
+    /// The backoff before the first retry; it doubles each time.
     pub retry_interval: Duration,
     /// How long one attempt waits for its targets.
     pub task_timeout: Duration,
 }
 
-/// Whom the agent tells of events.
+/// Event hooks.
 #[derive(Debug, Clone, PartialEq)]
 pub struct EventsConfig {
-    /// What is run for each of them; empty for nothing.
+    /// The command run for each event; empty for none.
     pub command: CommandLine,
-    /// Where each of them is posted to.
+    /// The URL that each event is posted to.
     pub webhook: Option<WebhookUrl>,
-    /// Of which kinds.
+    /// The event kinds to deliver.
     pub on: EventKinds,
-    /// On which nodes.
+    /// Which nodes deliver.
     pub hooks_on: HooksOn,
 }
 
-/// What the agent says about itself, and how.
+/// The agent's logging.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LogConfig {
-    /// What is said.
+    /// The log level or filter.
     pub level: LogFilter,
-    /// How it is written.
+    /// The output format.
     pub format: LogFormat,
 }
 
 /// How log lines are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
 pub enum LogFormat {
-    /// A line for people.
+    /// Human-readable text.
     Text,
-    /// A JSON object a line, for machines.
+    /// One JSON object per line.
     Json,
 }
 
@@ -410,14 +410,14 @@ impl Choice for LogFormat {
     const CHOICES: &'static [(&'static str, Self)] = &[("text", Self::Text), ("json", Self::Json)];
 }
 
-/// How the requests to a path are carried. What is not set is as for all others.
+/// The proxy settings for one path. Unset fields fall back to the global ones.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RouteSettings {
     /// How the node for a request is chosen.
     pub strategy: Option<Strategy>,
-    /// What requests have in common that are hashed to the same node.
+    /// The request attribute that ip-hash hashes.
     pub hash: Option<HashKey>,
-    /// How long a server may take until it begins to answer.
+    /// The timeout for the response head.
     pub response_timeout: Option<Duration>,
     /// Which requests may be sent again after a failure.
     pub repeat: Repeat,
@@ -431,14 +431,14 @@ pub struct RouteSettings {
 /// The policy of a collection of documents.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CollectionSettings {
-    /// What becomes of two writes to one document at the same time.
+    /// How concurrent writes to one document are merged.
     pub merge: Merge,
-    /// Largest document that is taken.
+    /// The maximum document size.
     pub document_max: ByteSize,
-    /// How long a document lives after a put that does not say so itself; without it, until it is deleted.
+    /// The default TTL of a put. Without it, a document lives until it is deleted.
     pub ttl: Option<Duration>,
-    /// Older versions of a document that each node keeps of those that it went through.
+    /// The number of older versions of a document that each node keeps, of those that it applied.
     pub history: u16,
-    /// How long it keeps them; without it, until later ones take their place.
+    /// How long older versions are kept. Without it, they stay until newer ones displace them.
     pub history_age: Option<Duration>,
 }

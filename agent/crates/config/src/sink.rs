@@ -83,7 +83,7 @@ pub struct SinkSettings {
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct SinkMapping {
-    /// A template that renders to nothing for a row that is left out.
+    /// A template that renders to nothing for a row that is excluded.
     pub filter: Option<String>,
     /// Source fields by the receiver's names; all fields if empty.
     pub fields: BTreeMap<String, String>,

@@ -2,15 +2,16 @@
 
 use std::fmt;
 
-/// Longest name that is compared: real names are shorter, and the comparison takes time quadratic in the length.
+/// Maximum length of a name to compare. Real names are shorter, and the comparison takes quadratic
+/// time.
 const COMPARED_MAX: usize = 64;
 
 /// What to write instead of a name that is not known. Displayed as the end of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Hint {
-    /// One name is so near that it was probably meant.
+    /// A close match that was probably meant.
     Nearest(String),
-    /// None is; these are the names there are.
+    /// There is no close match; these are the valid names.
     OneOf {
         /// What has these names, such as `[peer] takes`.
         whose: String,

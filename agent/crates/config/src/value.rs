@@ -23,7 +23,7 @@ pub enum Raw {
 
 /// A type that a key can have.
 pub(super) trait Setting: Clone + PartialOrd + Send + Sync + 'static {
-    /// What a person is asked for, as in "expected …".
+    /// The description used in "expected …" errors.
     const EXPECTED: &'static str;
     /// How a flag of this kind is written.
     const FLAG_SHAPE: FlagShape = FlagShape::One;
@@ -55,7 +55,7 @@ pub(super) trait Setting: Clone + PartialOrd + Send + Sync + 'static {
 
 /// A type with a few named values.
 pub(super) trait Choice: Copy + PartialOrd + Send + Sync + 'static {
-    /// What a person is asked for, as in "expected …".
+    /// The description used in "expected …" errors.
     const EXPECTED: &'static str;
     /// The values with their names.
     const CHOICES: &'static [(&'static str, Self)];
@@ -77,7 +77,7 @@ pub enum ValueError {
         /// What was found, with its article.
         found: &'static str,
     },
-    /// The type is right, and the text means nothing.
+    /// The type is right, but the text cannot be parsed.
     #[error("{} is not {expected}{}", Printable::quoted(.value), space_hint(.value))]
     Malformed {
         /// What was found.
@@ -121,7 +121,7 @@ pub enum ValueError {
         /// How many are allowed.
         max: usize,
     },
-    /// No URL of host and port.
+    /// Not a valid server URL.
     #[error("{} {fault}{}", Printable::quoted(.value), space_hint(.value))]
     Url {
         /// What was found.
@@ -255,8 +255,8 @@ impl Setting for f64 {
         match value {
             Value::String(text) => Self::from_text(text.value()),
             Value::Float(float) => Ok(*float.value()),
-            // Through text, because an integer of TOML has more digits than a float holds: it is rounded, as a float
-            // with as many digits would be.
+            // Convert through text: a TOML integer can have more digits than a float holds, and is
+            // then rounded like a float literal.
             Value::Integer(integer) => Self::from_text(&integer.value().to_string()),
             other => Err(ValueError::wrong_type::<Self>(other)),
         }
@@ -330,7 +330,8 @@ impl Setting for PathBuf {
     const EXPECTED: &'static str = "a path";
 
     fn from_text(text: &str) -> Result<Self, ValueError> {
-        // An empty path means the working directory in some calls and fails in others; a NUL ends a path unseen.
+        // An empty path means the working directory in some calls and fails in others. A NUL would
+        // silently truncate the path.
         if text.is_empty() || text.contains('\0') {
             return Err(ValueError::malformed::<Self>(text));
         }

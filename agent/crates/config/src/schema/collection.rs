@@ -10,7 +10,7 @@ use super::{Initial, Key, KeyId};
 use crate::collection;
 use crate::family::Family;
 
-/// What stands for the table of a collection where none in particular is meant.
+/// The placeholder for any collection's table.
 const TABLE: &str = "collections.NAME";
 
 /// Ten years as [`humantime`] counts them.

@@ -56,7 +56,7 @@ pub struct KeyId {
     pub name: &'static str,
 }
 
-/// What a key is when nobody sets it.
+/// A key's value when it is not set.
 #[derive(Debug, Clone, Copy)]
 pub enum Initial {
     /// This value, written as an environment variable would hold it.
@@ -75,15 +75,15 @@ pub enum FlagShape {
     One,
     /// `--flag VALUE`, any number of times.
     Many,
-    /// `--flag`, or `--flag=false` to take back what an earlier source set.
+    /// `--flag`, or `--flag=false` to override an earlier source.
     Switch,
 }
 
-/// A key seen without its type.
+/// A type-erased key.
 pub trait AnyKey: Sync {
     /// Table and name.
     fn id(&self) -> KeyId;
-    /// Value while nobody sets one.
+    /// The value when the key is not set.
     fn initial(&self) -> Initial;
     /// The flag of `run` that sets it, with its dashes, if it has one of its own.
     fn flag(&self) -> Option<&'static str>;
@@ -91,9 +91,9 @@ pub trait AnyKey: Sync {
     fn flag_shape(&self) -> FlagShape;
     /// Its meaning, one sentence.
     fn doc(&self) -> &'static str;
-    /// Smallest and largest value, where there are such.
+    /// The minimum and maximum value, if it has limits.
     fn limits(&self) -> Option<(String, String)>;
-    /// The value as TOML, if it is a good one.
+    /// Validates a value and converts it to TOML.
     fn check(&self, raw: &Raw) -> Result<toml_edit::Value, ValueError>;
 }
 
@@ -116,7 +116,7 @@ static TABLES: &[&[&dyn AnyKey]] = &[
     traces::KEYS,
 ];
 
-/// Every key but those of the families.
+/// Every key outside the families.
 pub static KEYS: &[&dyn AnyKey] = &{
     let mut keys = [TABLES[0][0]; count(TABLES)];
     let mut tables = TABLES;
@@ -195,7 +195,7 @@ impl<T: Setting> Key<T> {
         self.id
     }
 
-    /// Value while nobody sets one, written as an environment variable would hold it.
+    /// The default value, in the syntax of an environment variable.
     pub(super) fn default(&self) -> Option<&'static str> {
         match self.initial {
             Initial::Default(text) => Some(text),
@@ -203,7 +203,7 @@ impl<T: Setting> Key<T> {
         }
     }
 
-    /// Reads a value as this key's kind and holds it to this key's limits.
+    /// Parses a value as this key's type and checks its limits.
     pub(super) fn parse(&self, raw: &Raw) -> Result<T, ValueError> {
         let value = match raw {
             Raw::Toml(value) => T::from_toml(value)?,

@@ -9,7 +9,7 @@ use crate::family::Family;
 use crate::route;
 use crate::settings::Strategy;
 
-/// What stands for the table of a route where none in particular is meant.
+/// The placeholder for any route's table.
 const TABLE: &str = "routes.\"/PATH\"";
 
 /// The tables of the routes.

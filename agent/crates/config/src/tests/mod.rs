@@ -58,14 +58,14 @@ impl Given {
         Config::load(&self.sources)
     }
 
-    /// The settings, which have to be good.
+    /// The settings, which must be valid.
     fn config(&self) -> Config {
         self.load()
             .unwrap_or_else(|errors| panic!("{errors}"))
             .config
     }
 
-    /// The problems, of which there have to be some, without the directory of the file.
+    /// The problems, without the file's directory. There must be at least one.
     fn problems(&self) -> Vec<String> {
         let errors = self.load().expect_err("the configuration was taken");
         let dir = format!("{}/", self.dir.path().display());
