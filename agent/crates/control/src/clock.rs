@@ -31,26 +31,26 @@ use tracing::{error, info, warn};
 
 use basic_agent_api_types::millis;
 
-/// Under this name writes are held back.
+/// The name under which this guard blocks writes.
 const HOLDER: &str = "clock";
-/// A clock further ahead of most others is too far ahead.
+/// A clock that leads the majority by more than this is too far ahead.
 pub const AHEAD_MAX_MS: i64 = 500;
-/// One no further ahead is right again.
+/// A clock that leads by at most this much is correct again.
 const RIGHT_MS: i64 = 250;
-/// Pause between two looks.
+/// The sampling interval.
 const LOOK: Duration = Duration::from_millis(250);
-/// Looks with the same verdict until it counts; and looks until what the others announce
-/// has arrived.
+/// Consecutive samples needed for a verdict. Also the number of samples to wait for other nodes'
+/// announcements.
 const LOOKS: u8 = 4;
-/// The reason is told anew when the clock has moved by so much.
+/// The reported reason is updated when the offset changes by more than this.
 const NEWS_MS: u64 = 1_000;
 
-/// This node's clock is ahead, and no writes are taken for it.
+/// This node's clock is ahead, so it refuses writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OwnClockAhead {
     /// How far ahead of the median of all clocks, in milliseconds.
     pub ahead_ms: u64,
-    /// Since when that is known, by this wrong clock.
+    /// When this was detected, according to the incorrect clock.
     pub since: SystemTime,
 }
 
@@ -66,19 +66,19 @@ impl fmt::Display for OwnClockAhead {
     }
 }
 
-/// Keeps writes back while this node's clock is ahead. Clones share it.
+/// Refuses writes while this node's clock is ahead. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub struct ClockGuard {
     ahead: Arc<Mutex<Option<OwnClockAhead>>>,
 }
 
 impl ClockGuard {
-    /// Why no writes are taken here, if so.
+    /// The clock offset, if writes are being refused because of it.
     pub fn ahead(&self) -> Option<OwnClockAhead> {
         *self.ahead.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks at the clocks for as long as the agent runs.
+    /// Samples the clock offsets until the agent stops.
     pub async fn watch(self, cluster: Cluster, replica: Handle) {
         let mut judge = Judge::default();
         let mut looks = interval(LOOK);
@@ -96,7 +96,7 @@ impl ClockGuard {
         }
     }
 
-    /// Holds writes back, or lets them pass, and says so once.
+    /// Blocks or unblocks writes, and logs each change once.
     fn tell(&self, refuses: Option<u64>, replica: &Handle) {
         let mut told = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
         match (*told, refuses) {
@@ -137,7 +137,7 @@ async fn announce(cluster: &Cluster, clock_ahead: bool) {
 struct Others {
     /// Their clocks minus this one's, in milliseconds.
     offsets: Vec<i64>,
-    /// How many find themselves ahead.
+    /// How many announce that their own clock is ahead.
     ahead: usize,
 }
 
@@ -155,7 +155,7 @@ impl Others {
     }
 }
 
-/// What this node's two clocks showed at one moment.
+/// A simultaneous reading of the wall clock and the monotonic clock.
 #[derive(Clone, Copy, Debug)]
 struct Reading {
     wall_ms: u64,
@@ -163,7 +163,7 @@ struct Reading {
 }
 
 impl Reading {
-    /// By how many milliseconds the wall clock was set ahead since an earlier reading.
+    /// How far the wall clock was stepped forward since `earlier`, in milliseconds.
     fn stepped_since(self, earlier: Self) -> i64 {
         let wall = i128::from(self.wall_ms) - i128::from(earlier.wall_ms);
         let passed = self.instant.duration_since(earlier.instant).as_millis();
@@ -172,25 +172,25 @@ impl Reading {
     }
 }
 
-/// What one look says.
+/// The result of one sample.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
-    /// So many milliseconds ahead of the median.
+    /// Milliseconds ahead of the median.
     Ahead(u64),
     Right,
     Unknown,
 }
 
-/// What was decided, and what recent looks say to it.
+/// The current verdict, and the recent samples that contradict it.
 #[derive(Debug, Default)]
 struct Judge {
-    /// This clock is ahead: by how much when it could last be told, and when that was.
+    /// If this clock is ahead: the last measured offset, and when it was measured.
     ahead: Option<(u64, Reading)>,
-    /// Looks in a row that say otherwise.
+    /// Consecutive samples that contradict the verdict.
     against: u8,
-    /// Looks since it is known to be ahead.
+    /// Samples since the clock was found to be ahead.
     announced: u8,
-    /// No writes are to be taken.
+    /// Whether writes must be refused.
     refuses: bool,
 }
 
@@ -199,7 +199,7 @@ impl Judge {
         self.ahead.map(|(ahead_ms, _)| ahead_ms)
     }
 
-    /// How far ahead the clock is, if no writes are to be taken for it.
+    /// How far ahead the clock is, if writes must be refused.
     fn refuses(&self) -> Option<u64> {
         self.ahead_ms().filter(|_| self.refuses)
     }
@@ -229,7 +229,8 @@ impl Judge {
         }
     }
 
-    /// Where the others do not tell, a clock that was ahead is right once it was set back.
+    /// The fallback when peers give no verdict: a clock that was ahead is correct once it has been
+    /// set back enough.
     fn reckon(&self, now: Reading) -> Verdict {
         let Some((ahead_ms, then)) = self.ahead else {
             return Verdict::Unknown;
@@ -241,7 +242,7 @@ impl Judge {
         }
     }
 
-    /// Changes its mind, once enough looks in a row want it.
+    /// Changes the verdict after enough consecutive contradicting samples.
     fn turn(&mut self, to: Option<(u64, Reading)>) {
         self.against += 1;
         if self.against >= LOOKS {
@@ -262,7 +263,7 @@ fn compare(mut offsets: Vec<i64>) -> Verdict {
     let clocks = offsets.len();
     let behind = |by: i64| offsets.partition_point(|offset| *offset < -by);
     if 2 * behind(AHEAD_MAX_MS) > clocks {
-        // More than half are smaller: so is the one in the middle.
+        // More than half of the offsets are below the threshold, so the median is too.
         Verdict::Ahead(offsets[clocks / 2].unsigned_abs())
     } else if 2 * behind(RIGHT_MS) < clocks {
         Verdict::Right

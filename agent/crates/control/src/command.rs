@@ -17,16 +17,17 @@ use basic_agent_config::CommandLine;
 
 /// How long a command may run.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
-/// How long its standard error is read after it has ended: a process that it left behind may keep that open.
+/// How long to read standard error after the command exits. A leftover child process may keep it
+/// open.
 const STDERR_LIMIT: Duration = Duration::from_millis(500);
-/// How much of the end of its standard error is kept, in bytes.
+/// How many trailing bytes of standard error are kept.
 const STDERR_KEPT: usize = 4096;
-/// Characters per line of it that an error shows.
+/// Maximum characters per line of standard error shown in an error.
 const LINE_MAX: usize = 300;
-/// How the names of variables begin that may hold a secret of the agent.
+/// The prefix of environment variables that may hold the agent's secrets.
 const OWN_VARIABLES: &str = "BASIC_AGENT_";
 
-/// The command.
+/// A configured command.
 #[derive(Debug)]
 pub struct CommandHook {
     program: String,
@@ -63,7 +64,7 @@ pub enum CommandError {
 }
 
 impl CommandHook {
-    /// The command of the configuration, if there is one. Errors refer to it as `setting`.
+    /// Returns `None` if no command is configured. Errors refer to the command as `setting`.
     pub fn new(command: &CommandLine, setting: &'static str) -> Option<CommandHook> {
         let (program, arguments) = command.words().split_first()?;
         Some(CommandHook {
@@ -75,12 +76,12 @@ impl CommandHook {
         })
     }
 
-    /// The same with another time limit.
+    /// Sets the timeout.
     pub fn with_time_limit(self, time_limit: Duration) -> CommandHook {
         CommandHook { time_limit, ..self }
     }
 
-    /// The same, with this many lines of standard error in its errors.
+    /// Sets how many lines of standard error an error includes.
     pub fn with_error_lines(self, error_lines: usize) -> CommandHook {
         CommandHook {
             error_lines,
@@ -113,7 +114,7 @@ impl CommandHook {
         let running = async {
             let feeding = async {
                 if let Some(mut stdin) = stdin {
-                    // A command that does not read it is free not to.
+                    // The command need not read its input, so write errors are ignored.
                     let _ = stdin.write_all(input).await;
                     let _ = stdin.write_all(b"\n").await;
                 }
@@ -162,7 +163,7 @@ impl CommandHook {
     }
 }
 
-/// Waits for the end of a child and reads its standard error meanwhile, and shortly after.
+/// Waits for the child to exit. Reads its standard error meanwhile, and briefly afterwards.
 async fn ended(
     child: &mut Child,
     stderr: Option<ChildStderr>,
@@ -175,7 +176,7 @@ async fn ended(
         let mut reading = std::pin::pin!(last_line.read(&mut stderr));
         tokio::select! {
             status = child.wait() => {
-                // What it said last may still be in the pipe.
+                // The last output may still be in the pipe.
                 let _ = timeout(STDERR_LIMIT, reading).await;
                 Some(status)
             }
@@ -188,17 +189,18 @@ async fn ended(
     }
 }
 
-/// Kills a child that has not been waited for, so that its id is still its own, with all of its group.
+/// Kills the child's process group. The child must not have been reaped, or its pid could have been
+/// reused.
 async fn kill_group(child: &mut Child) {
     let pid = child.id().and_then(|id| i32::try_from(id).ok());
     if let Some(pid) = pid.and_then(Pid::from_raw) {
-        // It may have ended at this moment.
+        // The group may have just exited.
         let _ = kill_process_group(pid, Signal::KILL);
     }
     let _ = child.wait().await;
 }
 
-/// The end of what a command says.
+/// The tail of a command's standard error.
 #[derive(Debug, Default)]
 struct LastLine {
     tail: Vec<u8>,
@@ -294,7 +296,7 @@ mod tests {
         assert!(error.contains("killed; last output: waiting"), "{error}");
         let pid = fs::read_to_string(file).unwrap();
         let status = format!("/proc/{}/stat", pid.trim());
-        // It is gone, or about to be collected by whoever inherits it.
+        // The process is gone, or is a zombie that its new parent will reap.
         for _ in 0..500 {
             match fs::read_to_string(&status) {
                 Ok(stat) if !stat.contains(") Z") => {

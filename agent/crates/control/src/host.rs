@@ -14,38 +14,38 @@ use rustix::process::{Resource, Rlimit};
 
 pub use usage::Usage;
 
-/// Room on the file system that holds a directory, in bytes.
+/// Space on the file system that holds a directory, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// What this process may still write.
+    /// Space available to this process.
     pub free: u64,
-    /// The whole file system.
+    /// The size of the file system.
     pub total: u64,
 }
 
-/// What the process may have open, connections among them.
+/// The process's file descriptor limits and usage. Connections count too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenFiles {
-    /// The limit in force; `None` where there is none.
+    /// The soft limit; `None` if unlimited.
     pub soft: Option<u64>,
-    /// Up to where the process may raise it; `None` where there is no end.
+    /// The hard limit; `None` if unlimited.
     pub hard: Option<u64>,
-    /// How many are open; `None` where the system does not tell.
+    /// The number of open descriptors; `None` if the system does not report it.
     pub open: Option<u64>,
 }
 
 impl DiskSpace {
-    /// Less than this is nearly full, however large the disk is.
+    /// A disk with fewer free bytes is nearly full, whatever its size.
     pub const FREE_MIN: u64 = 256 << 20;
-    /// Less than one part in so many is nearly full, however many bytes it is.
+    /// A disk with less than `1 / FREE_PART` of its space free is nearly full, whatever its size.
     pub const FREE_PART: u64 = 20;
-    /// Less than this, and writes may be refused at any moment.
+    /// With fewer free bytes, writes may be refused at any moment.
     pub const FREE_CRITICAL: u64 = 32 << 20;
 
-    /// The room at `path`, which must exist.
+    /// Measures the file system at `path`, which must exist.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// The operating system's error.
     pub fn at(path: &Path) -> io::Result<Self> {
         let found = rustix::fs::statvfs(path)?;
         Ok(Self {
@@ -54,38 +54,37 @@ impl DiskSpace {
         })
     }
 
-    /// Whether it is time to make room.
+    /// Whether free space is below the warning threshold.
     pub fn is_nearly_full(self) -> bool {
         self.free < Self::FREE_MIN || self.free < self.total / Self::FREE_PART
     }
 
-    /// Whether there is next to nothing left.
+    /// Whether free space is below the critical threshold.
     pub fn is_critical(self) -> bool {
         self.free < Self::FREE_CRITICAL
     }
 }
 
 impl OpenFiles {
-    /// A lower limit is too low for any use: peers, clients, their servers and the store share it.
+    /// The lowest usable limit: peers, clients, upstream servers and the store all share it.
     pub const SOFT_MIN: u64 = 1024;
-    /// A limit that carries some thousand clients, each of which takes two: its own connection and one to a server.
+    /// A limit sufficient for a few thousand clients. Each needs two descriptors: its own
+    /// connection and one to a server.
     pub const SOFT_AMPLE: u64 = 8192;
 
-    /// A process asks for no more than this: it is what some programs have room for in
-    /// tables of their own.
-    /// macOS refuses more than its `OPEN_MAX`.
+    /// The highest limit to request, because some programs size their own tables by it. macOS
+    /// rejects more than its `OPEN_MAX`.
     const RAISED_MAX: u64 = if cfg!(target_os = "macos") {
         10_240
     } else {
         1 << 20
     };
 
-    /// Raises the limit in force as far as the process may, so that thousands of watchers
-    /// and clients find room without anybody's doing; the limit after it. Programs that
-    /// this one starts inherit it.
+    /// Raises the soft limit as far as allowed, so that thousands of watchers and clients work
+    /// without tuning. Returns the new limits, which child processes inherit.
     ///
     /// # Errors
-    /// What the operating system says; the limit stays what it was.
+    /// The operating system's error; the limit is unchanged.
     pub fn raise() -> io::Result<Self> {
         let here = Self::of_this_process();
         let raised = here.raised();
@@ -99,7 +98,7 @@ impl OpenFiles {
         Ok(raised)
     }
 
-    /// What [`OpenFiles::raise`] makes of it.
+    /// The limits that [`OpenFiles::raise`] would set.
     pub fn raised(self) -> Self {
         let most = self
             .hard
@@ -134,13 +133,13 @@ impl OpenFiles {
         }
     }
 
-    /// How many clients of the proxy there can be at once, about.
+    /// The approximate number of concurrent proxy clients that a limit allows.
     pub fn clients(soft: u64) -> u64 {
         soft / 2
     }
 }
 
-/// Bytes for people, such as `1.4 GiB`.
+/// Formats a byte count for display, such as `1.4 GiB`.
 pub fn bytes(count: u64) -> String {
     bytesize::ByteSize::b(count).display().iec().to_string()
 }

@@ -18,17 +18,17 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often names are resolved again.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Names with their addresses.
+/// A cache of resolved host names.
 #[derive(Debug, Default)]
 pub struct Names {
     known: HashMap<String, Name>,
     lookups: JoinSet<(String, Option<SocketAddr>)>,
 }
 
-/// What is known of a name.
+/// The result of a cache lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lookup {
-    /// Where it leads.
+    /// The resolved address.
     Found(SocketAddr),
     /// It is being resolved for the first time.
     Pending,
@@ -39,15 +39,15 @@ pub enum Lookup {
 #[derive(Debug)]
 struct Name {
     address: Option<SocketAddr>,
-    /// Whether a look-up has ended, well or not.
+    /// Whether any lookup has finished, successfully or not.
     was_tried: bool,
     again: Instant,
     under_way: bool,
 }
 
 impl Names {
-    /// Where `host:port` leads now. A name that is asked for the first time, or was not for a while, is looked up;
-    /// [`Names::resolved`] tells when there is news.
+    /// Returns the cached address of `host:port`. Starts a background lookup if the name is new or
+    /// stale; [`Names::resolved`] signals the result.
     pub fn look_up(&mut self, host_port: &str) -> Lookup {
         if let Ok(address) = host_port.parse() {
             return Lookup::Found(address);
@@ -114,7 +114,7 @@ impl Names {
     }
 }
 
-/// The address of `host:port`, IPv4 first where a name has both, as most servers listen there.
+/// Resolves `host:port`. Prefers IPv4, because most servers listen there.
 pub async fn resolve(host_port: &str) -> Option<SocketAddr> {
     let found = timeout(RESOLVE_TIMEOUT, lookup_host(host_port))
         .await

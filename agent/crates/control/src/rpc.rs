@@ -42,7 +42,7 @@ pub struct Rpc {
 }
 
 impl Rpc {
-    /// Without handlers.
+    /// Creates an endpoint with no handlers.
     pub fn new(cluster: Cluster, connector: Connector) -> Self {
         Self {
             cluster,
@@ -81,7 +81,7 @@ impl Rpc {
         receiver
     }
 
-    /// Connects to a node and names a method. For a streaming method, that is all.
+    /// Connects to a node and sends the method name. A streaming method needs no further setup.
     pub async fn open(
         &self,
         node: &str,

@@ -16,15 +16,16 @@ use basic_sync::net::{Handle, Repair, Report, VerifyError, VerifyOptions};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-/// The first comes this long after the start, or sooner where more are wanted: agents may be restarted every day.
+/// Delay before the first run, unless the interval is shorter. Agents that restart daily must still
+/// scrub.
 const FIRST_AFTER: Duration = Duration::from_secs(3600);
-/// What cannot be looked at within this time is left out.
+/// The time limit of a run. Keys that it does not reach are skipped.
 const LIMIT: Duration = Duration::from_secs(3600);
 
-/// The next comes no later than this while something differs.
+/// Maximum delay before the next run while there are differences.
 const SOON: Duration = Duration::from_secs(300);
 
-/// What the last comparison found, where this node was the one to make it. Clones share it.
+/// The result of the last comparison, if this node ran it. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Scrub {
     last: Arc<Mutex<Option<Scrubbed>>>,
@@ -40,13 +41,13 @@ pub struct Scrubbed {
 }
 
 impl Scrub {
-    /// The last comparison; `None` if another node makes them, or none was made yet.
+    /// The last comparison; `None` if another node runs them or none has run yet.
     pub fn last(&self) -> Option<Scrubbed> {
         let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         last.clone()
     }
 
-    /// Compares once in `interval`; never, if that is zero.
+    /// Compares the replicas every `interval`. Zero disables scrubbing.
     pub async fn run(self, interval: Duration, cluster: Cluster, replica: Handle) {
         if interval.is_zero() {
             return std::future::pending().await;
@@ -68,7 +69,7 @@ impl Scrub {
         }
     }
 
-    /// Takes note of a comparison that somebody has asked this node for, where it tells of differences.
+    /// Updates the last result, if this node has one, from a manually requested comparison.
     pub fn learn(&self, report: &Report) {
         if let last @ Some(_) = self.last() {
             self.keep(after(last, report));
@@ -80,7 +81,7 @@ impl Scrub {
     }
 }
 
-/// What is known after a comparison, and was known before.
+/// Merges a report into the last result. An incomplete run can only raise the count.
 fn after(last: Option<Scrubbed>, report: &Report) -> Option<Scrubbed> {
     let found = Scrubbed {
         at: SystemTime::now(),
@@ -94,7 +95,7 @@ fn after(last: Option<Scrubbed>, report: &Report) -> Option<Scrubbed> {
     }
 }
 
-/// Whether all nodes took part to the end, and every key was looked at and judged.
+/// Whether all nodes took part to the end, and every key was compared conclusively.
 fn is_whole(report: &Report) -> bool {
     let all = report.nodes.iter().all(|node| node.failed.is_none());
     all && report.complete && report.undecided == 0

@@ -19,34 +19,34 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use basic_sync::model::{Dot, Epoch, Frontier, Origin, ReplicaId, SEQ_MAX};
 
-/// Origins in one token at most. An origin is one life of one node's store, so this is more nodes than a client's
-/// data come from as a rule, and each of them restarted a few times.
+/// Maximum number of origins in a token. An origin is one run of one node's store, so this covers
+/// more nodes than usually write a client's data, each restarted a few times.
 pub const ORIGINS_MAX: usize = 64;
 
 const VERSION: u8 = 1;
 const CLUSTER_BYTES: usize = 4;
 const ENTRY_BYTES: usize = 16 + 8 + 8;
 const CHECK_BYTES: usize = 4;
-/// Characters of the longest token there can be: below 4 KiB.
+/// The maximum length of a token in characters, which is below 4 KiB.
 const TEXT_MAX: usize =
     (1 + CLUSTER_BYTES + ORIGINS_MAX * ENTRY_BYTES + CHECK_BYTES).div_ceil(3) * 4;
 
-/// Why a text is no token of this cluster.
+/// Why a token is not valid for this cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// Not as any agent gave it.
+    /// The token is malformed or corrupt.
     #[error("is not a valid session token")]
     Garbled,
-    /// Another format.
+    /// The token has an unknown format version.
     #[error("was issued by a newer agent, and this one cannot read it")]
     TooNew,
-    /// Its writes will never come to this cluster.
+    /// The token is from another cluster, so its writes will never arrive here.
     #[error("belongs to another cluster")]
     OtherCluster,
 }
 
-/// The token for a client of `cluster` that rests on this; of more than [`ORIGINS_MAX`] origins, those that
-/// [`trim`] leaves must be given.
+/// Encodes the dependencies of a client of `cluster`. With more than [`ORIGINS_MAX`] origins, call
+/// [`trim`] first.
 pub fn encode(rests_on: &Frontier, cluster: &str) -> String {
     let mut bytes = vec![VERSION];
     bytes.extend(digest(cluster.as_bytes()));
@@ -59,10 +59,10 @@ pub fn encode(rests_on: &Frontier, cluster: &str) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// What a client of `cluster` with this token rests on.
+/// Decodes the dependencies of a client of `cluster`.
 ///
 /// # Errors
-/// [`TokenError`] for every text that [`encode`] does not return.
+/// [`TokenError`] for any text that [`encode`] cannot produce.
 pub fn decode(text: &str, cluster: &str) -> Result<Frontier, TokenError> {
     if text.len() > TEXT_MAX {
         return Err(TokenError::Garbled);
@@ -101,12 +101,12 @@ pub fn decode(text: &str, cluster: &str) -> Result<Frontier, TokenError> {
     Ok(rests_on)
 }
 
-/// Leaves no more than [`ORIGINS_MAX`] origins.
+/// Reduces the dependencies to at most [`ORIGINS_MAX`] origins.
 ///
-/// First those go whose writes are `everywhere`, as far as this node knows: to wait for them would be no wait. If too
-/// many are left, the newest lives of stores stay. What an older one wrote has had the longest time to reach all nodes;
-/// that it has is then no longer certain, and the client may, on a node that was away, read something older than it
-/// has seen. A write or a read never fails for it.
+/// Origins whose writes are known to be `everywhere` are dropped first, because no node would wait
+/// for them. If too many remain, the newest epochs are kept. Older writes have had the most time to
+/// reach all nodes, but that is no longer guaranteed: a node that was offline may serve the client
+/// something older than it has seen. Trimming never makes a read or write fail.
 pub fn trim(rests_on: &mut Frontier, everywhere: impl Fn(Dot) -> bool) {
     if rests_on.len() <= ORIGINS_MAX {
         return;
@@ -138,16 +138,17 @@ fn entry_dot(entry: &[u8; ENTRY_BYTES]) -> Option<Dot> {
     (1..=SEQ_MAX).contains(&seq).then_some(Dot { origin, seq })
 }
 
-/// What must hold of any text that is given as a token. The fuzz target (`tests/fuzz`), the replay of its corpus and
-/// the tests with random bytes call it; agents do not contain it.
+/// Properties that must hold for any token input. Used by the fuzz target (`tests/fuzz`), its
+/// corpus replay and the random-input tests; not compiled into the agent.
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing {
     use super::*;
 
-    /// The cluster for which texts are read.
+    /// The cluster that tokens are decoded for.
     pub const CLUSTER: &str = "jobfirst-cluster-1";
 
-    /// Bytes that are a text, or that become one with the right checksum, which random bytes never have.
+    /// Checks `bytes` as a token's text, and as its body with a valid checksum appended, which
+    /// random bytes would never have.
     pub fn token(bytes: &[u8]) {
         if let Ok(text) = std::str::from_utf8(bytes) {
             read(text);
@@ -158,7 +159,7 @@ pub mod fuzzing {
         }
     }
 
-    /// A token is written one way only.
+    /// Checks that a token has exactly one encoding.
     fn read(text: &str) {
         let Ok(rests_on) = decode(text, CLUSTER) else {
             return;
@@ -275,7 +276,7 @@ mod tests {
         assert_eq!(longest, ORIGINS_MAX);
     }
 
-    /// The bytes are a promise: clients keep tokens while agents are replaced.
+    /// The format must stay stable: clients keep their tokens across agent upgrades.
     #[test]
     fn the_format_stays_as_it_is() {
         let text = encode(&frontier([dot(1, 2, 3)]), CLUSTER);

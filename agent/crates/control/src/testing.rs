@@ -29,7 +29,7 @@ pub fn replica() -> Handle {
     replica_of(MemoryStorage::default())
 }
 
-/// The same of a store that may hold something already.
+/// A replica without peers, on a store that may already hold data.
 pub fn replica_of(storage: MemoryStorage) -> Handle {
     let storage = Arc::new(storage);
     basic_sync::net::start(storage, Options::new("c", "n1"), Arc::new(Alone)).unwrap()

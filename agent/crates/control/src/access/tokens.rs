@@ -27,7 +27,7 @@ use crate::records::{Batch, RecordError, Records, Table};
 /// A restore skips this table, so that it cannot bring a revoked token back.
 const TOKENS: Table = Table::new("agent.state.tokens");
 const TOKENS_MAX: usize = 4096;
-/// Revoked records that one creation deletes.
+/// Maximum number of revoked records deleted when a token is created.
 const PRUNED_MAX: usize = 16;
 const DAY_MS: u64 = 24 * 3600 * 1000;
 const LIFETIME_MAX: Duration = Duration::from_millis(3660 * DAY_MS);
@@ -37,7 +37,7 @@ const LIFETIME_MAX: Duration = Duration::from_millis(3660 * DAY_MS);
 pub struct Token {
     /// The name in the audit log.
     pub name: String,
-    /// What it may do.
+    /// The role, which determines the token's permissions.
     pub role: Role,
     /// The tenant that it is restricted to.
     pub tenant: Option<Tenant>,
@@ -59,13 +59,13 @@ pub enum TokenError {
     /// The name is taken.
     #[error("a token with this name exists; revoke it first, or choose another name")]
     Exists,
-    /// There are too many.
+    /// The limit on tokens is reached.
     #[error("limit of {TOKENS_MAX} tokens reached; revoke one first")]
     Full,
     /// No token has the name.
     #[error("there is no token with this name")]
     Unknown,
-    /// The operating system gave no random bytes.
+    /// The system's random source failed.
     #[error("cannot generate a secret: {0}")]
     Random(getrandom::Error),
     /// The store failed.
@@ -85,7 +85,7 @@ pub struct Tokens {
 }
 
 impl Tokens {
-    /// How every secret begins.
+    /// The prefix of every token secret.
     pub const PREFIX: &str = "bat_";
 
     /// No token is valid until [`Tokens::follow`] runs.

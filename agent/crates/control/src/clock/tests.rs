@@ -2,7 +2,7 @@ use super::*;
 
 const HOUR_MS: i64 = 3_600_000;
 
-/// A judge and the clocks that it looks at.
+/// A judge with simulated clocks.
 struct Watch {
     judge: Judge,
     wall_ms: i64,
@@ -34,8 +34,7 @@ impl Watch {
         self.judge.look(others, stalled, now);
     }
 
-    /// Looks often enough for any verdict to count; how far ahead the clock is for which
-    /// writes are refused.
+    /// Takes enough samples to reach a verdict. Returns the offset if writes are refused.
     fn look(&mut self, offsets: &[i64]) -> Option<u64> {
         for _ in 0..2 * LOOKS {
             self.look_once(offsets, 0, false);
@@ -94,7 +93,7 @@ fn it_is_announced_before_writes_are_refused() {
     assert_eq!(watch.judge.refuses(), Some(700));
 }
 
-/// Where every frame is late, every other clock seems behind, to everybody.
+/// If every frame is delayed, every node sees all other clocks as behind.
 #[test]
 fn where_more_than_half_find_themselves_ahead_nobody_refuses() {
     let late = [-900, -900, -900];

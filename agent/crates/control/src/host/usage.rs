@@ -4,35 +4,35 @@ use std::fs;
 use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Memory and processor time of a process.
+/// Memory and CPU time of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
-    /// Processor time, in user and in kernel mode.
+    /// CPU time, user and system.
     pub processor: Duration,
-    /// Memory that is in RAM, in bytes.
+    /// Resident memory in bytes.
     pub resident: u64,
-    /// Addresses that are taken, in bytes.
+    /// Virtual memory size in bytes.
     pub address_space: u64,
-    /// When it started, to a second or so; `None` where the system does not tell.
+    /// The start time, accurate to about a second; `None` if the system does not report it.
     pub began: Option<SystemTime>,
 }
 
-/// What a second and a page are to the kernel.
+/// The kernel's units for the values in `/proc`.
 #[derive(Clone, Copy)]
 struct Units {
-    /// In a second.
+    /// Clock ticks per second.
     ticks: u64,
-    /// Bytes of a page.
+    /// The page size in bytes.
     page: u64,
-    /// Seconds from 1970 to the start of the machine.
+    /// The boot time in seconds since the Unix epoch.
     boot: Option<u64>,
 }
 
 impl Usage {
-    /// Of this process.
+    /// Reads the usage of this process.
     ///
     /// # Errors
-    /// What the operating system says, or that its answer is not understood.
+    /// `/proc` cannot be read or parsed.
     pub fn of_this_process() -> io::Result<Self> {
         let stat = fs::read_to_string("/proc/self/stat")?;
         let machine = fs::read_to_string("/proc/stat").unwrap_or_default();
@@ -45,12 +45,12 @@ impl Usage {
         Self::read(&stat, units).ok_or_else(|| io::ErrorKind::InvalidData.into())
     }
 
-    /// From a line as in proc_pid_stat(5).
+    /// Parses a line in the format of proc_pid_stat(5).
     fn read(stat: &str, units: Units) -> Option<Self> {
-        // The name of the program is in brackets and may contain anything, brackets among it.
+        // The program name is in parentheses and may contain any character, including parentheses.
         let (_, after_name) = stat.rsplit_once(')')?;
         let fields: Vec<&str> = after_name.split_ascii_whitespace().collect();
-        // There they are counted from 1; the first one after the name is the third.
+        // The man page numbers fields from 1; the first one after the name is field 3.
         let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
         let time = |ticks: u64| {
             let nanos = u128::from(ticks) * 1_000_000_000 / u128::from(units.ticks.max(1));

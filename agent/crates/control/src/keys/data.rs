@@ -29,12 +29,12 @@ pub struct Encrypted {
 /// Why data cannot be encrypted or decrypted.
 #[derive(Debug, thiserror::Error)]
 pub enum DataKeyError {
-    /// No installed key opens it.
+    /// No installed key decrypts the data.
     #[error(
         "no installed key decrypts it; after a restore, a node needs the secret of the cluster that took the backup"
     )]
     Missing,
-    /// The system has no random numbers.
+    /// The system's random source failed.
     #[error("cannot generate random bytes")]
     Random(#[from] getrandom::Error),
     /// The store failed.

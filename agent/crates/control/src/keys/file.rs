@@ -22,25 +22,25 @@ use super::ring::{Adoption, InstalledKey, KeyRing};
 
 /// Name of the file in the data directory.
 pub const FILE_NAME: &str = basic_agent_config::KEYS_FILE_NAME;
-/// Largest file, in bytes: far more than any ring.
+/// Maximum file size in bytes, far above that of any ring.
 const FILE_MAX: u64 = 1 << 20;
 const FORMAT: u32 = 1;
 
-/// Where the ring is kept.
+/// The file that persists the key ring.
 #[derive(Debug, Clone)]
 pub struct KeyFile {
     path: PathBuf,
 }
 
-/// Why the ring could not be read or kept. Nothing was changed.
+/// Why the ring could not be read or saved. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
-    /// The system does not let it be read.
+    /// The file cannot be read.
     #[error("the keys in {} cannot be read; check its permissions", .path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The IO error.
         source: io::Error,
     },
     /// Everyone on the host can read it.
@@ -53,7 +53,7 @@ pub enum KeyFileError {
         /// Its permission bits.
         mode: u32,
     },
-    /// It is not what was written.
+    /// The file is corrupt.
     #[error(
         "the keys in {} are corrupt ({reason}); restore the file from a backup. Without one, move it away and run `basic-agent join` with a token from `basic-agent token` on another node", .path.display()
     )]
@@ -78,7 +78,7 @@ pub enum KeyFileError {
     Unwritable {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The IO error.
         source: io::Error,
     },
 }
@@ -118,10 +118,11 @@ impl KeyFile {
         }
     }
 
-    /// Reads the ring, or begins one, and takes up the configured secret. What this returns is on disk.
+    /// Loads or creates the ring, and adopts the configured secret. The returned ring is already on
+    /// disk.
     ///
     /// # Errors
-    /// [`KeyFileError`]; a file that is there and cannot be used is never replaced.
+    /// [`KeyFileError`]; an existing file that is unusable is never replaced.
     pub fn open(&self, configured: &PeerSecret) -> Result<(KeyRing, Adoption), KeyFileError> {
         let Some(mut ring) = self.read()? else {
             let ring = KeyRing::new(configured.clone());
@@ -135,7 +136,7 @@ impl KeyFile {
         Ok((ring, adoption))
     }
 
-    /// Reads the ring; none if there is no file.
+    /// Reads the ring, or returns `None` if there is no file.
     ///
     /// # Errors
     /// [`KeyFileError`].
@@ -162,10 +163,10 @@ impl KeyFile {
         self.decode(&bytes).map(Some)
     }
 
-    /// Keeps the ring, durably, in the place of the one before.
+    /// Durably replaces the stored ring.
     ///
     /// # Errors
-    /// [`KeyFileError::Unwritable`]; the one before stays.
+    /// [`KeyFileError::Unwritable`]; the previous ring is kept.
     pub fn write(&self, ring: &KeyRing) -> Result<(), KeyFileError> {
         let text = encode(ring);
         replace(&self.path, text.as_bytes()).map_err(|source| KeyFileError::Unwritable {

@@ -13,37 +13,38 @@ use super::file::{KeyFile, KeyFileError};
 use super::ring::{Adoption, InstalledKey, KeyRing};
 use super::rotation::{Keys, Parts};
 
-/// Keys before anything runs that uses them.
+/// The keys as loaded at startup, before any component uses them.
 pub struct OpenedKeys {
-    /// The keys of gossip.
+    /// The gossip keys.
     pub keyring: Keyring,
-    /// The certificates of TLS.
+    /// The TLS certificates.
     pub credentials: Credentials,
-    /// The files that the certificates come from, where an operator gives them.
+    /// The certificate files, if the operator supplies them.
     pub certificate_files: Option<CertificateFiles>,
-    /// The keys of the cookies that keep clients at their nodes.
+    /// The keys for session affinity cookies.
     pub affinity: AffinityKeys,
     cluster_name: String,
     ring: KeyRing,
     file: KeyFile,
 }
 
-/// Why there are no keys to start with.
+/// Why the keys could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenKeysError {
-    /// The ring.
+    /// The key file is unusable.
     #[error(transparent)]
     File(#[from] KeyFileError),
-    /// The certificates.
+    /// The certificates are unusable.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
-    /// The keys of gossip.
+    /// The gossip keys are unusable.
     #[error(transparent)]
     Keyring(#[from] basic_membership::KeyringError),
 }
 
 impl OpenedKeys {
-    /// Reads or begins the ring of this data directory, takes up the configured secret, and says what became of it.
+    /// Loads or creates the data directory's ring, adopts the configured secret, and logs the
+    /// result.
     ///
     /// # Errors
     /// [`OpenKeysError`].
@@ -77,7 +78,7 @@ impl OpenedKeys {
         })
     }
 
-    /// The keys of a node that has joined.
+    /// Creates the runtime key manager, once the node has joined the cluster.
     pub fn run(self, cluster: Cluster, records: Records, audit: AuditLog) -> Keys {
         let parts = Parts {
             cluster_name: self.cluster_name,

@@ -18,72 +18,73 @@ use super::ring::{InstalledKey, KeyRing, Retirement};
 use super::rotation::Way;
 use super::sealed::SealedSecret;
 
-/// A key that a rotation made.
+/// A key created by a rotation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MadeKey {
-    /// When, in milliseconds since the Unix epoch; later than every key that was known there.
+    /// The creation time in milliseconds since the Unix epoch. Later than that of every key known
+    /// to the creating node.
     pub created_ms: u64,
-    /// On which node.
+    /// The node that created it.
     pub on: String,
     /// The secret, sealed under older ones.
     pub sealed: Vec<SealedSecret>,
 }
 
-/// A key that was ended.
+/// A retired key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetiredKey {
-    /// When, in milliseconds since the Unix epoch.
+    /// The retirement time in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// On which node.
+    /// The node that retired it.
     pub on: String,
 }
 
-/// Everything that is recorded.
+/// All key records.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeyRecords {
-    /// The keys that rotations made.
+    /// The keys created by rotations.
     pub made: BTreeMap<KeyId, MadeKey>,
-    /// The keys that were ended.
+    /// The retired keys.
     pub retired: BTreeMap<KeyId, RetiredKey>,
-    /// The keys of records that are not understood; they have no effect.
+    /// The names of unrecognized records, which have no effect.
     pub unknown: BTreeSet<String>,
 }
 
-/// Something that a ring took up from the records.
+/// A change that the records caused in a ring.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// A key is accepted from others.
+    /// A key was installed, so peers that use it are accepted.
     Installed(KeyId),
-    /// There is no room for a key.
+    /// A key was not installed because the ring is full.
     NoRoom(KeyId),
-    /// A key is in use, instead of another.
+    /// The active key changed.
     Used {
-        /// The key in use.
+        /// The new active key.
         id: KeyId,
-        /// The one before.
+        /// The previous active key.
         instead_of: KeyId,
     },
-    /// A key is accepted no longer.
+    /// A key is no longer accepted.
     Retired(KeyId),
-    /// The only key of this node was retired: it stays, and other nodes refuse it.
+    /// This node's only key was retired. The node keeps it, but other nodes reject it.
     LastRetired(KeyId),
 }
 
 const MADE: &str = "made";
 const RETIRED: &str = "retired";
 
-/// The key of the record that a key was made.
+/// The name of a key's creation record.
 pub(super) fn made_key(id: KeyId) -> String {
     format!("{id}/{MADE}")
 }
 
-/// The key of the record that a key was retired.
+/// The name of a key's retirement record.
 pub(super) fn retired_key(id: KeyId) -> String {
     format!("{id}/{RETIRED}")
 }
 
 impl KeyRecords {
-    /// Reads them out of the store.
+    /// Reads the key records from the store.
     ///
     /// # Errors
     /// [`RecordError::Read`].
@@ -117,7 +118,7 @@ impl KeyRecords {
         }
     }
 
-    /// How others come to have a key.
+    /// How other nodes obtain a key.
     pub(super) fn way_of(&self, id: KeyId) -> Way {
         if self.made.contains_key(&id) {
             Way::Recorded
@@ -126,7 +127,8 @@ impl KeyRecords {
         }
     }
 
-    /// The records of made keys that hold boxes for who has a retired key only, as they should be instead.
+    /// The creation records that need rewriting, without the ciphertexts of retired keys and those
+    /// sealed under retired keys.
     pub fn cleared(&self) -> impl Iterator<Item = (KeyId, MadeKey)> + '_ {
         let is_stale = |id: &KeyId, sealed: &SealedSecret| {
             self.retired.contains_key(id) || self.retired.contains_key(&sealed.under)
@@ -138,8 +140,8 @@ impl KeyRecords {
         })
     }
 
-    /// Brings a ring in step with the records: opens and installs what it can, drops what was retired, and uses the
-    /// greatest key that is `everywhere`. Says what has changed, in order.
+    /// Applies the records to a ring: decrypts and installs what it can, drops retired keys, and
+    /// activates the greatest key that is `everywhere`. Returns the changes in order.
     pub fn apply(
         &self,
         ring: &mut KeyRing,
@@ -177,7 +179,7 @@ impl KeyRecords {
         changes
     }
 
-    /// A key that was opened may open the next one, so this goes on until nothing more opens.
+    /// A decrypted key may decrypt another, so this repeats until it makes no progress.
     fn install(&self, ring: &mut KeyRing, cluster: &str) -> Vec<Change> {
         let mut changes = Vec::new();
         let is_retired =
@@ -284,7 +286,7 @@ mod tests {
         let mut records = KeyRecords::default();
         records.made.extend([made(&b, &[&a]), made(&c, &[&a])]);
         let mut ring = KeyRing::new(a.secret.clone());
-        // Another node has installed the earlier one only so far.
+        // So far, another node has installed only the earlier key.
         records.apply(&mut ring, "c1", |id| id == c.id);
         assert_eq!(ring.in_use().id, c.id);
         records.apply(&mut ring, "c1", |_| true);

@@ -13,17 +13,17 @@ use basic_membership::transport::keyring::KEYS_MAX;
 use basic_agent_config::PeerSecret;
 use basic_agent_peer::PeerKeys;
 
-/// Retired ids that are remembered; the oldest are forgotten first.
+/// Maximum number of retired ids to remember; the oldest are dropped first.
 const RETIRED_MAX: usize = 64;
 
-/// A secret that is accepted from others.
+/// A secret that this node accepts from peers.
 #[derive(Clone, PartialEq, Eq)]
 pub struct InstalledKey {
-    /// Its public name.
+    /// The key's public identifier.
     pub id: KeyId,
     /// The secret.
     pub secret: PeerSecret,
-    /// When it was made, in milliseconds since the Unix epoch; 0 for the one that the cluster began with.
+    /// The creation time in milliseconds since the Unix epoch; 0 for the cluster's initial key.
     pub created_ms: u64,
 }
 
@@ -35,36 +35,37 @@ pub struct KeyRing {
     retired: BTreeMap<KeyId, u64>,
 }
 
-/// What became of the secret in the configuration when a ring was opened.
+/// How the configured secret was handled when the ring was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Adoption {
-    /// It is in use.
+    /// It is the active key.
     InUse,
-    /// It is installed, and another one is in use since a rotation.
+    /// It is installed, but a rotation has activated another key.
     Installed,
-    /// It was retired since, at this time in milliseconds since the Unix epoch, and is not used.
+    /// It was retired at this time, in milliseconds since the Unix epoch, and is ignored.
     Retired(u64),
-    /// It was not known, and is in use now: the operator's word.
+    /// It was unknown and is now the active key, because the operator's configuration takes
+    /// precedence.
     New,
-    /// It was not known, and there is no room for it; it is not used.
+    /// It was unknown and is ignored, because the ring is full.
     NoRoom,
 }
 
-/// What became of a key that was to be retired.
+/// The result of retiring a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Retirement {
-    /// It is gone.
+    /// The key was removed.
     Gone,
-    /// It is gone, and this key took its place.
+    /// The active key was removed, and this one replaced it.
     Replaced(KeyId),
-    /// It is the only one, so that it stays; other nodes refuse it.
+    /// The key is kept because it is the only one; other nodes reject it.
     Last,
     /// It was not installed.
     Unknown,
 }
 
 impl InstalledKey {
-    /// A secret with the id that follows from it.
+    /// Wraps a secret and derives its id.
     pub fn new(secret: PeerSecret, created_ms: u64) -> Self {
         Self {
             id: PeerKeys::derive(secret.expose().as_bytes()).id(),
@@ -73,7 +74,7 @@ impl InstalledKey {
         }
     }
 
-    /// The keys that follow from it.
+    /// Derives the peer keys from the secret.
     pub fn peer_keys(&self) -> PeerKeys {
         PeerKeys::derive(self.secret.expose().as_bytes())
     }
@@ -84,7 +85,7 @@ impl InstalledKey {
 }
 
 impl KeyRing {
-    /// The ring of a node that has only ever known the secret in its configuration.
+    /// Creates a ring that holds only the configured secret.
     pub fn new(secret: PeerSecret) -> Self {
         Self {
             in_use: InstalledKey::new(secret, 0),
@@ -93,7 +94,7 @@ impl KeyRing {
         }
     }
 
-    /// The ring as it was written down.
+    /// Rebuilds a ring from its persisted parts.
     pub(super) fn restore(
         in_use: InstalledKey,
         others: Vec<InstalledKey>,
@@ -106,10 +107,11 @@ impl KeyRing {
         }
     }
 
-    /// Takes up the secret in the configuration.
+    /// Adopts the configured secret.
     pub fn adopt(&mut self, configured: &PeerSecret) -> Adoption {
-        // After all that are known, or a later look at the others would put one of them back to use; and just so:
-        // when this clock says would, if the clock is ahead, outrank every rotation until the others have caught up.
+        // Rank it after all known keys, or one of them would be reactivated later. Do not use the
+        // wall clock: if that is ahead, this key would outrank every rotation until the other
+        // clocks caught up.
         let created_ms = self.newest().created_ms.saturating_add(1);
         let key = InstalledKey::new(configured.clone(), created_ms);
         if key.id == self.in_use.id {
@@ -162,12 +164,13 @@ impl KeyRing {
         &self.retired
     }
 
-    /// Whether there is no room for another key.
+    /// Whether the ring has reached its key limit.
     pub fn is_full(&self) -> bool {
         1 + self.others.len() >= KEYS_MAX
     }
 
-    /// Accepts a secret from now on; whether it is installed afterwards. One that was retired is not.
+    /// Installs a key unless it is retired or the ring is full. Returns whether it is now
+    /// installed.
     pub fn install(&mut self, key: InstalledKey) -> bool {
         if self.find(key.id).is_some() {
             return true;
@@ -179,7 +182,7 @@ impl KeyRing {
         true
     }
 
-    /// Sets when a key was made, which a node that joined with it does not know by itself.
+    /// Sets a key's creation time, which a node that joined with that key does not know.
     pub fn date(&mut self, id: KeyId, created_ms: u64) {
         let keys = std::iter::once(&mut self.in_use).chain(&mut self.others);
         for key in keys.filter(|key| key.id == id) {
@@ -187,7 +190,8 @@ impl KeyRing {
         }
     }
 
-    /// Uses the greatest key that is `everywhere`, if it is greater than the one in use; returns the one that was.
+    /// Activates the greatest key that is `everywhere`, if it outranks the active one. Returns the
+    /// previous active key.
     pub fn advance(&mut self, everywhere: impl Fn(KeyId) -> bool) -> Option<KeyId> {
         let current = self.in_use.rank();
         let candidates = self.others.iter().enumerate();
@@ -197,7 +201,7 @@ impl KeyRing {
         Some(self.use_other(index))
     }
 
-    /// Accepts a key no longer.
+    /// Stops accepting a key.
     pub fn retire(&mut self, id: KeyId, at_ms: u64) -> Retirement {
         self.retired.entry(id).or_insert(at_ms);
         while self.retired.len() > RETIRED_MAX {
@@ -257,7 +261,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// A secret of which only `text` differs from others.
+    /// A test secret: `text`, padded to a valid length.
     pub(in crate::keys) fn secret(text: &str) -> PeerSecret {
         PeerSecret::parse(&format!("{text:-<32}"), "a test").unwrap()
     }
@@ -342,7 +346,8 @@ pub(super) mod tests {
     }
 
     proptest! {
-        /// Whatever the order in which nodes hear of several rotations at once, all use the same one in the end.
+        /// All nodes converge on the same key, whatever the order in which they learn of concurrent
+        /// rotations.
         #[test]
         fn the_order_of_arrival_does_not_matter(
             times in prop::collection::vec(1_u64..4, 1..6),

@@ -27,9 +27,9 @@ use super::record::{Change, KeyRecords, MadeKey, RetiredKey, made_key, retired_k
 use super::ring::{InstalledKey, KeyRing};
 use super::sealed::SealedSecret;
 
-/// Time between two looks without a signal.
+/// The polling interval when nothing changes.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
-/// Shortest time between two looks: changes of members come in bursts.
+/// Minimum time between two checks, because membership changes come in bursts.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
 
 /// The keys of a running node. Clones share them.
@@ -39,61 +39,61 @@ pub struct Keys {
     ring: Arc<Mutex<KeyRing>>,
 }
 
-/// What the keys of a node work with.
+/// The components that key rotation depends on.
 pub struct Parts {
     /// The name of the cluster.
     pub cluster_name: String,
-    /// Where the ring is kept.
+    /// The file that persists the ring.
     pub file: KeyFile,
-    /// The keys of gossip, as the ring has them.
+    /// The gossip keys, kept in sync with the ring.
     pub keyring: Keyring,
-    /// The certificates of TLS, as the ring has them.
+    /// The TLS certificates, kept in sync with the ring.
     pub credentials: Credentials,
-    /// The keys of the cookies that keep clients at their nodes, as the ring has them.
+    /// The keys for session affinity cookies, kept in sync with the ring.
     pub affinity: AffinityKeys,
     /// The membership.
     pub cluster: Cluster,
     /// The replicated records.
     pub records: Records,
-    /// The record of what operators decide.
+    /// The audit log.
     pub audit: AuditLog,
 }
 
-/// A rotation that has begun.
+/// A rotation that has started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rotation {
     /// The new key.
     pub id: KeyId,
-    /// The one in use until every live member has the new one.
+    /// The key that stays active until every live member has the new one.
     pub previous: KeyId,
 }
 
-/// Why no rotation has begun.
+/// Why a rotation did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum RotateError {
-    /// The one before has not ended.
+    /// The previous rotation has not finished.
     #[error("the rotation to key {id} is not complete: it waits for {} to install it", names(.waiting))]
     UnderWay {
         /// The key of that rotation.
         id: KeyId,
         /// The live members that lack it.
         waiting: Vec<NodeId>,
-        /// How they come to have it.
+        /// How they can obtain the key.
         way: Way,
     },
-    /// As many keys as there may be are installed.
+    /// The limit on installed keys is reached.
     #[error("limit of {count} installed keys reached; retire one first")]
     Full {
-        /// How many.
+        /// The number of installed keys.
         count: usize,
     },
-    /// No new secret could be made.
+    /// Generating a secret failed.
     #[error(transparent)]
     Secret(#[from] SecretError),
-    /// It could not be sealed.
+    /// Encrypting the new secret failed.
     #[error("cannot generate random bytes for the new key")]
     Random(#[source] getrandom::Error),
-    /// It could not be recorded.
+    /// Writing the key's record failed.
     #[error(transparent)]
     Record(#[from] RecordError),
 }
@@ -101,18 +101,18 @@ pub enum RotateError {
 /// Why a key was not retired.
 #[derive(Debug, thiserror::Error)]
 pub enum RetireError {
-    /// This node does not have it.
+    /// The key is not installed on this node.
     #[error("no key {id} is installed here; installed keys: {}", names(.installed))]
     Unknown {
-        /// The key asked for.
+        /// The requested key.
         id: KeyId,
-        /// The keys that are.
+        /// The installed keys.
         installed: Vec<KeyId>,
     },
-    /// It is the one in use.
+    /// The key is the active one.
     #[error("key {id} is in use; rotate to a new one first")]
     InUse {
-        /// The key asked for.
+        /// The requested key.
         id: KeyId,
     },
     /// Live members would be cut off.
@@ -122,10 +122,10 @@ pub enum RetireError {
         newer: KeyId,
         /// Those members.
         members: Vec<NodeId>,
-        /// How they come to have it.
+        /// How they can obtain the newer key.
         way: Way,
     },
-    /// Members that are away could not come back.
+    /// Offline members would be unable to rejoin.
     #[error("{} may have no newer key and could not rejoin automatically", names(.members))]
     Away {
         /// Those members.
@@ -136,12 +136,13 @@ pub enum RetireError {
     Record(#[from] RecordError),
 }
 
-/// How a member that lacks a key comes to have it.
+/// How a member obtains a key that it lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Way {
     /// By replication: a rotation has recorded it.
     Recorded,
-    /// Only by hand: this node has it from its configuration or a token, and no record tells it.
+    /// Only manually: this node got the key from its configuration or a token, and no record
+    /// contains it.
     ByHand,
 }
 
@@ -150,16 +151,16 @@ pub enum Way {
 pub struct MemberKeys {
     /// The member.
     pub id: NodeId,
-    /// Its state here.
+    /// Its state as seen by this node.
     pub state: MemberState,
     /// Whether a rotation waits for it.
     pub live: bool,
-    /// Its keys, the one in use first; empty where it announces none.
+    /// Its keys, the active one first; empty if it announces none.
     pub keys: Vec<KeyId>,
 }
 
 impl Keys {
-    /// The keys of this node, in this ring.
+    /// Creates the key manager for `ring`.
     pub fn new(ring: KeyRing, parts: Parts) -> Self {
         Self {
             parts: Arc::new(parts),
@@ -167,7 +168,7 @@ impl Keys {
         }
     }
 
-    /// The ring as it is now.
+    /// A snapshot of the ring.
     pub fn ring(&self) -> KeyRing {
         self.ring
             .lock()
@@ -175,7 +176,7 @@ impl Keys {
             .clone()
     }
 
-    /// Which keys every member announces, in the order of their ids; removed ones are left out.
+    /// The keys that each member announces, ordered by member id. Removed members are omitted.
     pub fn members(&self) -> Vec<MemberKeys> {
         let members = self.parts.cluster.members();
         let kept = members
@@ -194,10 +195,10 @@ impl Keys {
         .collect()
     }
 
-    /// Makes a new key and hands it to every node; they use it as soon as all live ones have it.
+    /// Generates a key and distributes it. Nodes activate it once all live members have it.
     ///
     /// # Errors
-    /// [`RotateError`]; nothing has changed then.
+    /// [`RotateError`]; nothing has changed.
     pub async fn rotate(&self, actor: &Actor) -> Result<Rotation, RotateError> {
         let ring = self.ring();
         let newest = ring.newest();
@@ -236,10 +237,11 @@ impl Keys {
         Ok(rotation)
     }
 
-    /// Ends a key on every node. Members that are away and may have no other are refused unless `force`.
+    /// Retires a key on every node. Unless `force` is set, fails if an offline member may have no
+    /// other key.
     ///
     /// # Errors
-    /// [`RetireError`]; nothing has changed then.
+    /// [`RetireError`]; nothing has changed.
     pub async fn retire(&self, id: KeyId, force: bool, actor: &Actor) -> Result<(), RetireError> {
         let ring = self.ring();
         if ring.find(id).is_none() {
@@ -271,7 +273,7 @@ impl Keys {
             on: self.parts.cluster.identity().id.to_string(),
         };
         let batch = Batch::default().put(System::Keys, &retired_key(id), &retired)?;
-        // Whoever has the retired secret shall not find the newer ones under it.
+        // A holder of the retired secret must not be able to decrypt newer ones with it.
         recorded.retired.insert(id, retired);
         let batch = clear(batch, recorded.cleared())?;
         let entry = self.entry("retire-key", actor, id, newer);
@@ -279,7 +281,7 @@ impl Keys {
         Ok(())
     }
 
-    /// Keeps the ring in step with records and members; never returns.
+    /// Keeps the ring in sync with the records and members. Never returns.
     pub async fn follow(self) {
         let mut records = self.parts.records.changes(System::Keys);
         let mut members = self.parts.cluster.watch();
@@ -365,7 +367,7 @@ impl Keys {
             .collect()
     }
 
-    /// Members that are away, and of which it is not known that they have this key.
+    /// Offline members that are not known to have this key.
     fn away_without(&self, key: KeyId) -> Vec<NodeId> {
         let members = self.parts.cluster.members();
         let known = members.iter().filter(|member| !member.is_self);
@@ -402,7 +404,7 @@ impl fmt::Debug for Keys {
     }
 }
 
-/// Why the ring was not brought up to date; it is as it was, and is looked at again soon.
+/// Why the ring was not updated. It is unchanged, and the update is retried soon.
 #[derive(Debug, thiserror::Error)]
 enum ApplyError {
     #[error("cannot read the key records")]
@@ -417,7 +419,7 @@ enum ApplyError {
     Keyring(#[from] basic_membership::KeyringError),
 }
 
-/// What stands in the way and was said; it is said once for as long as it lasts.
+/// Problems that have been logged. Each is logged once for as long as it lasts.
 #[derive(Debug, Default)]
 struct Told {
     no_room: BTreeSet<KeyId>,
@@ -425,7 +427,7 @@ struct Told {
 }
 
 impl Told {
-    /// The keys that there is no room for, of which that was not said.
+    /// The keys that do not fit in the ring and have not been logged yet.
     fn lacks_room(&mut self, changes: &[Change]) -> Vec<KeyId> {
         let now = changes.iter().filter_map(|change| match change {
             Change::NoRoom(id) => Some(*id),
@@ -435,14 +437,14 @@ impl Told {
         self.no_room.difference(&before).copied().collect()
     }
 
-    /// The records that are not understood, of which that was not said.
+    /// The unrecognized records that have not been logged yet.
     fn not_understood(&mut self, recorded: &KeyRecords) -> Vec<String> {
         let before = std::mem::replace(&mut self.unknown, recorded.unknown.clone());
         self.unknown.difference(&before).cloned().collect()
     }
 }
 
-/// Who clears a record: the node that made it; the first of the live ones where that is away.
+/// The node that cleans up a record: its creator, or the first live node if the creator is offline.
 fn sweeper<'a>(maker: &'a str, live: &BTreeSet<&'a str>) -> Option<&'a str> {
     live.get(maker).or_else(|| live.first()).copied()
 }
@@ -456,7 +458,7 @@ fn clear(
     })
 }
 
-/// Whether a rotation waits for a member: it is there, and nobody took it out.
+/// Whether a rotation waits for a member: it is alive and has not been taken out of service.
 fn is_live(member: &Member) -> bool {
     let gone = matches!(
         member.state,
@@ -470,7 +472,7 @@ fn log(change: &Change) {
         Change::Installed(id) => {
             info!(key = %id, "a new key is installed; it will be used once every live member has it");
         }
-        // Said by `Told`, because it changes nothing and is found at every look.
+        // Logged through `Told`, because it changes nothing and recurs at every check.
         Change::NoRoom(_) => {}
         Change::Used { id, instead_of } => info!(key = %id, %instead_of, "the active key changed"),
         Change::Retired(id) => {

@@ -17,10 +17,10 @@ use super::ring::InstalledKey;
 
 const KEY_CONTEXT: &str = "basic-agent peer secret v1: seal of the next secret";
 const NONCE_BYTES: usize = 24;
-/// Longest box that is looked at, in characters.
+/// Maximum accepted length of a ciphertext, in characters.
 const TEXT_MAX: usize = 8192;
 
-/// A secret that only those can read who have another one.
+/// A secret encrypted under another secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealedSecret {
     /// The secret under which it is sealed.
@@ -33,7 +33,7 @@ impl SealedSecret {
     /// Seals `key` under `under`.
     ///
     /// # Errors
-    /// If the system has no random numbers.
+    /// The system's random source failed.
     pub fn seal(
         key: &InstalledKey,
         under: &InstalledKey,
@@ -50,7 +50,8 @@ impl SealedSecret {
         })
     }
 
-    /// Opens it as the secret `id`; none if it is not that, or was changed, or is of another cluster.
+    /// Decrypts the secret `id`. Returns `None` if this is another secret, was modified, or belongs
+    /// to another cluster.
     pub fn open(&self, id: KeyId, under: &InstalledKey, cluster: &str) -> Option<PeerSecret> {
         if under.id != self.under || self.sealed.len() > TEXT_MAX {
             return None;

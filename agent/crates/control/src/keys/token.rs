@@ -22,17 +22,17 @@ use basic_membership::ClusterName;
 
 use basic_agent_config::{HostPort, PeerSecret};
 
-/// What a token of this version begins with.
+/// The prefix of this version's tokens.
 const PREFIX: &str = "ba1.";
-/// What tokens of all versions begin with.
+/// The prefix common to all token versions.
 const FAMILY: &str = "ba";
-/// Most addresses in a token.
+/// Maximum number of addresses in a token.
 pub const ADDRESSES_MAX: usize = 8;
-/// Longest token, in characters; the secret alone may take 4 KiB.
+/// Maximum token length in characters; the secret alone may take 4 KiB.
 const TOKEN_MAX: usize = 16 << 10;
 const CHECKSUM_BYTES: usize = 8;
 
-/// Name of the cluster, where it is, and its secret. `Debug` does not show the secret.
+/// A cluster's name, addresses and secret. `Debug` does not show the secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
     cluster: ClusterName,
@@ -40,13 +40,13 @@ pub struct JoinToken {
     secret: PeerSecret,
 }
 
-/// Why a text is not a token.
+/// Why a token could not be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// There is nothing.
+    /// The input is empty.
     #[error("the token is empty; `basic-agent token` on a node of the cluster prints one")]
     Empty,
-    /// It does not begin like one.
+    /// The token prefix is missing.
     #[error(
         "this is not a join token, which begins with \"{PREFIX}\"; `basic-agent token` on a node of the cluster prints one"
     )]
@@ -56,27 +56,27 @@ pub enum TokenError {
         "this token was made by a newer agent ({found}, this one supports ba1); install that version here too"
     )]
     Newer {
-        /// What it begins with.
+        /// The prefix found.
         found: String,
     },
-    /// Its end is missing.
+    /// The token is truncated.
     #[error("the token is truncated: {found} of {expected} characters; copy the whole line")]
     Cut {
-        /// How many characters there are.
+        /// The actual length in characters.
         found: usize,
-        /// How many there should be.
+        /// The expected length in characters.
         expected: usize,
     },
-    /// There is more than one token.
+    /// Extra characters follow the token.
     #[error("the token has {extra} characters too many at its end; copy only the one line")]
     TooLong {
-        /// How many.
+        /// The number of extra characters.
         extra: usize,
     },
-    /// A letter is wrong.
+    /// A character was mistyped.
     #[error("the token has a typing error; copy it again, rather than typing it")]
     Mistyped,
-    /// A character that no token has.
+    /// The token contains an invalid character.
     #[error(
         "the token contains the invalid character {found:?}; copy it again, without quotes or line breaks"
     )]
@@ -84,7 +84,7 @@ pub enum TokenError {
         /// The character.
         found: char,
     },
-    /// What is in it makes no sense, though no character is wrong.
+    /// The encoding is valid, but the contents are not.
     #[error(
         "the token holds {what} that this agent cannot use; create another with `basic-agent token`"
     )]
@@ -95,10 +95,10 @@ pub enum TokenError {
 }
 
 impl JoinToken {
-    /// A token for this cluster.
+    /// Creates a token.
     ///
     /// # Errors
-    /// [`TokenError::Content`]: there is no address, or the secret is too long to be told.
+    /// [`TokenError::Content`]: there is no address, or the secret is too long to encode.
     pub fn new(
         cluster: ClusterName,
         mut addresses: Vec<HostPort>,
@@ -137,7 +137,7 @@ impl JoinToken {
         &self.secret
     }
 
-    /// The token as one line, which is as secret as what it holds.
+    /// Encodes the token as one line, which contains the secret.
     pub fn expose(&self) -> String {
         let mut body = Vec::new();
         put_short(&mut body, self.cluster.as_str());
@@ -200,7 +200,7 @@ impl fmt::Debug for JoinToken {
     }
 }
 
-/// What follows the prefix, if it is that of this version.
+/// Strips this version's prefix.
 fn encoded_part(text: &str) -> Result<&str, TokenError> {
     if text.is_empty() {
         return Err(TokenError::Empty);
@@ -224,9 +224,9 @@ fn encoded_part(text: &str) -> Result<&str, TokenError> {
     }
 }
 
-/// The bytes between length and checksum, once both have been found right.
+/// Verifies the length and checksum, and returns the bytes between them.
 fn checked_bytes(encoded: &str) -> Result<Vec<u8>, TokenError> {
-    // The length is in the first characters, so that it can be read of a token that was cut anywhere behind them.
+    // The length comes first, so it can still be read from a truncated token.
     let length = encoded
         .get(..4)
         .and_then(|head| URL_SAFE_NO_PAD.decode(head).ok())
@@ -266,7 +266,7 @@ fn checked_bytes(encoded: &str) -> Result<Vec<u8>, TokenError> {
     Ok(bytes)
 }
 
-/// Length of the base64 of so many bytes, without padding.
+/// The length of `bytes` bytes in base64, without padding.
 fn encoded_len(bytes: usize) -> usize {
     (bytes * 4).div_ceil(3)
 }
@@ -281,7 +281,7 @@ fn put_short(bytes: &mut Vec<u8>, text: &str) {
     bytes.extend(text.as_bytes());
 }
 
-/// Takes fields off the front.
+/// Reads fields from the front of a slice.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {

@@ -26,11 +26,11 @@ use crate::operations::Actor;
 use crate::records::RecordError;
 use crate::records::is_private;
 
-/// Writes read at once.
+/// Number of writes read per page.
 const PAGE: usize = 1000;
-/// Writes that are decided about in one transaction.
+/// Number of writes resolved per transaction.
 const BATCH: usize = 64;
-/// Refused writes that an answer names.
+/// Maximum number of rejected writes listed in a response.
 const REFUSED_MAX: usize = 100;
 
 /// Why quarantined writes were not resolved.
@@ -95,7 +95,7 @@ impl Maintenance {
     }
 }
 
-/// The writes of these documents, or all there are.
+/// The quarantined writes of the `wanted` documents, or all of them.
 async fn chosen(
     replica: &Handle,
     wanted: Option<&BTreeSet<String>>,
@@ -133,7 +133,7 @@ async fn chosen(
     }
 }
 
-/// Batch by batch; one that is refused write by write.
+/// Resolves the writes in batches. A rejected batch is retried one write at a time.
 async fn all_of(
     replica: &Handle,
     choice: ExportedAction,

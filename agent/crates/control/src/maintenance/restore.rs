@@ -27,7 +27,7 @@ use crate::records::{self, RecordError, Table};
 
 /// How long the next bytes of an upload may take.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Writes that are left out, of which it is remembered which.
+/// Maximum number of skipped writes that are tracked individually.
 const LEFT_OUT_MAX: u64 = 65_536;
 
 /// Why a restore stopped.
@@ -57,7 +57,7 @@ pub enum BadUpload {
     Forbidden,
 }
 
-/// A restore under way.
+/// A restore in progress.
 struct Restore {
     maintenance: Maintenance,
     actor: Actor,
@@ -65,7 +65,7 @@ struct Restore {
     reader: Reader,
     restored: Restored,
     left_out: VersionVector,
-    /// That it has begun is on record.
+    /// Whether the start has been written to the audit log.
     is_recorded: bool,
 }
 
@@ -159,7 +159,7 @@ impl Restore {
                     .note("restore", &self.actor, begun)
                     .await
                 {
-                    // That is for new writes. What is merged here was written long ago.
+                    // The block applies to new writes. A restore merges old ones, so it continues.
                     Err(RecordError::Write(WriteError::HeldBack(reason))) => {
                         warn!(%reason, "cannot write a restore to the audit log");
                     }

@@ -15,7 +15,7 @@ use super::Maintenance;
 use crate::operations::Actor;
 use crate::records::{RecordError, is_private};
 
-/// Longest value that a report shows, in characters.
+/// Maximum length of a value in a report, in characters.
 const VALUE_MAX: usize = 200;
 
 /// Why a repair did not run.
@@ -127,7 +127,7 @@ fn table_fault(fault: &Fault) -> TableFault {
     }
 }
 
-/// A key as it is stored; where it is no name, as much of it as is text.
+/// Decodes a stored key. An invalid one is converted lossily to text.
 fn key_name(key: &[u8]) -> KeyName {
     match records::decode_key(key) {
         Ok(key) => KeyName {

@@ -17,10 +17,10 @@ use prometheus_client::registry::Unit;
 /// No label.
 const NONE: [(&str, &str); 0] = [];
 
-/// The encoder.
+/// Writes metric families.
 ///
-/// Names are as they come out but for the prefix, `_total` of counters and `_info`. A help text is one
-/// line of plain text.
+/// Names exclude the prefix and the `_total` and `_info` suffixes. A help text is one line of plain
+/// text.
 pub struct Encoder<'a>(DescriptorEncoder<'a>);
 
 impl<'a> Encoder<'a> {
@@ -29,12 +29,12 @@ impl<'a> Encoder<'a> {
         Self(encoder)
     }
 
-    /// A number that goes up and down.
+    /// Writes a gauge.
     pub fn gauge(&mut self, name: &str, help: &str, value: impl EncodeGaugeValue) -> fmt::Result {
         self.gauges(name, help, [(NONE, value)])
     }
 
-    /// The same, which may be unknown.
+    /// Writes a gauge, unless its value is unknown.
     pub fn gauge_if_known(
         &mut self,
         name: &str,
@@ -44,12 +44,12 @@ impl<'a> Encoder<'a> {
         self.gauges(name, help, value.map(|value| (NONE, value)))
     }
 
-    /// Whether something is so: 1 or 0.
+    /// Writes a boolean as a gauge of 1 or 0.
     pub fn flag(&mut self, name: &str, help: &str, holds: bool) -> fmt::Result {
         self.gauge(name, help, u32::from(holds))
     }
 
-    /// The same number of each of several.
+    /// Writes a gauge with one series per label set.
     pub fn gauges<L: EncodeLabelSet, V: EncodeGaugeValue>(
         &mut self,
         name: &str,
@@ -61,7 +61,7 @@ impl<'a> Encoder<'a> {
         })
     }
 
-    /// Of the words that a state may be, 1 at the present one.
+    /// Writes one series per possible state: 1 for the current state, 0 for the others.
     pub fn states<'w>(
         &mut self,
         name: &str,
@@ -74,7 +74,7 @@ impl<'a> Encoder<'a> {
         self.gauges(name, help, series)
     }
 
-    /// A number that only grows.
+    /// Writes a counter.
     pub fn counter(
         &mut self,
         name: &str,
@@ -84,7 +84,7 @@ impl<'a> Encoder<'a> {
         self.counters(name, help, [(NONE, value)])
     }
 
-    /// The same number of each of several.
+    /// Writes a counter with one series per label set.
     pub fn counters<L: EncodeLabelSet, V: EncodeCounterValue>(
         &mut self,
         name: &str,
@@ -96,8 +96,8 @@ impl<'a> Encoder<'a> {
         })
     }
 
-    /// A number whose name says another type than it has: a linter takes a name that ends in `_total`
-    /// for a counter's, unless the type is left open.
+    /// Writes a metric without a type. Use it for a gauge whose name ends in `_total`, which
+    /// linters would otherwise expect to be a counter.
     pub fn untyped(&mut self, name: &str, help: &str, value: impl EncodeGaugeValue) -> fmt::Result {
         self.family(
             name,
@@ -108,7 +108,7 @@ impl<'a> Encoder<'a> {
         )
     }
 
-    /// How many things took how long, of each of several.
+    /// Writes a histogram of durations with one series per label set.
     pub fn durations<L: EncodeLabelSet>(
         &mut self,
         name: &str,
@@ -130,7 +130,7 @@ impl<'a> Encoder<'a> {
         )
     }
 
-    /// What does not change, in labels.
+    /// Writes an info metric: constant values as labels.
     pub fn info(&mut self, name: &str, help: &str, labels: &[(&str, &str)]) -> fmt::Result {
         let mut metric = self
             .0
@@ -159,7 +159,7 @@ impl<'a> Encoder<'a> {
     }
 }
 
-/// A name without the unit that it ends in, and that unit.
+/// Splits the unit suffix off a metric name.
 fn without_unit(name: &str) -> (&str, Option<&'static Unit>) {
     static SECONDS: Unit = Unit::Seconds;
     static BYTES: Unit = Unit::Bytes;

@@ -13,9 +13,9 @@ use super::decision::{self, Kind, Misread, Order, RemovalOrder};
 use super::subject;
 use crate::records::{RecordError, Records, System};
 
-/// Documents without effect of which it is remembered that they were mentioned.
+/// Maximum number of unparsable documents remembered as already logged.
 const MENTIONED_MAX: usize = 1024;
-/// Time after which it is looked again whether a removed node has a replica that counts.
+/// How long to wait before checking again whether a removed node has an unfenced replica.
 const GIVE_UP_PAUSE: Duration = Duration::from_secs(5);
 
 /// This node was removed from its cluster.
@@ -55,19 +55,19 @@ pub async fn keep_applying(cluster: Cluster, records: Records) {
     loop {
         match apply(&cluster, &records) {
             Ok(misread) => mention(misread, &mut mentioned),
-            // What was in force stays so; the next change is tried again.
+            // The previous decisions stay in force. The next change triggers another attempt.
             Err(error) => error!(%error, "cannot read operator decisions"),
         }
         changes.changed().await;
     }
 }
 
-/// Sees to it that nobody waits for the data of removed nodes, for as long as the agent runs: their replicas are given
-/// up at once, and deletions are no longer remembered for them.
+/// Fences the replicas of removed nodes until the agent stops, so that no node waits for their data
+/// or keeps tombstones for them.
 ///
-/// A node that lives when it is removed hears that it was given up before it stops, and goes on as another replica
-/// until then. So it is looked again from time to time whether a removed node bears one, and not at once, lest the two
-/// go on as long as it lives.
+/// A node that is running when it is removed learns that it was fenced before it stops, and
+/// continues under a new replica id until then. The check is therefore repeated, but only after a
+/// delay: otherwise fencing and renewal would loop for as long as that node runs.
 pub async fn keep_giving_up(cluster: Cluster, records: Records, replica: Handle) {
     let mut decisions = records.changes(System::Members);
     loop {
@@ -101,8 +101,8 @@ pub(super) fn removed_nodes(
         let entry = roster.iter().find(|entry| entry.id == *id);
         member.max(entry.map(|entry| entry.joined))
     };
-    // Gossip forgets who is away, and a node that came later has never heard of it. A copy of the data that was begun
-    // after the removal is that of a node which has joined again.
+    // Gossip forgets offline nodes, and a newer node never knew them. So a replica created after
+    // the removal also shows that its node has rejoined.
     let status = replica.status().borrow().clone();
     let has_begun_anew = |id: &NodeId| {
         let removal = records.get::<RemovalOrder>(System::Members, &Kind::Removed.key(id));
@@ -122,20 +122,20 @@ pub(super) fn removed_nodes(
     Ok(removed.map(|(id, _)| PeerId::new(id.as_str())).collect())
 }
 
-/// Those of them that have a replica which counts.
+/// The removed nodes that still have an unfenced replica.
 fn unfenced(replica: &Handle, removed: &BTreeSet<PeerId>) -> BTreeSet<PeerId> {
     let copies = subject::copies(replica).into_iter();
     copies.filter(|name| removed.contains(name)).collect()
 }
 
-/// The removal of this node, if one that is stored here holds for it.
+/// The stored removal that applies to this node, if any.
 ///
 /// # Errors
 /// [`RecordError`].
 pub fn own_removal(records: &Records, identity: &Identity) -> Result<Option<Removed>, RecordError> {
     let key = Kind::Removed.key(&identity.id);
     let removal = match records.get::<RemovalOrder>(System::Members, &key) {
-        // As everywhere, what is not understood has no effect.
+        // As everywhere, a record that cannot be parsed has no effect.
         Err(RecordError::Unintelligible { .. }) => None,
         found => found?,
     };

@@ -17,18 +17,18 @@ use tracing::{info, warn};
 use super::decision::Order;
 use crate::records::{Batch, RecordError, Records, System};
 
-/// Entries that are kept.
+/// Maximum number of entries retained.
 const ENTRIES_MAX: usize = 10_000;
-/// Entries that one addition deletes at most; the rest is left to the next.
+/// Maximum number of entries deleted by one pruning pass; the next pass deletes the rest.
 const PRUNED_MAX: usize = 256;
 /// Pruning reads the whole log, so only one in this many additions does it.
 const PRUNE_EVERY: u32 = 128;
-/// Longest name of whoever decides, in characters.
+/// Maximum length of an operator's name, in characters.
 const BY_MAX: usize = 100;
-/// Longest reason, in characters.
+/// Maximum length of a reason, in characters.
 const WHY_MAX: usize = 500;
 
-/// Who decides, as they say, and where they ask from.
+/// Who made a request, as claimed by the client, and from which address.
 #[derive(Debug, Clone)]
 pub struct Actor {
     by: Option<String>,
@@ -36,24 +36,24 @@ pub struct Actor {
     why: Option<String>,
 }
 
-/// Words for the record that are too long for it.
+/// A field is too long for the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("\"{field}\" has {count} characters; at most {most} are allowed")]
 pub struct ActorError {
-    /// Which words.
+    /// The field's name.
     pub field: &'static str,
-    /// How many characters they have.
+    /// Its length in characters.
     pub count: usize,
-    /// How many are allowed.
+    /// The maximum length.
     pub most: usize,
 }
 
-/// The record of decisions. Clones share it.
+/// The audit log. Clones share it.
 #[derive(Clone)]
 pub struct AuditLog {
     records: Records,
     own: NodeId,
-    /// Tells apart what this agent records in one millisecond.
+    /// Distinguishes the entries that this agent writes within one millisecond.
     number: Arc<AtomicU32>,
 }
 
@@ -64,7 +64,7 @@ impl fmt::Debug for AuditLog {
 }
 
 impl Actor {
-    /// Someone who asks from this address; words that are empty count as none.
+    /// Creates an actor. Empty strings count as absent.
     ///
     /// # Errors
     /// [`ActorError`].
@@ -80,7 +80,7 @@ impl Actor {
         })
     }
 
-    /// The same, under this name where they gave none and ask from this machine.
+    /// Uses `name` as the default for an unnamed actor on this machine.
     pub(super) fn or_named(&self, name: &str) -> Self {
         let is_here = self.from.is_none_or(|from| from.is_loopback());
         let by = self.by.clone();
@@ -102,7 +102,7 @@ fn words(
 }
 
 impl AuditLog {
-    /// Of the agent on `own`.
+    /// Creates the log for the agent on node `own`.
     pub fn new(records: Records, own: NodeId) -> Self {
         Self {
             records,
@@ -111,7 +111,7 @@ impl AuditLog {
         }
     }
 
-    /// An order of `actor` given to this agent now.
+    /// Describes a request that `actor` makes to this agent now.
     pub fn order(&self, actor: &Actor) -> Order {
         let unknown = || "unknown".to_owned();
         Order {
@@ -123,11 +123,11 @@ impl AuditLog {
         }
     }
 
-    /// Writes the changes of a decision and its entry together: both or neither. Then logs it, and deletes the oldest
-    /// entries where there are too many.
+    /// Atomically writes a decision's changes and its audit entry. Then logs the decision and
+    /// prunes the oldest entries beyond the limit.
     ///
     /// # Errors
-    /// [`RecordError`]; nothing was recorded then.
+    /// [`RecordError`]; nothing was recorded.
     pub async fn write(&self, changes: Batch, entry: &AuditEntry) -> Result<(), RecordError> {
         let number = self.number.fetch_add(1, Ordering::Relaxed);
         let batch = changes.put(System::Audit, &self.key(number), entry)?;
@@ -144,16 +144,17 @@ impl AuditLog {
         if number.is_multiple_of(PRUNE_EVERY)
             && let Err(error) = self.prune(ENTRIES_MAX).await
         {
-            // The entry is safe; a later one tries again.
+            // The entry is already stored. A later write prunes again.
             warn!(%error, "old audit records could not be deleted");
         }
         Ok(())
     }
 
-    /// Records how far something is that `actor` has this agent do. Nothing is there before it that it would change.
+    /// Records the progress of an action that `actor` requested from this agent. The entry has no
+    /// previous state.
     ///
     /// # Errors
-    /// [`RecordError`]; nothing was recorded then.
+    /// [`RecordError`]; nothing was recorded.
     pub async fn note(&self, action: &str, actor: &Actor, after: Value) -> Result<(), RecordError> {
         let entry = AuditEntry {
             action: action.to_owned(),
@@ -188,7 +189,7 @@ impl AuditLog {
         let reading = tokio::task::spawn_blocking(move || {
             records.all::<serde::de::IgnoredAny>(System::Audit)
         });
-        // A panic while reading has been reported by itself.
+        // The panic hook has already reported a panic in the reader.
         let Ok(found) = reading.await else {
             return Ok(());
         };

@@ -14,7 +14,7 @@ use basic_membership::{Cluster, NodeId};
 use basic_sync::net::Handle;
 use tracing::{error, info};
 
-/// Under this name writes are held back.
+/// The name under which this latch blocks writes.
 const HOLDER: &str = "two nodes with one id";
 
 /// Another process has, or had, the id of this node.
@@ -22,18 +22,18 @@ const HOLDER: &str = "two nodes with one id";
 pub struct TwoNodes {
     /// The id.
     pub id: NodeId,
-    /// Where this process is reached.
+    /// This process's address.
     pub own: SocketAddr,
-    /// Where the other is, or was last.
+    /// The other process's last known address.
     pub rival: SocketAddr,
-    /// Since when it is known here.
+    /// When this node detected the conflict.
     pub since: SystemTime,
 }
 
-/// The latch. Clones share it.
+/// Blocks writes after a duplicate node id is detected. Clones share the state.
 #[derive(Debug, Clone)]
 pub struct ConflictLatch {
-    /// Held while the latch is opened or closed, so that it and the replica always say the same.
+    /// Locked while the latch is opened or closed, so that the latch and the replica always agree.
     closed: Arc<Mutex<Option<TwoNodes>>>,
     replica: Handle,
     cluster: Cluster,
@@ -51,7 +51,7 @@ impl fmt::Display for TwoNodes {
 }
 
 impl ConflictLatch {
-    /// Open, and as yet unwatched: see [`ConflictLatch::watch`].
+    /// Creates an open latch. It detects nothing until [`ConflictLatch::watch`] runs.
     pub fn new(cluster: Cluster, replica: Handle) -> Self {
         Self {
             closed: Arc::default(),
@@ -60,7 +60,8 @@ impl ConflictLatch {
         }
     }
 
-    /// Closes the latch whenever another process with this node's id is heard, for as long as the agent runs.
+    /// Closes the latch whenever another process with this node's id is detected. Runs until the
+    /// agent stops.
     pub async fn watch(self, own: SocketAddr) {
         let mut conflicts = self.cluster.identity_conflict();
         loop {
@@ -77,18 +78,18 @@ impl ConflictLatch {
         }
     }
 
-    /// Why no writes are taken here, if so.
+    /// The conflict, if writes are being refused because of one.
     pub fn closed(&self) -> Option<TwoNodes> {
         self.lock().clone()
     }
 
-    /// Opens the latch; what had closed it, if it was closed.
+    /// Opens the latch, and returns the conflict that had closed it, if any.
     ///
     /// # Errors
-    /// The conflict itself, while the other is still heard; the latch stays closed.
+    /// The conflict, if the other process is still alive; the latch stays closed.
     pub fn open(&self) -> Result<Option<TwoNodes>, TwoNodes> {
-        // A rival that is heard before the lock is taken is seen below; one that is heard later closes the latch again
-        // once the lock is released.
+        // A duplicate detected before the lock is taken is seen below. One detected later closes
+        // the latch again once the lock is released.
         let mut closed = self.lock();
         let Some(conflict) = closed.clone() else {
             return Ok(None);
@@ -125,7 +126,7 @@ impl ConflictLatch {
     /// Closes the latch as it was before [`ConflictLatch::open`], because the decision to open it was not recorded.
     pub(super) fn close_again(&self, conflict: TwoNodes) {
         let mut closed = self.lock();
-        // Another rival that has been heard meanwhile is the better known one.
+        // A duplicate detected in the meantime is more recent, so keep that one.
         let conflict = closed.get_or_insert(conflict);
         self.replica.refuse_writes(HOLDER, &conflict.to_string());
         error!(node = %conflict.id, rival = %conflict.rival, "cannot record the decision that this node keeps its id; it still refuses writes");

@@ -11,15 +11,15 @@ use serde_json::Value;
 pub use basic_agent_api_types::audit::Order;
 pub use basic_agent_api_types::members::DecisionView;
 
-/// The heaviest share of the load; as for `[app] weight`.
+/// The maximum weight, the same as for `[app] weight`.
 pub const WEIGHT_MAX: u32 = u16::MAX as u32;
 
-/// Another share of the load than the node announces.
+/// Overrides the weight that a node announces.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WeightOrder {
-    /// The share, up to [`WEIGHT_MAX`].
+    /// The weight, up to [`WEIGHT_MAX`].
     pub weight: u32,
-    /// Who gave it.
+    /// Who requested it.
     #[serde(flatten)]
     pub order: Order,
 }
@@ -27,9 +27,9 @@ pub struct WeightOrder {
 /// A removal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovalOrder {
-    /// It holds for the node until it joins after this mark.
+    /// The removal applies until the node joins with a later mark.
     pub joined: JoinMark,
-    /// Who gave it.
+    /// Who requested it.
     #[serde(flatten)]
     pub order: Order,
 }
@@ -39,15 +39,15 @@ pub struct RemovalOrder {
 pub enum Kind {
     /// No new requests.
     Drain,
-    /// It counts as failed.
+    /// The node is treated as failed.
     Fail,
-    /// Another share of the load.
+    /// The node's weight is overridden.
     Weight,
-    /// It is no member.
+    /// The node is no longer a member.
     Removed,
 }
 
-/// A document that has no effect, because it is not understood.
+/// A document that has no effect because it cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Misread {
     /// Its key.
@@ -74,8 +74,8 @@ impl Kind {
     }
 }
 
-/// What the documents of `agent.members` decide about each node, and those that are not understood. Documents that
-/// decide nothing, such as a server's registration, are passed over.
+/// Computes each node's directives from the documents of `agent.members`, and lists those that
+/// cannot be parsed. Documents that are not decisions, such as server registrations, are skipped.
 pub fn directives(documents: &[(String, Value)]) -> (Directives, Vec<Misread>) {
     let mut directives = Directives::new();
     let mut misread = Vec::new();
@@ -106,7 +106,7 @@ fn parse_key(key: &str) -> Option<(NodeId, Kind)> {
     Some((id.parse().ok()?, kind))
 }
 
-/// Who gave an order is for people: a document without it decides all the same.
+/// The requester is only informational: a document without one still takes effect.
 fn decide(
     mut directive: Directive,
     kind: Kind,

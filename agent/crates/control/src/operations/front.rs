@@ -19,42 +19,44 @@ use super::decision::{self, DecisionView, Kind, Order, RemovalOrder, WeightOrder
 use super::subject::{self, NotFound, Subject};
 use crate::records::{Batch, RecordError, Records, System};
 
-/// How long a decision may take to show in this node's own view before it is answered without.
+/// How long to wait for a decision to appear in this node's own view before responding anyway.
 const SHOWN_MAX: Duration = Duration::from_secs(2);
-/// How long the record of a request to leave may keep the node from leaving.
+/// How long writing the audit entry may delay a node that was asked to leave.
 const RECORD_MAX: Duration = Duration::from_secs(2);
-/// Who decides that a node leaves where nobody gives a name and its own machine asks, as a script that stops it does.
+/// The actor recorded for an unnamed leave request from the local machine, such as one from a
+/// shutdown script.
 const ITSELF: &str = "the node itself";
 
 /// What an operator can decide about a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// It finishes what it has and gets nothing new.
+    /// The node finishes its requests and receives no new ones.
     Drain,
-    /// No longer.
+    /// Reverts a drain.
     Undrain,
-    /// It counts as failed, whatever its heartbeats say.
+    /// The node is treated as failed, regardless of its heartbeats.
     Fail,
-    /// No longer; for this node itself also: it is the one of two with one id that goes on.
+    /// Reverts a fail. Applied to this node, it also resolves a duplicate id in this process's
+    /// favour.
     Revive,
-    /// This share of the load; `None` for the one that it announces.
+    /// Overrides the node's weight; `None` restores the announced one.
     Weight(Option<u32>),
-    /// It is no member any longer, until it joins again.
+    /// The node is no longer a member, until it rejoins.
     Remove,
 }
 
-/// What became of a decision.
+/// The result of a decision.
 #[derive(Debug, Clone)]
 pub struct Outcome {
     /// The node.
     pub id: NodeId,
     /// Whether anything changed; a decision that is in force already changes nothing, and is not recorded again.
     pub changed: bool,
-    /// Whether it ended a conflict of two nodes with one id: this one takes writes again.
+    /// Whether it resolved a duplicate node id, so that this node accepts writes again.
     pub ended_conflict: bool,
-    /// Its state as this node sees it now; `None` for one that is away, or a server without an agent.
+    /// The node's state as seen from here; `None` for an offline node or a server without an agent.
     pub state: Option<MemberState>,
-    /// All that is in force about it now.
+    /// All decisions now in force for the node.
     pub decision: DecisionView,
 }
 
@@ -64,17 +66,17 @@ pub enum OperationError {
     /// There is no such node.
     #[error("unknown node \"{node}\"{}; known nodes: {}", did_you_mean(.nearest.as_deref()), .known.join(", "))]
     Unknown {
-        /// What was asked for.
+        /// The requested node.
         node: String,
-        /// What was probably meant.
+        /// The closest known name.
         nearest: Option<String>,
-        /// All there are.
+        /// All known nodes.
         known: Vec<String>,
     },
     /// It was removed.
     #[error("{node} was removed; run `basic-agent join TOKEN` on its machine first")]
     Removed {
-        /// Which.
+        /// The node.
         node: NodeId,
     },
     /// No other node takes requests.
@@ -82,27 +84,27 @@ pub enum OperationError {
         "{node} is the only node that accepts requests: without it, clients get errors; bring another one up first, or override this check (--force, or ?force=true in the API)"
     )]
     LastOne {
-        /// Which.
+        /// The node.
         node: NodeId,
     },
-    /// It has left in good order.
+    /// The node has left gracefully.
     #[error("{node} has left, so it cannot be marked as failed; remove it if it should not return")]
     HasLeft {
-        /// Which.
+        /// The node.
         node: NodeId,
     },
-    /// Nobody has said that it failed.
+    /// The node is down, but no operator marked it as failed.
     #[error(
         "no operator marked {node} as failed: its heartbeats have stopped, and it returns automatically once its agent is running and reachable"
     )]
     NotByOperator {
-        /// Which.
+        /// The node.
         node: NodeId,
     },
-    /// Another process with this node's id is still there.
+    /// Another process with this node's id is still alive.
     #[error("{0}; the other is still sending heartbeats")]
     RivalHeard(TwoNodes),
-    /// Too many words.
+    /// The operator's name or the reason is too long.
     #[error(transparent)]
     Actor(#[from] ActorError),
     /// The decision could not be read or stored.
@@ -110,7 +112,7 @@ pub enum OperationError {
     Record(#[from] RecordError),
 }
 
-/// Takes operators' decisions. Clones share it.
+/// Accepts operator decisions. Clones share the state.
 #[derive(Debug, Clone)]
 pub struct Operations {
     cluster: Cluster,
@@ -119,7 +121,7 @@ pub struct Operations {
     balancer: Balancer,
     audit: AuditLog,
     latch: ConflictLatch,
-    /// One decision at a time, so that what the audit says was in force before is true.
+    /// Serializes decisions, so that the previous state in each audit entry is accurate.
     deciding: Arc<Mutex<()>>,
 }
 
@@ -136,7 +138,7 @@ impl Action {
         }
     }
 
-    /// The directive with this decision made.
+    /// Applies this action to a directive.
     fn applied_to(self, directive: Directive, subject: &Subject) -> Directive {
         match self {
             Self::Drain => Directive {
@@ -183,7 +185,7 @@ impl fmt::Display for Action {
 }
 
 impl Operations {
-    /// Of a running agent.
+    /// Creates the entry point for a running agent.
     pub fn new(
         cluster: Cluster,
         replica: Handle,
@@ -203,18 +205,19 @@ impl Operations {
         }
     }
 
-    /// The record of who decided what.
+    /// The audit log.
     pub fn audit(&self) -> &AuditLog {
         &self.audit
     }
 
-    /// Whether two nodes have this node's id.
+    /// The latch that closes when this node's id is duplicated.
     pub fn latch(&self) -> &ConflictLatch {
         &self.latch
     }
 
-    /// Decides about the node that is called `name`. Returns when the decision is on disk here and shows in this node's
-    /// view of its members. `force` takes out even the last node that takes requests.
+    /// Applies `action` to the node `name`. Returns once the decision is on the local disk and
+    /// visible in this node's membership view. `force` allows taking out the last node that accepts
+    /// requests.
     ///
     /// # Errors
     /// [`OperationError`]; nothing has changed.
@@ -264,7 +267,7 @@ impl Operations {
             changed = match (recorded, opened) {
                 (Ok(recorded), _) => recorded,
                 (Err(error), opened) => {
-                    // What is not on record is not in force.
+                    // A decision that was not recorded must not take effect.
                     if let Some(conflict) = opened {
                         self.latch.close_again(conflict);
                     }
@@ -283,8 +286,10 @@ impl Operations {
         })
     }
 
-    /// Writes a decision with its record; whether anything has changed. Where somebody has lifted it on another node at
-    /// the same moment nothing has, unless more was decided than the documents say: that is recorded `even_alone`.
+    /// Writes a decision with its audit entry, and returns whether anything changed. If another
+    /// node lifted the same decision concurrently, nothing has changed, unless the action also has
+    /// an effect outside the documents. In that case `even_alone` is set, and the entry is written
+    /// by itself.
     pub(super) async fn record(
         &self,
         changes: Batch,
@@ -302,8 +307,8 @@ impl Operations {
         }
     }
 
-    /// Records that this agent was asked to leave. It leaves also if that cannot be recorded: a node whose disk is full
-    /// must be able to go.
+    /// Records that this agent was asked to leave. A failure is ignored: a node whose disk is full
+    /// must be able to leave.
     pub async fn record_leave(&self, actor: &Actor) {
         let entry = AuditEntry {
             action: "leave".to_owned(),
@@ -350,7 +355,7 @@ impl Operations {
         Ok(())
     }
 
-    /// Whether requests go to this node and, in the ordinary course, to no other.
+    /// Whether `id` is the only node that normally receives requests.
     fn is_last_one(&self, id: &NodeId) -> bool {
         let endpoints = self.balancer.snapshot(Instant::now());
         let mut accepting = endpoints
@@ -361,7 +366,7 @@ impl Operations {
         accepting.peek().is_some() && accepting.all(|endpoint| endpoint.id.as_str() == id.as_str())
     }
 
-    /// Ends a conflict about this node's own id; which, if there was one.
+    /// Resolves a conflict over this node's own id, and returns the conflict if there was one.
     fn open_latch(&self, subject: &Subject) -> Result<Option<TwoNodes>, OperationError> {
         if *subject.id() != self.cluster.identity().id {
             return Ok(None);
@@ -369,14 +374,15 @@ impl Operations {
         self.latch.open().map_err(OperationError::RivalHeard)
     }
 
-    /// The member's state once the decision shows in it.
+    /// Waits for the decision to appear in the membership view, and returns the member's state.
     async fn shown(&self, subject: &Subject, decided: Directive) -> Option<MemberState> {
         let mut changes = self.cluster.watch();
         let shown = changes.wait_for(|members| {
             let member = members.find(subject.id());
             member.is_none_or(|member| member.directive == decided)
         });
-        // What is stored is in force, even if this node's own gossip is too busy to show it.
+        // The stored decision is in force, even if the local gossip task is too busy to reflect it
+        // yet.
         let _ = timeout(SHOWN_MAX, shown).await;
         let members = self.cluster.members();
         members.find(subject.id()).map(|member| member.state)
@@ -403,14 +409,15 @@ fn changes(
         Action::Undrain => batch.delete(System::Members, &Kind::Drain.key(id))?,
         Action::Fail => batch.put(System::Members, &Kind::Fail.key(id), &order)?,
         Action::Revive if before.failed => batch.delete(System::Members, &Kind::Fail.key(id))?,
-        // It ends a conflict, which is no document.
+        // This only resolves a duplicate id, which has no document.
         Action::Revive => batch,
         Action::Weight(Some(weight)) => {
             let order = WeightOrder { weight, order };
             batch.put(System::Members, &Kind::Weight.key(id), &order)?
         }
         Action::Weight(None) => batch.delete(System::Members, &Kind::Weight.key(id))?,
-        // A server is nothing but its documents. The removal of a node that had its id before is none of them.
+        // A server exists only as its documents, so delete them. Keep the removal of an earlier
+        // node with the same id.
         Action::Remove if is_server(subject) => {
             let prefix = format!("{id}/");
             let removal = Kind::Removed.key(id);

@@ -22,26 +22,26 @@ use super::decision::Order;
 use crate::records::{Batch, RecordError, Records, System};
 use basic_agent_config::{Printable, check_path};
 
-/// Of the decision for all requests. A path follows where it is for those of one.
+/// The key of the global override. A path override appends its path.
 const KEY: &str = "strategy";
-/// What the audit record names where a decision is about no single node.
+/// The node named in the audit entry of a cluster-wide decision.
 const ALL_NODES: &str = "*";
-/// Paths that can have a decision: each may be compared with that of every request.
+/// Maximum number of path overrides. Each may be compared with every request's path.
 pub(super) const PATHS_MAX: usize = 50;
 
-/// How servers are chosen. What is left out is as configured.
+/// How servers are selected. Unset fields fall back to the configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "StrategyText", into = "StrategyText")]
 pub struct StrategyChoice {
-    /// Who is next.
+    /// The load-balancing strategy.
     pub strategy: Strategy,
-    /// What requests have in common that ip-hash brings to the same server.
+    /// The request attribute that ip-hash hashes.
     pub hash: Option<HashKey>,
-    /// Who is asked before all others. This is one for all requests.
+    /// Which servers are preferred. This is global and cannot be set per path.
     pub prefer: Option<Preference>,
 }
 
-/// The same in words, as it is stored and asked for.
+/// A strategy choice as text, as stored and as sent in requests.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct StrategyText {
     /// The name of the strategy.
@@ -54,13 +54,13 @@ pub struct StrategyText {
     pub prefer: Option<String>,
 }
 
-/// Words that mean nothing to this version.
+/// A name that this version does not recognize.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnknownChoice {
     /// No such strategy.
     #[error(transparent)]
     Strategy(#[from] UnknownStrategy),
-    /// Nothing to hash by.
+    /// No such hash key.
     #[error(transparent)]
     Hash(#[from] UnknownHashKey),
     /// No such preference.
@@ -68,42 +68,42 @@ pub enum UnknownChoice {
     Preference(#[from] UnknownPreference),
 }
 
-/// What operators have decided.
+/// An operator's override.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct StrategyOrder {
-    /// What it is.
+    /// The selected strategy.
     #[serde(flatten)]
     pub choice: StrategyChoice,
-    /// Who gave it.
+    /// Who requested it.
     #[serde(flatten)]
     pub order: Order,
 }
 
-/// All of that, as far as this agent understands it.
+/// All overrides that this agent can parse.
 #[derive(Debug, Default)]
 pub struct Decided {
-    /// For all requests without a rule of their own.
+    /// The override for requests without a rule of their own.
     pub all: Option<StrategyOrder>,
-    /// For those to some paths.
+    /// The overrides by path.
     pub paths: BTreeMap<String, StrategyOrder>,
 }
 
-/// Nothing was decided.
+/// Why an override was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum StrategyError {
-    /// No request is to this path.
+    /// The path cannot match any request.
     #[error("{} is not a path such as \"/search\"", Printable::quoted(.0))]
     Path(String),
-    /// It would have no effect.
+    /// A hash key has no effect with this strategy.
     #[error("{0} does not hash requests: omit the hash key, or choose ip-hash")]
     HashUnused(Strategy),
-    /// There is one preference.
+    /// The preference is global and cannot be set per path.
     #[error("the preference applies to all paths: omit the preference or the path")]
     PreferenceOfPath,
-    /// As many paths as can be have one.
+    /// The limit on path overrides is reached.
     #[error("limit of {PATHS_MAX} path overrides reached; remove one first")]
     TooManyPaths,
-    /// The decision could not be stored, or what was decided before not be read.
+    /// The override could not be stored, or the existing ones could not be read.
     #[error(transparent)]
     Record(#[from] RecordError),
 }
@@ -115,8 +115,9 @@ pub struct Strategies {
     balancer: Balancer,
     routes: Routes,
     audit: AuditLog,
-    /// One decision at a time, so that what the audit says was in force before is true, and nothing older is applied
-    /// after it. It holds the configured strategy and preference.
+    /// Serializes decisions, so that the previous state in each audit entry is accurate and an
+    /// older state is never applied after a newer one. Holds the configured strategy and
+    /// preference.
     deciding: Arc<Mutex<(Strategy, Preference)>>,
 }
 
@@ -143,7 +144,7 @@ impl From<StrategyChoice> for StrategyText {
 }
 
 impl Decided {
-    /// For the requests to which the rule of this path holds; without one, for all others.
+    /// The override for `path`, or the global one for `None`.
     fn about(&self, path: Option<&str>) -> Option<&StrategyChoice> {
         let order = match path {
             Some(path) => self.paths.get(path),
@@ -154,7 +155,8 @@ impl Decided {
 }
 
 impl Strategies {
-    /// Of a running agent whose balancer and routes are as configured still.
+    /// The balancer and routes must still have their configured settings, which become the
+    /// fallback.
     pub fn new(records: Records, balancer: Balancer, routes: Routes, audit: AuditLog) -> Self {
         Self {
             deciding: Arc::new(Mutex::new((balancer.strategy(), balancer.preference()))),
@@ -170,7 +172,7 @@ impl Strategies {
         &self.routes
     }
 
-    /// What operators have decided.
+    /// The current overrides.
     ///
     /// # Errors
     /// [`RecordError::Read`].
@@ -189,9 +191,9 @@ impl Strategies {
         Ok(decided)
     }
 
-    /// Decides for all proxies, and the requests to which the rule of this path holds; without one, for all others. No
-    /// choice takes back what was decided. Returns when it is on disk here and in force in this agent's proxy: whether
-    /// anything has changed.
+    /// Sets the override for `path`, or the global one for `None`, on all proxies. A `choice` of
+    /// `None` removes it. Returns whether anything changed, once the override is on the local disk
+    /// and applied to this agent's proxy.
     ///
     /// # Errors
     /// [`StrategyError`]; nothing has changed.
@@ -207,7 +209,7 @@ impl Strategies {
         let before = decided.about(path);
         let is_so = match &choice {
             Some(choice) => before == Some(choice),
-            // One that is not understood can be taken back, too.
+            // An override that cannot be parsed can be removed too.
             None => self.records.text(System::Proxy, &key(path))?.is_none(),
         };
         if is_so {
@@ -231,7 +233,7 @@ impl Strategies {
         Ok(true)
     }
 
-    /// Applies what is decided at each change, for as long as the agent runs.
+    /// Applies the overrides after each change, until the agent stops.
     pub async fn keep_applying(self) {
         let mut changes = self.records.changes(System::Proxy);
         loop {
@@ -240,7 +242,7 @@ impl Strategies {
         }
     }
 
-    /// Sets what applies where operators have decided nothing.
+    /// Sets the fallback that applies without an override.
     pub async fn configure(&self, strategy: Strategy, prefer: Preference) {
         let mut configured = self.deciding.lock().await;
         *configured = (strategy, prefer);
@@ -249,7 +251,7 @@ impl Strategies {
 
     fn apply_or_log(&self, configured: (Strategy, Preference)) {
         if let Err(error) = self.apply(configured) {
-            // What was in force stays so; the next change is tried again.
+            // The previous overrides stay in force. The next change triggers another attempt.
             error!(%error, "cannot read the strategy override");
         }
     }
@@ -267,7 +269,8 @@ impl Strategies {
             info!(%prefer, "proxy preference changed");
             self.balancer.set_preference(prefer);
         }
-        // Two operators may have decided on the last one at the same time. All agents pass over the same.
+        // Two operators may have taken the last slot concurrently. All agents ignore the same
+        // excess overrides.
         let over = paths.len().saturating_sub(PATHS_MAX);
         let rules = paths.into_iter().take(PATHS_MAX);
         let rules = rules.map(|(path, StrategyOrder { choice, .. })| SpreadRule {
@@ -287,7 +290,7 @@ impl Strategies {
     }
 }
 
-/// Whether a decision makes sense.
+/// Validates an override.
 fn check(path: Option<&str>, choice: Option<&StrategyChoice>) -> Result<(), StrategyError> {
     if let Some(path) = path.filter(|path| check_path(path).is_err()) {
         return Err(StrategyError::Path(path.to_owned()));
@@ -311,7 +314,7 @@ fn change(path: Option<&str>, order: Option<StrategyOrder>) -> Result<Batch, Rec
     })
 }
 
-/// What is decided, as the audit shows it.
+/// An override as the audit log shows it.
 fn state(path: Option<&str>, choice: Option<&StrategyChoice>) -> Value {
     let text = choice.cloned().map(StrategyText::from);
     let (strategy, hash, prefer) = text

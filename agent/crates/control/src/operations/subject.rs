@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::records::{RecordError, Records, System};
 use basic_agent_config::nearest;
 
-/// How the key of a server's registration ends.
+/// The key suffix of a server's registration.
 const SERVER_SUFFIX: &str = "/server";
 
 /// A node or a server that decisions can be about.
@@ -19,13 +19,13 @@ const SERVER_SUFFIX: &str = "/server";
 pub(super) enum Subject {
     /// A member as gossip shows it.
     Member(Member),
-    /// A node that was seen before and is away; when it last joined.
+    /// An offline node from the roster, and when it last joined.
     Away(NodeId, JoinMark),
     /// A registered server without an agent; when it was registered.
     Server(NodeId, JoinMark),
 }
 
-/// There is no such node; what there is.
+/// An unknown node, with the known names to suggest.
 #[derive(Debug)]
 pub(super) struct NotFound {
     pub(super) nearest: Option<String>,
@@ -40,7 +40,7 @@ impl Subject {
         }
     }
 
-    /// When it last joined; a server does by being registered.
+    /// When it last joined. For a server, when it was registered.
     pub(super) fn joined(&self) -> JoinMark {
         match self {
             Self::Member(member) => member.metadata.joined,
@@ -56,8 +56,9 @@ impl Subject {
     }
 }
 
-/// Finds what `name` names: among the members, those who are away, the servers in `documents`, and the nodes whose
-/// copies of the data are waited for. Of these a node that came when they had gone knows nothing else.
+/// Looks up `name` among the members, the offline nodes, the servers in `documents`, and the nodes
+/// with an unfenced replica. The last source is needed for nodes that were gone before this node
+/// joined.
 pub(super) fn find(
     name: &str,
     cluster: &Cluster,
@@ -95,7 +96,7 @@ pub(super) fn find(
     Err(NotFound { nearest, known })
 }
 
-/// The nodes whose copies of the data count.
+/// The nodes that have an unfenced replica.
 pub(super) fn copies(replica: &Handle) -> BTreeSet<PeerId> {
     let status = replica.status();
     let status = status.borrow();
@@ -103,15 +104,16 @@ pub(super) fn copies(replica: &Handle) -> BTreeSet<PeerId> {
     lines.map(|line| line.name.clone()).collect()
 }
 
-/// The mark of a node that has joined at some time, and is to be decided about until it does so again.
+/// The mark for a node whose join time is unknown. A decision with it applies until the node
+/// rejoins.
 fn joined_by_now() -> JoinMark {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = u64::try_from(since.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
     JoinMark(now.min(JoinMark::MAX.0))
 }
 
-/// When a server was registered. One whose record does not say so can be decided about all the same: no removal of an
-/// earlier bearer of its name holds for it.
+/// When a server was registered. If the record lacks the time, the maximum is used: decisions can
+/// still be made, and no removal of an earlier node with the same name applies.
 fn registered(document: &Value) -> JoinMark {
     let registered = document.get("registered").and_then(Value::as_u64);
     registered.map_or(JoinMark::MAX, JoinMark)

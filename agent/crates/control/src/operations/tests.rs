@@ -23,7 +23,7 @@ use crate::testing::{cluster, replica, replica_of};
 /// Long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The agent on `n1`, as far as decisions go.
+/// The parts of the agent on `n1` that handle decisions.
 struct Node {
     operations: Operations,
     cluster: Cluster,
@@ -70,7 +70,7 @@ impl Node {
         self.operations.decide(name, action, &actor(), false).await
     }
 
-    /// The actions on record, the newest first.
+    /// The actions in the audit log, newest first.
     fn audited(&self) -> Vec<String> {
         let entries = self.operations.audit().newest(None, 100).unwrap();
         entries.into_iter().map(|entry| entry.action).collect()
@@ -199,7 +199,7 @@ async fn a_removed_node_can_only_be_removed_and_learns_of_it() {
     assert!(matches!(refused, OperationError::Removed { .. }));
     assert!(!node.decide("n1", Action::Remove).await.unwrap().changed);
 
-    // So does the next start, until the node joins again.
+    // The next start also detects the removal, until the node rejoins.
     assert_eq!(
         apply::own_removal(&node.records, &identity).unwrap(),
         Some(learned)
@@ -208,7 +208,7 @@ async fn a_removed_node_can_only_be_removed_and_learns_of_it() {
     assert_eq!(apply::own_removal(&node.records, &joined).unwrap(), None);
 }
 
-/// Gossip forgets who is away, and a node that came later has never heard of it.
+/// Gossip forgets offline nodes, and a newer node never knew them.
 #[tokio::test]
 async fn a_node_of_which_only_its_copy_of_the_data_is_known_can_be_removed() {
     let line = |number: u8, born| RosterLine {
@@ -398,7 +398,7 @@ fn choice(strategy: Strategy) -> StrategyChoice {
 }
 
 impl Node {
-    /// The strategies of a proxy with a rule for `/search`, which are applied from now on.
+    /// Starts applying overrides to a proxy that has a route for `/search`.
     fn strategies(&self) -> (Strategies, Routes) {
         let routes = Routes::new(HashKey::Client, &[RouteConfig::new("/search")]);
         let (records, balancer) = (self.records.clone(), self.balancer.clone());
@@ -408,7 +408,7 @@ impl Node {
         (strategies, routes)
     }
 
-    /// Writes what operators decided as another node has it, and waits until `is_applied`.
+    /// Writes an override as if another node had replicated it, and waits until `is_applied`.
     async fn receive(&self, key: &str, document: Value, is_applied: impl Fn() -> bool) {
         let put = self.records.put(System::Proxy, key, &document);
         put.await.unwrap();
@@ -479,7 +479,7 @@ async fn a_strategy_that_is_not_understood_holds_up_no_other_and_can_be_taken_ba
     let order = |name: &str| json!({ "strategy": name, "by": "wang" });
     let hashed = || all() == Strategy::IpHash;
     node.receive("strategy", order("ip-hash"), hashed).await;
-    // As a newer agent may have decided it.
+    // An override that a newer agent might write.
     let reset = || all() == Strategy::RoundRobin;
     node.receive("strategy", order("psychic"), reset).await;
     let unknown = [
@@ -544,10 +544,10 @@ async fn a_strategy_that_makes_no_sense_is_refused_and_so_is_one_for_a_path_too_
     node.records.write(batch).await.unwrap();
     let said = refused(Some("/search"), latency()).await;
     assert!(said.contains("remove one first"), "{said}");
-    // One that has a decision can get another.
+    // An existing override can still be replaced.
     let other = choice(Strategy::TwoChoices);
     let decided = strategies.decide(Some("/0"), Some(other), &actor()).await;
     assert!(decided.unwrap());
-    // Beside those there is the configured one.
+    // The overrides plus the configured route.
     assert_eq!(routes.rules().len(), strategy::PATHS_MAX + 1);
 }

@@ -10,14 +10,14 @@ use serde::Serialize;
 
 use super::{RecordError, Table};
 
-/// Records to write and to delete, all or none; see [`Records::write`](super::Records::write).
+/// Writes and deletions that are applied atomically; see [`Records::write`](super::Records::write).
 #[derive(Debug, Default)]
 pub struct Batch {
     operations: Vec<Operation>,
 }
 
 impl Batch {
-    /// The same, which writes this record too.
+    /// Adds a record write.
     ///
     /// # Errors
     /// [`RecordError::Key`], [`RecordError::Encode`].
@@ -33,7 +33,7 @@ impl Batch {
         Ok(self)
     }
 
-    /// The same, which writes this record too; nothing of the batch is done where the condition on it does not hold.
+    /// Adds a conditional record write. If the condition fails, the whole batch is rejected.
     ///
     /// # Errors
     /// [`RecordError::Key`], [`RecordError::Encode`].
@@ -51,7 +51,7 @@ impl Batch {
         Ok(self)
     }
 
-    /// The same, which writes this record too, to be gone after `ttl`.
+    /// Adds a write of a record that expires after `ttl`.
     ///
     /// # Errors
     /// [`RecordError::Key`], [`RecordError::Encode`].
@@ -69,7 +69,7 @@ impl Batch {
         Ok(self)
     }
 
-    /// The same, which keeps this JSON text too, as it is.
+    /// Adds a write of JSON text, which is stored verbatim.
     ///
     /// # Errors
     /// [`InvalidName`].
@@ -85,13 +85,13 @@ impl Batch {
         Ok(self)
     }
 
-    /// The same, which writes a document of clients too.
+    /// Adds an operation on a client document.
     pub fn document(mut self, operation: Operation) -> Self {
         self.operations.push(operation);
         self
     }
 
-    /// The same, which deletes this record too; it must be there.
+    /// Adds the deletion of a record, which must exist.
     ///
     /// # Errors
     /// [`InvalidName`].

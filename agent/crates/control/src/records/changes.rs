@@ -18,7 +18,7 @@ use tracing::warn;
 
 use super::{RecordError, Records, System, Table};
 
-/// Pause before the feed is read again after the store has failed.
+/// Backoff before the feed is read again after a store error.
 const FAILED_PAUSE: Duration = Duration::from_secs(1);
 
 /// Wakes whenever a collection has changed.
@@ -28,7 +28,8 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Waits for a change after the last one that this returned for. Waits forever once the replica has stopped.
+    /// Waits for a change since the previous call returned. Waits forever once the replica has
+    /// stopped.
     pub async fn changed(&mut self) {
         if self.seen.changed().await.is_err() {
             std::future::pending::<()>().await;
@@ -114,8 +115,8 @@ impl Signals {
     }
 }
 
-/// Signals changes for as long as the replica runs. Begins with a signal for every collection, because what has
-/// changed before the first look at the feed is not known; so it does after a gap in the feed.
+/// Signals changes until the replica stops. Every collection is signalled at the start and after a
+/// gap in the feed, because changes may have been missed.
 pub(super) async fn signal(replica: Handle, signals: Arc<Signals>) {
     let following = System::ALL.map(|system| follow_always(&replica, system.into(), &signals));
     join_all(following).await;
@@ -130,7 +131,7 @@ async fn follow_always(replica: &Handle, table: Table, signals: &Signals) {
         signals.send(table);
         let ended = match watching {
             Ok(mut watch) => loop {
-                // What came together is signalled once.
+                // Changes that arrive together cause one signal.
                 match watch.next_ready().await {
                     Ok(_) => signals.send(table),
                     Err(error) => break error,

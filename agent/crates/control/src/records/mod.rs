@@ -34,29 +34,30 @@ use changes::Signals;
 
 pub use basic_agent_api_types::RESERVED_PREFIX;
 
-/// Documents read at once.
+/// Number of documents read per page.
 const PAGE: usize = 500;
-/// Unreadable documents of which it is remembered that they were mentioned.
+/// Maximum number of unparsable documents remembered as already logged.
 const MENTIONED_MAX: usize = 1024;
 
-/// A collection of the agents' own.
+/// A reserved collection that holds the agents' own records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum System {
-    /// What operators have decided about nodes, one document a decision, and servers without an agent.
+    /// Operator decisions about nodes, one document each, and the registrations of servers without
+    /// an agent.
     Members,
-    /// Who decided what, when, from where and why.
+    /// The audit log.
     Audit,
     /// Sealed secrets.
     Keys,
-    /// What probes of servers without an agent have found.
+    /// Probe results for servers without an agent.
     Probes,
-    /// Which agents can write what their probes find.
+    /// Heartbeats that show which agents can write their probe results.
     Probers,
-    /// Tasks to bring data to nodes, and what has become of them.
+    /// Sync tasks and their status.
     Tasks,
-    /// The data of tasks that is not written yet.
+    /// Task data that is staged but not yet written.
     TaskData,
-    /// What operators have decided about all proxies.
+    /// Load-balancing overrides for all proxies.
     Proxy,
     /// The database's preferred writer and the nodes' id offsets. No rows.
     Database,
@@ -65,13 +66,13 @@ pub enum System {
 /// A record could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
-    /// The key cannot name a document.
+    /// The key is invalid.
     #[error(transparent)]
     Key(#[from] InvalidName),
     /// The store cannot be read.
     #[error("the agents' records cannot be read")]
     Read(#[from] ReadError),
-    /// The write was refused, or it is not known whether it was done.
+    /// The write was refused, or its outcome is unknown.
     #[error(transparent)]
     Write(#[from] WriteError),
     /// The value has no JSON form; nothing was written.
@@ -84,7 +85,7 @@ pub enum RecordError {
         /// What is wrong with it.
         source: serde_json::Error,
     },
-    /// The document is not what it should be; another version of the agent may have written it.
+    /// The document cannot be parsed; another version of the agent may have written it.
     #[error("the record {collection}/{key} cannot be parsed; did a newer agent write it?")]
     Unintelligible {
         /// The name of the collection.
@@ -133,13 +134,14 @@ impl System {
         }
     }
 
-    /// The one with this name.
+    /// Looks up a collection by name.
     pub fn named(name: &str) -> Option<System> {
         Self::ALL.into_iter().find(|system| system.name() == name)
     }
 
-    /// Whether it is about the nodes, secrets and work of one cluster, and of use in no other: a backup of it is not
-    /// restored. What a task was to bring about is in the documents; brought back, it would be done once more.
+    /// Whether the collection describes one cluster's nodes, secrets or work, so that a restore
+    /// skips it. A task's effect is already in the documents, and restoring the task would run it
+    /// again.
     pub fn is_bound(self) -> bool {
         match self {
             Self::Members
@@ -199,7 +201,8 @@ impl fmt::Debug for Records {
 }
 
 impl Records {
-    /// The records in this replica, and the task that signals their changes, which runs for as long as the replica.
+    /// Returns the records of a replica, and the future that signals their changes until the
+    /// replica stops.
     pub fn new(replica: Handle) -> (Records, impl Future<Output = ()> + Send + 'static) {
         let signals = Arc::new(Signals::default());
         let signalling = changes::signal(replica.clone(), Arc::clone(&signals));
@@ -211,7 +214,7 @@ impl Records {
         (records, signalling)
     }
 
-    /// The record with this key, as far as this node knows.
+    /// Reads a record from the local replica.
     ///
     /// # Errors
     /// [`RecordError`].
@@ -223,7 +226,7 @@ impl Records {
         Ok(self.find(table, key)?.map(|(value, _)| value))
     }
 
-    /// The same with the revision that it is at.
+    /// Reads a record and its revision.
     ///
     /// # Errors
     /// [`RecordError`].
@@ -258,7 +261,7 @@ impl Records {
         Ok(entry.and_then(|entry| entry.value))
     }
 
-    /// Every record of a collection in the order of the keys, but for those that are not understood.
+    /// Every record of a collection, in key order. Records that cannot be parsed are skipped.
     ///
     /// # Errors
     /// [`RecordError::Read`].
@@ -269,7 +272,7 @@ impl Records {
         self.some(table, |_: &T| true)
     }
 
-    /// The same of those that are wanted; the others take no memory.
+    /// The records that satisfy `is_wanted`, in key order. The others are not kept in memory.
     ///
     /// # Errors
     /// [`RecordError::Read`].
@@ -281,7 +284,7 @@ impl Records {
         self.with_prefix(table, "", is_wanted)
     }
 
-    /// The same, of the keys that begin with `prefix`.
+    /// The records whose keys begin with `prefix` and that satisfy `is_wanted`.
     pub fn with_prefix<T: DeserializeOwned>(
         &self,
         table: impl Into<Table>,
@@ -321,7 +324,7 @@ impl Records {
         self.write(batch).await
     }
 
-    /// Deletes a record; whether there was one.
+    /// Deletes a record, and returns whether it existed.
     ///
     /// # Errors
     /// [`RecordError`].
@@ -333,15 +336,15 @@ impl Records {
         }
     }
 
-    /// Writes and deletes several records together: all or none. An empty batch is done at once.
+    /// Applies a batch atomically. An empty batch succeeds immediately.
     ///
     /// # Errors
-    /// [`RecordError`]; a record to delete that is not there is [`WriteRefused::NotFound`].
+    /// [`RecordError`]; deleting a missing record gives [`WriteRefused::NotFound`].
     pub async fn write(&self, batch: Batch) -> Result<(), RecordError> {
         self.commit(batch).await.map(drop)
     }
 
-    /// The same, and says which revisions the records are at then, in their order.
+    /// Applies a batch atomically, and returns the new revisions in the batch's order.
     ///
     /// # Errors
     /// As for [`Records::write`].
@@ -354,7 +357,7 @@ impl Records {
             .replica
             .write(operations, AckTarget::Local, Duration::ZERO)
             .await;
-        // Which of the records is refused for what is of no use to whoever writes them together.
+        // Callers need only the reason, not which operation of the batch was refused.
         match written {
             Ok(receipt) => Ok(receipt.revisions),
             Err(WriteError::Refused(refused)) => {
@@ -364,7 +367,7 @@ impl Records {
         }
     }
 
-    /// A signal for every change of a collection from now on, whichever node made it.
+    /// Subscribes to a collection's future changes, both local and replicated.
     pub fn changes(&self, table: impl Into<Table>) -> Changes {
         self.signals.of(table.into(), &self.replica)
     }

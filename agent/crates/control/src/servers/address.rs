@@ -9,8 +9,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use basic_membership::{Member, MemberState, NodeId};
 
-/// Where clouds hand out what belongs to a machine, its credentials among it, outside the link-local addresses: Amazon
-/// EC2 over IPv6, Alibaba Cloud.
+/// Cloud metadata services outside the link-local range: Amazon EC2 over IPv6, and Alibaba Cloud.
+/// They expose the machine's credentials.
 pub const CLOUD_METADATA: [IpAddr; 2] = [
     IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
     IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
@@ -19,13 +19,13 @@ pub const CLOUD_METADATA: [IpAddr; 2] = [
 /// Why a server cannot be at an address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AddressFault {
-    /// It stands for every interface, or for none.
+    /// The unspecified (wildcard) address.
     #[error("{0} does not identify a server; give the address that agents connect to")]
     Unspecified(IpAddr),
-    /// It is that of a group, or of everybody.
+    /// A multicast or broadcast address.
     #[error("{0} is a multicast or broadcast address; give the address of one server")]
     Many(IpAddr),
-    /// It is of the local link.
+    /// A link-local address.
     #[error("{0} is a link-local address, valid on one link only; give a routable address")]
     LinkLocal(IpAddr),
     /// It is one of [`CLOUD_METADATA`].
@@ -38,9 +38,9 @@ pub enum AddressFault {
     Loopback {
         /// The address.
         ip: IpAddr,
-        /// An agent that is elsewhere, ...
+        /// The node of an agent on another host.
         node: NodeId,
-        /// ... and where.
+        /// That agent's host.
         host: IpAddr,
     },
     /// An agent listens there.
@@ -48,7 +48,7 @@ pub enum AddressFault {
     Agent {
         /// The address.
         address: SocketAddr,
-        /// What the agent has there.
+        /// Which of the agent's ports it is.
         port: &'static str,
         /// Its node.
         node: NodeId,
@@ -63,11 +63,11 @@ pub enum AddressFault {
     },
 }
 
-/// Whether a server may be at `target`, with these members. `proxy` is where this agent's own proxy listens; where
-/// those of others do is not known here.
+/// Checks that a server may be at `target`, given these members. `proxy` is this agent's proxy
+/// address; those of other agents are unknown here.
 ///
 /// # Errors
-/// [`AddressFault`], the one to mend first.
+/// [`AddressFault`], the one to fix first.
 pub fn judge<'m>(
     target: SocketAddr,
     members: impl Iterator<Item = &'m Member> + Clone,
@@ -116,7 +116,7 @@ pub fn judge<'m>(
     Ok(())
 }
 
-/// Whether this may be the address of one server, whoever is asked.
+/// Checks the rules that do not depend on the members.
 ///
 /// # Errors
 /// [`AddressFault`].

@@ -18,27 +18,28 @@ use super::server::Servers;
 use super::verdict::millis;
 use crate::records::{Records, System};
 
-/// Time from one sign of an agent to the next.
+/// The interval between an agent's heartbeats.
 pub(super) const SIGN_INTERVAL: Duration = Duration::from_secs(5);
-/// How long the signs of an agent may be missing: two may be lost, or late.
+/// The heartbeat timeout. It tolerates two lost or late heartbeats.
 const SIGN_MAX: Duration = Duration::from_secs(15);
 
-/// That an agent could write, in `agent.probers` under its id.
+/// A heartbeat that proves that an agent can write. Stored in `agent.probers` under the agent's id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Sign {
-    /// When, in milliseconds since 1970 by its clock: for people, and to tell one sign from the next.
+    /// Milliseconds since the Unix epoch, by the agent's clock. Used only for display and to
+    /// distinguish heartbeats.
     at_ms: u64,
 }
 
-/// The agents as their signs show them.
+/// Tracks the agents' heartbeats.
 #[derive(Debug, Default)]
 pub(super) struct Attendance {
-    /// The last sign of each, and since when it is known here.
+    /// Each agent's last heartbeat, and when this node first saw it.
     seen: HashMap<NodeId, (Option<Sign>, Instant)>,
 }
 
 impl Attendance {
-    /// Takes in the signs of these agents. One that is new here has as long for its first sign as for any other.
+    /// Records the heartbeats of these agents. A new agent gets the full timeout for its first one.
     pub(super) fn observe<'a>(
         &mut self,
         agents: impl IntoIterator<Item = &'a NodeId>,
@@ -57,14 +58,14 @@ impl Attendance {
         }
     }
 
-    /// Whether the agent is to be trusted with publishing.
+    /// Whether the agent can be relied on to publish results.
     pub(super) fn is_able(&self, agent: &NodeId, now: Instant) -> bool {
         let seen = self.seen.get(agent);
         seen.is_none_or(|(_, since)| now.duration_since(*since) < SIGN_MAX)
     }
 }
 
-/// Writes the signs of this agent, for as long as it runs.
+/// Writes this agent's heartbeats until it stops.
 pub(super) async fn give_signs(
     records: Records,
     own: NodeId,
@@ -77,7 +78,7 @@ pub(super) async fn give_signs(
             };
             let written = records.put(System::Probers, own.as_str(), &sign);
             if let Err(error) = written.await {
-                // Why it takes no writes is said where that was decided.
+                // The reason is logged by the component that blocks writes.
                 debug!(%error, "cannot write a liveness record; other agents must probe the registered servers");
             }
         }
@@ -105,7 +106,7 @@ mod tests {
                 .each_ref()
                 .map(|agent| attendance.is_able(agent, now))
         };
-        // An old sign counts from when it was seen: clocks are not compared.
+        // A heartbeat's age counts from when it was first seen: clocks are not compared.
         attendance.observe(&agents, &signs(&[("n1", 7)]), second(0));
         assert_eq!(able(&attendance, second(14)), [true, true]);
         attendance.observe(&agents, &signs(&[("n1", 8)]), second(14));

@@ -7,8 +7,8 @@
 
 use basic_membership::{MemberState, Members, NodeId};
 
-/// The owner of a server among the agents that take traffic and are able to publish what they find. Where none is, as
-/// if all were: the owner is then the first that is able again. `None` while no agent takes traffic.
+/// The owner of a server among the agents that take traffic and can publish results. If none can
+/// publish, all are candidates until one recovers. `None` while no agent takes traffic.
 pub fn of<'m>(
     server: &NodeId,
     members: &'m Members,
@@ -19,7 +19,7 @@ pub fn of<'m>(
 
 /// The agents that may own servers.
 pub fn agents(members: &Members) -> impl Iterator<Item = &NodeId> {
-    // An agent that is in doubt keeps what it has: changing owners back and forth gains nothing.
+    // A suspect agent keeps its servers, so that ownership does not flap.
     let attends = |state| matches!(state, MemberState::Active | MemberState::Suspect);
     let agents = members.iter().filter(move |member| attends(member.state));
     agents.map(|member| &member.id)
@@ -40,7 +40,8 @@ fn winner<'a>(server: &NodeId, agents: impl IntoIterator<Item = &'a NodeId>) -> 
         .max_by_key(|agent| (score(server, agent), *agent))
 }
 
-/// Both names end with a byte that no name has, so that no two pairs are hashed alike.
+/// Each name is terminated by a byte that names cannot contain, so different pairs never give the
+/// same input.
 fn score(server: &NodeId, agent: &NodeId) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new();
     for name in [server, agent] {

@@ -15,15 +15,15 @@ use tokio::time::timeout;
 
 use basic_agent_config::HealthPath;
 
-/// How long the look may take.
+/// The timeout of the preflight request.
 const LOOK_MAX: Duration = Duration::from_secs(2);
-/// What a proxy of an agent adds to responses.
+/// The header that an agent's proxy adds to responses.
 const NODE_HEADER: HeaderName = HeaderName::from_static("basic-node");
 
-/// Whether a proxy of an agent answers at `target`, as far as that shows in time.
+/// Whether an agent's proxy responds at `target` within the timeout.
 pub(super) async fn is_proxy(target: SocketAddr, health: &HealthPath) -> bool {
     let looked = timeout(LOOK_MAX, look(target, health)).await;
-    // That nobody answers, or not in HTTP, does not make it a proxy.
+    // No response, or one that is not HTTP, means that it is not a proxy.
     matches!(looked, Ok(Ok(true)))
 }
 

@@ -26,27 +26,28 @@ use super::verdict::Verdict;
 use crate::names::{Lookup, Names};
 use crate::records::{RecordError, Records, System};
 
-/// How often the published verdict is compared with what was found. It bounds how long another's outdated verdict
-/// stands, and how often two agents that both believe to be the owner can write.
+/// How often the published verdict is compared with the probe's result. This bounds how long
+/// another agent's stale verdict lasts, and how often two agents that both consider themselves the
+/// owner can write.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often it is looked at which agents can write.
+/// How often to check which agents can write.
 const ATTENDANCE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How servers are asked.
+/// The timing and thresholds of health checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pace {
     /// Time from one check to the next.
     pub interval: Duration,
     /// How long a check may take.
     pub timeout: Duration,
-    /// Good checks in a row that make a server healthy.
+    /// Consecutive successes that mark a server healthy.
     pub up: u16,
-    /// Bad checks in a row that make it unhealthy.
+    /// Consecutive failures that mark it unhealthy.
     pub down: u16,
 }
 
 impl Pace {
-    /// How an app at `target` is asked for `path`.
+    /// The configuration of a probe that requests `path` from `target`.
     pub fn probe(self, target: impl Into<Target>, path: PathAndQuery) -> ProbeConfig {
         ProbeConfig {
             interval: self.interval,
@@ -62,7 +63,7 @@ impl Pace {
 pub async fn run(registry: Registry, cluster: Cluster, pace: Pace) {
     let own = cluster.identity().id.clone();
     let records = registry.records().clone();
-    // Apart from the probing, which must not wait for a disk.
+    // Runs separately from probing, which must not wait for the disk.
     let giving_signs = attendance::give_signs(records, own.clone(), registry.watch());
     tokio::join!(giving_signs, probe(registry, cluster, own, pace));
 }
@@ -108,19 +109,19 @@ struct Prober {
     tasks: JoinSet<()>,
 }
 
-/// One server to attend to. Another duty ends the attention to the last one and begins anew.
+/// A server that this agent must probe. If any field changes, the probe is restarted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Duty {
     server: NodeId,
     /// As registered.
     address: String,
     health: String,
-    /// Where that leads; or why it cannot be asked there.
+    /// The resolved address, or why it cannot be probed.
     target: Result<SocketAddr, String>,
 }
 
 impl Prober {
-    /// Sees which agents can write. While there are no servers nobody gives signs, and nobody misses any.
+    /// Reads the agents' heartbeats. Without servers, none are written or expected.
     fn look_for_signs(&mut self, servers: &Servers, members: &Members) {
         if servers.is_empty() {
             self.attendance = Attendance::default();
@@ -135,14 +136,14 @@ impl Prober {
         }
     }
 
-    /// Whether this agent has to attend to the server.
+    /// Whether this agent must probe the server.
     fn owns(&self, server: &NodeId, members: &Members) -> bool {
         let now = Instant::now();
         let is_able = |agent: &NodeId| self.attendance.is_able(agent, now);
         owner::of(server, members, is_able) == Some(&self.own)
     }
 
-    /// Begins with what is new among this agent's own servers, and ends what no longer is.
+    /// Starts probes for newly owned servers, and stops those of servers that it no longer owns.
     fn attend_to_own(&mut self, servers: &Servers, members: &Members) {
         let own = servers.iter().filter(|server| {
             // A node with an agent that has taken the name meanwhile keeps it.
@@ -183,7 +184,7 @@ impl Prober {
         }
     }
 
-    /// Deletes verdicts on what is registered no longer, where this agent would be the owner.
+    /// Deletes the verdicts of unregistered servers that this agent would own.
     async fn forget_unregistered(&self, members: &Members) {
         if let Err(error) = self.try_forget_unregistered(members).await {
             warn!(%error, "cannot delete the health records of unregistered servers");
@@ -204,7 +205,7 @@ impl Prober {
     }
 }
 
-/// What there is to do for a server; `None` while its name is being resolved.
+/// The probe to run for a server; `None` while its name is being resolved.
 fn duty(
     server: &Server,
     names: &mut Names,
@@ -216,7 +217,7 @@ fn duty(
         Lookup::Pending => return None,
         Lookup::Failed => Err("its host does not resolve".to_owned()),
         Lookup::Found(target) => match judge(target) {
-            // A node with an agent has begun to announce it meanwhile; it is a server all the same.
+            // An agent has since announced this address as its app, but it is still a valid server.
             Ok(()) | Err(AddressFault::App { .. }) => Ok(target),
             Err(fault) => Err(fault.to_string()),
         },
@@ -229,7 +230,7 @@ fn duty(
     })
 }
 
-/// Asks a server, and publishes each new verdict, until it is aborted.
+/// Probes a server and publishes each new verdict, until the task is aborted.
 async fn attend(records: Records, own: NodeId, duty: Duty, pace: Pace) {
     let mut compare = interval(COMPARE_INTERVAL);
     compare.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -264,7 +265,7 @@ async fn attend(records: Records, own: NodeId, duty: Duty, pace: Pace) {
     }
 }
 
-/// What is found of a server that cannot be asked at all: no number of checks would change it.
+/// The health of a server that cannot be probed at all. Further checks would not change it.
 fn not_askable(reason: &str) -> AppHealth {
     AppHealth {
         state: AppState::Unhealthy,
@@ -279,7 +280,7 @@ struct Publisher {
     records: Records,
     own: NodeId,
     duty: Duty,
-    /// Whether the last write was refused, so that it is said once.
+    /// Whether the last write was refused, so that the failure is logged only once.
     was_refused: bool,
 }
 
@@ -320,7 +321,8 @@ impl Publisher {
         Ok(())
     }
 
-    /// Whether the server is still registered at this address: its duty ends only a moment after its registration.
+    /// Whether the server is still registered at this address. Its probe stops slightly after it is
+    /// unregistered.
     fn is_registered(&self) -> Result<bool, RecordError> {
         let registration = registry::registration(&self.records, &self.duty.server)?;
         Ok(registration

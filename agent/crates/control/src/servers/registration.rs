@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use basic_agent_config::{HealthPath, HostPort, ValueError, labels};
 
-/// Share of the requests of a server that names none, like that of a node.
+/// The default weight of a server, the same as a node's.
 pub const WEIGHT_DEFAULT: u16 = 100;
-/// What is asked of a server that names nothing.
+/// The default health check path.
 pub const HEALTH_DEFAULT: &str = "/health";
 
 /// A server as it was registered.
@@ -20,11 +20,11 @@ pub const HEALTH_DEFAULT: &str = "/health";
 pub struct Registration {
     /// Where every agent reaches it.
     pub address: HostPort,
-    /// What its probe asks for.
+    /// The health check path.
     pub health: HealthPath,
-    /// Its share of the requests, unless an operator decides otherwise.
+    /// Its weight, unless an operator overrides it.
     pub weight: u16,
-    /// Its labels, by the rules of those of a node.
+    /// Its labels, which follow the same rules as a node's.
     pub labels: BTreeMap<String, String>,
 }
 
@@ -36,8 +36,8 @@ pub struct Record {
     weight: u16,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     labels: BTreeMap<String, String>,
-    /// When it was registered at this address, by the clock of the agent that was asked. A removal of an earlier date
-    /// does not hold for it.
+    /// When it was registered at this address, by the registering agent's clock. An earlier removal
+    /// does not apply to it.
     registered: JoinMark,
 }
 
@@ -53,10 +53,10 @@ impl Record {
         }
     }
 
-    /// The registration in it, and when it was made.
+    /// Validates the record, and returns the registration and its time.
     ///
     /// # Errors
-    /// If an address, a path or a label is not one.
+    /// An address, path or label is invalid.
     pub fn read(&self) -> Result<(Registration, JoinMark), ValueError> {
         let pairs: Vec<_> = self.labels.iter().collect();
         let pairs = pairs

@@ -27,12 +27,12 @@ use crate::operations::{Actor, AuditEntry, AuditLog};
 use crate::records::{Batch, RecordError, Records, System};
 use basic_agent_config::HostPort;
 
-/// Servers that can be registered. Each costs some agent a connection a second.
+/// Maximum number of registered servers. Each costs some agent one connection per second.
 pub const SERVERS_MAX: usize = 1024;
-/// How the key of a registration ends.
+/// The key suffix of a registration.
 const KEY_SUFFIX: &str = "/server";
 
-/// What became of a registration.
+/// The result of a registration.
 #[derive(Debug, Clone)]
 pub struct Registered {
     /// The server as it is now.
@@ -41,7 +41,7 @@ pub struct Registered {
     pub created: bool,
 }
 
-/// A server cannot be registered so. Nothing was stored.
+/// Why a registration was rejected. Nothing was stored.
 #[derive(Debug, thiserror::Error)]
 pub enum RegisterError {
     /// A node with an agent has the id.
@@ -52,40 +52,40 @@ pub enum RegisterError {
         /// The node's state.
         state: MemberState,
     },
-    /// The server of that id is elsewhere.
+    /// A server with this id is registered at another address.
     #[error("{id} is registered at {known}, not at {wanted}")]
     Elsewhere {
         /// The id.
         id: NodeId,
-        /// Where it is registered.
+        /// The registered address.
         known: HostPort,
-        /// Where it is to be.
+        /// The requested address.
         wanted: HostPort,
     },
-    /// What is registered under that id is not understood, so it is not known what would be overwritten.
+    /// The existing record with this id cannot be parsed, so overwriting it is unsafe.
     #[error("this agent cannot parse the registration of {id}; a newer one may have written it")]
     Unintelligible {
         /// The id.
         id: NodeId,
     },
-    /// Another server is there.
+    /// Another server is registered at the address.
     #[error("{address} is already registered as {id}")]
     Taken {
         /// The address.
         address: HostPort,
-        /// Whose it is.
+        /// That server's id.
         id: NodeId,
     },
-    /// There are too many.
+    /// The limit on servers is reached.
     #[error("limit of {SERVERS_MAX} registered servers reached")]
     Full,
-    /// The host has no address.
+    /// The host name does not resolve.
     #[error("the host of {0} does not resolve on this agent")]
     Unresolved(HostPort),
-    /// No server can be at the address.
+    /// The address is not allowed for a server.
     #[error(transparent)]
     Address(#[from] AddressFault),
-    /// An agent's proxy answers at the address.
+    /// An agent's proxy responds at the address.
     #[error("{0} is an agent's proxy, so requests would loop; give the address of a server")]
     Proxy(SocketAddr),
     /// The records could not be read or written.
@@ -99,9 +99,10 @@ pub struct Registry {
     records: Records,
     proxy: SocketAddr,
     servers: Arc<watch::Sender<Arc<Servers>>>,
-    /// Held while the records are read and shown, so that what was read first is not shown last.
+    /// Held while the records are read and published, so that an older read cannot replace a newer
+    /// one.
     refreshing: Arc<std::sync::Mutex<()>>,
-    /// One registration at a time, so that what it was checked against is still so when it is stored.
+    /// Serializes registrations, so that their checks still hold when they are stored.
     registering: Arc<Mutex<()>>,
 }
 
@@ -138,7 +139,7 @@ impl Registry {
         self.servers.subscribe()
     }
 
-    /// The records that the servers are made of.
+    /// The underlying records.
     pub fn records(&self) -> &Records {
         &self.records
     }
@@ -151,7 +152,7 @@ impl Registry {
         address::judge(target, members.iter(), self.proxy)
     }
 
-    /// Whether a server of that id is registered, by the records and not by what was last seen of them.
+    /// Whether a server is registered, according to the store rather than the cached list.
     ///
     /// # Errors
     /// [`RecordError`].
@@ -160,10 +161,10 @@ impl Registry {
         Ok(record?.is_some())
     }
 
-    /// Registers a server, or changes its registration; what is registered so already stays as it is. A server moves
-    /// to another address, and a record that is not understood is overwritten, only if `replace` says so. A removal of
-    /// a node with an agent that had the id stays in force for that node. Returns when it is on disk here, with its
-    /// audit record.
+    /// Registers a server or updates its registration. An identical registration changes nothing.
+    /// Changing the address or overwriting an unparsable record requires `replace`. The removal of
+    /// an agent node that had the same id stays in force for that node. Returns once the
+    /// registration and its audit entry are on the local disk.
     ///
     /// # Errors
     /// [`RegisterError`].
@@ -206,8 +207,8 @@ impl Registry {
             };
             let mut batch = Batch::default().put(System::Members, &key(&id), &record)?;
             if stored.is_none() {
-                // What was decided about an earlier bearer of the name does not hold for this one. A removal does not
-                // anyway, by its date; it keeps the earlier bearer out.
+                // Decisions about an earlier node with this id do not apply to the server. Keep the
+                // removal: its date excludes the server, and it still keeps the earlier node out.
                 let prefix = format!("{id}/");
                 let about = documents.iter().filter(|(key, _)| key.starts_with(&prefix));
                 for (key, _) in about.filter(|(key, _)| *key != removal) {
@@ -262,7 +263,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Reads all records anew and shows what they say.
+    /// Rereads all records and publishes the resulting servers.
     fn refresh(&self) -> Result<Arc<Servers>, RecordError> {
         let _one = self
             .refreshing
@@ -282,7 +283,7 @@ impl Registry {
     }
 }
 
-/// The registration of a server at present; `None` also for one that is not understood.
+/// A server's current registration; `None` if it is missing or cannot be parsed.
 ///
 /// # Errors
 /// [`RecordError`].
@@ -298,7 +299,6 @@ pub(super) fn registration(
     Ok(read.map(|(registration, _)| registration))
 }
 
-/// The key of the registration of a server.
 fn key(id: &NodeId) -> String {
     format!("{id}{KEY_SUFFIX}")
 }
@@ -308,7 +308,7 @@ async fn follow(registry: Registry) {
     let mut probes = registry.records.changes(System::Probes);
     loop {
         if let Err(error) = registry.refresh() {
-            // What is known stays so; the next change is tried again.
+            // The previous list stays in use. The next change triggers another attempt.
             error!(%error, "cannot read the registered servers");
         }
         tokio::select! {
@@ -359,8 +359,9 @@ fn document<'d>(documents: &'d [(String, Value)], key: &str) -> Option<&'d Value
     found.map(|(_, document)| document)
 }
 
-/// The date of a registration: now, or that of the last one if the server stays where it was. A removal of an earlier
-/// bearer of the name, dated by the clock of that one, always comes before it.
+/// The time of a registration: now, or the previous time if the address is unchanged. It is always
+/// later than the removal of an earlier node with the same id, which was dated by that node's
+/// clock.
 fn registered(
     before: Option<&(NodeId, Registration, JoinMark)>,
     registration: &Registration,
@@ -379,7 +380,7 @@ fn registered(
     }
 }
 
-/// What a removal holds up to.
+/// The join mark up to which a removal applies.
 fn removal_mark(document: &Value) -> Option<JoinMark> {
     document.get("joined")?.as_u64().map(JoinMark)
 }

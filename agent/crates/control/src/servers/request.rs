@@ -72,23 +72,23 @@ pub enum RegistrationError {
     /// A field is missing.
     #[error("the field \"{field}\" is missing; {example}")]
     Missing {
-        /// Which.
+        /// The field's name.
         field: &'static str,
-        /// What to write.
+        /// An example value.
         example: &'static str,
     },
-    /// Two fields say the same thing in different ways.
+    /// Two equivalent fields have different values.
     #[error("\"{one}\" and \"{other}\" conflict; omit one of them")]
     Contradiction {
-        /// The one field.
+        /// The first field.
         one: &'static str,
-        /// The other.
+        /// The second field.
         other: &'static str,
     },
-    /// The id is not one.
+    /// The id is invalid.
     #[error("\"id\": {0}")]
     Id(NameError),
-    /// The value of a field is not what it takes.
+    /// A field has an invalid value.
     #[error("\"{field}\": {fault}")]
     Value {
         /// The field.
@@ -96,7 +96,7 @@ pub enum RegistrationError {
         /// What is wrong with it.
         fault: ValueError,
     },
-    /// The URL is not one.
+    /// The URL is invalid.
     #[error("\"url\": {} {fault}", Printable::quoted(.url))]
     Url {
         /// What was given.
@@ -114,7 +114,7 @@ pub enum RegistrationError {
         /// The smallest number allowed.
         min: u16,
     },
-    /// A label is no text.
+    /// A label's value is not a string.
     #[error("\"{field}\": the value of {} is not a string; label values must be strings", Printable::quoted(.name))]
     LabelKind {
         /// The field.
@@ -122,7 +122,7 @@ pub enum RegistrationError {
         /// The name of the label.
         name: String,
     },
-    /// A state is asked for that a registration cannot give.
+    /// The request has a status other than active.
     #[error(
         "\"status\": a server is registered as active, not as {}; register it, and then `basic-agent drain` it",
         Printable::quoted(.0)
@@ -131,7 +131,7 @@ pub enum RegistrationError {
 }
 
 impl Request {
-    /// Id and registration, if all is right.
+    /// Validates the request, and returns the id and the registration.
     ///
     /// # Errors
     /// [`RegistrationError`].
@@ -227,7 +227,7 @@ impl Request {
     }
 }
 
-/// The value that one of two fields has, or both alike.
+/// The value of two equivalent fields. If both are set, they must agree.
 fn either<'a, T: PartialEq>(
     (one, first): (&'static str, &'a Option<T>),
     (other, second): (&'static str, &'a Option<T>),

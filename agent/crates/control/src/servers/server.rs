@@ -48,7 +48,7 @@ pub struct Servers {
 }
 
 impl Server {
-    /// A server of which nothing is known but its registration.
+    /// A server with a registration but no verdict or decisions.
     pub(super) fn new(id: NodeId, registration: Registration, registered: JoinMark) -> Self {
         Self {
             id,
@@ -75,7 +75,7 @@ impl Server {
         }
     }
 
-    /// What the probe of its present address has found.
+    /// The probe's verdict for the current address.
     pub fn verdict(&self) -> Option<&Verdict> {
         let address = self.registration.address.to_string();
         self.last_verdict
@@ -83,13 +83,14 @@ impl Server {
             .filter(|verdict| verdict.address == address)
     }
 
-    /// Its share of the requests: the operator's word, or else what was registered.
+    /// Its weight: the operator's override, or else the registered one.
     pub fn weight(&self) -> u32 {
         let registered = u32::from(self.registration.weight);
         self.directive.weight.unwrap_or(registered)
     }
 
-    /// Since when its records say that it is in its state: an operator's decision has no date here.
+    /// When the current state began, according to the records. Operator decisions carry no time
+    /// here.
     fn recorded_since(&self, now: SystemTime) -> SystemTime {
         match (self.state(), self.verdict()) {
             (MemberState::Active | MemberState::Failed, Some(verdict))
@@ -106,7 +107,7 @@ impl Server {
 }
 
 impl Servers {
-    /// These servers at `now`, after those of `before`: what has not changed its state has the date that it had.
+    /// Builds the list that follows `before`. A server whose state is unchanged keeps its `since`.
     pub(super) fn after(before: &Servers, mut list: Vec<Server>, now: SystemTime) -> Self {
         list.sort_by(|a, b| a.id.cmp(&b.id));
         for server in &mut list {
@@ -125,17 +126,17 @@ impl Servers {
         self.list.iter()
     }
 
-    /// The same as a slice.
+    /// The servers as a slice, in the order of their ids.
     pub fn as_slice(&self) -> &[Server] {
         &self.list
     }
 
-    /// How many there are.
+    /// The number of servers.
     pub fn len(&self) -> usize {
         self.list.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no servers.
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()
     }

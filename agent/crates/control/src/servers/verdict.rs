@@ -9,33 +9,34 @@ use basic_balancer::probe::{AppHealth, AppState};
 use basic_membership::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// Bad checks in a row by which a new owner overrules a good verdict of the last one.
+/// Consecutive failures after which a new owner overrules the previous owner's healthy verdict.
 const OVERRULING_FAILURES: u32 = 2;
-/// Longest reason, in characters. It may quote the server.
+/// Maximum length of a reason, in characters. It may quote the server.
 const REASON_MAX: usize = 120;
 
 /// A verdict, as it is stored.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Verdict {
-    /// Whether it is well.
+    /// Whether the server is healthy.
     pub healthy: bool,
-    /// Since when, in milliseconds since 1970 by the clock of the owner of that time.
+    /// When its health last changed, in milliseconds since the Unix epoch, by the clock of the
+    /// owner at that time.
     pub since_ms: u64,
-    /// Why it is not well.
+    /// Why it is unhealthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// The agent that says so.
+    /// The agent that probed it.
     pub by: NodeId,
-    /// How long the check took that found it well.
+    /// The latency of the successful check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub latency_ms: Option<f64>,
-    /// The address that was asked, as registered: a verdict on another says nothing.
+    /// The probed address, as registered. The verdict does not apply to any other address.
     pub address: String,
 }
 
 impl Verdict {
-    /// The verdict that `by` has to publish after `known`, given what its probe of `address` has found; `None` while
-    /// there is nothing new to say.
+    /// The verdict that `by` must publish to replace `known`, given its probe's result for
+    /// `address`. `None` if nothing has changed.
     pub fn after(
         known: Option<&Verdict>,
         found: &AppHealth,
@@ -69,7 +70,8 @@ impl Verdict {
         })
     }
 
-    /// Since when the verdict stands. A moment that no clock can show, which only a faulty agent writes, is 1970.
+    /// When the health last changed. An out-of-range time, which only a faulty agent writes, gives
+    /// the Unix epoch.
     pub fn since(&self) -> SystemTime {
         UNIX_EPOCH
             .checked_add(Duration::from_millis(self.since_ms))
@@ -175,7 +177,7 @@ mod tests {
         assert_eq!(serde_json::from_str::<Verdict>(&stored).unwrap(), verdict);
         let odd = stored.replace("7000", &u64::MAX.to_string());
         let odd: Verdict = serde_json::from_str(&odd).unwrap();
-        // Whatever it is, it is a moment.
+        // Any value must convert without a panic.
         let _ = odd.since();
     }
 }

@@ -21,7 +21,7 @@ const PACE: Pace = Pace {
     down: 2,
 };
 
-/// A server that says whether it is well.
+/// Starts a server whose health follows `well`.
 async fn server(well: Arc<AtomicBool>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

@@ -182,7 +182,7 @@ async fn what_was_decided_about_an_earlier_bearer_of_the_name_does_not_hold() {
 async fn a_removal_of_an_earlier_bearer_of_the_name_stays_and_does_not_hold_for_the_server() {
     let bench = Bench::new();
     let records = bench.registry.records();
-    // By a clock that is far ahead of this one.
+    // Dated by a clock that is far ahead of this one.
     let removal = json!({ "joined": JoinMark::MAX.0 - 1 });
     records
         .put(System::Members, "s1/removed", &removal)
