@@ -18,16 +18,16 @@ use super::{Result, Sink, SinkError, micros, now, rfc3339};
 
 /// With this many dead letters a sink stops, and further changes wait in the source.
 const DEAD_LETTERS_MAX: usize = 10_000;
-/// Jobs that are sent between two looks at the source.
+/// Maximum number of jobs sent between two reads of the source.
 const JOBS_PER_ROUND: usize = 100;
-/// When a dead letter with a transient cause is tried again.
+/// The backoff for retrying a dead letter with a transient cause.
 const REDELIVERY: RetryPolicy =
     RetryPolicy::unlimited(Duration::from_secs(2), Duration::from_secs(3600));
 
 pub(super) struct Delivery {
     event: Event,
     batched: bool,
-    /// The job that is stored if it fails.
+    /// The id of the job that is stored if the delivery fails.
     id: String,
     job: Job,
     /// The ledger entries before and after a change.

@@ -13,7 +13,7 @@ use crate::sync_tasks::timestamp;
 const RETAINED_BYTES_MAX: usize = 1024;
 const HASHES_MAX: usize = 1000;
 
-/// What a receiver is told. The serialized fields are the variables of templates.
+/// The event sent to a receiver. The serialized fields are the template variables.
 #[derive(Default, Serialize)]
 pub(super) struct Event {
     pub(super) task_id: String,
@@ -53,7 +53,7 @@ pub(super) enum Kind {
 pub(super) struct Entry {
     pub(super) key: String,
     pub(super) locator: String,
-    /// Of the last state that was delivered or dead-lettered.
+    /// The revision of the last state that was delivered or dead-lettered.
     pub(super) revision: String,
     pub(super) version: [u64; 2],
     pub(super) time: u64,
@@ -124,7 +124,7 @@ impl Transition {
 }
 
 impl Sink {
-    /// Whether the filter keeps the receiver from knowing this key.
+    /// Whether the filter hides this key from the receiver.
     pub(super) fn excludes(&self, change: &Transition) -> bool {
         self.settings.mapping.filter.is_some() && !change.before.live && !change.after.live
     }

@@ -15,7 +15,8 @@ impl Sink {
         Ok(self.transition(change, before))
     }
 
-    /// The same for a key's current state. `None` if neither the source nor the ledger knows the key.
+    /// Plans the delivery of a key's current state. `None` if neither the source nor the ledger has
+    /// the key.
     pub(super) async fn plan_key(&self, key: &str, locator: &str) -> Result<Option<Transition>> {
         let change = match self.source.get(locator).await? {
             None => self.entry(key)?.map(|entry| entry.deletion()),

@@ -45,7 +45,7 @@ use self::target::Target;
 type Result<T, E = SinkError> = std::result::Result<T, E>;
 type Fields = serde_json::Map<String, serde_json::Value>;
 
-/// What sinks use of the agent.
+/// The parts of the agent that sinks depend on.
 #[derive(Debug)]
 pub struct Parts {
     /// The current settings.

@@ -18,7 +18,7 @@ use tracing::{debug, info};
 use super::{Result, Sinks, digest, worker};
 
 const NODES: Table = Table::new("agent.state.sink-nodes");
-/// The one obstacle that is no fault.
+/// The only obstacle that is not a fault.
 pub(super) const STANDBY: &str = "the cluster is a standby";
 const TICK: Duration = Duration::from_millis(250);
 

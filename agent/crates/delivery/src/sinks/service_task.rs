@@ -13,7 +13,7 @@ use super::store::{JOBS, Job, PROGRESS, Progress, STATUS, Store, TASKS, Work};
 use super::{Result, Sink, SinkError, Sinks, digest, micros, now, rfc3339};
 use crate::sync_tasks::{TaskError, task, timestamp};
 
-/// A round of tasks is in memory at once.
+/// Limits a task's size, because a whole round of tasks is held in memory.
 const TASK_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Serialize, Deserialize)]
@@ -50,7 +50,7 @@ impl Sinks {
                 .await
             {
                 Err(error) if self.task_records(&id)?.is_empty() => return Err(error.into()),
-                // After an error, the same id was submitted at the same time.
+                // An error here means that the same id was submitted concurrently.
                 result => is_new = result.is_ok(),
             }
         }

@@ -27,7 +27,8 @@ pub(super) const TASKS: Table = Table::new("agent.state.sink-tasks");
 pub(super) const JOBS: Table = Table::new("agent.state.sink-jobs");
 pub(super) const LEDGER: Table = Table::new("agent.state.sink-ledger");
 pub(super) const STATUS: Table = Table::new("agent.state.sink-status");
-/// The order of writing: a dead letter is durable before the ledger calls its change handled, and the cursor is last.
+/// The write order: a dead letter is durable before the ledger marks its change as handled, and the
+/// cursor comes last.
 pub(super) const TABLES: [Table; 4] = [TASKS, JOBS, LEDGER, STATUS];
 
 /// Keys in [`STATUS`].
@@ -70,7 +71,7 @@ pub(super) struct Progress {
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Job {
     pub(super) work: Work,
-    /// `None` waits for an operator.
+    /// When to run the job. With `None`, it waits for an operator.
     pub(super) due: Option<u64>,
     pub(super) letter: Option<DeadLetter>,
 }

@@ -36,7 +36,8 @@ pub(super) struct Target {
     progress: watch::Sender<Progress>,
     /// Set by the rate limit and by `Retry-After`.
     not_before: Mutex<Instant>,
-    /// Held by the one request that an open circuit lets through. It has the time of the last such request.
+    /// Held by the single trial request that an open circuit allows. Stores the time of the last
+    /// trial.
     trial: tokio::sync::Mutex<Instant>,
     recovered: Notify,
 }

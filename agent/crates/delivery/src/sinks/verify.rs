@@ -15,7 +15,7 @@ use super::{Result, Sink, SinkError, Sinks, micros, now, rfc3339};
 
 const DIFFERENCES_MAX: usize = 1000;
 const VALUE_CHARS_MAX: usize = 200;
-/// Keys that one repair sends.
+/// Maximum number of keys that one repair sends.
 const REPAIRS_MAX: usize = 10_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -173,13 +173,14 @@ impl Sink {
         Ok(())
     }
 
-    /// `None` if a change that is still on its way explains the differences.
+    /// `None` if a change that is still in flight explains the differences.
     async fn compare(&self, change: &Transition) -> Result<Option<Vec<SinkDifference>>> {
         let differences = self.differences(change).await?;
         if differences.is_empty() {
             return Ok(Some(differences));
         }
-        // The ledger forgets a row that was never delivered, so an old one is not on its way either.
+        // The ledger does not keep a row that was never delivered, so an old row is not in flight
+        // either.
         let is_handled =
             change.is_handled() || now().saturating_sub(change.after.time) > micros(RETENTION);
         let current = self

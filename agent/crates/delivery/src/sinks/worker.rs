@@ -18,14 +18,14 @@ use super::source::{DELETED, Pass};
 use super::store::{JOBS, Job, PROGRESS, Progress, STATUS, Work};
 use super::{Result, Sink, digest, lock, micros, now};
 
-/// After a crash, the deliveries of about this long are repeated.
+/// Deliveries made within about this interval before a crash are repeated.
 const SAVE_INTERVAL: Duration = Duration::from_millis(200);
-/// How often a cursor is saved that has only moved past other tables' changes.
+/// How often to save a cursor that has only advanced past other tables' changes.
 const IDLE_SAVE_INTERVAL: Duration = Duration::from_secs(60);
 const BLOCKED_BACKOFF: Duration = Duration::from_secs(1);
 /// A sink that was further behind than this, or than half of `tombstone_age`, may have missed a tombstone.
 const LAG_SAFE: Duration = Duration::from_secs(600);
-/// Further expired documents are found by a sweep.
+/// Expired documents beyond this limit are found by a sweep.
 const EXPIRED_MAX: usize = 1000;
 
 /// What the source has announced since the last pass began.
@@ -43,7 +43,7 @@ enum Purpose {
     TakeOver,
     /// Record the existing rows without sending them.
     Skip,
-    /// A mapping that is changed back would repeat the task ids that it had before.
+    /// Carries a nonce, because reverting a mapping would otherwise repeat earlier task ids.
     Remap(u64),
     Backfill(u64),
 }
@@ -186,7 +186,7 @@ impl Sink {
 impl Worker<'_> {
     async fn run(mut self, wake: &Notify) {
         loop {
-            // Each must go on when the other cannot.
+            // Run both, even if one of them fails.
             let (changes, jobs) = (self.catch_up().await, self.run_jobs().await);
             let blocked = changes.and(jobs).err().map(|error| error.to_string());
             self.sink.store.progress.send_modify(|progress| {

@@ -20,26 +20,27 @@ use super::retry::{Delivery, Failure, Next, RetryPolicy};
 use super::table::{Id, Job};
 use basic_agent_control::records::{Batch, RecordError, System};
 
-/// Longest time before a retry, but for what is added at random.
+/// Maximum retry backoff, before jitter.
 const DELAY_MAX: Duration = Duration::from_secs(300);
-/// How long the record of a task is kept that is done, if it is not displaced before.
+/// How long a finished task's record is kept, unless it is evicted earlier.
 const KEPT_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
-/// A task that may have been stored, and is not found so often, was not.
+/// If storing a task had an unknown outcome, it counts as not stored after this many failed
+/// lookups.
 const LOOKS_MAX: u32 = 5;
 
 /// How an attempt ended.
 enum Outcome {
-    /// All targets have it, or why not.
+    /// All targets confirmed the write, or the reason why they did not.
     Ended(Result<(), (Failure, String)>),
-    /// It could not be written here for the time being.
+    /// The local write failed temporarily.
     HeldUp(String),
-    /// There is no such record.
+    /// The task's record does not exist.
     Missing,
-    /// The record is another node's, or of a task that is done.
+    /// The task belongs to another node or has finished.
     NotOurs,
 }
 
-/// Makes an attempt, and sees to what follows from how it ended.
+/// Runs one attempt and handles its outcome.
 pub(super) async fn carry_out(shared: Arc<Shared>, id: Id, job: Job) {
     let outcome = attempt(&shared, &id, &job).await;
     match outcome {
@@ -70,7 +71,7 @@ async fn attempt(shared: &Shared, id: &Id, job: &Job) -> Outcome {
             Ok((write, version)) => {
                 let at = moment(SystemTime::now());
                 shared.table().written(id, write, version, &at);
-                // Others may wait for that.
+                // Later tasks for the same document may be waiting for this write.
                 shared.wake.notify_one();
                 write
             }
@@ -80,8 +81,8 @@ async fn attempt(shared: &Shared, id: &Id, job: &Job) -> Outcome {
     Outcome::Ended(confirm::confirmed(shared, id, &job.record, write).await)
 }
 
-/// The record is another node's, or of a task that is done. Where it is still that of the node from which this one
-/// takes the task over, the write that says so may be on its way to the disk.
+/// Classifies a record that belongs to another node or to a finished task. If it still names the
+/// node that the task is being taken over from, the takeover write may not be on disk yet.
 fn not_ours(job: &Job, record: &Record) -> Outcome {
     let from = job.record.told.taken_over_from.as_ref();
     match from == Some(&record.told.node) && !record.told.status.is_final() {
@@ -90,7 +91,7 @@ fn not_ours(job: &Job, record: &Record) -> Outcome {
     }
 }
 
-/// Turns the data into a document; returns the write that it is, and the version.
+/// Writes the task's data as a document. Returns the write's dot and the document's version.
 async fn write(shared: &Shared, id: &Id, job: &Job) -> Result<(Dot, Option<String>), Outcome> {
     let found = shared.records.find::<Record>(System::Tasks, id);
     let (record, revision) = found
@@ -131,10 +132,12 @@ fn batch(
     Ok(batch.delete(System::TaskData, id)?)
 }
 
-/// What a task's data became, by its record at a revision. Until the record is written again it does not name the
-/// version; but the operations of one commit are numbered and dated in their order, and the document's is the one before
-/// the record's. (A fingerprint, which some collections add, is not known then.) Whoever writes the record again must
-/// name it.
+/// Derives the revision of a task's document from the task's record and that record's revision.
+///
+/// The record does not contain the version until it is rewritten. However, the operations of a
+/// commit have consecutive sequence numbers and timestamps, and the document's directly precedes
+/// the record's. (The fingerprint that some collections add cannot be derived.) Any code that
+/// rewrites the record must store the version in it.
 pub(super) fn written_as(record: &Record, revision: &Revision) -> Option<Revision> {
     record.told.written_at.as_ref()?;
     let named = record.told.version.as_ref();
@@ -177,7 +180,7 @@ async fn ended(shared: &Shared, id: &Id, job: &Job, result: Result<(), (Failure,
     }
 }
 
-/// What a task that failed says about its data.
+/// Extends a failed task's error to say whether its data was written.
 fn explained(shared: &Shared, id: &str, reason: String) -> String {
     let table = shared.table();
     let written = table
@@ -216,8 +219,8 @@ fn held_up(shared: &Shared, id: &Id, reason: &str) {
     shared.table().hold_up(id, reason, due(shared, delay));
 }
 
-/// Writes the record of what is so already. If it cannot be, the task is found as it was before after a restart, which
-/// costs a repetition and nothing else.
+/// Persists a result that has already taken effect. If this fails, the task is in its previous
+/// state after a restart, and the only cost is a repeated attempt.
 async fn keep(shared: &Shared, batch: Result<Batch, RecordError>) {
     let kept = match batch {
         Ok(batch) => shared.records.write(batch).await,
@@ -228,7 +231,7 @@ async fn keep(shared: &Shared, batch: Result<Batch, RecordError>) {
     }
 }
 
-/// Deletes the records of tasks that are done.
+/// Deletes the records of finished tasks.
 pub(super) async fn forget(shared: &Shared, over: Vec<Id>) {
     for id in over {
         let mut deleted = shared.records.delete(System::Tasks, &id).await;
@@ -241,7 +244,7 @@ pub(super) async fn forget(shared: &Shared, over: Vec<Id>) {
     }
 }
 
-/// Whether a write that failed may be done all the same.
+/// Whether a failed write may have been applied anyway.
 pub(super) fn may_be_done(error: &RecordError) -> bool {
     matches!(
         error,
@@ -259,7 +262,7 @@ fn was_not_stored(shared: &Shared, id: &str) -> bool {
     works && shared.table().held_up(id) >= LOOKS_MAX
 }
 
-/// What it means that the data could not be written.
+/// Classifies a failure to write the task's data.
 fn failed(error: &RecordError) -> Outcome {
     match error {
         RecordError::Write(WriteError::Refused(
@@ -292,7 +295,7 @@ fn due(shared: &Shared, delay: Duration) -> (Duration, String) {
     (shared.began.elapsed() + delay, at)
 }
 
-/// Without random numbers delays are merely not spread.
+/// If the random source fails, the backoff merely has no jitter.
 fn random() -> u64 {
     getrandom::u64().unwrap_or(0)
 }

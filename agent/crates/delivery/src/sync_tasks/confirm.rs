@@ -12,13 +12,14 @@ use super::progress::{self, Known, Progress};
 use super::record::{Record, TargetStatus, moment};
 use super::retry::Failure;
 
-/// Before the replica is asked for the first time what its peers have; doubled each time, until it tells by itself.
+/// Delay before the first status refresh. It doubles until it reaches the replica's own reporting
+/// interval.
 const FIRST_LOOK: Duration = Duration::from_millis(1);
-/// The replica tells by itself so often.
+/// How often the replica publishes its status without being asked.
 const TOLD_EVERY: Duration = Duration::from_millis(50);
-/// Targets that the replica does not link to are asked so often.
+/// How often to poll targets that the replica has no direct link to.
 const ASKED_EVERY: Duration = Duration::from_secs(1);
-/// Targets that an error names.
+/// Maximum number of targets listed in an error.
 const NAMED_MAX: usize = 8;
 
 /// Waits until all targets have the write on their disks.
@@ -30,7 +31,7 @@ pub(super) async fn confirmed(
 ) -> Result<(), (Failure, String)> {
     let targets = record.told.targets.iter();
     let unconfirmed = targets.filter(|(_, target)| target.status != TargetStatus::Confirmed);
-    // Names that are no ids can only come from a record of another version.
+    // Names that are not valid node ids can only come from a record written by another version.
     let mut waiting: Vec<NodeId> = unconfirmed
         .filter_map(|(name, _)| name.parse().ok())
         .collect();
@@ -53,7 +54,7 @@ pub(super) async fn confirmed(
         }
         tokio::select! {
             changed = status.changed() => if changed.is_err() {
-                // The replica has stopped, and the agent will.
+                // The replica has stopped, so the agent is about to stop too.
                 std::future::pending::<()>().await;
             },
             Ok(()) = members.changed() => {}
@@ -71,18 +72,18 @@ pub(super) async fn confirmed(
     }
 }
 
-/// What a look at the targets has shown.
+/// The result of checking the targets once.
 #[derive(Debug, Default)]
 struct Round {
     awaited: usize,
-    /// One of those that are awaited says nothing unless it is asked.
+    /// An awaited target has no direct link and must be polled.
     is_far: bool,
     down: Vec<String>,
     gone: Vec<String>,
 }
 
 impl Round {
-    /// How the attempt ends; `None` while it is worth waiting.
+    /// The attempt's result, or `None` while it is worth waiting.
     fn result(self) -> Option<Result<(), (Failure, String)>> {
         let Round {
             awaited,
@@ -107,7 +108,8 @@ impl Round {
     }
 }
 
-/// Looks at the targets that have not confirmed, keeps those that still have not, and tells the table.
+/// Checks the unconfirmed targets, removes those that have confirmed from `waiting`, and updates
+/// the task table.
 fn look(shared: &Shared, id: &str, waiting: &mut Vec<NodeId>, write: Dot) -> Round {
     let status = shared.replica.status().borrow().clone();
     let mut round = Round::default();
@@ -141,7 +143,7 @@ fn look(shared: &Shared, id: &str, waiting: &mut Vec<NodeId>, write: Dot) -> Rou
     round
 }
 
-/// Whether the replica knows a target and does not link to it, as in a large cluster.
+/// Whether the replica knows a target but has no direct link to it, as in a large cluster.
 fn is_far(target: &NodeId, status: &Status) -> bool {
     let mut peers = status.peers.iter();
     peers.any(|peer| !peer.near && peer.peer.as_str() == target.as_str())
@@ -172,7 +174,7 @@ mod tests {
         assert_eq!(round(1, &["n2: away"], &["n3: gone"]).result(), None);
         let passing = Err((Failure::Passing, "n2: away".to_owned()));
         assert_eq!(round(0, &["n2: away"], &[]).result(), Some(passing));
-        // Trying again would never complete it.
+        // No retry could complete the task.
         let lasting = Err((Failure::Lasting, "n3: gone; n2: away".to_owned()));
         assert_eq!(
             round(0, &["n2: away"], &["n3: gone"]).result(),

@@ -27,7 +27,7 @@ use basic_agent_control::records::{Batch, RecordError, Records, System};
 #[derive(Clone)]
 pub struct SyncTasks(pub(super) Arc<Shared>);
 
-/// What the door and the workers have in common.
+/// State shared by the handle and the workers.
 pub(super) struct Shared {
     pub(super) records: Records,
     pub(super) replica: Handle,
@@ -37,16 +37,16 @@ pub(super) struct Shared {
     collections: BTreeMap<String, CollectionSettings>,
     pub(super) began: Instant,
     table: Mutex<TaskTable>,
-    /// There may be something to do.
+    /// Wakes the dispatcher when a task may be ready.
     pub(super) wake: Notify,
 }
 
-/// A request that was taken.
+/// The result of an accepted request.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Submitted {
-    /// The task is on disk here, and will be carried out.
+    /// The task is on the local disk and will be run.
     New(TaskView),
-    /// It was taken before; nothing has changed.
+    /// The task was accepted earlier; nothing has changed.
     Known(TaskView),
 }
 
@@ -57,8 +57,8 @@ impl fmt::Debug for SyncTasks {
 }
 
 impl SyncTasks {
-    /// Finds the tasks that this node has in its store, and returns the task that carries them out, for as long as the
-    /// agent runs and once the node has caught up with the others.
+    /// Loads this node's tasks from the store. Also returns the future that runs them: it starts
+    /// once the node has caught up with its peers, and runs until the agent stops.
     ///
     /// # Errors
     /// [`RecordError`]: the store cannot be read.
@@ -89,8 +89,9 @@ impl SyncTasks {
         Ok((tasks, running))
     }
 
-    /// Accepts a task: returns when it is on disk here. One with the id and the contents of another is that one. Given
-    /// up half-way, it goes on all the same, so that nothing is stored that nobody carries out.
+    /// Accepts a task and returns once it is on the local disk. Resubmitting the same id and
+    /// contents is idempotent. The submission continues if the caller is cancelled, so a stored
+    /// task is always queued.
     ///
     /// # Errors
     /// [`SubmitError`].
@@ -98,7 +99,7 @@ impl SyncTasks {
         let shared = self.0.clone();
         match tokio::spawn(async move { shared.submit(task).await }).await {
             Ok(submitted) => submitted,
-            // It runs on this runtime, which ends with the process.
+            // Only a runtime shutdown cancels it, so the process is exiting.
             Err(error) if error.is_cancelled() => {
                 Err(RecordError::Write(WriteError::Unknown).into())
             }
@@ -106,7 +107,7 @@ impl SyncTasks {
         }
     }
 
-    /// A task, also one that another node carries out, as far as is known here.
+    /// Looks up a task. For another node's task, returns the state that has replicated here.
     ///
     /// # Errors
     /// [`RecordError`].
@@ -121,17 +122,17 @@ impl SyncTasks {
         }
     }
 
-    /// The newest tasks of this node first, at most so many, of one status or of all.
+    /// Up to `limit` of this node's tasks, newest first, optionally filtered by status.
     pub fn list(&self, status: Option<Status>, limit: usize) -> Vec<TaskView> {
         self.0.table().list(status, limit)
     }
 
-    /// What has become of this node's tasks since its start.
+    /// Statistics of this node's tasks since the agent started.
     pub fn statistics(&self) -> Statistics {
         self.0.table().statistics()
     }
 
-    /// How many there are now.
+    /// The current task counts.
     pub fn counts(&self) -> Counts {
         self.0.table().counts()
     }
@@ -168,7 +169,8 @@ impl Shared {
                 return self.lost_the_race(&id, &fingerprint, error);
             }
             stored => {
-                // What may be stored is looked for before anything is done about it.
+                // Queue the task even if the write's outcome is unknown. A worker looks up the
+                // record before it acts.
                 self.table()
                     .accept(id.as_str().into(), record.clone(), document);
                 self.wake.notify_one();
@@ -178,7 +180,7 @@ impl Shared {
         Ok(Submitted::New(shown(&id, record)))
     }
 
-    /// The task with this id, if there is one that says the same.
+    /// The existing task with this id, if its contents match.
     fn known(&self, id: &str, fingerprint: &str) -> Result<Option<Submitted>, SubmitError> {
         let own = {
             let table = self.table();
@@ -197,7 +199,8 @@ impl Shared {
         }
     }
 
-    /// A task was not stored: because another request with its id was faster, or for some other reason.
+    /// Handles a failure to store a task, which may mean that a concurrent request with the same id
+    /// won.
     fn lost_the_race(
         &self,
         id: &str,
@@ -222,7 +225,7 @@ impl Shared {
         self.records.get(System::Tasks, id)
     }
 
-    /// Whether the collection will take the data.
+    /// Checks that the collection accepts the data.
     fn check(&self, task: &Task) -> Result<(), SubmitError> {
         let collection = task.document.collection().as_str();
         let settings = self
@@ -278,7 +281,7 @@ impl Shared {
     }
 }
 
-/// What stores a task: its record, if there is none yet, and its data.
+/// The batch that stores a task: its record, on condition that none exists, and its data.
 fn batch(id: &str, record: &Record, data: bytes::Bytes) -> Result<Batch, RecordError> {
     let batch = Batch::default().put_if(System::Tasks, id, record, Condition::Absent)?;
     Ok(batch.put_text(System::TaskData, id, data)?)

@@ -10,32 +10,32 @@ use basic_sync::model::{Dot, PeerId};
 // The released name.
 pub use Progress as Standing;
 
-/// Where a target stands.
+/// A target's progress towards confirming a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Progress {
-    /// It has the write on its disk.
+    /// The target has the write on disk.
     Confirmed,
-    /// It is there and may confirm any moment.
+    /// The target is up and may confirm at any moment.
     Awaited,
-    /// It is away, for this reason, and may come back.
+    /// The target is down for this reason, and may return.
     Down(String),
-    /// It will not come back.
+    /// The target will not return.
     Gone(String),
 }
 
-/// What is known of a node that is not this one.
+/// The membership status of another node.
 #[derive(Debug, Clone)]
 pub enum Known {
-    /// It is a member.
+    /// The node is a member.
     Member(Box<Member>),
-    /// It was one, and has not been heard since this node started.
+    /// The node is on the roster but has not been seen since this node started.
     Away,
-    /// It is no node of this cluster.
+    /// The node does not belong to this cluster.
     No,
 }
 
 impl Known {
-    /// What the cluster knows of a node.
+    /// Looks a node up among the members and on the roster.
     pub fn of(id: &NodeId, cluster: &Cluster) -> Self {
         match cluster.members().find(id) {
             Some(member) => Self::Member(Box::new(member.clone())),
@@ -44,7 +44,7 @@ impl Known {
         }
     }
 
-    /// Whether data can be brought to it, now or later.
+    /// Whether data can reach the node, now or later.
     pub fn can_be_target(&self) -> bool {
         match self {
             Self::Member(member) => member.state != MemberState::Removed,
@@ -53,7 +53,7 @@ impl Known {
         }
     }
 
-    /// Whether a node that an operator has removed is gone: it runs no longer, and has not joined again.
+    /// Whether a removed node is gone: it has stopped and has not rejoined.
     pub fn is_gone(&self) -> bool {
         match self {
             Self::Member(member) => member.state == MemberState::Removed && !member.live,
@@ -62,7 +62,7 @@ impl Known {
         }
     }
 
-    /// Where it stands while it has not confirmed.
+    /// The node's progress while it has not confirmed.
     pub fn unconfirmed(&self) -> Progress {
         match self {
             Self::No => Progress::Gone("it is no longer a member of the cluster".to_owned()),
@@ -83,7 +83,7 @@ fn by_state(state: MemberState, present: bool) -> Progress {
     }
 }
 
-/// Where a target stands that is not this node.
+/// The progress of a target other than this node.
 pub fn of(
     target: &NodeId,
     write: Dot,
@@ -111,7 +111,7 @@ mod tests {
         ] {
             assert!(awaited(state, true), "{state}");
         }
-        // Called failed by an operator, and alive.
+        // Marked as failed by an operator, but alive.
         assert!(awaited(MemberState::Failed, true));
         for state in [
             MemberState::Failed,

@@ -15,32 +15,32 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
 use std::time::Duration;
 
-/// Of so many tasks that are taken, one is the oldest that waits.
+/// One in this many picks takes the oldest waiting task.
 pub const AGED_EVERY: u64 = 8;
 
-/// There is no room for a task.
+/// The queue has no capacity for a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{waiting} tasks are already queued, {before} of them with this priority or a higher one")]
 pub struct Full {
-    /// How many wait.
+    /// The number of waiting tasks.
     pub waiting: usize,
-    /// How many of them would go first.
+    /// How many of them would run first.
     pub before: usize,
 }
 
-/// Tasks that wait. `D` names documents.
+/// The waiting tasks. `D` identifies a document.
 #[derive(Debug)]
 pub struct Queue<D> {
     places: usize,
-    /// Places that are held, by priority.
+    /// The number of reserved slots, by priority.
     held: BTreeMap<i64, usize>,
-    /// What may be taken now, by age.
+    /// Tasks that are ready to run, by age.
     ready: BTreeMap<u64, Waiting<D>>,
-    /// The same by priority.
+    /// The ready tasks, by priority.
     order: BTreeSet<(Reverse<i64>, u64)>,
-    /// What may be taken later, by when.
+    /// Delayed tasks, by due time.
     later: BTreeMap<(Duration, u64), Waiting<D>>,
-    /// Tasks that are not written yet, by document; also those that were taken.
+    /// Tasks that have not written their document yet, by document. Includes running tasks.
     lines: HashMap<D, BTreeSet<u64>>,
     taken: u64,
 }
@@ -48,12 +48,12 @@ pub struct Queue<D> {
 #[derive(Debug, Clone)]
 struct Waiting<D> {
     priority: i64,
-    /// Unless it is written.
+    /// `None` once the document is written.
     document: Option<D>,
 }
 
 impl<D: Clone + Eq + Hash> Queue<D> {
-    /// An empty one.
+    /// Creates an empty queue with capacity `places`.
     pub fn new(places: usize) -> Self {
         Self {
             places,
@@ -66,12 +66,12 @@ impl<D: Clone + Eq + Hash> Queue<D> {
         }
     }
 
-    /// How many wait, or are about to.
+    /// The number of reserved slots: tasks that are waiting or about to be queued.
     pub fn waiting(&self) -> usize {
         self.held.values().sum()
     }
 
-    /// Holds a place for a task.
+    /// Reserves a slot for a task.
     ///
     /// # Errors
     /// [`Full`].
@@ -85,12 +85,12 @@ impl<D: Clone + Eq + Hash> Queue<D> {
         Ok(())
     }
 
-    /// The same where it must be had.
+    /// Reserves a slot even if the queue is full.
     pub fn hold_anyway(&mut self, priority: i64) {
         *self.held.entry(priority).or_default() += 1;
     }
 
-    /// Gives a place back.
+    /// Releases a slot.
     pub fn let_go(&mut self, priority: i64) {
         if let Some(held) = self.held.get_mut(&priority) {
             *held -= 1;
@@ -100,7 +100,8 @@ impl<D: Clone + Eq + Hash> Queue<D> {
         }
     }
 
-    /// Puts a task in its place, to be taken from now on; `document` is what it will write.
+    /// Enqueues a task in its reserved slot, ready to run. `document` is the document that it will
+    /// write.
     pub fn put(&mut self, number: u64, priority: i64, document: Option<D>) {
         if let Some(document) = &document {
             self.lines
@@ -112,14 +113,14 @@ impl<D: Clone + Eq + Hash> Queue<D> {
         self.ready.insert(number, Waiting { priority, document });
     }
 
-    /// Puts a task that was taken in a place again, to be taken at `due`; `document` is what it has still to write.
+    /// Requeues a task to run at `due`. `document` is the document that it has yet to write.
     pub fn put_later(&mut self, number: u64, priority: i64, document: Option<D>, due: Duration) {
         self.hold_anyway(priority);
         self.later
             .insert((due, number), Waiting { priority, document });
     }
 
-    /// A task that was taken has written its document, or never will.
+    /// Records that a dequeued task has written its document, or never will.
     pub fn written(&mut self, number: u64, document: &D) {
         if let Some(line) = self.lines.get_mut(document) {
             line.remove(&number);
@@ -129,12 +130,12 @@ impl<D: Clone + Eq + Hash> Queue<D> {
         }
     }
 
-    /// When the next of those that wait for a moment may be taken.
+    /// When the next delayed task is due.
     pub fn next_due(&self) -> Option<Duration> {
         self.later.keys().next().map(|(due, _)| *due)
     }
 
-    /// Takes the next task out of its place.
+    /// Dequeues the next task and releases its slot.
     pub fn take(&mut self, now: Duration) -> Option<u64> {
         self.wake(now);
         let aged = self.taken % AGED_EVERY == AGED_EVERY - 1;
@@ -163,7 +164,8 @@ impl<D: Clone + Eq + Hash> Queue<D> {
         }
     }
 
-    /// Who goes first where this one is next; nobody, while the head of its line is being written or waits for a moment.
+    /// The task to run when `number` is picked: the earliest one for the same document. `None`
+    /// while that task is running or delayed.
     fn head(&self, number: u64) -> Option<u64> {
         let Some(document) = self.ready.get(&number)?.document.as_ref() else {
             return Some(number);

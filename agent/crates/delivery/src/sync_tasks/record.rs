@@ -1,4 +1,4 @@
-//! A task as it is kept in `agent.tasks` under its id, and as it is shown.
+//! A task's stored form, kept in `agent.tasks` under its id, and its displayed form.
 //!
 //! Other agents and later versions read this format: fields may be added but never changed.
 
@@ -7,19 +7,19 @@ use std::time::SystemTime;
 pub use basic_agent_api_types::tasks::{Status, Target, TargetStatus, TaskView, Told};
 use serde::{Deserialize, Serialize};
 
-/// A task as it is kept.
+/// A task's stored record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Its place in the order in which the node accepted tasks.
+    /// The task's sequence number, in the order in which the node accepted tasks.
     pub number: u64,
-    /// The same for tasks that say the same.
+    /// A hash of the task's contents.
     pub fingerprint: String,
-    /// What is shown.
+    /// The fields that the API shows.
     #[serde(flatten)]
     pub told: Told,
 }
 
-/// A moment as text.
+/// Formats a time as RFC 3339 with milliseconds.
 pub fn moment(time: SystemTime) -> String {
     humantime::format_rfc3339_millis(time).to_string()
 }

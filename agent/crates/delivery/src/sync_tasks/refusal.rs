@@ -4,33 +4,34 @@ use super::queue::Full;
 use super::task::TaskError;
 use basic_agent_control::records::RecordError;
 
-/// A task was not accepted. Nothing has changed, unless the error of the store says that this is not known.
+/// A task was rejected. Nothing has changed, unless the store's error says that the outcome is
+/// unknown.
 #[derive(Debug, thiserror::Error)]
 pub enum SubmitError {
     /// There is no such node.
     #[error("unknown node \"{node}\"{}; known nodes: {}", did_you_mean(.nearest.as_deref()), .known.join(", "))]
     Unknown {
-        /// What was asked for.
+        /// The requested node.
         node: String,
-        /// What was probably meant.
+        /// The closest known name.
         nearest: Option<String>,
-        /// All there are.
+        /// All known nodes.
         known: Vec<String>,
     },
-    /// Another task has its id.
+    /// A task with different contents has the same id.
     #[error("the task \"{0}\" already exists with different content; use a new id, or omit it")]
     OtherContents(String),
     /// The queue is full.
     #[error("the queue of this node is full: {0}; the task was not accepted")]
     Full(#[from] Full),
-    /// The collection holds no documents that can be put.
+    /// The collection's merge rule does not allow putting a document.
     #[error(
         "the collection \"{collection}\" merges as a {merge} and does not accept objects; use another data_type"
     )]
     Merge {
-        /// Which.
+        /// The collection.
         collection: String,
-        /// Its rule.
+        /// The collection's merge rule.
         merge: &'static str,
     },
     /// The data is too large.
@@ -38,20 +39,20 @@ pub enum SubmitError {
         "\"data\" has {bytes} bytes; at most {most} are allowed in the collection \"{collection}\""
     )]
     TooLarge {
-        /// Where.
+        /// The collection.
         collection: String,
-        /// How many bytes it has.
+        /// The size of the data.
         bytes: usize,
-        /// How many it may have.
+        /// The size limit in bytes.
         most: u64,
     },
-    /// The request makes no sense.
+    /// The request is invalid.
     #[error(transparent)]
     Task(#[from] TaskError),
-    /// The system gave no random numbers for an id.
+    /// The system's random source failed while generating an id.
     #[error("cannot generate random bytes")]
     Random,
-    /// It could not be stored, or it is not known whether it was.
+    /// The task could not be stored, or the outcome is unknown.
     #[error(transparent)]
     Record(#[from] RecordError),
 }

@@ -16,7 +16,7 @@ use super::table::TaskTable;
 use super::takeover;
 use basic_agent_control::records::{RecordError, Records, System};
 
-/// Puts this node's tasks on the table as the store has them; returns how many of them are not done.
+/// Loads this node's tasks from the store into the table. Returns the number of unfinished ones.
 pub(super) fn find(
     table: &mut TaskTable,
     records: &Records,
@@ -24,7 +24,7 @@ pub(super) fn find(
 ) -> Result<usize, RecordError> {
     let is_own = |record: &Record| record.told.node == own.as_str();
     let mut found: Vec<(String, Record)> = records.some(System::Tasks, is_own)?;
-    // Those that are done in the order in which they were, and the others in the order in which they came.
+    // Finished tasks in order of completion, the others in order of acceptance.
     found.sort_by_cached_key(|(_, record)| (record.told.finished_at.clone(), record.number));
     let mut unfinished = 0;
     for (id, mut record) in found {
@@ -47,8 +47,8 @@ pub(super) fn find(
     Ok(unfinished)
 }
 
-/// Carries out tasks for as long as the agent runs. It begins once this node has what its peers have: a store that was
-/// restored may show tasks as waiting that were done long ago.
+/// Runs tasks until the agent stops. Waits first for this node to catch up with its peers, because
+/// a restored store may show long-finished tasks as waiting.
 pub(super) async fn run(shared: Arc<Shared>) {
     has_caught_up(&shared).await;
     let over = shared.table().forget();
@@ -70,7 +70,8 @@ async fn work(shared: &Arc<Shared>) {
             () = shared.wake.notified() => {}
             () = until(shared.began, due), if due.is_some() && running.len() < workers => {}
             Some(ended) = running.join_next() => {
-                // A panic is a defect; the agent names this part and stops.
+                // A panic is a bug. Propagate it, so that the agent reports this component and
+                // stops.
                 if let Err(error) = ended && error.is_panic() {
                     warn!("a task failed");
                     std::panic::resume_unwind(error.into_panic());
@@ -92,7 +93,7 @@ async fn has_caught_up(shared: &Shared) {
         })
     });
     if announced.await.is_err() {
-        // Gossip has stopped, and the agent will.
+        // Gossip has stopped, so the agent is about to stop too.
         std::future::pending::<()>().await;
     }
 }

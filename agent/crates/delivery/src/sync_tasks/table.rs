@@ -22,20 +22,20 @@ pub use TaskTable as Board;
 
 use entry::Entry;
 
-/// Tasks that are done and remembered.
+/// Maximum number of finished tasks that are retained.
 pub const FINISHED_MAX: usize = 1000;
 
 /// The id of a task.
 pub type Id = Arc<str>;
 
-/// The tasks.
+/// This node's queued, running and finished tasks.
 #[derive(Debug)]
 pub struct TaskTable {
     queue: Queue<Key>,
     entries: HashMap<Id, Entry>,
-    /// The ids of those that are not done, by number.
+    /// The ids of unfinished tasks, by sequence number.
     numbers: HashMap<u64, Id>,
-    /// In the order in which they were done.
+    /// In order of completion.
     finished: VecDeque<Id>,
     finished_max: usize,
     last: u64,
@@ -44,7 +44,7 @@ pub struct TaskTable {
 }
 
 impl TaskTable {
-    /// An empty one with so many places for tasks that wait, which remembers so many that are done.
+    /// Creates an empty table that queues `places` tasks and retains `finished_max` finished ones.
     pub fn new(places: usize, finished_max: usize) -> Self {
         Self {
             queue: Queue::new(places),
@@ -58,7 +58,7 @@ impl TaskTable {
         }
     }
 
-    /// Holds a place for a task that is about to be stored, under this number.
+    /// Reserves a slot for a task that is about to be stored, and returns its sequence number.
     ///
     /// # Errors
     /// [`Full`].
@@ -69,18 +69,18 @@ impl TaskTable {
         Ok(self.next_number())
     }
 
-    /// A number after all that tasks have had here.
+    /// Allocates the next sequence number.
     pub fn next_number(&mut self) -> u64 {
         self.last += 1;
         self.last
     }
 
-    /// Gives the place back: it was not stored.
+    /// Releases the slot of a task that was not stored.
     pub fn let_go(&mut self, priority: i64) {
         self.queue.let_go(priority);
     }
 
-    /// A task for which a place is held is stored.
+    /// Queues a stored task in its reserved slot.
     pub fn accept(&mut self, id: Id, record: Record, document: Key) {
         self.statistics.total_sync_tasks += 1;
         self.queue
@@ -89,8 +89,8 @@ impl TaskTable {
         self.entries.insert(id, Entry::new(record, document, None));
     }
 
-    /// A task is found in the store, at the start or when its node was removed; those that are done come in the order
-    /// in which they were.
+    /// Adds a task found in the store, at startup or after its node was removed. Finished tasks
+    /// must be added in order of completion.
     pub fn resume(&mut self, id: Id, mut record: Record, document: Key, write: Option<Dot>) {
         self.last = self.last.max(record.number);
         if record.told.status.is_final() {
@@ -108,7 +108,7 @@ impl TaskTable {
         self.entries.insert(id, Entry::new(record, document, write));
     }
 
-    /// Takes the next task to be carried out.
+    /// Dequeues the next task and marks it as running.
     pub fn take(&mut self, now: Duration) -> Option<(Id, Job)> {
         let id = self.numbers.get(&self.queue.take(now)?)?.clone();
         let entry = self.entries.get_mut(&id)?;
@@ -135,7 +135,7 @@ impl TaskTable {
         self.queue.next_due()
     }
 
-    /// The data of a task has become a document; its targets are waited for from now on.
+    /// Records that a task's document is written. The task now waits for its targets.
     pub fn written(&mut self, id: &str, write: Dot, version: Option<String>, at: &str) {
         let Some(entry) = self.entries.get_mut(id) else {
             return;
@@ -148,7 +148,7 @@ impl TaskTable {
         self.queue.written(entry.record.number, &entry.document);
     }
 
-    /// A target of a task has confirmed.
+    /// Records a target's confirmation.
     pub fn confirmed(&mut self, id: &str, target: &str, at: &str) {
         let Some(entry) = self.entries.get_mut(id) else {
             return;
@@ -164,7 +164,7 @@ impl TaskTable {
         }
     }
 
-    /// What keeps a target of a task from confirming.
+    /// Records why a target has not confirmed.
     pub fn explain(&mut self, id: &str, target: &str, reason: Option<&str>) {
         let Some(entry) = self.entries.get_mut(id) else {
             return;
@@ -174,7 +174,7 @@ impl TaskTable {
         }
     }
 
-    /// An attempt has failed; the next is due at a moment. Returns what is to be recorded.
+    /// Schedules a retry at `due` after a failed attempt. Returns the record to persist.
     pub fn retry(
         &mut self,
         id: &str,
@@ -188,8 +188,8 @@ impl TaskTable {
         Some(entry.put_later(&mut self.queue, error, due))
     }
 
-    /// A task could not even be written, which is no fault of its targets: it waits, and no retry is used up. Returns
-    /// how often that happened in a row.
+    /// Delays a task whose local write failed. The targets are not at fault, so no retry is used
+    /// up. Returns the number of consecutive write failures.
     pub fn hold_up(&mut self, id: &str, error: &str, due: (Duration, String)) -> u32 {
         let Some(entry) = self.entries.get_mut(id) else {
             return 0;
@@ -199,12 +199,13 @@ impl TaskTable {
         entry.held_up
     }
 
-    /// How often in a row a task could not be written.
+    /// The number of consecutive failures to write a task's document.
     pub fn held_up(&self, id: &str) -> u32 {
         self.entries.get(id).map_or(0, |entry| entry.held_up)
     }
 
-    /// A task is done, with an error or without. Returns what is to be recorded, and what is to be forgotten.
+    /// Finishes a task, successfully or with `error`. Returns the record to persist and the ids of
+    /// evicted tasks.
     pub fn finish(
         &mut self,
         id: &Id,
@@ -237,7 +238,7 @@ impl TaskTable {
         Some((record, self.forget()))
     }
 
-    /// What is remembered of tasks that are done is bounded; returns what no longer is.
+    /// Evicts the oldest finished tasks beyond the limit, and returns their ids.
     pub fn forget(&mut self) -> Vec<Id> {
         let over = self.finished.len().saturating_sub(self.finished_max);
         let forgotten: Vec<Id> = self.finished.drain(..over).collect();
@@ -247,7 +248,7 @@ impl TaskTable {
         forgotten
     }
 
-    /// A task turns out to be none of this node's: it was never stored, or another node has it.
+    /// Removes a task that was never stored or that belongs to another node.
     pub fn drop_task(&mut self, id: &str) {
         if let Some(entry) = self.entries.remove(id) {
             self.numbers.remove(&entry.record.number);
@@ -255,17 +256,17 @@ impl TaskTable {
         }
     }
 
-    /// A task as it is kept.
+    /// A task's stored form.
     pub fn record(&self, id: &str) -> Option<&Record> {
         self.entries.get(id).map(|entry| &entry.record)
     }
 
-    /// A task as it is shown.
+    /// A task's displayed form.
     pub fn view(&self, id: &str) -> Option<TaskView> {
         self.entries.get(id).map(|entry| entry.view(id))
     }
 
-    /// The newest tasks first, at most so many, of one status or of all.
+    /// Up to `limit` tasks, newest first, optionally filtered by status.
     pub fn list(&self, status: Option<Status>, limit: usize) -> Vec<TaskView> {
         let wanted = self
             .entries
@@ -280,12 +281,12 @@ impl TaskTable {
             .collect()
     }
 
-    /// What has become of all since the start.
+    /// Statistics of all tasks since the agent started.
     pub fn statistics(&self) -> Statistics {
         self.statistics.clone()
     }
 
-    /// How many there are of which sort.
+    /// The number of tasks in each state.
     pub fn counts(&self) -> Counts {
         let mut counts = Counts {
             refused: self.refused,

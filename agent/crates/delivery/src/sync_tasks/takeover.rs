@@ -27,12 +27,13 @@ use super::progress::Known;
 use super::record::{Record, Status, moment};
 use basic_agent_control::records::{Batch, RecordError, System};
 
-/// How often it is looked which nodes were removed.
+/// How often to check for removed nodes.
 const LOOK: Duration = Duration::from_secs(5);
-/// How often their tasks are looked for again: a node that was away may bring one that no other had.
+/// How often to search again for their tasks: a returning node may bring one that no other node
+/// had.
 const SEARCH: Duration = Duration::from_secs(300);
 
-/// Takes over what falls to this node, for as long as the agent runs.
+/// Takes over the tasks assigned to this node until the agent stops.
 pub(super) async fn keep_taking_over(shared: &Shared) {
     let own = BTreeSet::from([shared.own.clone()]);
     while take_over(shared, &own).await.is_err() {
@@ -59,7 +60,7 @@ pub(super) async fn keep_taking_over(shared: &Shared) {
     }
 }
 
-/// The removed nodes whose tasks fall to this one.
+/// The removed nodes whose tasks this node takes over.
 fn left_to_this_node(cluster: &Cluster) -> BTreeSet<NodeId> {
     let members = cluster.members();
     let takes_traffic =
@@ -75,16 +76,16 @@ fn left_to_this_node(cluster: &Cluster) -> BTreeSet<NodeId> {
     removed.map(|(id, _)| id.clone()).collect()
 }
 
-/// Takes over what these nodes have not finished.
+/// Takes over the unfinished tasks of these nodes.
 async fn take_over(shared: &Shared, nodes: &BTreeSet<NodeId>) -> Result<(), RecordError> {
     if nodes.is_empty() {
         return Ok(());
     }
-    // Meanwhile this node does not know what it has.
+    // The store is incomplete while it bootstraps.
     let mut status = shared.replica.status();
     // A stopped replica takes nothing over.
     let _ = status.wait_for(|status| !status.filling).await;
-    // What this node has accepted since is in its queue, or about to be.
+    // Tasks that this node accepted since it started are already queued, or about to be.
     let began = moment(SystemTime::now() - shared.began.elapsed());
     let is_left = |record: &Record| {
         let told = &record.told;
@@ -108,7 +109,7 @@ async fn take_over(shared: &Shared, nodes: &BTreeSet<NodeId>) -> Result<(), Reco
     Ok(())
 }
 
-/// Makes a task this node's own; whether it is.
+/// Claims a task for this node. Returns whether it did.
 async fn adopt(
     shared: &Shared,
     id: &str,
@@ -119,7 +120,7 @@ async fn adopt(
         return Ok(false);
     }
     let document = Key::new(Collection::new(&record.told.collection)?, &record.told.key)?;
-    // A document that was lost with its node is written anew, if the data is still there.
+    // A document that was lost with its node is written again, if the staged data still exists.
     shared.replica.refresh_status().await;
     let status = shared.replica.status().borrow().clone();
     let written = attempt::written_as(&record, &revision);
@@ -134,7 +135,7 @@ async fn adopt(
     let from = std::mem::replace(&mut told.node, shared.own.to_string());
     if from != shared.own.as_str() {
         if told.target_nodes.is_empty() {
-            // It is for all that belong to the cluster.
+            // The task targets all members, which no longer include the removed node.
             told.targets.remove(&from);
         }
         told.taken_over_from = Some(from);
@@ -145,7 +146,7 @@ async fn adopt(
             return Ok(false);
         }
         Err(error) if !attempt::may_be_done(&error) => return Err(error),
-        // Whether it is stored is looked at before anything is done about it.
+        // If the outcome is unknown, a worker looks up the record before it acts.
         _ => {}
     }
     let write = written.map(|written| written.version.dot);

@@ -1,4 +1,4 @@
-//! Which nodes a task is for.
+//! Resolves a task's target nodes.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use super::progress::Known;
 use super::refusal::SubmitError;
 use basic_agent_config::nearest;
 
-/// The nodes that a task names, each once; without names, all that belong to the cluster now.
+/// The named nodes without duplicates, or all current members if `names` is empty.
 pub(super) fn targets(
     cluster: &Cluster,
     names: &[String],
@@ -33,7 +33,7 @@ pub(super) fn targets(
     }
 }
 
-/// All that belong to the cluster, be they up or down, but for those that have left.
+/// All nodes of the cluster, up or down, except those that have left or were removed.
 fn nodes(cluster: &Cluster) -> BTreeSet<String> {
     let stays = |state| !matches!(state, MemberState::Left | MemberState::Removed);
     let members = cluster.members();

@@ -18,46 +18,46 @@ use serde_json::Value;
 
 use super::timestamp;
 
-/// Longest id of a task, in bytes: it is the key of its record.
+/// Maximum length of a task id in bytes. The id is the key of the task's record.
 const ID_BYTES_MAX: usize = 256;
-/// Longest name of a source, in bytes.
+/// Maximum length of a source name in bytes.
 const SOURCE_BYTES_MAX: usize = 256;
-/// Targets of one task at most.
+/// Maximum number of targets per task.
 const TARGETS_MAX: usize = 256;
 
-/// A task that makes sense.
+/// A validated task.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Task {
-    /// Its id, if it came with one.
+    /// The id, if the client supplied one.
     pub id: Option<String>,
-    /// From whom it comes, as it says.
+    /// The sender, as claimed by the client.
     pub source: Option<String>,
-    /// The nodes that are to have the data; none stands for all.
+    /// The target nodes. Empty means all nodes.
     pub targets: Vec<String>,
     /// The type of data, as it was sent.
     pub data_type: String,
-    /// The higher, the sooner.
+    /// Tasks with a higher priority run first.
     pub priority: i64,
-    /// When it was made, as it says.
+    /// The creation time, as claimed by the client.
     pub timestamp: Option<String>,
-    /// The document that the data becomes.
+    /// The key of the document to write.
     pub document: Key,
     /// The data, as it was sent.
     pub data: Bytes,
-    /// The same for two tasks that say the same, whatever their ids.
+    /// A hash of the task's contents, excluding its id.
     pub fingerprint: String,
 }
 
-/// A request makes no sense.
+/// Why a task request is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum TaskError {
-    /// It is not such a task.
+    /// The body does not parse as a task.
     #[error("the body is not a ClusterSyncTask: {0}")]
     Malformed(#[source] serde_json::Error),
-    /// A member that it cannot do without.
+    /// A required field is missing.
     #[error("the task has no \"{0}\"")]
     Missing(&'static str),
-    /// The id cannot name a record.
+    /// The id is not a valid record key.
     #[error("task_id must have 1 to {ID_BYTES_MAX} bytes without control characters")]
     Id,
     /// The source is too long.
@@ -68,28 +68,28 @@ pub enum TaskError {
         "the task names {0} targets; at most {TARGETS_MAX} are allowed, and an empty list means all nodes"
     )]
     Targets(usize),
-    /// The time is not one.
+    /// The timestamp is invalid.
     #[error("timestamp must be in RFC 3339 format, such as 2025-09-19T08:15:47Z")]
     Timestamp,
     /// The data cannot be read.
     #[error("\"data\" cannot be read: {0}")]
     Unreadable(#[source] serde_json::Error),
-    /// The data is something else than an object.
+    /// The data is not a JSON object.
     #[error("\"data\" must be an object")]
     NotAnObject,
     /// The data has no key.
     #[error("\"data\" has no key: give it \"id\", \"{0}_id\" or \"uuid\", a string or an integer")]
     NoKey(String),
-    /// What should be the key cannot be one.
+    /// The key field's value is not a valid key.
     #[error("\"{0}\" of \"data\" is the key of the document, and must be a string or an integer")]
     OddKey(String),
-    /// The collection or the key has a name that cannot be.
+    /// The collection name or the key is invalid.
     #[error(transparent)]
     Name(#[from] InvalidName),
 }
 
 impl Task {
-    /// Reads a request.
+    /// Parses and validates a request.
     ///
     /// # Errors
     /// [`TaskError`].
@@ -140,12 +140,12 @@ impl Task {
     }
 }
 
-/// Whether a text can be the id of a task.
+/// Whether `text` is a valid task id.
 pub fn is_id(text: &str) -> bool {
     (1..=ID_BYTES_MAX).contains(&text.len()) && !text.chars().any(char::is_control)
 }
 
-/// A new id: a UUID of version 7 (RFC 9562), so that ids sort by the time at which they were made.
+/// Builds a version 7 UUID (RFC 9562), so that ids sort by creation time.
 pub fn new_id(now_ms: u64, random: [u8; 10]) -> String {
     let [a, b, rest @ ..] = random;
     let variant = u16::from_be_bytes([rest[0], rest[1]]) & 0x3fff | 0x8000;
@@ -161,7 +161,7 @@ pub fn new_id(now_ms: u64, random: [u8; 10]) -> String {
     )
 }
 
-/// The collection of a type of data.
+/// The collection that stores a data type.
 pub fn collection_of(data_type: &str) -> &str {
     match data_type {
         "user" => "users",

@@ -6,10 +6,10 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-/// Go's `time.Time{}`, which stands for no moment at all.
+/// Go's `time.Time{}`, which means unset.
 pub const ZERO: &str = "0001-01-01T00:00:00Z";
 
-/// Whether this is a moment by RFC 3339, such as `2025-09-19T08:15:47.123456789+08:00`.
+/// Whether `text` is an RFC 3339 timestamp, such as `2025-09-19T08:15:47.123456789+08:00`.
 pub fn is_rfc3339(text: &str) -> bool {
     // jiff checks the calendar, but also accepts ISO 8601 forms that Go cannot read back.
     static SHAPE: LazyLock<Regex> = LazyLock::new(|| {

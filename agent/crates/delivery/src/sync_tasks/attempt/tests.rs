@@ -39,7 +39,8 @@ async fn what_a_commit_has_written_is_found_again_and_not_written_twice() {
     let again = commit(&records, &kept, before).await.unwrap_err();
     assert!(matches!(failed(&again), Outcome::HeldUp(_)), "{again}");
 
-    // A later record names the version, and is no neighbour of the document any longer.
+    // A rewritten record contains the version, and its sequence number no longer follows the
+    // document's.
     kept.told.version = Some(written.to_string());
     records.put(System::Tasks, "t", &kept).await.unwrap();
     let (found, revision) = records.find::<Record>(System::Tasks, "t").unwrap().unwrap();

@@ -20,7 +20,7 @@ fn queue(places: usize, tasks: &[(i64, &'static str)]) -> Queue<&'static str> {
     queue
 }
 
-/// Takes all, each written at once.
+/// Dequeues all tasks, marking each as written immediately.
 fn drain(queue: &mut Queue<&'static str>, documents: &[&'static str]) -> Vec<u64> {
     let mut order = Vec::new();
     while let Some(number) = queue.take(NOW) {
@@ -120,12 +120,12 @@ fn a_place_is_free_once_its_task_is_taken() {
     queue.hold(0).unwrap();
 }
 
-/// What a random user of the queue does next.
+/// A random operation on the queue.
 #[derive(Debug, Clone)]
 enum Step {
     Submit(i64, u8),
     Take,
-    /// Of those that are being carried out, the one at this place (modulo their count).
+    /// Marks the running task at this index (modulo their count) as written.
     Write(usize),
     Retry(usize),
     Wait(u64),
@@ -142,7 +142,8 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// Whatever happens: the bound holds, no document is written out of order, and every task is taken in the end.
+    /// For any sequence of steps, the capacity holds, no document is written out of order, and
+    /// every task is eventually dequeued.
     #[test]
     fn nothing_is_lost_or_written_out_of_order(steps in proptest::collection::vec(step(), 0..120)) {
         const PLACES: usize = 5;

@@ -8,26 +8,25 @@ use super::super::queue::Queue;
 use super::super::record::{Record, Status, TaskView};
 pub use basic_agent_api_types::tasks::Counts;
 
-/// A task.
 #[derive(Debug, Clone)]
 pub(super) struct Entry {
     pub(super) record: Record,
     pub(super) document: Key,
-    /// The write that its data became.
+    /// The dot of the document write.
     pub(super) write: Option<Dot>,
     pub(super) next_attempt_at: Option<String>,
-    /// How often in a row it could not be written.
+    /// Consecutive failures to write the document.
     pub(super) held_up: u32,
 }
 
-/// What has to be known to carry a task out.
+/// What a worker needs to run a task.
 #[derive(Debug, Clone)]
 pub struct Job {
-    /// What was recorded.
+    /// The task's record.
     pub record: Record,
-    /// What its data becomes.
+    /// The key of the document to write.
     pub document: Key,
-    /// The write that it became.
+    /// The dot of the document write, once it is done.
     pub write: Option<Dot>,
 }
 
@@ -42,7 +41,7 @@ impl Entry {
         }
     }
 
-    /// Waits for its next attempt; returns what is to be recorded.
+    /// Schedules the next attempt, and returns the record to persist.
     pub(super) fn put_later(
         &mut self,
         queue: &mut Queue<Key>,

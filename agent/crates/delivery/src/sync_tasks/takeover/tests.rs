@@ -17,7 +17,7 @@ use basic_agent_control::testing::replica;
 /// Long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A task for all that the node `n2` had accepted.
+/// A task for all nodes, accepted by `n2`.
 fn of_n2(number: u64, priority: i64) -> Record {
     let mut record = record(number, priority, &["n1", "n2"]);
     record.told.node = "n2".to_owned();
@@ -36,7 +36,7 @@ async fn what_a_removed_node_has_not_finished_is_taken_over_in_its_order_and_don
     let replica = replica();
     let (records, signalling) = Records::new(replica.clone());
     tokio::spawn(signalling);
-    // Two of which nothing is written yet, one that lacks only confirmations, and one that is done.
+    // Two unwritten tasks, one that lacks only confirmations, and one that is finished.
     for (id, number, priority) in [("second", 8, 5), ("first", 7, 0)] {
         let batch = Batch::default().put(System::Tasks, id, &of_n2(number, priority));
         let batch = batch.unwrap().put_text(System::TaskData, id, "{}".into());

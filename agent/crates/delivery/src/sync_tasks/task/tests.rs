@@ -5,9 +5,9 @@ use serde_json::json;
 
 use super::*;
 
-/// What the plan's `ClusterSyncTask` with all members set marshals to, by Go's `encoding/json`.
+/// JobFirst's `ClusterSyncTask` with all fields set, as marshalled by Go's `encoding/json`.
 const GOLDEN: &str = r#"{"task_id":"user_sync_1_1758298547","source_node":"basic-server-1","target_nodes":["basic-server-2","basic-server-3"],"data_type":"user","data":{"email":"liang@example.org","id":1,"role":"admin","status":"active","username":"梁鑫 \u003cadmin\u003e"},"priority":5,"timestamp":"2025-09-19T16:15:47.123456789+08:00"}"#;
-/// The same type with nothing but what there must be, the rest as Go leaves it.
+/// The same type with only the required fields set, and Go's zero values for the rest.
 const GOLDEN_ZERO: &str = r#"{"task_id":"","source_node":"","target_nodes":null,"data_type":"config","data":{"id":"app"},"priority":0,"timestamp":"0001-01-01T00:00:00Z"}"#;
 
 fn task(body: &str) -> Task {
