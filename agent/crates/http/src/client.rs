@@ -73,7 +73,7 @@ impl Client {
         Self::with_roots(url, timeout, roots)
     }
 
-    /// The same, trusting only `roots`.
+    /// Creates a client that trusts only `roots`.
     pub fn with_roots(
         url: &Url,
         timeout: Duration,

@@ -31,7 +31,7 @@ where
 {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    // It ends with the response, which also reports its errors.
+    // The task ends with the response, which also reports the connection's errors.
     tokio::spawn(connection);
     sender.send_request(request).await
 }

@@ -9,38 +9,38 @@
 
 use std::time::Duration;
 
-/// How often and how soon.
+/// The retry limit and backoff.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryPolicy {
-    /// Retries at most, not counting the first attempt.
+    /// Maximum number of retries, not counting the first attempt.
     pub retries: u32,
-    /// Time before the first of them.
+    /// The backoff before the first retry.
     pub interval: Duration,
-    /// Time before any of them at most, but for what is added at random.
+    /// The maximum backoff, before jitter.
     pub longest: Duration,
 }
 
 /// How an attempt failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
-    /// It may go better the next time.
+    /// A transient failure: a retry may succeed.
     Passing,
-    /// It will not.
+    /// A permanent failure: no retry can succeed.
     Lasting,
 }
 
 /// What to do after an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
-    /// Nothing: it is delivered.
+    /// The delivery succeeded.
     Done,
-    /// Try again after so long.
+    /// Retry after this delay.
     RetryAfter(Duration),
-    /// Nothing: it has failed.
+    /// The delivery has failed for good.
     GiveUp,
 }
 
-/// One thing that is to be delivered.
+/// The retry state of one delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Delivery {
     policy: RetryPolicy,
@@ -62,22 +62,23 @@ impl RetryPolicy {
         self.delay(retry, getrandom::u64().unwrap_or_default())
     }
 
-    /// Time before a retry, the first being number 1. `random` is uniform over all numbers.
+    /// The backoff before retry number `retry`, counted from 1. `random` must be uniform over all
+    /// of `u64`.
     pub fn delay(&self, retry: u32, random: u64) -> Duration {
         let doublings = retry.saturating_sub(1).min(31);
         let longest = self.longest.max(self.interval);
         let delay = self.interval.saturating_mul(1 << doublings).min(longest);
-        // 53 bits are what a float holds.
+        // An `f64` has 53 bits of precision.
         let part = (random >> 11) as f64 / (1_u64 << 53) as f64;
         delay.saturating_add(delay.mul_f64(part / 2.0))
     }
 }
 
 impl Failure {
-    /// What the status of an HTTP answer says about an attempt to deliver something.
+    /// Classifies the status of an HTTP response.
     ///
     /// # Errors
-    /// The failure: passing where the server is at fault, or says that it will be ready later.
+    /// The failure, which is transient for a server error or a status that asks for a later retry.
     pub fn of_http_status(status: u16) -> Result<(), Failure> {
         match status {
             200..=299 => Ok(()),
@@ -88,17 +89,17 @@ impl Failure {
 }
 
 impl Delivery {
-    /// One of which so many attempts have been made already.
+    /// Resumes a delivery after `attempts` earlier attempts.
     pub fn new(policy: RetryPolicy, attempts: u32) -> Self {
         Self { policy, attempts }
     }
 
-    /// Attempts that have ended.
+    /// The number of completed attempts.
     pub fn attempts(&self) -> u32 {
         self.attempts
     }
 
-    /// An attempt has ended.
+    /// Records an attempt's outcome, and returns what to do next.
     pub fn ended(&mut self, outcome: Result<(), Failure>, random: u64) -> Next {
         self.attempts = self.attempts.saturating_add(1);
         match outcome {
@@ -125,7 +126,8 @@ mod tests {
         }
     }
 
-    /// Delivers to a target that answers by a script; how often it took it, the delays, and the end.
+    /// Delivers to a target with scripted responses. Returns the number of successes, the delays
+    /// and the final result.
     fn deliver(policy: RetryPolicy, script: &[u16]) -> (usize, Vec<Duration>, Next) {
         let mut delivery = Delivery::new(policy, 0);
         let (mut taken, mut delays) = (0, Vec::new());

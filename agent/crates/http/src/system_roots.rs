@@ -4,10 +4,10 @@ use std::fmt;
 
 use rustls::RootCertStore;
 
-/// The system has no certificates.
+/// The system has no root certificates.
 #[derive(Debug)]
 pub struct NoRoots {
-    /// What went wrong, if something did.
+    /// The first error from loading them, if any.
     reason: Option<String>,
 }
 
@@ -23,10 +23,10 @@ impl fmt::Display for NoRoots {
 
 impl std::error::Error for NoRoots {}
 
-/// Reads them.
+/// Loads the system's root certificates.
 ///
 /// # Errors
-/// If there are none.
+/// There are none.
 pub fn system_roots() -> Result<RootCertStore, NoRoots> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
