@@ -35,7 +35,7 @@ const BACKOFF: RetryPolicy =
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The time between the first attempts of consecutive nodes.
 const TURN: Duration = Duration::from_secs(2);
-/// The turns that the inviting cluster waits, unless it was told where to dial.
+/// The turns that the inviting cluster waits, unless it has explicit dial addresses.
 const INVITER_TURNS: usize = 5;
 
 impl Links {
@@ -322,7 +322,7 @@ impl Links {
         let before = lock(&carrier.state).failure.replace(failure);
         if before.is_none_or(|(_, known, _)| known != cause) {
             warn!(link = carrier.opened().link.name, %error, "a connection of the link failed");
-            // A failing store has findings of its own.
+            // A failing store is reported by its own findings.
             let _ = self.save(carrier).await;
         }
     }

@@ -15,13 +15,14 @@ use super::wire::{Frame, Message, malformed};
 use super::{Result, lock, now, unavailable, until};
 
 const BATCH_BYTES: u64 = 512 << 10;
-/// Under a stream of writes, fewer and larger batches cost both clusters less.
+/// Batching interval. Under a stream of writes, fewer and larger batches are cheaper for both
+/// clusters.
 const PASS_INTERVAL: Duration = Duration::from_millis(4);
 /// Batches that arrive during one commit share the next.
 const COMMIT_BATCHES: usize = 8;
 const KEYS_MAX: usize = 64;
 
-/// What must be handled in the order of arrival.
+/// Messages that must be handled in order of arrival.
 pub(super) enum Arrival {
     Keys(Vec<String>),
     Batch(Batch),

@@ -43,7 +43,7 @@ use self::registry::Carrier;
 
 type Result<T, E = LinkError> = std::result::Result<T, E>;
 
-/// What links use of the agent.
+/// The parts of the agent that links depend on.
 #[derive(Debug)]
 pub struct Parts {
     /// The settings at startup.

@@ -40,7 +40,7 @@ pub(super) enum Stream {
     Rows,
 }
 
-/// Which cluster may write. Both clusters adopt the greatest role that they hear of.
+/// Which cluster may write. Both clusters adopt the greatest role that they have seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Role {
     /// The number of promotions.
@@ -65,7 +65,8 @@ pub(super) struct Control {
 #[serde(default)]
 pub(super) struct NodeState {
     pub(super) control: Control,
-    /// Set while the node carries the link. Of two sessions, the greater ends.
+    /// Set while the node carries the link. If there are two sessions, the one with the greater id
+    /// ends.
     pub(super) session: Option<u64>,
     pub(super) connected_at: u64,
     pub(super) received_until: Option<u64>,

@@ -17,7 +17,7 @@ use super::record::{Control, HOLDS, LINKS, Link, NODES, NodeState, StoredHold, S
 use super::verify::Question;
 use super::{LinkError, Links, Parts, Result, grant, lock, unavailable};
 
-/// Sessions, handshakes and dialling loops.
+/// Maximum number of concurrent sessions, handshakes and dialling loops.
 const TASKS_MAX: usize = 256;
 
 /// One link on this node.
@@ -58,7 +58,7 @@ impl Carrier {
 }
 
 impl Opened {
-    /// The inviter goes on accepting the invitation, to report that it has been used.
+    /// The inviter keeps accepting the invitation, so that it can report that it has been used.
     pub(super) fn accepted(&self) -> impl Iterator<Item = &LinkKey> {
         let is_open = self.link.inviter || !self.link.established;
         (self.invitation.iter().filter(move |_| is_open)).chain(&self.key)

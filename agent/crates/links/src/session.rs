@@ -42,7 +42,7 @@ pub(super) struct Session<'a> {
     writer: tokio::sync::Mutex<Writer<WriteHalf<PeerStream>>>,
     /// The other cluster's last heartbeat.
     pub(super) remote: watch::Sender<Status>,
-    /// What it is known to have, until the export takes note.
+    /// The writes that the other cluster is known to have, until the export task picks them up.
     pub(super) learned: Mutex<VersionVector>,
     pub(super) importing: AtomicBool,
     pub(super) local: Mutex<Local>,

@@ -105,7 +105,8 @@ impl Links {
         self.status_of(&carrier)
     }
 
-    /// Waits until this node acts on a role, and returns what it has stored by then. `None` only shows support.
+    /// Waits until this node has applied a role, and returns what it has stored by then. A request
+    /// of `None` only checks that the node supports the call.
     pub(super) async fn fence(&self, request: Option<(String, Role)>) -> Result<Stored> {
         let Some((id, role)) = request else {
             return Ok(Stored::default());

@@ -20,7 +20,7 @@ use super::{Links, Result, lock, now, unavailable, until};
 
 pub(super) const VERIFY: &str = "link-verify";
 const BUCKETS: usize = 4096;
-/// Documents in the buckets that are listed, and differences that are reported.
+/// Limits both the documents listed from differing buckets and the differences reported.
 const LISTED_MAX: u64 = 5000;
 const DIFFERENCES_MAX: usize = 100;
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -22,7 +22,7 @@ use super::{LinkError, Result, unavailable};
 const FRAME_MAX: usize = 8 << 20;
 /// A connection ends when no byte has arrived for this long.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// The bandwidth limit lets this long a burst through.
+/// The length of the burst that the bandwidth limit allows.
 const BURST: Duration = Duration::from_millis(50);
 
 pub(super) enum Frame {
@@ -79,7 +79,8 @@ pub(super) struct Status {
     pub(super) position: Option<Position>,
     /// The earliest of the latest marks.
     pub(super) received_until: Option<u64>,
-    /// The same for all of the sender's nodes. It lags by up to a round of garbage collection.
+    /// The earliest mark that has reached all of the sender's nodes. It lags by up to a round of
+    /// garbage collection.
     pub(super) spread_until: u64,
 }
 
@@ -87,7 +88,7 @@ pub(super) struct Writer<W> {
     stream: W,
     compressor: Compressor<'static>,
     bandwidth: Option<u64>,
-    /// When the bytes written so far are paid for.
+    /// When the bytes written so far fall within the bandwidth limit again.
     paid: Instant,
 }
 
