@@ -1,4 +1,19 @@
-//! Events, findings, alerts, metrics, logs and traces.
+//! Observability: events, findings, alerts, metrics, logs and traces.
+//!
+//! The current state:
+//! - `monitor`: collects the state of the agent's components.
+//! - `status`, `findings`: the status report, and the problems derived from that state.
+//! - `metrics`: the families that `/metrics` serves.
+//! - `alerts`: findings and thresholds that persist, with one notification per cluster.
+//!
+//! History, which each node keeps for itself:
+//! - `events`: the event journal and its hooks.
+//! - `logs`: the agent's and the app's log lines.
+//! - `series`: the history of selected metrics.
+//! - `traces`: the spans of sampled requests.
+//!
+//! `telemetry` sets up the agent's own logging, and `fan_out` gathers the results of calls to every
+//! node. The HTTP handlers are not here: the `api` crate calls into these modules.
 
 pub mod alerts;
 pub mod events;

@@ -22,7 +22,7 @@ use crate::{fan_out, lock};
 /// How far back the series go.
 pub const WINDOW_MAX: Duration = Duration::from_secs(3600);
 const SAMPLE_SECONDS: u64 = 10;
-/// The most points in a response, over all nodes.
+/// The maximum number of points in a response, over all nodes.
 const POINTS_MAX: u64 = 6000;
 const METHOD: &str = "series.read";
 

@@ -30,7 +30,8 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    /// Whether a successor would act differently on `stored`. A changed text is not worth a write.
+    /// Whether a successor would act differently on `stored`. A change to the text alone is not
+    /// worth a write.
     pub(super) fn differs(&self, stored: &Self) -> bool {
         self.notified != stored.notified || self.alert.reported_by != stored.alert.reported_by
     }
@@ -79,7 +80,7 @@ impl Ledger {
                 };
                 *absent_since = None;
             } else if alert.node.as_ref().is_some_and(is_unreachable) {
-                // A node's problem is not solved by its death.
+                // An alert about a node does not resolve just because the node died.
                 *absent_since = None;
             } else {
                 let handover = if alert.reported_by.iter().all(is_unreachable) {

@@ -1,6 +1,6 @@
 //! The receivers' protocols: bodies, signatures, limits, and errors inside a 200.
 //!
-//! Robots get plain text, not Markdown, so that markup in an alert stays text.
+//! Chat bots get plain text, not Markdown, so that markup in an alert stays text.
 
 use std::time::{Duration, SystemTime};
 
@@ -21,10 +21,10 @@ pub(super) const ALERTMANAGER_REPEAT: Duration = Duration::from_secs(30);
 const ALERTMANAGER_EXPIRY: Duration = Duration::from_secs(300);
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
-/// Space for the first line of a robot's message.
+/// Space for the first line of a chat message.
 const TITLE_BYTES: usize = 100;
 
-/// The shortest time between two messages. Both robots allow 20 per minute.
+/// The minimum time between two messages. Both chat services allow 20 per minute.
 pub(super) fn pause(format: AlertFormat) -> Duration {
     match format {
         DingTalk | WeCom => Duration::from_secs(4),

@@ -52,7 +52,7 @@ pub struct Alerts {
     local: Arc<Mutex<Report>>,
 }
 
-/// One node's part.
+/// One node's alerts and receiver statuses.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Report {

@@ -60,7 +60,8 @@ pub(super) async fn run(alerts: &Alerts) {
     }
 }
 
-/// This node's receivers that no higher-ranking node has. Asking them allows for differing settings and versions.
+/// This node's receivers that no higher-ranking node has. It asks those nodes, because settings and
+/// versions may differ.
 async fn owned(alerts: &Alerts) -> BTreeMap<String, AlertReceiver> {
     let (mut receivers, members) = (
         alerts.config().receivers,

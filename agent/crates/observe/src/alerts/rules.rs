@@ -96,7 +96,8 @@ pub(super) fn alert(name: String, finding: Finding, reporter: &str) -> Alert {
     }
 }
 
-/// Makes a finding meaningful away from its reporter: one that names nothing else is about that node.
+/// Makes a finding understandable on other nodes: one without a node or subject is about its
+/// reporter.
 pub(super) fn locate(mut finding: Finding, reporter: &str) -> Finding {
     let cluster_wide = CLUSTER_WIDE.contains(&finding.code);
     if finding.node.is_none() && finding.subject.is_none() && !cluster_wide {

@@ -30,10 +30,10 @@ pub enum SilenceError {
     /// The node's name is malformed.
     #[error(transparent)]
     Node(#[from] basic_membership::NameError),
-    /// There are too many.
+    /// The limit on silences is reached.
     #[error("limit of {SILENCES_MAX} silences reached; remove one first")]
     TooMany,
-    /// None has this id.
+    /// No silence has this id.
     #[error("no such silence; `basic-agent alerts` lists them")]
     NotFound,
     /// The store failed.

@@ -15,7 +15,7 @@ use super::kind::Kind;
 use super::record::{Cause, CauseCode, Fact, text};
 use basic_agent_config::Printable;
 
-/// Changes of one member that are named in one event; of more it is said how many there are.
+/// Maximum number of changes listed in one event; the rest are only counted.
 const CHANGES_MAX: usize = 6;
 
 /// What the members announced last.
@@ -29,12 +29,12 @@ struct Known {
     /// The last verdict of the probe, if there was one.
     healthy: Option<bool>,
     keys: Vec<String>,
-    /// Where it was, and all that it announced.
+    /// The member's last address and metadata.
     last: Option<(SocketAddr, Arc<Metadata>)>,
 }
 
 impl Announced {
-    /// Takes in a view of the members; returns what has changed since the view before.
+    /// Compares a membership view with the previous one, and returns the changes.
     pub(super) fn observe<'a>(
         &mut self,
         members: impl IntoIterator<Item = &'a Member>,
@@ -43,7 +43,7 @@ impl Announced {
         let mut before = std::mem::take(&mut self.known);
         let mut facts = Vec::new();
         for member in members {
-            // Who is no longer among the members is not carried over.
+            // Nodes that are no longer members are dropped.
             let mut known = before.remove(&member.id).unwrap_or_default();
             facts.extend(known.health(member, now));
             facts.extend(known.keys(member, now));
@@ -66,7 +66,7 @@ impl Known {
         let before = self.healthy.replace(healthy);
         let node = &member.id;
         let mut fact = if healthy {
-            // A server that is first seen to be well is no news.
+            // An app that is healthy when first seen produces no event.
             before.filter(|before| !before)?;
             Fact::new(
                 now,
@@ -101,7 +101,7 @@ impl Known {
             .iter()
             .map(ToString::to_string)
             .collect();
-        // Nothing announced yet, or the first that is.
+        // No keys are announced yet, or they are unchanged.
         if keys.is_empty() || keys == self.keys {
             return None;
         }
@@ -123,7 +123,7 @@ impl Known {
         Some(fact)
     }
 
-    /// A restart is no reason to be silent: it is how most settings change.
+    /// Changes across a restart are reported too, because that is how most settings change.
     fn settings(&mut self, member: &Member, now: SystemTime) -> Option<Fact> {
         let present = (member.peer, Arc::clone(&member.metadata));
         let before = self.last.replace(present.clone())?;
@@ -143,7 +143,8 @@ impl Known {
     }
 }
 
-/// What a member announces, by name, without what has events of its own: its state, its keys, its server's health.
+/// A member's announced settings by name. Excludes its state, keys and app health, which have their
+/// own events.
 fn settings((peer, metadata): &(SocketAddr, Arc<Metadata>)) -> BTreeMap<String, String> {
     let clock = if metadata.clock_ahead {
         "ahead"
@@ -165,7 +166,8 @@ fn settings((peer, metadata): &(SocketAddr, Arc<Metadata>)) -> BTreeMap<String, 
     known.chain(labels).collect()
 }
 
-/// What differs, such as `weight 100 → 300`; bounded, and fit to be printed, whatever a member may announce.
+/// Describes the differences, such as `weight 100 → 300`. The text is bounded and printable,
+/// whatever a member announces.
 fn changes(before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) -> Option<String> {
     let shown = |value: Option<&String>| {
         let value = value.map_or("none", String::as_str);

@@ -13,19 +13,19 @@ use super::kind::Kind;
 use super::record::{Cause, CauseCode, Decision, Fact, Record, text};
 use basic_agent_control::operations::AuditEntry;
 
-/// Decisions remembered as told; more than the audit keeps.
+/// Maximum number of decisions remembered as already reported. More than the audit log retains.
 const TOLD_MAX: usize = 20_000;
 
 /// Which decisions have become events.
 #[derive(Debug)]
 pub(super) struct Decisions {
     told: BTreeSet<String>,
-    /// Decisions before this are history.
+    /// Earlier decisions produce no events.
     since: SystemTime,
 }
 
 impl Decisions {
-    /// Goes on after a journal that keeps these records, or begins now.
+    /// Resumes from the journal's retained records, or starts at `now` if there are none.
     pub(super) fn after<'a>(
         kept: impl IntoIterator<Item = &'a Record>,
         now: SystemTime,
@@ -40,8 +40,8 @@ impl Decisions {
         Decisions { told, since }
     }
 
-    /// Takes in the audit, in the order of its keys; returns what is new. An entry whose time or node cannot be read is
-    /// passed over.
+    /// Returns events for the new audit entries, which must be in key order. Skips entries whose
+    /// time or node cannot be parsed.
     pub(super) fn observe(&mut self, audit: Vec<(String, AuditEntry)>) -> Vec<Fact> {
         let mut facts = Vec::new();
         for (key, entry) in audit {
@@ -52,7 +52,7 @@ impl Decisions {
                 continue;
             }
             if self.told.len() >= TOLD_MAX {
-                // Keys begin with their time: the first are the oldest.
+                // Keys begin with their time, so the first is the oldest.
                 self.told.pop_first();
             }
             self.told.insert(key.clone());

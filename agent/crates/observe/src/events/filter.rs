@@ -7,19 +7,19 @@ use basic_membership::NodeId;
 use super::kind::Kind;
 use super::record::Record;
 
-/// What events have to be like; what is not set is not looked at.
+/// Selects events. An unset field matches everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Filter {
-    /// About this node.
+    /// Only events about this node.
     pub node: Option<NodeId>,
-    /// Of one of these kinds, where there are any.
+    /// Only events of these kinds; empty matches all.
     pub kinds: Vec<Kind>,
-    /// Not before this.
+    /// Only events at or after this time.
     pub since: Option<SystemTime>,
 }
 
 impl Filter {
-    /// Whether a record is wanted.
+    /// Whether a record matches.
     pub fn passes(&self, record: &Record) -> bool {
         let fact = &record.fact;
         self.node.as_ref().is_none_or(|node| *node == fact.node)

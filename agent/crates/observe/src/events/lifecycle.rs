@@ -12,26 +12,26 @@ use basic_agent_control::operations::Action;
 /// Why an agent stops.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StopReason {
-    /// A signal of the operating system.
+    /// It received a signal.
     Signal(&'static str),
     /// It was asked to leave.
     Asked,
     /// An operator has removed the node.
     Removed,
-    /// A part of it ended, which this describes.
+    /// The described component ended unexpectedly.
     Defect(String),
 }
 
-/// An operator has removed this node, as its own records tell.
+/// This node's removal by an operator, according to its own journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Removal {
     /// When this node learned of it, by its own clock.
     pub learned: SystemTime,
-    /// The decision and when it was made, if this node has heard of that too.
+    /// The decision and its time, if this node recorded those too.
     pub decided: Option<(SystemTime, Decision)>,
 }
 
-/// The agent has started. `last` is the last event of that kind or of its counterpart that this node recorded.
+/// The start event. `last` is the latest start or stop event that this node recorded.
 pub(super) fn started(identity: &Identity, last: Option<&Record>, now: SystemTime) -> Fact {
     let crashed = last.map(|record| record.fact.kind == Kind::NodeStarted);
     let id = &identity.id;
@@ -50,7 +50,7 @@ pub(super) fn started(identity: &Identity, last: Option<&Record>, now: SystemTim
     fact
 }
 
-/// The agent begins to stop.
+/// The event for the beginning of a shutdown.
 pub(super) fn stopping(identity: &Identity, reason: &StopReason, now: SystemTime) -> Fact {
     let cause = match reason {
         StopReason::Signal(name) => Cause::new(CauseCode::Command, format!("it received {name}")),
@@ -65,8 +65,8 @@ pub(super) fn stopping(identity: &Identity, reason: &StopReason, now: SystemTime
     fact
 }
 
-/// The removal that ended the last run. An agent that knows of its removal does not start, so that whatever tells of it
-/// comes after the last start.
+/// The removal that ended the last run. An agent that knows of its removal does not start, so the
+/// relevant events always follow the last start event.
 pub(super) fn removal(records: &[Arc<Record>], own: &NodeId) -> Option<Removal> {
     let mut runs = records.rsplit(|record| record.fact.kind == Kind::NodeStarted);
     let last_run = runs.next()?.iter().map(|record| &record.fact);

@@ -1,4 +1,4 @@
-//! The log line of an event: once, with its fields.
+//! Writes one structured log line per event.
 
 use tracing::{debug, error, info, warn};
 
@@ -51,7 +51,7 @@ pub(super) fn line(record: &Record) {
         Kind::AppHealthy => info!(%node, "a member's app is healthy again"),
         Kind::KeysChanged => info!(%node, keys = ?evidence.keys, "member changed its keys"),
         Kind::Operator => info!(%node, decision = fact.message, "operator decision observed"),
-        // Said with more detail where the agent starts and stops.
+        // The startup and shutdown code logs these in more detail.
         Kind::NodeStarted | Kind::NodeStopped => debug!(%node, "{}", fact.message),
         Kind::ScalingAdvised => info!("{}", fact.message),
         Kind::Missed => warn!(

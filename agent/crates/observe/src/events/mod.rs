@@ -46,7 +46,7 @@ pub use record::{EventId, Fact, Record};
 
 /// How long the hooks may take for the last events when the agent stops.
 const HOOKS_MAX: Duration = Duration::from_secs(3);
-/// How long the disk may take for them.
+/// How long the final flush to disk may take.
 const FLUSH_MAX: Duration = Duration::from_secs(2);
 
 /// The events of this node. Clones share them.
@@ -57,7 +57,7 @@ pub struct Events {
     hooks: Hooks,
 }
 
-/// What runs behind [`Events`] for as long as the agent does.
+/// The background tasks behind [`Events`], which run until the agent stops.
 pub struct Background<W> {
     /// Writes the journal.
     pub writing: W,
@@ -111,7 +111,8 @@ impl Events {
         ));
     }
 
-    /// Waits, within bounds, until the hooks have been told of the last events and the journal has them on disk.
+    /// Waits, with timeouts, until the last events are delivered to the hooks and durable in the
+    /// journal.
     pub async fn close(&self) {
         self.hooks.idle(HOOKS_MAX).await;
         self.journal.flush(FLUSH_MAX).await;
@@ -136,8 +137,8 @@ impl Events {
 }
 
 impl<W> Background<W> {
-    /// Takes it apart: the task that writes the journal, the one that records what happens, the one that tells the
-    /// hooks. Each runs for as long as the agent does.
+    /// Returns three tasks: the journal writer, the event recorder and hook delivery. Each runs
+    /// until the agent stops.
     pub fn into_tasks(
         self,
         events: &Events,

@@ -14,11 +14,11 @@ use serde::{Deserialize, Serialize};
 
 use super::kind::Kind;
 
-/// Longest text that is taken over from elsewhere, in characters.
+/// Maximum length of text copied from an external source, in characters.
 const TEXT_MAX: usize = 300;
 
-/// The number of an event on the node that recorded it, and so the place to go on from after it. Larger than those of
-/// all events before it, also across restarts; the numbers of two nodes have nothing to do with each other.
+/// An event's id on the node that recorded it, which is also the cursor for resuming after it. Ids
+/// always increase, even across restarts. The ids of different nodes are unrelated.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -37,10 +37,10 @@ pub struct Record {
     pub seen_by: NodeId,
 }
 
-/// What happened, to whom, why, and how that is known.
+/// An observation: what happened, to which node, why, and on what evidence.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Fact {
-    /// When the recording node concluded it, by its clock; to the millisecond.
+    /// When the recording node detected it, by its own clock, with millisecond precision.
     #[serde(with = "rfc3339")]
     pub at: SystemTime,
     /// The kind of event.
@@ -56,21 +56,21 @@ pub struct Fact {
     /// The node's state after.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<MemberState>,
-    /// Why.
+    /// The cause.
     pub cause: Cause,
-    /// What shows it.
+    /// The supporting evidence.
     #[serde(default, skip_serializing_if = "Evidence::is_empty")]
     pub evidence: Evidence,
-    /// All of it in one sentence for people.
+    /// A human-readable summary in one sentence.
     pub message: String,
 }
 
-/// Why something happened: a code for machines, and the same as a part of a sentence.
+/// Why something happened, as a code and as a sentence fragment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cause {
-    /// For machines.
+    /// The machine-readable code.
     pub code: CauseCode,
-    /// For people, such as "its heartbeats stopped".
+    /// The human-readable text, such as "its heartbeats stopped".
     pub text: String,
 }
 
@@ -78,9 +78,9 @@ pub struct Cause {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CauseCode {
-    /// The node said so itself.
+    /// The node announced it.
     Announced,
-    /// Its heartbeats are heard.
+    /// Its heartbeats are arriving.
     Heard,
     /// Its heartbeats have stopped, or come late.
     Silence,
@@ -88,23 +88,23 @@ pub enum CauseCode {
     Operator,
     /// A newer incarnation took the node's place.
     Restart,
-    /// It was away for too long.
+    /// It was offline for too long.
     Age,
     /// Two processes have one id.
     Conflict,
     /// A defect of the gossip protocol.
     Defect,
-    /// The health checks of the server beside the node.
+    /// The health checks of the node's app.
     Probe,
-    /// A signal of the operating system, or a request to stop.
+    /// A signal, or a request to stop.
     Command,
-    /// More events than could be taken up.
+    /// Events arrived faster than they could be recorded.
     Overload,
     /// The load on the apps.
     Load,
 }
 
-/// What shows that something happened. Durations are in milliseconds.
+/// The evidence for an event. Durations are in milliseconds.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Evidence {
@@ -114,19 +114,19 @@ pub struct Evidence {
     /// That age in mean intervals between the node's heartbeats.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub phi: Option<f64>,
-    /// Whether a verdict was held back because the recording agent itself was late.
+    /// Whether a verdict was deferred because the recording agent itself had stalled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held: Option<bool>,
-    /// How long the node was away.
+    /// How long the node was offline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub away_ms: Option<u64>,
-    /// The node's incarnation before, or that of its rival.
+    /// The node's previous incarnation, or that of the process with the same id.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub other_incarnation: Option<Incarnation>,
-    /// Where a rival's datagrams come from.
+    /// The source address of the process with the same id.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<SocketAddr>,
-    /// What a probe or a protocol said.
+    /// The reason reported by a probe or a protocol.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// The keys that the node has installed, the one in use first.
@@ -135,7 +135,7 @@ pub struct Evidence {
     /// The version of the agent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// Whether the run before ended without being stopped in order.
+    /// Whether the previous run ended without a clean shutdown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub crashed: Option<bool>,
     /// How many events are missing.
@@ -149,10 +149,10 @@ pub struct Evidence {
     pub decision: Option<Decision>,
 }
 
-/// A decision of an operator, as the audit has it.
+/// An operator's decision, as recorded in the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
-    /// Its key in the audit.
+    /// Its key in the audit log.
     pub audit: String,
     /// What was done, such as `drain`.
     pub action: String,
@@ -162,7 +162,7 @@ pub struct Decision {
     pub client: String,
     /// Which node's agent was asked.
     pub on: String,
-    /// Why.
+    /// The reason that the operator gave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
 }
@@ -221,24 +221,24 @@ impl FromStr for EventId {
     }
 }
 
-/// A duration for evidence.
+/// Converts a duration to whole milliseconds.
 pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A measured phi for evidence: to two places, and none where it is no number.
+/// Rounds phi to two decimal places; `None` if it is not finite.
 pub(super) fn phi(phi: Option<f64>) -> Option<f64> {
     let rounded = (phi? * 100.0).round() / 100.0;
     rounded.is_finite().then_some(rounded)
 }
 
-/// A text from elsewhere, made fit to be kept: one line, not too long.
+/// Sanitizes external text: one line of bounded length.
 pub(super) fn text(text: &str) -> String {
     let plain = |c: char| if c.is_control() { ' ' } else { c };
     text.chars().take(TEXT_MAX).map(plain).collect()
 }
 
-/// A moment as it is written, so that what is read again is equal.
+/// Truncates a time to the stored precision, so that it survives a round trip.
 fn whole_milliseconds(time: SystemTime) -> SystemTime {
     let since = time
         .duration_since(SystemTime::UNIX_EPOCH)
@@ -247,7 +247,7 @@ fn whole_milliseconds(time: SystemTime) -> SystemTime {
     SystemTime::UNIX_EPOCH.checked_add(whole).unwrap_or(time)
 }
 
-/// Moments as RFC 3339 text in UTC.
+/// Serializes times as RFC 3339 in UTC.
 mod rfc3339 {
     use std::time::{Duration, SystemTime};
 

@@ -22,8 +22,8 @@ pub(super) struct Start {
 }
 
 impl Start {
-    /// Records for as long as it runs. What membership says from the moment of this call on is not missed, also if the
-    /// future is polled later.
+    /// Records events until the future is dropped. Subscribes to membership immediately, so no
+    /// transition is missed even if the future is polled later.
     pub(super) fn run(
         self,
         events: Events,
@@ -41,8 +41,8 @@ impl Start {
     }
 }
 
-/// Decisions of operators, and the transitions of members. What a decision causes may be signalled before the decision
-/// is, though they were stored together; so the audit is looked at first.
+/// Records operator decisions and member transitions. A decision's effect may be signalled before
+/// the decision itself, although both were stored together, so the audit log is checked first.
 async fn decisions_of(
     events: Events,
     records: Records,
@@ -70,7 +70,8 @@ async fn decisions_of(
     }
 }
 
-/// Whether an operator may have caused it. A node that was asked to leave announces by itself that it goes.
+/// Whether an operator may have caused it. A node that was asked to leave announces its departure
+/// itself.
 fn may_be_decided(fact: &Fact) -> bool {
     let goes = matches!(fact.to, Some(MemberState::Draining | MemberState::Leaving));
     goes || fact.cause.code == CauseCode::Operator

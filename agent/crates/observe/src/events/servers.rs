@@ -26,8 +26,8 @@ struct Known {
 }
 
 impl Verdicts {
-    /// Takes in all verdicts by the ids of their servers; returns what has changed since those before. A key that is no
-    /// id is passed over.
+    /// Compares all verdicts, keyed by server id, with the previous ones, and returns the changes.
+    /// Skips keys that are not valid ids.
     pub(super) fn observe(
         &mut self,
         verdicts: Vec<(String, Verdict)>,
@@ -88,7 +88,7 @@ mod tests {
         ("s1".to_owned(), verdict)
     }
 
-    /// The kinds of facts that each view brings.
+    /// The kind of event that each view produces.
     fn kinds(views: impl IntoIterator<Item = Option<(String, Verdict)>>) -> Vec<Option<Kind>> {
         let mut verdicts = Verdicts::default();
         let observe = |view: Option<_>| {

@@ -8,8 +8,8 @@ use basic_membership::{Event, EventKind, MemberState};
 use super::kind::Kind;
 use super::record::{Cause, CauseCode, Fact, millis, phi, text};
 
-/// The fact behind an event of membership. None for one that only says that something was announced: what, is told by
-/// `announced`.
+/// Converts a membership event. Returns `None` for a metadata change, which `announced` reports in
+/// detail.
 pub(super) fn fact(event: &Event) -> Option<Fact> {
     let node = &event.id;
     let (kind, cause, message) = account(node, &event.kind)?;
@@ -182,7 +182,7 @@ fn silence(age: Option<Duration>, phi: Option<f64>) -> String {
     }
 }
 
-/// A duration as a person says it: `1.3 s`, `2m 5s`.
+/// Formats a duration for display: `1.3 s`, `2m 5s`.
 fn short(duration: Duration) -> String {
     if duration < Duration::from_secs(60) {
         return format!("{:.1} s", duration.as_secs_f64());

@@ -8,12 +8,12 @@ use basic_membership::{Member, MemberState};
 
 use super::{Code, Facts, Finding, ask_its_agent, heard};
 
-/// How a probe says that a server answered and refused what it was asked for.
+/// The text in a probe's error that indicates a 4xx response.
 const CLIENT_ERROR: &str = "answered with status 4";
 /// Failed connections in a row after which an app counts as unreachable from here.
 const UNREACHABLE_AFTER: u32 = 3;
 
-/// About this node's app, and about those of the others.
+/// Findings about this node's app and the other nodes' apps.
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     // A witness has no app, and its proxy no endpoints.
     let has_app = |member: &&Member| !facts.config.node.is_witness() && !is_witness(member);
@@ -134,7 +134,8 @@ fn without_endpoint(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
     )
 }
 
-/// Gossip hears the member, its agent finds the app healthy, and yet connections from here fail.
+/// The member is alive and its agent reports the app as healthy, but connections from this node
+/// fail.
 fn unreachable(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
     let known = endpoint(facts, member)?;
     let offered = known.endpoint.admission == Admission::Accepting;

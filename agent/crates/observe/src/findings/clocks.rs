@@ -8,14 +8,15 @@ use basic_sync::storage::DatedAhead;
 use super::{Code, Facts, Finding, rfc3339};
 use basic_agent_control::clock::{AHEAD_MAX_MS, OwnClockAhead};
 
-/// Beyond this, of two writes at the same time the wrong one may win.
+/// Beyond this offset, the wrong one of two concurrent writes may win.
 const OFFSET_MAX_MS: u64 = AHEAD_MAX_MS.unsigned_abs();
-/// Beyond this it needs a hand now.
+/// Beyond this offset, the finding is an error.
 const OFFSET_ERROR_MS: u64 = 60_000;
 const NEXT: &str = "synchronise the clocks (NTP; `timedatectl` shows the state) on both machines";
 const NEXT_OWN: &str = "synchronise this machine's clock (NTP; `timedatectl` shows the state)";
 
-/// This node's own clock, those of others, and writes that came with dates far ahead.
+/// Findings about this node's clock, other nodes' clocks, and writes with timestamps far in the
+/// future.
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     let own = own_ahead(facts).or_else(|| own_off(facts));
     let is_own = own.is_some();
@@ -25,7 +26,7 @@ pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     own.into_iter().chain(others).chain(dated)
 }
 
-/// This node takes no writes because of its clock.
+/// This node refuses writes because its clock is ahead.
 fn own_ahead(facts: &Facts<'_>) -> Option<Finding> {
     let OwnClockAhead { ahead_ms, since } = facts.clock_ahead?;
     let fact =
@@ -40,8 +41,8 @@ fn own_ahead(facts: &Facts<'_>) -> Option<Finding> {
     )
 }
 
-/// If this clock is far from the middle of all, its own among them, it is this one
-/// that is wrong; of two nodes nobody can tell.
+/// This clock is wrong if it is far from the median of all clocks, including its own. With only two
+/// nodes, there is no way to tell which is wrong.
 fn own_off(facts: &Facts<'_>) -> Option<Finding> {
     let median = facts.gossip.clock_offset_median?;
     if median.abs_ms() <= OFFSET_MAX_MS || measured(facts).count() < 2 {
@@ -80,7 +81,7 @@ fn other(member: &Member) -> Option<Finding> {
         "the clock of {} is {ms} ms {direction} this node's",
         member.id
     );
-    // It judges that by itself, and announces it.
+    // The member detects this itself and announces it.
     let finding = if member.metadata.clock_ahead && offset.0 > 0 {
         Finding::error(Code::ClockOff, format!("{fact}; it refuses writes"))
             .cause("its clock is not synchronised; its writes would override newer ones")
@@ -123,8 +124,8 @@ fn judged(ms: u64, fact: String) -> Finding {
     }
 }
 
-/// Writes came with dates far ahead of this node's clock. They are in, and win against
-/// whatever was written without knowing of them.
+/// Writes arrived with timestamps far ahead of this node's clock. They were applied, and win over
+/// any concurrent write.
 fn dated_ahead(facts: &Facts<'_>, one: &DatedAhead) -> Finding {
     let writer = writer(facts, one);
     let latest = UNIX_EPOCH.checked_add(Duration::from_millis(one.latest.millis()));
@@ -150,7 +151,7 @@ fn dated_ahead(facts: &Facts<'_>, one: &DatedAhead) -> Finding {
     }
 }
 
-/// The member whose data it is: its origin names the replica and one life of it.
+/// The member that made the writes. Their origin identifies a replica and one of its epochs.
 fn writer<'f>(facts: &'f Facts<'_>, one: &DatedAhead) -> Option<&'f Member> {
     let replica = one.origin.replica.to_string();
     let mut members = facts.members.iter();
@@ -173,7 +174,7 @@ mod tests {
         let mut scene = Scene::healthy();
         scene.member("n2").clock_offset = Some(ClockOffset(n2));
         scene.member("n3").clock_offset = Some(ClockOffset(n3));
-        // As gossip concludes it: this node's own clock is one of the three.
+        // Compute the median as gossip does, including this node's own clock.
         let mut clocks = [n2, n3, 0];
         clocks.sort_unstable();
         scene.gossip.clock_offset_median = Some(ClockOffset(clocks[1]));

@@ -5,8 +5,9 @@ use basic_sync::net::DiskFailure;
 use super::{Code, Facts, Finding};
 use basic_agent_control::host::bytes;
 
-/// All of them. A disk that does not answer can tell nothing else; one that has refused a write for want of room is
-/// full, whatever it says of its room.
+/// Reports only the first of a stall, a write failure and low space, plus any corruption. A stalled
+/// disk gives no other information, and one that refused a write for lack of space is full whatever
+/// it reports.
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     let found = stuck(facts)
         .or_else(|| failed(facts))
@@ -162,7 +163,7 @@ mod tests {
     #[test]
     fn a_write_that_was_refused_for_want_of_room_is_told_with_the_room_there_is() {
         let mut scene = failing(true);
-        // By its figures there is room, as where a quota is used up.
+        // The file system reports free space, as when a quota is exhausted.
         let full = scene.only(Code::DiskFull);
         assert!(full.is_error() && full.since.is_some(), "{full:?}");
         for part in ["2.0s ago", "as the system said", "50.0 GiB of 100.0 GiB"] {

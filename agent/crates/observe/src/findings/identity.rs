@@ -4,13 +4,13 @@ use basic_membership::diagnostics::{ContestedId, IdentityConflict};
 
 use super::{Code, Facts, Finding, rfc3339};
 
-/// As one of the two, and as a third.
+/// Covers both a duplicate of this node's id and duplicates among other nodes.
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     let contested = facts.gossip.contested.iter();
     own(facts).into_iter().chain(contested.map(of_others))
 }
 
-/// Another process has this node's id. It stays known until an operator decides.
+/// Another process has this node's id. The finding stays until an operator resolves it.
 fn own(facts: &Facts<'_>) -> Option<Finding> {
     let heard = facts.gossip.identity_conflict.as_ref();
     let rival = match (facts.conflict, heard) {
@@ -19,7 +19,8 @@ fn own(facts: &Facts<'_>) -> Option<Finding> {
         (None, None) => return None,
     };
     let id = facts.own_id;
-    // Where the other counts as the member of this id, the members tell its address.
+    // If the other process counts as the member with this id, the member list has its address, not
+    // ours.
     let own = facts
         .conflict
         .map_or(facts.own_address, |conflict| conflict.own);
@@ -53,7 +54,7 @@ fn evidence(heard: Option<&IdentityConflict>) -> String {
     }
 }
 
-/// Two other processes have one id; whose writes count is for an operator to say.
+/// Two other processes share an id. An operator must decide whose writes count.
 fn of_others(contested: &ContestedId) -> Finding {
     let id = &contested.id;
     let claimants: Vec<String> = contested

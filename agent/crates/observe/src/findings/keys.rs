@@ -7,10 +7,11 @@ use basic_membership::{KeyId, Member};
 
 use super::{Code, Facts, Finding};
 
-/// Members that run and do not all have, or do not all use, the same keys.
+/// Live members that differ in their installed or active keys.
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     let live: Vec<&Member> = facts.members.iter().filter(|member| member.live).collect();
-    // One that announces no key is of another version. As long as there is one key only, nothing waits for it.
+    // A member that announces no keys runs another version. While there is only one key, no
+    // rotation waits for it.
     let is_waited_for = live.iter().any(|member| member.metadata.keys.len() > 1);
     let members: Vec<&Member> = live
         .into_iter()
@@ -69,7 +70,7 @@ fn unfinished(members: &[&Member]) -> Finding {
         .next("basic-agent keys list shows each node's keys; the change completes automatically once all members are reachable")
 }
 
-/// The keys that only some have, where all use another one.
+/// The keys that only some members have and none uses.
 fn idle(members: &[&Member]) -> String {
     let used: BTreeSet<_> = members.iter().map(|member| ring(member).0).collect();
     let installed = members.iter().flat_map(|member| &member.metadata.keys);

@@ -6,10 +6,10 @@ use basic_membership::{Member, MemberState, NodeId};
 
 use super::{Code, Facts, Finding, ask_its_agent, heard};
 
-/// How long a removed node may take to notice, leave in order and stop.
+/// How long a removed node may take to notice, leave gracefully and stop.
 const REMOVAL_MAX: Duration = Duration::from_secs(30);
 
-/// What is to be said about each member, at most one thing.
+/// At most one finding per member.
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     let members = facts.members.iter();
     members.filter_map(|member| {
@@ -24,7 +24,7 @@ pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
             _ => return None,
         };
         let finding = finding.about(&member.id);
-        // A weight changes no state, so the state tells nothing about its age.
+        // A weight override does not change the state, so the state's age does not date it.
         Some(match member.state {
             MemberState::Active => finding,
             _ => finding.since(member.since),
@@ -115,7 +115,7 @@ fn weightless(facts: &Facts<'_>, member: &Member) -> Finding {
     decided(facts, member, fact, "weight", way_back)
 }
 
-/// It is as somebody wants it; the command of the agent leads back.
+/// A reminder of an operator's decision, with the command that reverts it.
 fn decided(
     facts: &Facts<'_>,
     member: &Member,
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
     use basic_agent_control::operations::decision::Order;
 
-    /// n2 in this state, with this decision, for so long.
+    /// A scene in which n2 has had this state and decision for `age`.
     fn scene(state: MemberState, decision: &str, live: bool, age: Duration) -> Scene {
         let mut scene = Scene::healthy();
         let member = scene.member("n2");

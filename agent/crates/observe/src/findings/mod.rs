@@ -44,49 +44,49 @@ use basic_agent_control::scrub::Scrubbed;
 use basic_agent_control::servers::Server;
 use basic_agent_peer::StatisticsSnapshot;
 
-/// How long a node may take to start, and to find the others, before it is worth a word.
+/// How long a node may take to start and find its peers before that is reported.
 const START_MAX: Duration = Duration::from_secs(10);
 
-/// What is looked at.
+/// The inputs from which findings are computed.
 pub(super) struct Facts<'a> {
     pub(super) config: &'a Config,
     pub(super) own_id: &'a NodeId,
-    /// Where other nodes are told to reach this one.
+    /// This node's advertised address.
     pub(super) own_address: SocketAddr,
     pub(super) announced: AnnouncedState,
     pub(super) members: &'a [Member],
     /// Every member ever seen and not removed, also those that gossip has forgotten.
     pub(super) known: &'a [RosterEntry],
-    /// Those without an agent.
+    /// The servers without an agent.
     pub(super) servers: &'a [Server],
     pub(super) health: &'a AppHealth,
     pub(super) peers: &'a [PeerStatus],
-    /// Which writes this node has, by the life of the replica that made them.
+    /// This node's version vector.
     pub(super) vector: &'a VersionVector,
-    /// Who wrote with dates far ahead of this node's clock.
+    /// The origins of writes with timestamps far ahead of this node's clock.
     pub(super) dated_ahead: &'a [DatedAhead],
-    /// The replicas of the cluster, also those that were given up.
+    /// The cluster's replicas, including fenced ones.
     pub(super) roster: &'a [RosterLine],
-    /// This node takes over a snapshot.
+    /// This node is installing a snapshot.
     pub(super) filling: bool,
-    /// Writes that were kept aside, and wait for a decision.
+    /// The number of quarantined writes that await a decision.
     pub(super) exported: u64,
-    /// This node's clock is ahead, and it takes no writes for it.
+    /// Set while this node refuses writes because its clock is ahead.
     pub(super) clock_ahead: Option<OwnClockAhead>,
-    /// What the last comparison of all nodes' data found, if this one made it.
+    /// The result of the last scrub, if this node ran it.
     pub(super) scrubbed: Option<&'a Scrubbed>,
     pub(super) links: &'a [LinkStatus],
     pub(super) endpoints: &'a [EndpointSnapshot],
     pub(super) gossip: &'a Diagnostics,
     pub(super) peer_port: &'a StatisticsSnapshot,
-    /// Two processes have this node's id, and it takes no writes for it.
+    /// Set while this node refuses writes because another process has its id.
     pub(super) conflict: Option<&'a TwoNodes>,
     /// Who decided what about members, by the key of the decision.
     pub(super) orders: &'a BTreeMap<String, Order>,
-    /// How the disk does under the store.
+    /// The health of the store's disk.
     pub(super) store: &'a DiskStatus,
     pub(super) corruption: Corruption,
-    /// `None` where it cannot be told.
+    /// `None` if it cannot be measured.
     pub(super) disk: Option<DiskSpace>,
     pub(super) files: OpenFiles,
     pub(super) journal: &'a JournalStatus,
@@ -118,7 +118,7 @@ pub(super) fn all(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 impl Facts<'_> {
-    /// The other members that this node hears.
+    /// The other live members.
     fn others_live(&self) -> impl Iterator<Item = &Member> {
         let others = self.members.iter().filter(|member| !member.is_self);
         others.filter(|member| member.live)
@@ -134,7 +134,7 @@ impl Facts<'_> {
     }
 }
 
-/// What is heard of a member, as evidence.
+/// Describes a member's heartbeats, as evidence.
 fn heard(member: &Member, facts: &Facts<'_>) -> String {
     let age = match member.heartbeat_age {
         Some(age) if member.live => format!("its last heartbeat came {age:.1?} ago"),

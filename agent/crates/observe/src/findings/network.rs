@@ -7,17 +7,17 @@ use basic_sync::net::LinkStatus;
 
 use super::{Code, Facts, Finding, START_MAX};
 
-/// Refused datagrams older than this are history.
+/// Rejected datagrams older than this are not reported.
 const REJECTION_RECENT: Duration = Duration::from_secs(120);
-/// Others begin an exchange with this node several times a second; this long without is no chance.
+/// Peers start an exchange with this node several times a second, so a silence this long is not a
+/// coincidence.
 const INBOUND_MAX: Duration = Duration::from_secs(5);
-/// The same, in rounds of gossip, where these are slow.
+/// The same limit in gossip rounds, for long gossip intervals.
 const INBOUND_ROUNDS: u32 = 25;
 
-/// A link that has failed for less is no news.
+/// A link that has been down for less than this is not reported.
 const LINK_DOWN_MIN: Duration = Duration::from_secs(5);
 
-/// All of them.
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     let rejections = facts.gossip.rejections.iter();
     let strangers = rejections.filter_map(|rejection| stranger(facts, rejection));
@@ -32,13 +32,13 @@ pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
 }
 
 fn stranger(facts: &Facts<'_>, rejection: &Rejection) -> Option<Finding> {
-    // A moment that lies ahead of ours was just now.
+    // A time in the future counts as now.
     let age = facts.now.duration_since(rejection.last).unwrap_or_default();
     if age >= REJECTION_RECENT {
         return None;
     }
     let source = rejection.source;
-    // Whoever is let in by now has put it right.
+    // A sender that is now a live member has been fixed.
     if facts.others_live().any(|member| member.peer == source) {
         return None;
     }
@@ -89,7 +89,7 @@ fn stranger(facts: &Facts<'_>, rejection: &Rejection) -> Option<Finding> {
     )
 }
 
-/// Others are heard, and yet none of them ever begins to speak to this node.
+/// Peers respond to this node, but none of them ever initiates an exchange with it.
 fn not_reached(facts: &Facts<'_>) -> Option<Finding> {
     let others = facts.others_live().count();
     let limit = INBOUND_MAX.max(facts.config.gossip.interval * INBOUND_ROUNDS);
@@ -145,8 +145,8 @@ fn alone(facts: &Facts<'_>) -> Option<Finding> {
     )
 }
 
-/// All seeds are the address that this node advertises: so it is where the address of the node to join was given for
-/// its own.
+/// Every seed is this node's advertised address. This happens when the address of the node to join
+/// was given as its own.
 fn own_seed(facts: &Facts<'_>) -> Option<Finding> {
     let others = facts.members.iter().any(|member| !member.is_self);
     let seeds = &facts.config.peer.seeds;
@@ -172,7 +172,7 @@ fn silent_seeds(facts: &Facts<'_>) -> Option<Finding> {
         .filter(|seed| **seed != facts.own_address)
         .map(ToString::to_string)
         .collect();
-    // A node that found nobody says so in another finding.
+    // A node that found no peers has a separate finding.
     let found_others = facts.members.len() > 1;
     if silent.is_empty() || !found_others || facts.uptime < START_MAX {
         return None;
@@ -214,7 +214,7 @@ fn broken(facts: &Facts<'_>, link: &LinkStatus) -> Option<Finding> {
         .others_live()
         .find(|member| member.id.as_str() == id && !removed(member))?;
     let error = link.last_error.as_ref().filter(|_| !link.up)?;
-    // Who has just died still counts as alive for a moment.
+    // A node that has just died still counts as alive for a moment.
     let lasts = facts.now.duration_since(link.since).unwrap_or_default();
     let next = match link.incompatibility() {
         Some(_) => {

@@ -9,12 +9,12 @@ use super::{Code, Facts, Finding, START_MAX};
 use crate::events::HookStatus;
 use basic_agent_control::host::OpenFiles;
 
-/// A tick of gossip that was so late tells of an overloaded or stopped machine.
+/// A gossip tick this late indicates an overloaded or paused machine.
 const TICK_DELAY_MAX: Duration = Duration::from_millis(500);
-/// How long a dropped event is worth a word: such events never reach the hook, also if it does well since.
+/// How long a dropped event is reported. It never reaches the hook, even if the hook has recovered
+/// since.
 const DROPPED_RECENTLY: Duration = Duration::from_secs(600);
 
-/// All of them.
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     let found = [
         stalled(facts),
@@ -232,7 +232,7 @@ mod tests {
         assert_eq!(scene.findings(), []);
     }
 
-    /// A hook that was told of its last event a minute ago.
+    /// A hook whose last delivery was a minute ago.
     fn hook() -> HookStatus {
         HookStatus {
             hook: "webhook",

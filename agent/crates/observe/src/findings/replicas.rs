@@ -11,11 +11,11 @@ use super::{Code, Facts, Finding};
 use basic_agent_control::host::bytes;
 use basic_agent_control::scrub::Scrubbed;
 
-/// Nothing else makes nodes forget what they remember for ever.
+/// Only rebuilding the cluster clears the metadata that nodes keep forever.
 const BEGIN_ANEW: &str = "To rebuild the cluster: `basic-agent backup`, stop all agents, move their data directories away (and keep them), start them, `basic-agent restore --as-new`";
-/// A replica looks so many times who is here while a deletion is remembered at least.
+/// How many times a replica checks for present nodes within `tombstone_age`.
 const LOOKS: u32 = 24;
-/// Nodes that a finding names at most.
+/// Maximum number of nodes listed in a finding.
 const NAMED_MAX: usize = 8;
 
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
@@ -31,7 +31,7 @@ pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
         .chain(copies(facts))
 }
 
-/// What a comparison found that nobody had asked for.
+/// Differences found by the background scrub.
 fn differing(facts: &Facts<'_>) -> Option<Finding> {
     let Scrubbed { at, differing } = facts.scrubbed.filter(|found| found.differing > 0)?;
     let fact = format!("{differing} documents differ between nodes");
@@ -44,7 +44,7 @@ fn differing(facts: &Facts<'_>) -> Option<Finding> {
     )
 }
 
-/// What is not taken from a peer, and why.
+/// Why this node does not replicate from a peer.
 fn of_peer(facts: &Facts<'_>, peer: &PeerStatus) -> Option<Finding> {
     let id = &peer.peer;
     let found = match peer.trust {
@@ -99,8 +99,8 @@ fn of_peer(facts: &Facts<'_>, peer: &PeerStatus) -> Option<Finding> {
     })
 }
 
-/// Nodes of which no replica counts any more, also those that this node has not heard of since it started. One that was
-/// removed, or has left in good order, is away on purpose.
+/// Nodes whose replicas are all fenced, including those not seen since this node started. Nodes
+/// that were removed or left gracefully are absent on purpose, and are not reported.
 fn given_up(facts: &Facts<'_>) -> Vec<Finding> {
     let names = |fenced: bool| -> BTreeSet<&str> {
         let lines = facts.roster.iter().filter(|line| line.fenced == fenced);
@@ -108,7 +108,7 @@ fn given_up(facts: &Facts<'_>) -> Vec<Finding> {
     };
     let (gone, there) = (names(true), names(false));
     let gone = gone.difference(&there).filter(|id| !is_meant(facts, id));
-    // A peer that is there says more.
+    // A connected peer has a more detailed finding.
     let told = |id: &str| {
         let mut peers = facts.peers.iter();
         peers.any(|peer| peer.peer.as_str() == id && peer.trust == Trust::Fenced)
@@ -143,15 +143,16 @@ fn away_too_long(facts: &Facts<'_>, id: &NodeId) -> Finding {
         ))
 }
 
-/// Half of the nodes or more are away, and deletions are kept for them for ever: those that are here give nobody up then,
-/// since the others may go on by themselves. Only an operator knows better.
+/// At least half of the nodes are offline, so tombstones are kept for them indefinitely. The
+/// remaining nodes fence no one, because the others may be running as a separate partition. Only an
+/// operator can know.
 fn held_back(facts: &Facts<'_>) -> Option<Finding> {
     let remembered = facts.config.replication.tombstone_age;
     let live = facts.members.iter().filter(|member| member.live);
     let live: BTreeSet<&str> = live.map(|member| member.id.as_str()).collect();
     let is_away = |id: &&str| {
         let known = facts.known.iter().find(|known| known.id.as_str() == *id);
-        // One that had gone when this node came is not known here.
+        // A node that was gone before this one joined is not on its roster.
         let silent = known.map_or(facts.uptime, |known| {
             let heard = known.last_seen.unwrap_or(known.first_seen);
             facts.now.duration_since(heard).unwrap_or_default()
@@ -161,7 +162,7 @@ fn held_back(facts: &Facts<'_>) -> Option<Finding> {
     let copies = facts.roster.iter().filter(|line| !line.fenced);
     let copies: Vec<&str> = copies.map(|line| line.name.as_str()).collect();
     let mut away: Vec<&str> = copies.iter().copied().filter(is_away).collect();
-    // Where all nodes were off for long, the others may only need a moment more to start.
+    // After a long outage of all nodes, the others may just need a little longer to start.
     let has_just_started = facts.uptime < remembered / LOOKS;
     if has_just_started || away.is_empty() || 2 * away.len() < copies.len() {
         return None;
@@ -222,8 +223,9 @@ fn exported(facts: &Facts<'_>) -> Option<Finding> {
     )
 }
 
-/// Each start of a node that writes makes what all nodes tell each other longer, for ever. What fits no message is not
-/// told at all, since a part of it would be wrong. From half of that on it is worth a word: there is time to begin anew.
+/// Each restart of a node that writes adds a permanent entry to the version vector. A vector too
+/// large for a message is not sent at all, because a partial one would be wrong. The warning starts
+/// at half the limit, which leaves time to rebuild the cluster.
 fn starts(facts: &Facts<'_>) -> Option<Finding> {
     let told = vector_bytes(facts.vector);
     if told < VECTORS_BYTES_MAX / 2 {
@@ -254,9 +256,9 @@ fn starts(facts: &Facts<'_>) -> Option<Finding> {
     )
 }
 
-/// Each start of a node with an empty data directory makes another copy of the data. Those before are remembered for
-/// ever, lest one that comes back brings what was deleted; and where there is no room for more, no node can join. From
-/// half of that on it is worth a word, as with starts.
+/// Each start with an empty data directory registers a new replica. Old replicas are remembered
+/// forever, so that a returning one cannot resurrect deleted data. Once the roster is full, no node
+/// can join. As with restarts, the warning starts at half the limit.
 fn copies(facts: &Facts<'_>) -> Option<Finding> {
     let count = facts.roster.len();
     if count < ROSTER_MAX / 2 {
@@ -349,11 +351,11 @@ mod tests {
         scene.roster = vec![line(1, "n1", false), line(2, "n2", true)];
         let found = scene.only(Code::ReplicaFenced);
         assert!(found.evidence.contains("8.0s"), "{found:?}");
-        // As another replica.
+        // The node returns as a new replica.
         scene.roster.push(line(3, "n2", false));
         assert_eq!(scene.findings(), []);
         scene.roster.pop();
-        // This node has started since, and not heard of it.
+        // This node has restarted since, and has not seen n2.
         scene.members.retain(|member| member.id.as_str() != "n2");
         scene
             .endpoints
@@ -395,13 +397,13 @@ mod tests {
         scene.uptime = Duration::from_secs(60);
         assert_eq!(scene.findings(), [], "they may only start later");
 
-        // This node came when the third had gone, and has not known for long.
+        // This node joined after the third was gone, and has not been running for long.
         scene.known.pop();
         scene.uptime = day;
         assert_eq!(scene.findings(), []);
         scene.uptime = 2 * day;
         scene.only(Code::DeletionsKept);
-        // More than half of those that count are here now, and give up the others by themselves.
+        // A majority of the unfenced replicas is now present, and fences the others automatically.
         scene.roster[3].fenced = true;
         scene
             .orders
@@ -485,7 +487,7 @@ mod tests {
         );
         scene.roster = copies(ROSTER_MAX);
         assert!(scene.only(Code::CopiesTooMany).is_error());
-        // One that comes now is most likely new, and not of another cluster.
+        // A peer that connects now is most likely new, rather than from another cluster.
         scene.peers = vec![peer(Trust::Foreign)];
         let all = scene.findings();
         let foreign = all.iter().find(|found| found.code == Code::ReplicaForeign);

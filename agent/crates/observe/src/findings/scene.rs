@@ -169,7 +169,7 @@ impl Scene {
     }
 }
 
-/// A moment that is the same in every run.
+/// A fixed time, so that tests are deterministic.
 pub(super) fn now() -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000)
 }

@@ -6,7 +6,7 @@ use super::members::order;
 use super::{Code, Facts, Finding, START_MAX};
 use basic_agent_control::servers::Server;
 
-/// About every server that was registered.
+/// At most one finding per registered server.
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     facts.servers.iter().filter_map(|server| {
         let finding = match server.state() {
@@ -29,7 +29,8 @@ pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     })
 }
 
-/// It is as somebody wants it, whatever its probe finds; the command of the agent leads back.
+/// A reminder of an operator's decision, whatever the probe reports, with the command that reverts
+/// it.
 fn decided(
     facts: &Facts<'_>,
     server: &Server,

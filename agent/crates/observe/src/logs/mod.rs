@@ -56,7 +56,7 @@ pub struct Logs {
 #[derive(Debug, thiserror::Error)]
 pub enum QueryError {
     /// The pattern is malformed or too large.
-    // The library's earlier lines draw the pattern.
+    // The library's message starts with lines that quote the pattern; they are omitted.
     #[error("invalid grep pattern: {}", .0.to_string().lines().last().unwrap_or_default().trim_start_matches("error: "))]
     Pattern(#[from] regex::Error),
     /// The cluster has no such node.

@@ -36,7 +36,7 @@ pub struct Search {
     pub level: LogLevel,
     /// `agent`, `app`, or the name of one source.
     pub source: Option<String>,
-    /// The most lines.
+    /// The maximum number of lines.
     pub limit: usize,
     /// With a cursor the oldest lines after it are found, and without one the newest lines.
     pub after: Option<BTreeMap<String, u64>>,
@@ -103,7 +103,7 @@ impl Search {
         })
     }
 
-    /// Says of each successive line whether the result can still hold it.
+    /// Returns a predicate that reports whether each successive line still fits in the result.
     fn budget(&self) -> impl FnMut(&str) -> bool {
         let (mut lines, mut bytes) = (0, 0);
         move |text| {

@@ -197,7 +197,7 @@ impl Followed {
         if chunk.is_empty() {
             return Ok(false);
         }
-        // Their secrets would not be recognised.
+        // Secrets in UTF-16 text would not be detected, so reject it.
         if self.read == 0 && matches!(chunk[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
             return Err(io::Error::other("it is UTF-16; only UTF-8 is supported"));
         }

@@ -77,7 +77,7 @@ impl Writer {
             behind = tail.poll(&mut |source, line| self.add(source, line));
             self.publish(&tail);
             tail.save();
-            // Resting as long as it worked limits a flood to half a core.
+            // Sleeping as long as the work took limits a flood to half a core.
             thread::sleep(began.elapsed().clamp(PAUSE_MIN, IDLE_INTERVAL));
         }
     }

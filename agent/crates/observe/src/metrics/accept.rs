@@ -16,7 +16,8 @@ pub enum Format {
 }
 
 impl Format {
-    /// By the `Accept` headers of a request: OpenMetrics where it is named, and liked no less than plain text.
+    /// Chooses by the request's `Accept` headers: OpenMetrics if it is listed with a quality at
+    /// least that of plain text.
     pub fn wanted(headers: &HeaderMap) -> Self {
         let accepted = headers.get_all(header::ACCEPT).iter();
         let accepted = accepted.filter_map(|value| value.to_str().ok());
@@ -35,7 +36,7 @@ impl Format {
         }
     }
 
-    /// What the answer says that it is.
+    /// The response's `Content-Type`.
     pub fn content_type(self) -> &'static str {
         match self {
             Format::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
@@ -44,10 +45,10 @@ impl Format {
     }
 }
 
-/// One of what a client takes.
+/// One media range of an `Accept` header.
 struct Range<'a> {
     essence: &'a str,
-    /// From 0, not at all, to 1.
+    /// The `q` value, from 0 (not acceptable) to 1.
     quality: f64,
     version: Option<&'a str>,
 }
@@ -70,7 +71,7 @@ impl<'a> Range<'a> {
         range
     }
 
-    /// Whether it is this type, in a version that there is.
+    /// Whether this is the given media type, in a known version.
     fn is(&self, essence: &str) -> bool {
         self.essence.eq_ignore_ascii_case(essence)
             && matches!(self.version, None | Some("0.0.1" | "0.0.4" | "1.0.0"))

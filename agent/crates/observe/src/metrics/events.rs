@@ -12,7 +12,7 @@ use basic_agent_control::monitor::Encoder;
 #[derive(Debug)]
 pub(super) struct Events {
     journal: JournalStatus,
-    /// As many as are configured: a command and a webhook at most.
+    /// One per configured hook: at most a command and a webhook.
     hooks: Vec<HookStatus>,
 }
 

@@ -20,7 +20,7 @@ use basic_agent_control::monitor::Encoder;
 #[derive(Debug)]
 pub(super) struct JobFirst {
     pub(super) nodes: NodeCounts,
-    /// That were sound.
+    /// The number of valid requests.
     pub(super) requests: u64,
     pub(super) endpoints: Vec<EndpointSnapshot>,
     pub(super) tasks: u64,

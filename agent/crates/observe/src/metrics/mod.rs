@@ -36,7 +36,7 @@ use prometheus_client::registry::Registry;
 use crate::monitor::Monitor;
 pub use accept::Format;
 
-/// Begins the names of all families that are ours.
+/// The prefix of the agent's own metric families.
 const PREFIX: &str = "basic_agent";
 
 impl Monitor {

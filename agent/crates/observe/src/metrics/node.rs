@@ -11,7 +11,7 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue};
 use crate::monitor::Sources;
 use basic_agent_control::monitor::Encoder;
 
-/// Members with series of their own.
+/// Maximum number of members with their own series.
 const MEMBERS_MAX: usize = 1024;
 
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub(super) struct Node {
     cluster: String,
     announced: AnnouncedState,
     members: Arc<Members>,
-    /// Of the servers without an agent, one for each.
+    /// The state of each server without an agent.
     servers: Vec<MemberState>,
     app: AppHealth,
     writes_refused: bool,
@@ -42,7 +42,7 @@ impl Node {
         }
     }
 
-    /// A number of each member of which it is known.
+    /// One series per member whose value is known.
     fn per_member<V: EncodeGaugeValue>(
         &self,
         read: impl Fn(&Member) -> Option<V>,
@@ -128,7 +128,7 @@ fn app(encoder: &mut Encoder<'_>, app: &AppHealth) -> fmt::Result {
     )
 }
 
-/// Every state, also those that nobody is in.
+/// The count for every state, including zero counts.
 fn by_state(
     present: impl Iterator<Item = MemberState>,
 ) -> impl Iterator<Item = ([(&'static str, &'static str); 1], usize)> {

@@ -14,23 +14,23 @@ use crate::monitor::Sources;
 use crate::status::replication::names;
 use basic_agent_control::monitor::Encoder;
 
-/// Origins with series of their own.
+/// Maximum number of origins with their own series.
 pub(super) const ORIGINS_MAX: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct Origins {
-    /// How many have writes here.
+    /// The number of origins with writes on this node.
     here: usize,
-    /// Of how many there are writes elsewhere and not here.
+    /// The number of origins with writes that this node lacks.
     lacking: usize,
-    /// Those of which most is lacking.
+    /// The origins with the most missing writes.
     most: Vec<Lack>,
 }
 
 #[derive(Debug)]
 struct Lack {
     origin: String,
-    /// Whose it is; empty where that is not known.
+    /// The origin's node; empty if unknown.
     node: String,
     lag: OriginLag,
 }
@@ -64,7 +64,7 @@ impl Origins {
         }
     }
 
-    /// A number of each of those of which most is lacking.
+    /// One series for each of the origins with the most missing writes.
     fn each<V>(
         &self,
         read: impl Fn(&OriginLag) -> V,

@@ -11,7 +11,7 @@ use crate::monitor::Sources;
 use crate::status::replication::trust_name;
 use basic_agent_control::monitor::Encoder;
 
-/// Peers with series of their own.
+/// Maximum number of peers with their own series.
 pub(super) const PEERS_MAX: usize = 1024;
 
 const TRUSTS: [Trust; 5] = [
@@ -24,10 +24,10 @@ const TRUSTS: [Trust; 5] = [
 
 #[derive(Debug)]
 pub(super) struct Peers {
-    /// How many there are.
+    /// The total number of peers.
     total: usize,
-    /// Those that are told of one by one. Beyond a full mesh, most are neither linked to nor heard of,
-    /// and of these there is nothing to tell.
+    /// The peers with their own series. In a cluster too large for a full mesh, most peers have no
+    /// direct link and nothing to report.
     near: Vec<PeerLag>,
 }
 
@@ -46,7 +46,7 @@ impl Peers {
         }
     }
 
-    /// A number of each peer of which it is known.
+    /// One series per peer whose value is known.
     fn each<V>(
         &self,
         read: impl Fn(&PeerLag) -> Option<V>,
@@ -55,7 +55,7 @@ impl Peers {
         near.filter_map(move |lag| Some(([("peer", lag.peer.as_str())], read(lag)?)))
     }
 
-    /// The same of the replica's part.
+    /// One series per peer, read from its replication status.
     fn known<V>(
         &self,
         read: impl Fn(&PeerStatus) -> Option<V>,
@@ -63,7 +63,7 @@ impl Peers {
         self.each(move |lag| read(lag.status.as_ref()?))
     }
 
-    /// The same of the connection's.
+    /// One series per peer, read from its connection status.
     fn link<V>(
         &self,
         read: impl Fn(&LinkStatus) -> V,

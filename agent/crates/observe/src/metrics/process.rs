@@ -11,13 +11,13 @@ use basic_agent_control::monitor::Encoder;
 
 #[derive(Debug)]
 pub(super) struct Process {
-    /// `None` where the system does not tell.
+    /// `None` if the system does not report it.
     usage: Option<Usage>,
     files: OpenFiles,
 }
 
 impl Process {
-    /// This one.
+    /// Reads the current values.
     pub(super) fn now() -> Self {
         Self {
             usage: Usage::of_this_process().ok(),

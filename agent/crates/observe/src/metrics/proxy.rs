@@ -12,10 +12,10 @@ use prometheus_client::encoding::DescriptorEncoder;
 use crate::monitor::Sources;
 use basic_agent_control::monitor::Encoder;
 
-/// Endpoints with series of their own.
+/// Maximum number of endpoints with their own series.
 pub(super) const ENDPOINTS_MAX: usize = 1024;
 
-/// Of statuses, as they are usually written.
+/// The HTTP status classes.
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
 #[derive(Debug)]

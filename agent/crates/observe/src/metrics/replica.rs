@@ -17,7 +17,7 @@ pub(super) struct Replica {
     status: Arc<Status>,
     /// Watches that are open.
     watches: usize,
-    /// The last comparison of all nodes' data, if this one made it.
+    /// The result of the last scrub, if this node ran it.
     scrubbed: Option<Scrubbed>,
 }
 

@@ -13,16 +13,16 @@ use basic_agent_control::monitor::Encoder;
 #[derive(Debug)]
 pub(super) struct Store {
     pub(super) disk: DiskStatus,
-    /// `None` where the system does not tell.
+    /// `None` if the system does not report it.
     pub(super) space: Option<DiskSpace>,
-    /// Writes that were kept aside and wait for a decision; `None` where they cannot be read.
+    /// Quarantined writes that await a decision; `None` if they cannot be read.
     pub(super) exported: Option<u64>,
 }
 
 impl Store {
     pub(super) fn of(sources: &Sources) -> Self {
         let disk = sources.replica.disk();
-        // A disk that does not answer writes may not answer questions, and a scrape must not wait for it.
+        // A disk that stalls on writes may stall on reads too, and a scrape must not wait for it.
         let answers = disk.stuck.is_none();
         Self {
             space: answers

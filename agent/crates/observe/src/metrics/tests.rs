@@ -16,7 +16,7 @@ use basic_agent_control::host::DiskSpace;
 use basic_agent_delivery::sync_tasks::Statistics;
 use basic_agent_delivery::sync_tasks::board::Counts;
 
-/// The lines that are no comments.
+/// The output lines, without comments.
 fn written(collector: impl Collector, format: Format) -> Vec<String> {
     let mut all = Registry::default();
     all.register_collector(Box::new(collector));
@@ -49,7 +49,7 @@ fn vector(has: &[(Origin, u64)]) -> VersionVector {
     vector
 }
 
-/// A peer that is linked, has told what it has and has all that there is.
+/// A linked peer that has reported its vector and is up to date.
 fn level(name: &str) -> PeerStatus {
     PeerStatus {
         peer: PeerId::new(name),
@@ -158,7 +158,7 @@ fn what_is_not_known_of_a_peer_is_left_out() {
         told("peer_unacknowledged_writes"),
         ["peer_unacknowledged_writes{peer=\"n3\"} 4"]
     );
-    // Made in an earlier life, nobody knows when.
+    // The writes are from an earlier run, so their age is unknown.
     assert_eq!(told("peer_unacknowledged_seconds"), [""; 0]);
     assert_eq!(told("peer_error"), ["peer_error{peer=\"n2\"} 1"]);
     assert_eq!(
@@ -235,7 +235,7 @@ fn the_origins_of_which_most_is_lacking_are_told_of_with_the_age_of_the_lack() {
     }
 }
 
-/// A new counter does not compile until it is here.
+/// Adding a counter breaks this test's build until it is listed here.
 #[test]
 fn every_counter_of_the_replica_is_told_under_its_name_in_the_api() {
     let counters = Counters {
@@ -283,7 +283,7 @@ fn every_counter_of_the_replica_is_told_under_its_name_in_the_api() {
         json!(told),
         json!(crate::status::replication::counters(counters))
     );
-    // Nothing is let go of yet.
+    // Nothing has been garbage-collected yet.
     assert_eq!(
         series(&lines, "deletions_settled_timestamp_seconds"),
         [""; 0]

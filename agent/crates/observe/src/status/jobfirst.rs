@@ -41,7 +41,7 @@ impl Monitor {
     }
 }
 
-/// How many nodes there are.
+/// Node counts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NodeCounts {
     pub(crate) total: usize,
@@ -73,20 +73,20 @@ fn nodes(sources: &Sources, endpoints: &[EndpointSnapshot]) -> BTreeMap<String, 
     let members = members
         .iter()
         .filter_map(|member| of_member(member, endpoints, now));
-    // Where an id is of both, it is the node that counts.
+    // A node hides a server with the same id.
     let nodes = servers.chain(members);
     nodes
         .map(|node| (node.config.node_id.clone(), node))
         .collect()
 }
 
-/// All that were sound, and those of them that no app has answered.
+/// The number of valid requests, and how many of them got no response from an app.
 fn requests(proxy: &ProxyMetrics) -> (u64, u64) {
     let failed = proxy.failed.value() + proxy.no_endpoint.value() + proxy.loops.value();
     (proxy.requests.value(), failed)
 }
 
-/// In nanoseconds; 0 of nothing.
+/// The mean in nanoseconds; 0 if there were no responses.
 fn average(waited: Duration, answered: u64) -> u64 {
     let nanoseconds = waited.as_nanos().checked_div(answered.into());
     nanoseconds.map_or(0, |average| u64::try_from(average).unwrap_or(u64::MAX))
@@ -100,7 +100,7 @@ fn host_and_port(address: &str) -> (String, u16) {
     (host.trim_matches(['[', ']']).to_owned(), port)
 }
 
-/// `None` for one that is no longer of the cluster.
+/// `None` for a node that no longer belongs to the cluster.
 fn status_of(state: MemberState, healthy: bool) -> Option<Status> {
     match state {
         MemberState::Active | MemberState::Suspect if healthy => Some(Status::Active),

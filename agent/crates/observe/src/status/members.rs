@@ -73,7 +73,7 @@ fn node(member: &basic_membership::Member, endpoints: &[EndpointSnapshot]) -> Me
     }
 }
 
-/// Of a server, with what this node's proxy knows of its endpoints.
+/// Describes a server as a member. `endpoints` is this node's proxy's view.
 fn server(server: &Server, endpoints: &[EndpointSnapshot]) -> Member {
     let registration = &server.registration;
     let verdict = server.verdict();

@@ -74,7 +74,7 @@ impl Monitor {
         let endpoints = sources.balancer.snapshot(Instant::now());
         let replica = sources.replica.status().borrow().clone();
         let links = sources.replica.links();
-        // A store that cannot be read has other ways to say so.
+        // A store that cannot be read is reported elsewhere.
         let exported = sources.replica.exported_count().unwrap_or(0);
         let announced = sources.cluster.metadata().announced;
         let gossip = sources.cluster.diagnostics();
@@ -124,7 +124,8 @@ impl Monitor {
         findings.extend(self.features().flat_map(|feature| feature.findings()));
         findings.sort_by_key(|finding| (finding.severity, finding.code));
         let peers = sources.replica.lags().into_iter().filter_map(|lag| {
-            // Beyond a full mesh, most are neither linked to nor heard of.
+            // In a cluster too large for a full mesh, most peers have no direct link and are
+            // omitted.
             let known = lag.status.filter(|known| known.near)?;
             Some(Peer {
                 id: known.peer.to_string(),
@@ -193,8 +194,8 @@ impl Monitor {
     }
 }
 
-/// Who decided what about members, by the key of the decision. A store that cannot be read has other ways to say so;
-/// without it, the findings lack only the names.
+/// Who made each decision about a member, by the decision's key. A read error is reported
+/// elsewhere; here the findings merely lack the names.
 fn orders(sources: &Sources) -> BTreeMap<String, Order> {
     let documents = sources.records.all::<Order>(System::Members);
     documents.unwrap_or_default().into_iter().collect()

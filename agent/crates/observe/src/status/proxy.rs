@@ -15,7 +15,7 @@ impl Monitor {
     pub fn proxy(&self) -> Proxy {
         let sources = self.sources();
         let endpoints = sources.balancer.snapshot(Instant::now());
-        // A store that cannot be read has other ways to say so.
+        // A store that cannot be read is reported elsewhere.
         let mut decided = sources.strategies.decided().unwrap_or_default();
         let mut rules = sources.strategies.routes().rules();
         rules.sort_by(|a, b| a.path.cmp(&b.path));

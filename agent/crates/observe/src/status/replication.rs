@@ -15,8 +15,8 @@ use basic_sync::storage::RosterLine;
 
 use crate::monitor::{Monitor, Sources};
 
-/// Origins in one answer at most. Each life of each node's store is one, so there may be many in time; those of which
-/// somebody lacks something come first, then the newest.
+/// Maximum number of origins in a response. Each run of each node's store adds one. Origins whose
+/// writes some node lacks come first, then the newest.
 const ORIGINS_MAX: usize = 256;
 
 impl Monitor {
@@ -98,7 +98,7 @@ fn filling(sources: &Sources, status: &Status) -> Result<Option<SnapshotProgress
     }))
 }
 
-/// Those that count first, each by the name of its node.
+/// The roster, unfenced replicas first, then by node name.
 fn replicas(status: &Status) -> Vec<ReplicaLine> {
     let lines = status.roster.iter();
     let mut lines: Vec<&RosterLine> = lines.collect();
@@ -123,7 +123,7 @@ pub(crate) fn trust_name(trust: Trust) -> &'static str {
     }
 }
 
-/// Who has what of each origin, and how many origins there are.
+/// Each node's progress per origin, and the total number of origins.
 fn origins(
     status: &Status,
     lags: &BTreeMap<Origin, OriginLag>,
@@ -167,7 +167,7 @@ fn origins(
     (listed.collect(), all.len())
 }
 
-/// Whose a replica is, as far as the peers have told.
+/// The node of each replica, as far as the peers have reported it.
 pub(crate) fn names<'a>(status: &'a Status, own_id: &'a str) -> BTreeMap<ReplicaId, &'a str> {
     let peers = status.peers.iter();
     let mut names: BTreeMap<ReplicaId, &str> = peers
@@ -177,7 +177,8 @@ pub(crate) fn names<'a>(status: &'a Status, own_id: &'a str) -> BTreeMap<Replica
     names
 }
 
-/// What a peer has of an origin. Of this node's own writes it says so at once, of all others every second.
+/// A peer's progress for an origin. The peer acknowledges this node's writes immediately, and
+/// reports all others once a second.
 fn extent(peer: &PeerStatus, status: &Status, origin: Origin) -> Option<Extent> {
     let mut extent = extent_of(peer.progress.vector.as_deref()?.of(origin));
     if origin == status.origin {
@@ -302,7 +303,7 @@ mod tests {
     fn origins_of_which_somebody_lacks_something_come_first_and_then_the_newest() {
         let (n1, n2, old, strange) = (origin(1, 7), origin(2, 5), origin(1, 3), origin(9, 4));
         let all = [(n1, 1, 9), (n2, 1, 4), (old, 1, 2), (strange, 1, 1)];
-        // What it told is a second old; what it acknowledged is not.
+        // Its vector is a second old, but its acknowledgement is current.
         let theirs = [(n1, 1, 6), (n2, 1, 4), (old, 1, 2)];
         let status = status(n1, vector(&all), vec![peer("n2", n2, vector(&theirs), 9)]);
         let (views, total) = origins(&status, &BTreeMap::new(), "n1");

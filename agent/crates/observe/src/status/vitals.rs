@@ -15,7 +15,7 @@ use basic_sync::net::DiskStatus;
 
 use crate::events::{HookStatus, JournalStatus};
 
-/// From what the journal and the hooks have counted.
+/// Builds the events section from the journal's and the hooks' counters.
 pub(super) fn events(journal: JournalStatus, hooks: Vec<HookStatus>) -> Events {
     Events {
         first: journal.first.0,
@@ -26,7 +26,7 @@ pub(super) fn events(journal: JournalStatus, hooks: Vec<HookStatus>) -> Events {
     }
 }
 
-/// From what gossip has counted, and from the members.
+/// Builds the gossip section from its diagnostics and the members.
 pub(super) fn gossip(
     advertised: SocketAddr,
     gossip: &Diagnostics,

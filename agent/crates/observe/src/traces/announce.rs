@@ -1,4 +1,5 @@
-//! Carries the context of sampled writes to every node, beside replication and on a best-effort basis.
+//! Sends the trace context of sampled writes to every node, separately from replication and on a
+//! best-effort basis.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

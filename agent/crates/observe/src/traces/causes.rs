@@ -27,7 +27,7 @@ pub(super) struct Cause {
     /// In microseconds since 1970.
     pub(super) start: u64,
     pub(super) end: u64,
-    /// Of the documents that it wrote; empty for a proxied request.
+    /// The versions of the documents that it wrote; empty for a proxied request.
     pub(super) versions: Vec<String>,
 }
 

@@ -32,7 +32,7 @@ use causes::{Cause, Causes};
 use export::{Queue, Queued};
 use span::Span;
 
-/// The longest time during which a request is taken for the cause of database changes.
+/// The longest time for which a request is considered the cause of database changes.
 const REQUEST_MAX: Duration = Duration::from_secs(30);
 const ANNOUNCEMENTS_MAX: usize = 1024;
 

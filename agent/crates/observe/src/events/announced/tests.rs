@@ -34,7 +34,7 @@ fn keys(keys: &[u32]) -> Member {
     member(|metadata| metadata.keys = keys.iter().map(text).collect())
 }
 
-/// The kinds of facts that each view brings.
+/// The kind of event that each view produces.
 fn kinds(views: &[Member]) -> Vec<Option<Kind>> {
     let mut announced = Announced::default();
     let observe = |member| {

@@ -12,10 +12,10 @@ use super::webhook::{Webhook, WebhookError};
 use super::{Job, QUEUE_MAX};
 use basic_agent_control::command::{CommandError, CommandHook};
 
-/// Of every so many dropped events one is logged.
+/// One in this many dropped events is logged.
 const DROPPED_LOGGED: u64 = 100;
 
-/// What is told of events.
+/// A destination for events.
 pub(super) enum Hook {
     Command(CommandHook),
     Webhook(Webhook),

@@ -38,9 +38,10 @@ use webhook::Webhook;
 pub use statistics::HookStatus;
 pub use webhook::TlsError;
 
-/// Events that wait for one hook.
+/// The capacity of each hook's queue.
 pub const QUEUE_MAX: usize = 256;
-/// How long the failure of an event's owner makes the next one deliver it: enough for a slow hook.
+/// How long after an event its owner's failure makes the next agent deliver it. Long enough for a
+/// slow hook.
 const STANDBY: Duration = Duration::from_secs(60);
 
 /// The hooks of this agent. Clones share them.
@@ -51,10 +52,10 @@ struct Shared {
     own: NodeId,
     on: HooksOn,
     kinds: Vec<Kind>,
-    /// Events of which it is not yet known who delivers them.
+    /// Events whose owner has not been determined yet.
     arriving: Queue<Job>,
     lanes: Vec<Lane>,
-    /// Closed once no job holds on to it any more.
+    /// Closed once no job holds a receiver.
     open: watch::Sender<()>,
 }
 
@@ -87,10 +88,10 @@ impl fmt::Debug for Hooks {
 }
 
 impl Hooks {
-    /// The hooks that are configured; none is called before [`Hooks::run`].
+    /// Creates the configured hooks. None is called before [`Hooks::run`].
     ///
     /// # Errors
-    /// If a webhook wants TLS and the system has no certificates to trust.
+    /// A webhook needs TLS and the system has no root certificates.
     pub(super) fn new(config: &EventsConfig, own: NodeId) -> Result<Hooks, TlsError> {
         let mut lanes = Vec::new();
         if let Some(command) = CommandHook::new(&config.command, "[events] command") {
@@ -109,7 +110,7 @@ impl Hooks {
         })))
     }
 
-    /// Takes an event up, if a hook wants it. Never waits.
+    /// Queues an event if a hook subscribes to its kind. Never blocks.
     pub(super) fn offer(&self, record: &Arc<Record>) {
         if self.0.lanes.is_empty() || !self.0.kinds.contains(&record.fact.kind) {
             return;
@@ -123,7 +124,7 @@ impl Hooks {
         }
     }
 
-    /// Delivers for as long as it runs.
+    /// Delivers events until the future is dropped.
     pub(super) async fn run(self, cluster: Cluster) {
         let lanes = self.0.lanes.iter().map(Lane::run);
         tokio::join!(
@@ -132,14 +133,14 @@ impl Hooks {
         );
     }
 
-    /// Waits until nothing is to be delivered any more, or `limit` has passed.
+    /// Waits until all events are delivered, or `limit` has passed.
     pub(super) async fn idle(&self, limit: Duration) {
         if timeout(limit, self.0.open.closed()).await.is_err() {
             tracing::warn!("stopping before all events were delivered to the hooks");
         }
     }
 
-    /// What the hooks have done, one entry for each that is configured.
+    /// The delivery statistics of each configured hook.
     pub fn status(&self) -> Vec<HookStatus> {
         self.0.lanes.iter().map(Lane::status).collect()
     }
@@ -187,12 +188,12 @@ impl Hooks {
         let owner = (!alone).then(|| owner::of(record, members)).flatten();
         match owner {
             Some(owner) if owner.id != self.0.own => Duty::Of(owner.id.clone(), owner.incarnation),
-            // Also where no agent takes traffic: too often rather than never.
+            // Also deliver if no agent takes traffic: a duplicate is better than a lost event.
             _ => Duty::Ours,
         }
     }
 
-    /// Delivers, or passes on, what owners were to deliver that have failed since.
+    /// Delivers or reassigns the events whose owners have since failed.
     fn take_over<'a, M>(
         &self,
         standby: &mut VecDeque<Standby>,

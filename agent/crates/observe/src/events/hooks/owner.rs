@@ -8,7 +8,7 @@ use basic_membership::{Member, MemberState, NodeId};
 
 use crate::events::record::Record;
 
-/// The member that delivers an event; none where no other than the event's own node takes traffic.
+/// The member that delivers an event; `None` if only the event's own node takes traffic.
 pub(super) fn of<'a>(
     record: &Record,
     members: impl IntoIterator<Item = &'a Member>,

@@ -22,7 +22,7 @@ impl<T> Queue<T> {
         }
     }
 
-    /// Adds an item at the end; returns the oldest, if that had to make room.
+    /// Appends an item. If the queue was full, drops the oldest item and returns it.
     pub(super) fn push(&self, item: T) -> Option<T> {
         let mut items = self.items();
         let full = items.len() >= self.max;
@@ -44,7 +44,6 @@ impl<T> Queue<T> {
         }
     }
 
-    /// How many items wait.
     pub(super) fn len(&self) -> usize {
         self.items().len()
     }

@@ -2,28 +2,28 @@
 
 use std::time::SystemTime;
 
-/// One hook and what it has done since the agent started.
+/// One hook's delivery statistics since the agent started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HookStatus {
     /// `command` or `webhook`.
     pub hook: &'static str,
     /// The program, or the host and port; never a path or a query, which may hold a token.
     pub target: String,
-    /// Events that it was told of.
+    /// Events delivered.
     pub delivered: u64,
-    /// Events that it could not be told of.
+    /// Events whose delivery failed.
     pub failed: u64,
-    /// Tries beyond the first of an event.
+    /// Attempts beyond the first for each event.
     pub retried: u64,
     /// Events dropped because too many were waiting.
     pub dropped: u64,
-    /// Events that wait now, without the one on its way.
+    /// Events in the queue, excluding the one being delivered.
     pub waiting: usize,
-    /// Why the last failure was one.
+    /// The error of the last failure.
     pub last_error: Option<String>,
-    /// When it was last told of an event.
+    /// When a delivery last succeeded.
     pub last_delivered: Option<SystemTime>,
-    /// When it last could not be told of one.
+    /// When a delivery last failed.
     pub last_failed: Option<SystemTime>,
     /// When an event was last dropped.
     pub last_dropped: Option<SystemTime>,

@@ -38,10 +38,10 @@ pub enum TlsError {
         "[events] webhook is an https URL, but no trusted root certificates could be loaded; use http if necessary"
     )]
     NoRoots(#[from] NoRoots),
-    /// The host is no name that a certificate could have.
+    /// The host is not a valid TLS server name.
     #[error("[events] webhook: its host is not a valid TLS server name")]
     Name(#[from] InvalidDnsNameError),
-    /// The TLS library.
+    /// The TLS library rejected the configuration.
     #[error("[events] webhook: TLS cannot be set up")]
     Setup(#[from] rustls::Error),
 }

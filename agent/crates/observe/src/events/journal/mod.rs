@@ -38,25 +38,25 @@ const DIRECTORY: &str = "events";
 #[derive(Debug, Clone)]
 pub struct Journal(Arc<Shared>);
 
-/// Why there are no records after a place.
+/// Why the records after a cursor cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// Some of the records after it are no longer kept.
+    /// Some of the records after the cursor are no longer retained.
     #[error(
         "events right after {cursor} are no longer retained; the journal starts after {first}: resume from there, or from \"first\""
     )]
     Gone {
-        /// The place that was asked for.
+        /// The requested cursor.
         cursor: EventId,
-        /// The place of which everything after it is kept.
+        /// The oldest valid cursor: every record after it is retained.
         first: EventId,
     },
-    /// No event of this node has had that number.
+    /// The cursor is beyond this node's last event.
     #[error(
         "this node has recorded no event {cursor}; its last is {newest}. A cursor is valid only for the node and data directory that issued it: resume from {newest}, or from \"first\""
     )]
     Unknown {
-        /// The place that was asked for.
+        /// The requested cursor.
         cursor: EventId,
         /// The last event.
         newest: EventId,
@@ -64,21 +64,21 @@ pub enum ReadError {
     /// The files cannot be read.
     #[error("the older events cannot be read from disk: {reason}")]
     Unreadable {
-        /// What the operating system says.
+        /// The IO error.
         reason: String,
     },
 }
 
-/// How the journal is.
+/// The journal's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JournalStatus {
-    /// The place of which everything after it is kept.
+    /// The oldest valid cursor: every record after it is retained.
     pub first: EventId,
     /// The last event.
     pub newest: EventId,
     /// Why events are kept in memory only, if they are.
     pub failure: Option<String>,
-    /// Events that were never written, because memory was full before the disk took them.
+    /// Events that were evicted from memory before they could be written.
     pub unwritten: u64,
 }
 
@@ -90,7 +90,7 @@ struct Shared {
     newest: watch::Sender<EventId>,
     /// Asks the writer to make everything up to here durable.
     wanted: watch::Sender<EventId>,
-    /// What is durable.
+    /// The id up to which records are durable.
     durable: watch::Sender<EventId>,
     disk: Mutex<Disk>,
 }
@@ -99,28 +99,30 @@ struct Shared {
 #[derive(Debug)]
 struct Memory {
     records: VecDeque<Arc<Record>>,
-    /// The last before them.
+    /// The id that precedes the first of them.
     after: EventId,
     next: EventId,
 }
 
-/// What is known of the files.
+/// The state of the files.
 #[derive(Debug)]
 struct Disk {
-    /// The place of which everything after it is there; none without files.
+    /// The low watermark: every record after it is on disk. `None` without files.
     floor: Option<EventId>,
     failure: Option<String>,
     unwritten: u64,
 }
 
-/// A journal, the task that writes it, which runs for as long as the agent, and what the run before left.
+/// An opened journal, its writer task, which runs until the agent stops, and the records of earlier
+/// runs.
 pub(super) struct Start<F> {
     pub(super) journal: Journal,
     pub(super) writing: F,
     pub(super) kept: Vec<Arc<Record>>,
 }
 
-/// The records in a data directory, whether an agent runs on it or not. None where they cannot be read.
+/// Reads the records in a data directory, whether or not an agent is running on it. Empty if they
+/// cannot be read.
 pub(super) fn kept(data_dir: &Path) -> Vec<Arc<Record>> {
     let read = segments::read(&data_dir.join(DIRECTORY), EventId::default(), usize::MAX);
     let found = read.ok().flatten();
@@ -128,7 +130,8 @@ pub(super) fn kept(data_dir: &Path) -> Vec<Arc<Record>> {
 }
 
 impl Journal {
-    /// Opens the journal in a data directory. If it cannot be opened there, this is said, and it begins in memory.
+    /// Opens the journal in a data directory. If that fails, logs the error and continues in
+    /// memory.
     pub(super) fn open(
         data_dir: &Path,
         own: NodeId,
@@ -183,7 +186,7 @@ impl Journal {
         }
     }
 
-    /// Takes a fact up as the next record.
+    /// Appends a fact as the next record.
     pub(super) fn append(&self, fact: Fact) -> Arc<Record> {
         let mut memory = self.0.memory();
         let record = Arc::new(Record {
@@ -198,23 +201,23 @@ impl Journal {
         {
             memory.after = oldest.id;
         }
-        // Within the lock, so that the newest never goes back.
+        // Sent under the lock, so that the newest id never decreases.
         self.0.newest.send_replace(record.id);
         record
     }
 
-    /// The number of the last record, and a signal for those to come.
+    /// Watches the id of the newest record.
     pub fn newest(&self) -> watch::Receiver<EventId> {
         self.0.newest.subscribe()
     }
 
-    /// The place of which everything after it is kept.
+    /// The oldest valid cursor: every record after it is retained.
     pub fn first(&self) -> EventId {
         let in_memory = self.0.memory().after;
         self.0.disk().floor.unwrap_or(in_memory).min(in_memory)
     }
 
-    /// The first records after a place, at most `limit`, without a gap.
+    /// Up to `limit` consecutive records after `cursor`.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -236,14 +239,15 @@ impl Journal {
         }
         let found = self.read_disk(cursor, limit).await?;
         if found.is_empty() && limit > 0 {
-            // Neither there nor in memory: they were never written.
+            // They are neither on disk nor in memory, so they were never written.
             let first = self.0.memory().after;
             return Err(ReadError::Gone { cursor, first });
         }
         Ok(found)
     }
 
-    /// The latest records that pass a filter, at most `limit`, in their order; and the place after the very last.
+    /// The latest `limit` records that match a filter, oldest first, and the cursor of the
+    /// journal's end.
     ///
     /// # Errors
     /// [`ReadError::Unreadable`].
@@ -279,7 +283,7 @@ impl Journal {
         Ok((found, newest))
     }
 
-    /// How the journal is.
+    /// The journal's current state.
     pub fn status(&self) -> JournalStatus {
         let first = self.first();
         let disk = self.0.disk();
@@ -299,7 +303,7 @@ impl Journal {
         }
         let mut durable = self.0.durable.subscribe();
         self.0.wanted.send_replace(newest);
-        // A sender that is gone, or the time being over, ends it as well; what the disk says was logged.
+        // Give up on a timeout or if the writer is gone. Disk errors have already been logged.
         let _ = timeout(limit, durable.wait_for(|durable| *durable >= newest)).await;
     }
 
@@ -339,7 +343,7 @@ impl Shared {
         self.disk.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What memory has after this place, and the place after which that is without a gap.
+    /// The records in memory after `written`, and the id that they follow without a gap.
     fn unwritten(&self, written: EventId) -> (EventId, Vec<Arc<Record>>) {
         let memory = self.memory();
         let begin = memory

@@ -19,28 +19,28 @@ use tracing::warn;
 
 use crate::events::record::{EventId, Record};
 
-/// Segments kept.
+/// Maximum number of segments retained.
 pub(super) const SEGMENTS_MAX: usize = 3;
-/// Size at which the next segment is begun, in bytes.
+/// The size in bytes at which a new segment is started.
 const SEGMENT_BYTES: u64 = 1024 * 1024;
-/// Most that is read of a file, in bytes: none of ours is larger.
+/// Maximum number of bytes read from a file. No valid segment is larger.
 const FILE_BYTES_MAX: u64 = 4 * SEGMENT_BYTES;
-/// The format of the files.
+/// The file format version.
 const FORMAT: u32 = 1;
-/// How the names of segments end.
+/// The file name suffix of segments.
 const SUFFIX: &str = ".jsonl";
 
-/// The files, being written.
+/// The segment files, open for appending.
 #[derive(Debug)]
 pub(super) struct Segments {
     directory: PathBuf,
-    /// Every segment with the place that it follows, the one being written last.
+    /// Each segment with the id that it follows. The active segment is last.
     list: Vec<(PathBuf, EventId)>,
-    /// The one being written, and its length.
+    /// The active segment and its length.
     current: Option<(File, u64)>,
-    /// The last record in them.
+    /// The id of the last record written.
     last: EventId,
-    /// The place of which everything after it, up to `last`, is there.
+    /// The low watermark: every record after it, up to `last`, is on disk.
     floor: EventId,
     segment_bytes: u64,
 }
@@ -49,7 +49,7 @@ pub(super) struct Segments {
 pub(super) struct Opened {
     pub(super) segments: Segments,
     pub(super) records: Vec<Arc<Record>>,
-    /// The place of which everything after it is in `records`.
+    /// The id that `records` follow without a gap.
     pub(super) floor: EventId,
 }
 
@@ -59,7 +59,7 @@ struct Head {
     after: EventId,
 }
 
-/// One file, read.
+/// The parsed contents of one file.
 struct Segment {
     path: PathBuf,
     after: EventId,
@@ -72,15 +72,15 @@ struct Segment {
 }
 
 impl Segments {
-    /// Opens or makes the directory. `fresh` is the place that a journal without records begins after.
+    /// Opens or creates the directory. An empty journal starts after `fresh`.
     ///
     /// # Errors
-    /// If it cannot be made or read, or its last segment not written.
+    /// The directory cannot be created or read, or its last segment is not writable.
     pub(super) fn open(directory: &Path, fresh: EventId) -> io::Result<Opened> {
         Self::open_with(directory, fresh, SEGMENT_BYTES)
     }
 
-    /// The same with another size of segments.
+    /// Opens the directory with a custom segment size.
     pub(super) fn open_with(
         directory: &Path,
         fresh: EventId,
@@ -127,10 +127,11 @@ impl Segments {
         })
     }
 
-    /// Writes records, which come without a gap after `after`. Not durable before [`Segments::sync`].
+    /// Appends records that follow `after` without a gap. They are not durable until
+    /// [`Segments::sync`].
     ///
     /// # Errors
-    /// If they could not be written; none of them is there then.
+    /// The write failed; none of the records is stored.
     pub(super) fn append(&mut self, after: EventId, records: &[Arc<Record>]) -> io::Result<()> {
         let mut lines = Vec::new();
         for record in records {
@@ -149,7 +150,8 @@ impl Segments {
             return Err(io::ErrorKind::NotFound.into());
         };
         if let Err(error) = file.write_all(&lines) {
-            // Half a line would spoil the next one. If that fails too, the reader drops the line.
+            // Roll back a partial line, which would corrupt the next one. If that fails too, the
+            // reader drops the line.
             let _ = file.set_len(*length);
             let _ = file.seek(SeekFrom::Start(*length));
             return Err(error);
@@ -159,10 +161,10 @@ impl Segments {
         Ok(())
     }
 
-    /// Makes everything that was written durable.
+    /// Makes all written records durable.
     ///
     /// # Errors
-    /// If the disk does not take it.
+    /// The fsync failed.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         match &self.current {
             Some((file, _)) => file.sync_data(),
@@ -175,14 +177,14 @@ impl Segments {
         self.last
     }
 
-    /// The place of which everything after it is there.
+    /// The low watermark: every record after it is on disk.
     pub(super) fn floor(&self) -> EventId {
         self.floor
     }
 
     fn begin(&mut self, after: EventId) -> io::Result<()> {
         self.current = None;
-        // First of all, since the disk may be full.
+        // Delete old segments first, because the disk may be full.
         while self.list.len() >= SEGMENTS_MAX {
             let (oldest, _) = self.list.remove(0);
             match fs::remove_file(oldest) {
@@ -194,7 +196,8 @@ impl Segments {
                 .first()
                 .map_or(after, |(_, next)| self.floor.max(*next));
         }
-        // Two of one name would be two beginnings after one place: the first holds nothing then.
+        // An existing file with this name starts after the same id, so it has no records and can be
+        // overwritten.
         let path = self.directory.join(format!("{:020}{SUFFIX}", after.0));
         let mut file = File::options()
             .write(true)
@@ -219,11 +222,11 @@ impl Segments {
     }
 }
 
-/// Reads the records after a place, at most `limit`, and the place of which everything after it is there; nothing if
-/// there are no segments.
+/// Returns the low watermark and up to `limit` records after `cursor`, or `None` if there are no
+/// segments.
 ///
 /// # Errors
-/// If the directory or a file cannot be read. A file that is deleted meanwhile is no error.
+/// The directory or a file cannot be read. A file that is deleted concurrently is skipped.
 pub(super) fn read(
     directory: &Path,
     cursor: EventId,
@@ -247,7 +250,7 @@ pub(super) fn read(
 }
 
 impl Segment {
-    /// None if it is no segment of this format.
+    /// `None` if the file is not a segment in this format.
     fn read(path: &Path) -> io::Result<Option<Segment>> {
         let mut bytes = Vec::new();
         File::open(path)?
@@ -288,7 +291,8 @@ impl Segment {
     }
 }
 
-/// The records of segments in their order, as far back as nothing is missing; and the place before the first.
+/// Concatenates the records after the last gap. Also returns the id that precedes the first of
+/// them.
 fn join(segments: Vec<Segment>) -> Option<(EventId, Vec<Arc<Record>>)> {
     let mut joined: Option<(EventId, Vec<Arc<Record>>)> = None;
     for segment in segments {
@@ -304,7 +308,7 @@ fn join(segments: Vec<Segment>) -> Option<(EventId, Vec<Arc<Record>>)> {
     joined
 }
 
-/// The segments in the order in which they were begun.
+/// The segment files, oldest first.
 fn paths(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(directory)? {

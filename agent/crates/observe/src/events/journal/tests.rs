@@ -26,7 +26,7 @@ fn fact(message: &str) -> Fact {
     )
 }
 
-/// A journal that is being written, as by the agent.
+/// Opens a journal and runs its writer, as the agent does.
 fn run(data: &TempDir, start_ms: u64) -> (Journal, tokio::task::JoinHandle<()>) {
     let Start {
         journal, writing, ..

@@ -14,12 +14,12 @@ use tracing::{info, warn};
 use super::segments::Segments;
 use super::{EventId, Shared};
 
-/// Time from a write to its being made durable, if nobody asks for it earlier.
+/// Delay between a write and its fsync, unless a flush is requested earlier.
 const SYNC_DELAY: Duration = Duration::from_secs(1);
-/// Pause before a disk that has failed is tried again.
+/// Backoff before retrying after a disk error.
 const FAILED_PAUSE: Duration = Duration::from_secs(10);
 
-/// Writes for as long as it runs; does nothing without files.
+/// Writes records until the future is dropped. Does nothing without files.
 pub(super) async fn run(shared: Arc<Shared>, segments: Option<Segments>, last: EventId) {
     let Some(segments) = segments else {
         return std::future::pending().await;
@@ -33,7 +33,7 @@ pub(super) async fn run(shared: Arc<Shared>, segments: Option<Segments>, last: E
         sync_at: None,
         retry_at: None,
     };
-    // What was appended before this began.
+    // Also write the records that were appended before this task started.
     newest.mark_changed();
     loop {
         let due = writer.retry_at.or(writer.sync_at);
@@ -54,12 +54,12 @@ pub(super) async fn run(shared: Arc<Shared>, segments: Option<Segments>, last: E
 
 struct Writer {
     shared: Arc<Shared>,
-    /// Away while they are written.
+    /// `None` while a blocking task is writing to them.
     segments: Option<Segments>,
     written: EventId,
-    /// When what is written has to be made durable.
+    /// When the next fsync is due.
     sync_at: Option<Instant>,
-    /// When a disk that has failed is tried again.
+    /// When to retry after a disk error.
     retry_at: Option<Instant>,
 }
 
@@ -79,7 +79,7 @@ impl Writer {
             (segments, result)
         });
         let Ok((segments, result)) = writing.await else {
-            // It panicked, and the files with it.
+            // The blocking task panicked, and the open files were lost with it.
             self.fail(&io::Error::other("writing them failed"), None);
             return;
         };
@@ -105,9 +105,11 @@ impl Writer {
         }
     }
 
-    /// Everything up to `after` has left memory unwritten, since what was written last.
+    /// Counts the records after the last written one, up to `after`, which were evicted from memory
+    /// unwritten.
     fn count_lost(&self, after: EventId) {
-        // Numbers of one run are dense, so the difference is their count, unless a run began between the two.
+        // Ids within one run are consecutive, so the difference is the count, unless a run started
+        // in between.
         let missing = after.0.saturating_sub(self.written.0);
         let mut disk = self.shared.disk();
         disk.unwritten = disk.unwritten.saturating_add(missing);

@@ -11,7 +11,8 @@ use tokio_rustls::TlsAcceptor;
 
 use super::*;
 
-/// Answers each request with the next status, the last one for ever; returns its port and the requests.
+/// Responds to each request with the next status, repeating the last one. Returns the port and the
+/// requests received.
 async fn listener(
     statuses: &'static [u16],
     tls: Option<TlsAcceptor>,
