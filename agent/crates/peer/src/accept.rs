@@ -29,32 +29,32 @@ use super::protocol::Protocol;
 use super::statistics::Statistics;
 use super::stream::{self, PeerStream};
 
-/// Pause after `accept` failed, as it does while the process is out of file
-/// descriptors; trying again at once would only burn a core.
+/// Backoff after `accept` fails, as it does when the process is out of file descriptors. Retrying
+/// immediately would only burn a core.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// A connection from a peer that has proved who it is.
+/// A connection from an authenticated peer.
 #[derive(Debug)]
 pub struct Incoming {
-    /// The bytes to and from it.
+    /// The connection's stream.
     pub stream: PeerStream,
     /// The node id in its certificate.
     pub peer: PeerName,
-    /// Where the connection comes from; its port means nothing.
+    /// The remote address. Its port is ephemeral.
     pub address: SocketAddr,
 }
 
-/// The bounds of a listener.
+/// A listener's limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Handshakes under way at once. Default 64.
+    /// Maximum concurrent handshakes. Default 64.
     pub handshakes_max: usize,
     /// Time for one handshake. Default 5 s.
     pub handshake_timeout: Duration,
-    /// Authenticated connections open at once, over all protocols but
-    /// [`Protocol::App`]. Default 1,024.
+    /// Maximum open authenticated connections, across all protocols except [`Protocol::App`].
+    /// Default 1,024.
     pub connections_max: usize,
-    /// Those to the app, each for many requests. Default 1,024.
+    /// Maximum open connections to the app, each of which carries many requests. Default 1,024.
     pub app_connections_max: usize,
 }
 
@@ -69,8 +69,8 @@ impl Default for Limits {
     }
 }
 
-/// Who serves which protocol. A protocol without a route is not offered: the
-/// peer is told so in the handshake.
+/// Maps protocols to their handlers' queues. A protocol without a route is rejected during the
+/// handshake.
 #[derive(Debug, Default)]
 pub struct Routes {
     queues: Vec<(Protocol, mpsc::Sender<Incoming>)>,
@@ -78,7 +78,7 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// No protocol is served.
+    /// Creates an empty set of routes.
     pub fn new() -> Routes {
         Routes::default()
     }
@@ -114,13 +114,13 @@ impl Routes {
 }
 
 impl Listener {
-    /// Accepts connections until `shutdown` completes. Then nothing more is
-    /// accepted and handshakes under way are dropped; connections that were
-    /// handed on belong to who serves them and stay open. Each handshake uses
-    /// the credentials in force when it begins.
+    /// Accepts connections until `shutdown` completes, then drops the handshakes in progress.
+    /// Connections already passed to a handler stay open. Each handshake uses the credentials that
+    /// are current when it starts.
     ///
     /// # Errors
-    /// Before the first connection, if the listener cannot be given to the runtime.
+    /// The listener cannot be registered with the runtime. This happens before any connection is
+    /// accepted.
     pub async fn serve(
         self,
         credentials: &Credentials,
@@ -162,10 +162,10 @@ impl Listener {
     }
 }
 
-/// Why a listener could not begin.
+/// Why a listener could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// The runtime did not take the listening socket.
+    /// The listening socket could not be registered with the runtime.
     #[error("cannot wait for connections on the peer port")]
     Runtime(#[source] io::Error),
 }

@@ -7,14 +7,13 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use socket2::{Domain, Socket, Type};
 use thiserror::Error;
 
-/// What the kernel may queue between two looks at the UDP socket: a burst of
-/// gossip from a whole cluster. The kernel grants less if it is set so.
+/// The UDP receive buffer, sized for a burst of gossip from a whole cluster. The kernel may cap it.
 const DATAGRAM_BUFFER_BYTES: usize = 4 << 20;
 const BACKLOG: i32 = 1024;
 /// With port 0 the kernel picks a TCP port whose UDP twin may be taken.
 const FREE_PORT_ATTEMPTS: usize = 16;
 
-/// The bound port. Nothing is read from it before its parts are put to use.
+/// The bound peer port. Nothing is read from it until its sockets are served.
 #[derive(Debug)]
 pub struct PeerPort {
     address: SocketAddr,
@@ -48,8 +47,8 @@ impl PeerPort {
         self.address
     }
 
-    /// Takes the port apart: the non-blocking UDP socket for gossip, and the
-    /// listener for everything else.
+    /// Splits the port into the non-blocking UDP socket for gossip and the listener for everything
+    /// else.
     pub fn into_parts(self) -> (UdpSocket, Listener) {
         (
             self.datagrams,
@@ -115,9 +114,9 @@ pub enum BindError {
          or set [peer] listen to a free address"
     )]
     InUse {
-        /// What was to be bound.
+        /// The address.
         address: SocketAddr,
-        /// Which half of it.
+        /// The transport that failed.
         transport: Transport,
     },
     /// The address belongs to no interface of this host.
@@ -126,9 +125,9 @@ pub enum BindError {
          to one of its own (`ip addr` lists them) and [peer] advertise to what others connect to"
     )]
     NotLocal {
-        /// What was to be bound.
+        /// The address.
         address: SocketAddr,
-        /// Which half of it.
+        /// The transport that failed.
         transport: Transport,
     },
     /// Low ports need a privilege.
@@ -137,19 +136,19 @@ pub enum BindError {
          of 1024 or above"
     )]
     NotPermitted {
-        /// What was to be bound.
+        /// The address.
         address: SocketAddr,
-        /// Which half of it.
+        /// The transport that failed.
         transport: Transport,
     },
-    /// Anything else that the kernel said.
+    /// Any other IO error.
     #[error("cannot listen on {transport} {address} ([peer] listen)")]
     Other {
-        /// What was to be bound.
+        /// The address.
         address: SocketAddr,
-        /// Which half of it.
+        /// The transport that failed.
         transport: Transport,
-        /// The kernel's answer.
+        /// The IO error.
         source: io::Error,
     },
 }
@@ -213,7 +212,8 @@ mod tests {
 
     #[test]
     fn a_taken_port_is_named_with_its_half_and_its_setting() {
-        // Only its other half is free: of any other port somebody may have just that.
+        // Free only the TCP half of a bound port. With any other port, another process might hold
+        // the TCP half.
         let port = PeerPort::bind(loopback(0)).expect("a free port");
         let address = port.address();
         let (_datagrams, listener) = port.into_parts();

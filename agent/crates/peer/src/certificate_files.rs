@@ -27,9 +27,9 @@ use super::handshake::NameRefusal;
 use super::name::{AgentUri, Naming};
 use super::selection::{AuthorityVerifier, SERVER_NAME};
 
-/// Largest file, in bytes.
+/// Maximum file size in bytes.
 const FILE_MAX: u64 = 1 << 20;
-/// Time between two looks at the files.
+/// How often the files are polled for changes.
 pub(super) const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Where the certificate, its private key and the authorities are.
@@ -43,23 +43,23 @@ pub struct CertificateFiles {
     pub authorities: PathBuf,
 }
 
-/// Why files make no credentials. What was in force before stays so.
+/// Why the certificate files are unusable. The previous credentials stay in force.
 #[derive(Debug, Error)]
 pub enum CertificateFileError {
-    /// It does not exist, or may not be read.
+    /// A file does not exist or cannot be read.
     #[error("{setting} {path} cannot be read; correct the name or its permissions")]
     Unreadable {
-        /// The key of the configuration.
+        /// The setting that names the file.
         setting: &'static str,
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The IO error.
         source: io::Error,
     },
-    /// More than any PEM file of this kind.
+    /// A file is too large to be a PEM file of this kind.
     #[error("{setting} {path} has more than {FILE_MAX} bytes, the limit for a PEM file")]
     TooLarge {
-        /// The key of the configuration.
+        /// The setting that names the file.
         setting: &'static str,
         /// The file.
         path: PathBuf,
@@ -76,37 +76,37 @@ pub enum CertificateFileError {
         /// Its permission bits.
         mode: u32,
     },
-    /// Nothing of the kind is in it.
+    /// A file has no entry of the expected kind.
     #[error("{setting} {path} holds no {wanted} in PEM form (-----BEGIN …-----)")]
     Empty {
-        /// The key of the configuration.
+        /// The setting that names the file.
         setting: &'static str,
         /// The file.
         path: PathBuf,
-        /// What should be there.
+        /// The expected kind of entry.
         wanted: &'static str,
     },
-    /// It is no PEM, or was cut.
+    /// A file is not valid PEM, or is truncated.
     #[error("{setting} {path} is corrupt: it is not a valid PEM file")]
     Damaged {
-        /// The key of the configuration.
+        /// The setting that names the file.
         setting: &'static str,
         /// The file.
         path: PathBuf,
-        /// Where it went wrong.
+        /// The parse error.
         source: pem::Error,
     },
-    /// What is in it cannot be used.
+    /// A file's contents cannot be used.
     #[error("{setting} {path} cannot be used")]
     Unusable {
-        /// The key of the configuration.
+        /// The setting that names the file.
         setting: &'static str,
         /// The file.
         path: PathBuf,
         /// What is wrong with it.
         source: TlsError,
     },
-    /// Certificate and private key are not of one pair.
+    /// The private key does not match the certificate.
     #[error(
         "the private key in {key} does not belong to the certificate in {certificate}; set tls_cert and \
          tls_key to a pair"
@@ -117,7 +117,7 @@ pub enum CertificateFileError {
         /// The key's file.
         key: PathBuf,
     },
-    /// Its time is over, or has not come.
+    /// The certificate has expired or is not valid yet.
     #[error(
         "the certificate in {path} has expired or is not valid yet; renew it, or set this host's \
          clock"
@@ -141,7 +141,7 @@ pub enum CertificateFileError {
         /// What is wrong with it.
         source: TlsError,
     },
-    /// It is another's.
+    /// The certificate names another node.
     #[error(
         "the certificate in {path} names node {found:?}, and this is node {expected:?}; give each \
          node its own, or set [node] id"
@@ -154,7 +154,7 @@ pub enum CertificateFileError {
         /// This node.
         expected: String,
     },
-    /// It is of another cluster.
+    /// The certificate names another cluster.
     #[error(
         "the certificate in {path} names cluster {found:?}, and this node belongs to {expected:?}; \
          give it one of this cluster, or set [node] cluster"
@@ -175,7 +175,7 @@ pub enum CertificateFileError {
     NoName {
         /// The certificate's file.
         path: PathBuf,
-        /// The URI that would do.
+        /// The expected URI.
         expected: String,
     },
 }
@@ -286,10 +286,11 @@ impl CertificateFiles {
     }
 }
 
-/// What tells one version of a file from the next.
+/// A file's inode, modification time and length, which identify its version.
 type FileVersion = (u64, i64, i64, u64);
 
-/// Of several files; None where one cannot be looked at, as in the midst of being replaced.
+/// The versions of several files; `None` if one is inaccessible, for example while it is being
+/// replaced.
 pub(super) fn version(files: &[&Path]) -> Option<Vec<FileVersion>> {
     let of = |path: &&Path| {
         let found = std::fs::metadata(path).ok()?;
@@ -327,7 +328,7 @@ impl Pair<'_> {
     }
 }
 
-/// Puts new versions of the files to use as they appear; never returns.
+/// Reloads the files whenever they change. Never returns.
 pub async fn watch_files(credentials: Credentials, files: CertificateFiles) {
     let mut seen = files.version();
     loop {

@@ -19,21 +19,21 @@ use super::name::AgentUri;
 use super::secret::PeerKeys;
 use super::selection::SERVER_NAME;
 
-/// PKCS#8 (RFC 8410, section 7) of an ed25519 key up to the 32 bytes of it.
+/// The PKCS#8 encoding (RFC 8410, section 7) that precedes the 32 bytes of an ed25519 key.
 const ED25519_PKCS8_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 
-/// What one secret gives an agent: the authority to demand of others, and a
-/// certificate of it to show.
+/// The credentials derived from one secret: the authority that peers must chain to, and a leaf
+/// signed by it.
 pub(super) struct Derived {
-    /// The secret's name.
+    /// The secret's id.
     pub(super) key: KeyId,
     /// The authority that every agent with this secret has in common.
     pub(super) authority: CertificateDer<'static>,
-    /// This agent's own certificate, ...
+    /// This agent's certificate.
     pub(super) leaf: CertificateDer<'static>,
-    /// ... and the private key that goes with it.
+    /// The private key of `leaf`.
     pub(super) leaf_key: PrivateKeyDer<'static>,
 }
 

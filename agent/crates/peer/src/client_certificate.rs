@@ -39,17 +39,17 @@ impl ClientCertificate {
         self.open_as(Self::PROXY)
     }
 
-    /// The same, naming these settings in errors.
+    /// Reads the files, naming `settings` in errors.
     pub fn open_as(&self, settings: [&'static str; 2]) -> Result<ServerTls, CertificateFileError> {
         self.load(settings).map(ServerTls::new)
     }
 
-    /// Puts new versions of the files to use as they appear; never returns.
+    /// Reloads the files whenever they change. Never returns.
     pub async fn watch(self, tls: ServerTls) {
         self.watch_as(Self::PROXY, tls).await;
     }
 
-    /// The same, naming these settings in errors.
+    /// Reloads the files whenever they change, naming `settings` in errors. Never returns.
     pub async fn watch_as(self, settings: [&'static str; 2], tls: ServerTls) {
         let mut seen = self.version();
         loop {

@@ -31,12 +31,11 @@ struct Shared {
 }
 
 impl Connector {
-    /// Time in which a peer must have answered, where nothing else is known:
-    /// as long as a listener gives a handshake.
+    /// The default connect timeout, equal to a listener's handshake timeout.
     pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 
-    /// A connector that gives each attempt, TCP and TLS together, `timeout`.
-    /// Each attempt uses the credentials in force at its time.
+    /// Creates a connector. `timeout` covers TCP and TLS together. Each attempt uses the
+    /// credentials current at that time.
     pub fn new(credentials: &Credentials, timeout: Duration) -> Connector {
         Connector {
             shared: Arc::new(Shared {
@@ -47,15 +46,14 @@ impl Connector {
         }
     }
 
-    /// Connects to the agent at `address` and says who it turned out to be.
+    /// Connects to the agent at `address`, and returns the stream and the peer's name.
     ///
-    /// The peer has accepted us when this returns, as far as it shares our
-    /// secret; it may still close the stream at once when it is full, which
-    /// the first read shows.
+    /// Success means that the peer shares our secret. A peer at its connection limit may still
+    /// close the stream immediately, which the first read reveals.
     ///
     /// # Errors
-    /// See [`ConnectError`]. A wrong secret or cluster is also logged here, at a
-    /// bounded rate, since only a person can change it.
+    /// See [`ConnectError`]. A wrong secret or cluster is also logged here, rate-limited, because
+    /// only an operator can fix it.
     pub async fn connect(
         &self,
         address: SocketAddr,
@@ -82,31 +80,31 @@ impl fmt::Debug for Connector {
     }
 }
 
-/// Why there is no stream to a peer. Trying again may help after all but
-/// [`OtherSecret`](ConnectError::OtherSecret), [`OtherCluster`](ConnectError::OtherCluster)
-/// and [`NotAnAgent`](ConnectError::NotAnAgent), which a person has to change.
+/// Why connecting to a peer failed. A retry may help, except after
+/// [`OtherSecret`](ConnectError::OtherSecret), [`OtherCluster`](ConnectError::OtherCluster) and
+/// [`NotAnAgent`](ConnectError::NotAnAgent), which an operator must fix.
 #[derive(Debug, Error)]
 pub enum ConnectError {
     /// Nothing listens there.
     #[error("nothing listens on {address}: is the agent there running?")]
     Refused {
-        /// Where it was tried.
+        /// The peer's address.
         address: SocketAddr,
     },
-    /// No way to that host, or any other answer of the kernel.
+    /// The host is unreachable, or another IO error occurred.
     #[error("cannot reach {address}")]
     Unreachable {
-        /// Where it was tried.
+        /// The peer's address.
         address: SocketAddr,
-        /// The kernel's answer.
+        /// The IO error.
         source: io::Error,
     },
-    /// No connection with a finished handshake in time.
+    /// The connection and handshake did not finish in time.
     #[error("no response from {address} within {} ms", after.as_millis())]
     Timeout {
-        /// Where it was tried.
+        /// The peer's address.
         address: SocketAddr,
-        /// How long.
+        /// The timeout.
         after: Duration,
     },
     /// The two secrets differ.
@@ -116,16 +114,16 @@ pub enum ConnectError {
          (`basic-agent token` on a node of the cluster, `basic-agent join` here) provides the new one"
     )]
     OtherSecret {
-        /// Where it was tried.
+        /// The peer's address.
         address: SocketAddr,
     },
-    /// A certificate that was given as a file is out of date, on one of the sides.
+    /// A certificate file on either side has expired or is not valid yet.
     #[error(
         "a certificate has expired or is not valid yet, ours or that of the agent at {address}: check \
          both clocks, and renew the certificate in [peer] tls_cert"
     )]
     Expired {
-        /// Where it was tried.
+        /// The peer's address.
         address: SocketAddr,
     },
     /// The secret is the same, the cluster is not.
@@ -134,39 +132,39 @@ pub enum ConnectError {
          cluster and [peer] seeds"
     )]
     OtherCluster {
-        /// Where it was tried.
+        /// The peer's address.
         address: SocketAddr,
         /// The cluster in its certificate.
         theirs: String,
         /// The cluster in ours.
         ours: String,
     },
-    /// It is an agent, and does not serve the protocol (any more, or yet).
+    /// The agent does not currently serve the protocol.
     #[error("the agent at {address} does not serve {protocol}: is it a different version?")]
     NotServed {
-        /// Where it was tried.
+        /// The peer's address.
         address: SocketAddr,
-        /// What was asked for.
+        /// The requested protocol.
         protocol: Protocol,
     },
-    /// Something else answers there.
+    /// Something other than an agent is listening there.
     #[error("the service at {address} is not an agent: is it another service's port?")]
     NotAnAgent {
-        /// Where it was tried.
+        /// The peer's address.
         address: SocketAddr,
-        /// What was wrong with its answer.
+        /// What was wrong with its response.
         source: Refusal,
     },
-    /// It hung up during the handshake.
+    /// The peer closed the connection during the handshake.
     #[error("{address} closed the connection during the handshake: is that agent stopping?")]
     Closed {
-        /// Where it was tried.
+        /// The peer's address.
         address: SocketAddr,
     },
-    /// Any other fault of the handshake.
+    /// Any other handshake failure.
     #[error("the handshake with {address} failed")]
     Handshake {
-        /// Where it was tried.
+        /// The peer's address.
         address: SocketAddr,
         /// What went wrong.
         source: Refusal,

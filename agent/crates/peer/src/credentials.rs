@@ -27,9 +27,8 @@ use super::protocol::Protocol;
 use super::secret::PeerKeys;
 use super::selection::{AuthorityVerifier, Candidate, Candidates};
 
-/// What an agent shows and what it demands: its certificates with their keys,
-/// and the authorities that a peer's certificate must come from. Clones share
-/// what is in force. `Debug` shows names only.
+/// An agent's certificates and private keys, and the authorities that it trusts for peers. Clones
+/// share the current set. `Debug` shows only names.
 #[derive(Clone)]
 pub struct Credentials {
     shared: Arc<Shared>,
@@ -42,8 +41,8 @@ struct Shared {
 }
 
 impl Credentials {
-    /// Makes a certificate for each of the keys. The first of them is in use, and
-    /// a peer that knows any of them is a peer.
+    /// Derives a certificate for each key. The first key is the active one, and a peer with any of
+    /// the keys is accepted.
     ///
     /// # Errors
     /// [`CredentialsError`].
@@ -71,13 +70,12 @@ impl Credentials {
         Ok(Credentials::new(identity, Naming::UriOrDns, tls))
     }
 
-    /// Puts other keys in the place of the present ones, for connections from now
-    /// on. Where one of the present keys is not among them, all that are open end.
-    /// Certificates that came from files stay as they are, and so do connections:
-    /// keys let nobody in then.
+    /// Replaces the keys for new connections. If a current key is dropped, all open connections are
+    /// closed. With certificates from files this does nothing, because the keys then play no part
+    /// in authentication.
     ///
     /// # Errors
-    /// [`CredentialsError`]; the present keys stay in force.
+    /// [`CredentialsError`]; the current keys stay in force.
     pub fn replace_keys(&self, keys: &[PeerKeys]) -> Result<(), CredentialsError> {
         if self.shared.naming == Naming::Uri {
             let present = self.shared.current.load_full();
@@ -87,7 +85,8 @@ impl Credentials {
                 tls.generation = present.generation.clone();
                 self.shared.current.store(Arc::new(tls));
             } else {
-                // A handshake that begins in between has the new keys; one that is under way ends with the old.
+                // Store first: a handshake that starts in between gets the new keys, and one in
+                // progress is closed with the old generation.
                 self.shared.current.store(Arc::new(tls));
                 present.generation.end();
             }
@@ -106,7 +105,7 @@ impl Credentials {
         Ok(())
     }
 
-    /// The names under which this agent shows itself.
+    /// This agent's cluster and node names.
     pub(super) fn identity(&self) -> &AgentUri {
         &self.shared.identity
     }
@@ -116,7 +115,7 @@ impl Credentials {
         self.shared.current.load_full()
     }
 
-    /// Reads who a peer is out of the certificates that TLS has verified.
+    /// Extracts the peer's name from its verified certificate chain.
     pub(super) fn peer_name(
         &self,
         chain: Option<&[CertificateDer<'_>]>,
@@ -146,10 +145,10 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// Why an agent has no credentials.
+/// Why credentials could not be created.
 #[derive(Debug, Error)]
 pub enum CredentialsError {
-    /// A name that cannot stand in a certificate.
+    /// A name is not valid in a certificate.
     #[error(
         "cluster {cluster:?} and node {node:?} must each be 1 to 64 characters of \
          A-Z a-z 0-9 . _ - ([node] cluster, [node] id)"
@@ -169,7 +168,7 @@ pub enum CredentialsError {
     /// The certificate could not be made.
     #[error("cannot generate this agent's certificate")]
     Certificate(#[from] rcgen::Error),
-    /// The certificate could not be put to use.
+    /// The TLS library rejected the certificate.
     #[error("cannot use this agent's certificate")]
     Tls(#[from] rustls::Error),
     /// The authority cannot be used to verify peers.
@@ -177,12 +176,12 @@ pub enum CredentialsError {
     Verifier(#[from] rustls::server::VerifierBuilderError),
 }
 
-/// The two TLS configurations of one moment.
+/// One version of the server and client TLS configurations.
 pub(super) struct Tls {
     server: ServerConfig,
     client: ClientConfig,
     server_name: ServerName<'static>,
-    /// The keys that it is made of; none where files are.
+    /// The keys that the certificates derive from; empty if they come from files.
     keys: Vec<KeyId>,
     generation: Generation,
 }
@@ -207,7 +206,8 @@ impl Tls {
         self.server_name.clone()
     }
 
-    /// The connections that are made by these, and by those that differ by further keys only.
+    /// The generation of connections made with this configuration. Adding keys keeps the same
+    /// generation.
     pub(super) fn generation(&self) -> &Generation {
         &self.generation
     }
@@ -284,7 +284,7 @@ impl Tls {
     }
 }
 
-/// The algorithms that all of TLS uses here.
+/// The crypto provider for all TLS in this crate.
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 
 use tokio::sync::watch;
 
-/// A time in which no key was retired. Clones are the same one.
+/// A period during which no key was retired. Clones refer to the same generation.
 #[derive(Clone)]
 pub(super) struct Generation {
     over: Arc<watch::Sender<bool>>,
@@ -40,7 +40,7 @@ impl Generation {
         let over = self.over.subscribe();
         let mut watched = over.clone();
         let changed = Box::pin(async move {
-            // Nobody can end a generation that everybody has forgotten.
+            // A generation whose handles were all dropped can never end.
             if watched.wait_for(|over| *over).await.is_err() {
                 pending::<()>().await;
             }

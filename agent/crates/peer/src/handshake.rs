@@ -16,20 +16,20 @@ use super::protocol::Protocol;
 /// else changed: a refused connection has no effect on this agent's state.
 #[derive(Debug, Error)]
 pub enum Refusal {
-    /// Its certificate is not of our authority, or ours is not of its.
+    /// The two sides' certificates come from different authorities.
     #[error(
         "the other side does not share our peer secret, or has only a key that was retired: give \
          both agents the same BASIC_AGENT_PEER_SECRET or [peer] secret_file (or [peer] tls_ca, \
          where certificates are given), or let it `basic-agent join` with a fresh token"
     )]
     OtherSecret,
-    /// A certificate that was given as a file is out of date, its or ours.
+    /// A certificate file on either side has expired or is not valid yet.
     #[error(
         "a certificate has expired or is not valid yet, ours or that of the other side: check both \
          clocks, and renew the certificate in [peer] tls_cert"
     )]
     Expired,
-    /// It spoke TLS and showed no certificate: not an agent.
+    /// The other side sent no certificate, so it is not an agent.
     #[error("the other side presented no certificate, so it is not an agent of this cluster")]
     NoCertificate,
     /// Same secret, another cluster.
@@ -44,33 +44,33 @@ pub enum Refusal {
     /// It asked for a protocol that this agent does not serve, or for none.
     #[error("the other side asked for no protocol that this agent serves")]
     NoCommonProtocol,
-    /// The bytes are no TLS, or no TLS 1.3.
+    /// The other side does not speak TLS 1.3.
     #[error("the other side does not speak TLS 1.3, so it is not an agent")]
     NotTls(#[source] TlsError),
     /// It did not finish the handshake in time.
     #[error("the handshake timed out after {} ms", .0.as_millis())]
     Timeout(Duration),
-    /// It hung up during the handshake.
+    /// The other side closed the connection during the handshake.
     #[error("the other side closed the connection during the handshake")]
     Closed,
-    /// As many authenticated connections as this agent allows are open.
+    /// The limit on authenticated connections is reached.
     #[error("limit of {0} open connections reached")]
     Full(usize),
-    /// The part of the agent that serves the protocol is behind.
+    /// The protocol's queue of connections is full.
     #[error("the accept queue of {0} is full")]
     Busy(Protocol),
     /// The part of the agent that serves the protocol has stopped.
     #[error("{0} is not served any more")]
     Stopped(Protocol),
-    /// Any other fault that TLS found.
+    /// Any other TLS error.
     #[error("the TLS handshake failed")]
     Tls(#[source] TlsError),
-    /// Any other fault that the kernel found.
+    /// Any other IO error.
     #[error("the connection failed")]
     Io(#[source] io::Error),
 }
 
-/// Why verified certificates do not make a peer.
+/// Why a verified certificate does not identify a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum NameRefusal {
     /// No URI of the form that agents write.

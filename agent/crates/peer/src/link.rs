@@ -37,11 +37,11 @@ pub struct LinkKey {
 /// An authenticated connection to another cluster.
 #[derive(Debug)]
 pub struct LinkStream {
-    /// The bytes to and from it.
+    /// The connection's stream.
     pub stream: PeerStream,
-    /// The key that it proved to have.
+    /// The key that the other cluster authenticated with.
     pub key: KeyId,
-    /// The name that it gave.
+    /// The other cluster's name, as it claims.
     pub cluster: String,
 }
 
@@ -62,7 +62,7 @@ impl LinkKey {
         })
     }
 
-    /// Its public name.
+    /// The key's public identifier.
     pub fn id(&self) -> KeyId {
         self.id
     }

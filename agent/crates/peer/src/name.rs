@@ -18,7 +18,7 @@ use super::handshake::NameRefusal;
 const SCHEME: &str = "basic-agent://";
 const NAME_BYTES_MAX: usize = 64;
 
-/// The node id that a peer proved to be by its certificate.
+/// A peer's node id, authenticated by its certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PeerName(String);
 
@@ -50,7 +50,7 @@ pub(super) struct AgentUri {
 }
 
 impl AgentUri {
-    /// None if either name is not one that this module can write.
+    /// `None` if either name is invalid.
     pub(super) fn new(cluster: &str, node: &str) -> Option<AgentUri> {
         (is_name(cluster) && is_name(node)).then(|| AgentUri {
             cluster: cluster.to_owned(),
@@ -74,14 +74,14 @@ impl fmt::Display for AgentUri {
 /// Which names of a certificate count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Naming {
-    /// The URI only: certificates that agents make themselves.
+    /// Only the URI, for certificates that agents generate.
     Uri,
-    /// The URI, or else the first DNS name: certificates that operators give.
+    /// The URI, or else the first DNS name, for certificates that operators provide.
     UriOrDns,
 }
 
 impl Naming {
-    /// Reads out of a verified leaf certificate which node of `cluster` it names.
+    /// Extracts the name of a node of `cluster` from a verified leaf certificate.
     pub(super) fn peer_name(
         self,
         leaf: &CertificateDer<'_>,

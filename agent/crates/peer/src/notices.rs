@@ -11,11 +11,11 @@ use dashmap::DashMap;
 
 use tokio::time::Instant;
 
-/// Time between two notices about one address.
+/// Minimum time between two log messages about one address.
 const INTERVAL: Duration = Duration::from_secs(30);
 const ADDRESSES_MAX: usize = 256;
 
-/// Decides which notices are said.
+/// Decides which messages are logged.
 #[derive(Debug, Default)]
 pub(super) struct Notices {
     addresses: DashMap<Option<IpAddr>, Entry>,
@@ -28,8 +28,8 @@ struct Entry {
 }
 
 impl Notices {
-    /// Whether to speak about this address now: then `Some` with the number of
-    /// notices that were held back since the last one.
+    /// If a message about this address may be logged now, returns the number suppressed since the
+    /// last one.
     pub(super) fn admit(&self, address: IpAddr, now: Instant) -> Option<u64> {
         let addresses = &self.addresses;
         let mut key = Some(address);

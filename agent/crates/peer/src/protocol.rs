@@ -11,9 +11,9 @@ pub enum Protocol {
     Sync,
     /// Gossip frames too large for a datagram.
     Gossip,
-    /// Connections to the app beside the peer, many in one, for requests.
+    /// Multiplexed connections to the peer's app, for proxied requests.
     App,
-    /// What a node asks that is to join: whether its id is free.
+    /// A joining node's check that its id is free.
     Join,
     /// Replication of the app's database. Only an agent with `[database]` offers it.
     Database,
@@ -37,7 +37,7 @@ impl Protocol {
         match self {
             Protocol::Sync => "basic-sync/1",
             Protocol::Gossip => "basic-gossip/1",
-            // Not `h2`: its streams lead to the app, and are no requests.
+            // Not `h2`, because the streams are tunnels to the app rather than requests.
             Protocol::App => "basic-app/2",
             Protocol::Join => "basic-join/1",
             Protocol::Database => "basic-sql/1",
@@ -45,8 +45,8 @@ impl Protocol {
         }
     }
 
-    /// How long the other host may acknowledge nothing before a connection to it is given up. A client waits for
-    /// an app, and another node can answer it meanwhile.
+    /// How long the other host may acknowledge nothing before the connection is closed. It is short
+    /// for the app, because a client is waiting and another node could serve it.
     pub fn unheard_max(self) -> Duration {
         match self {
             Protocol::Sync | Protocol::Gossip | Protocol::Join | Protocol::Database => {

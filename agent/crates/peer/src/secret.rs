@@ -12,7 +12,7 @@ const GOSSIP_CONTEXT: &str = "basic-agent peer secret v1: gossip datagram key";
 const AUTHORITY_CONTEXT: &str = "basic-agent peer secret v1: certificate authority ed25519 seed";
 const AFFINITY_CONTEXT: &str = "basic-agent peer secret v1: affinity cookie key";
 
-/// The keys of the peer port. `Debug` shows none of them, only by which id they go.
+/// The keys of the peer port. `Debug` shows only their id.
 #[derive(Clone)]
 pub struct PeerKeys {
     id: KeyId,
@@ -34,7 +34,7 @@ impl PeerKeys {
         }
     }
 
-    /// The public name of the secret and of all that follows from it.
+    /// The public identifier of the secret and the keys derived from it.
     pub fn id(&self) -> KeyId {
         self.id
     }
@@ -44,7 +44,7 @@ impl PeerKeys {
         GossipKey::from_bytes(self.gossip)
     }
 
-    /// The key of the cookies that keep clients at their nodes.
+    /// The key for session affinity cookies.
     pub fn affinity_key(&self) -> [u8; 32] {
         self.affinity
     }

@@ -22,15 +22,15 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-/// What every server name ends in, and the whole of it where no keys are named.
+/// The suffix of every server name, and the whole name if it lists no keys.
 pub(super) const SERVER_NAME: &str = "peer.basic-agent.internal";
 
-/// A certificate of this agent, and what tells whether a peer can verify it.
+/// A certificate of this agent, with the data needed to decide whether a peer can verify it.
 #[derive(Debug)]
 pub(super) struct Candidate {
-    /// The secret that it follows from; None for one that was given as a file.
+    /// The secret that it derives from; `None` for a certificate from a file.
     pub(super) key: Option<KeyId>,
-    /// The names of the authorities that vouch for it, one of which is enough.
+    /// The names of its issuing authorities. A peer must trust one of them.
     pub(super) authorities: Vec<DistinguishedName>,
     /// The certificate with its private key.
     pub(super) certified: Arc<CertifiedKey>,
@@ -44,12 +44,12 @@ pub(super) struct Candidates {
 }
 
 impl Candidates {
-    /// With the one to show where nothing tells which a peer can verify.
+    /// `preferred` is presented when it is unknown which certificate a peer can verify.
     pub(super) fn new(preferred: Candidate, others: Vec<Candidate>) -> Candidates {
         Candidates { preferred, others }
     }
 
-    /// The server name by which a client says which of these keys it has.
+    /// The server name in which a client lists its keys.
     pub(super) fn server_name(&self) -> ServerName<'static> {
         let mut name = String::new();
         for key in self.iter().filter_map(|candidate| candidate.key) {
@@ -104,8 +104,8 @@ impl ResolvesClientCert for Candidates {
     }
 }
 
-/// Verifies that a server's certificate is of one of the authorities and in
-/// force. Whose it is, is read out of it by whoever connects.
+/// Verifies that a server's certificate is valid and chains to one of the authorities. The caller
+/// checks the name afterwards.
 #[derive(Debug)]
 pub(super) struct AuthorityVerifier {
     /// The authorities.

@@ -32,15 +32,15 @@ pub struct StatisticsSnapshot {
     pub other_secret: u64,
     /// Refused because the peer belongs to another cluster.
     pub other_cluster: u64,
-    /// Refused because it spoke no TLS 1.3, or showed no agent's certificate.
+    /// Refused because the client did not speak TLS 1.3 or present an agent's certificate.
     pub not_an_agent: u64,
     /// Refused because it asked for no protocol that is served.
     pub no_common_protocol: u64,
-    /// Given up because the handshake took too long.
+    /// Closed because the handshake timed out.
     pub timed_out: u64,
-    /// Closed though authenticated, because a bound was reached.
+    /// Closed after authentication, because a limit was reached.
     pub turned_away: u64,
-    /// Lost during the handshake: hung up, reset, or any other fault.
+    /// Lost during the handshake: closed, reset, or any other failure.
     pub broken: u64,
 }
 

@@ -152,7 +152,7 @@ fn serving(protocol: Protocol) -> (Agent, mpsc::Receiver<Incoming>) {
     )
 }
 
-/// A TLS client of our making that need not be an agent.
+/// A custom TLS client that need not behave like an agent.
 fn stranger(
     versions: &[&'static rustls::SupportedProtocolVersion],
     alpn: &[&str],
@@ -260,8 +260,8 @@ async fn another_secret_is_refused_and_said_by_both_sides() {
     assert!(queue.try_recv().is_err());
 }
 
-/// Whether an agent with these secrets, the first in use, can open a connection
-/// to one with those, and that one would open one to the first.
+/// Asserts whether agents with these two lists of secrets, the first of each active, can connect in
+/// both directions.
 async fn assert_meet(ours: &[&str], theirs: &[&str], expected: bool) {
     for (ours, theirs) in [(ours, theirs), (theirs, ours)] {
         let (b, mut queue) = serving(Protocol::Sync);
@@ -403,7 +403,7 @@ async fn a_client_without_a_certificate_is_refused() {
     let (b, mut queue) = serving(Protocol::Sync);
     let tcp = TcpStream::connect(b.address).await.expect("it listens");
     let tls = stranger(&[&rustls::version::TLS13], &["basic-sync/1"], false);
-    // In TLS 1.3 a client is done before its certificate has been looked at.
+    // In TLS 1.3 a client finishes its handshake before the server has verified its certificate.
     let stream = tls.connect(server_name(), tcp).await;
     stream
         .expect("done, as far as it knows")

@@ -11,7 +11,7 @@ use rcgen::{
 use super::super::{Connector, Protocol, Routes};
 use super::*;
 
-/// An authority of an operator's own.
+/// An operator's own certificate authority.
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
@@ -27,7 +27,7 @@ impl Authority {
         Authority { issuer, pem }
     }
 
-    /// Certificate and private key for this URI, changed as wanted.
+    /// Issues a certificate and private key for `uri`, after applying `change` to the parameters.
     fn issue(&self, uri: &str, change: impl Fn(&mut CertificateParams)) -> (String, String) {
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::default();

@@ -38,21 +38,20 @@ use super::notices::Notices;
 use super::protocol::Protocol;
 use super::stream::PeerStream;
 
-/// Frames that wait for one peer; a slow peer costs about 1 MiB at most.
+/// Maximum number of frames queued per peer, so that a slow peer costs about 1 MiB at most.
 const WAITING_MAX: usize = 16;
-/// Peers with an outgoing connection or one being opened; frames for further
-/// ones are dropped until another falls idle.
+/// Maximum number of outgoing connections, including those being opened. Frames for further peers
+/// are dropped until a connection becomes idle.
 const LINKS_MAX: usize = 256;
-/// Incoming connections that are read; further ones are closed.
+/// Maximum number of incoming connections; further ones are closed.
 const READERS_MAX: usize = 256;
-/// An outgoing connection that carried nothing for so long is closed.
+/// The idle timeout of an outgoing connection.
 const LINK_IDLE_MAX: Duration = Duration::from_secs(60);
-/// An incoming one is closed later, so that it is the sender who lets go.
+/// The idle timeout of an incoming connection. It is longer, so that the sender closes first.
 const READER_IDLE_MAX: Duration = Duration::from_secs(300);
-/// Time for the hello, for the rest of a frame that has begun, and for a frame
-/// to be taken by the kernel.
+/// The timeout for the hello, for the rest of a partly received frame, and for writing a frame.
 const PROGRESS_MAX: Duration = Duration::from_secs(5);
-/// Pause after a failed connection. Fixed, for a large frame is rare.
+/// Backoff after a failed connection. It is constant, because large frames are rare.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// Sends large frames; cheap to clone, usable from any thread and any runtime.
@@ -62,10 +61,10 @@ pub struct LargeFrames {
 }
 
 impl LargeFrames {
-    /// The two ends of it: what sends, and the [`Driver`] that does the work and
-    /// must be run. `advertised` is this agent's address as others know it.
+    /// Returns the sender and its [`Driver`], which the caller must run. `advertised` is this
+    /// agent's advertised address.
     pub fn new(connector: Connector, advertised: SocketAddr) -> (LargeFrames, Driver) {
-        // Room for every link there can be, so that announcing one never fails.
+        // The channel has capacity for every possible link, so announcing one never fails.
         let (opened, to_open) = mpsc::channel(LINKS_MAX);
         let shared = Arc::new(Shared {
             connector,
@@ -83,20 +82,20 @@ impl LargeFrames {
         )
     }
 
-    /// Queues a frame for the agent at `to` and returns at once. A frame that is
-    /// empty or above [`FRAME_BYTES_MAX`] is dropped, as is one for a peer too
-    /// many; [`statistics`](LargeFrames::statistics) counts both.
+    /// Queues a frame for the agent at `to` without blocking. The frame is dropped if it is empty,
+    /// exceeds [`FRAME_BYTES_MAX`], or the peer limit is reached;
+    /// [`statistics`](LargeFrames::statistics) counts these.
     ///
     /// # Errors
-    /// Why this frame was dropped. That an older one was dropped for it is no error.
+    /// Why this frame was dropped. Evicting an older frame is not an error.
     pub fn send(&self, to: SocketAddr, frame: Bytes) -> Result<(), LargeFrameError> {
         let sent = self.enqueue(to, frame);
-        // Either older frames, or this one.
+        // Count the evicted frames, or this one if it was rejected.
         self.shared.counters.dropped(sent.unwrap_or(1));
         sent.map(drop)
     }
 
-    /// How many older frames were dropped for this one.
+    /// Returns the number of older frames evicted.
     fn enqueue(&self, to: SocketAddr, frame: Bytes) -> Result<u64, LargeFrameError> {
         if frame.is_empty() || frame.len() > FRAME_BYTES_MAX {
             return Err(LargeFrameError::Length);
@@ -142,14 +141,14 @@ pub struct Statistics {
     pub sent: u64,
     /// Frames received and handed on.
     pub received: u64,
-    /// Frames dropped: too large, too many waiting, or the peer out of reach.
+    /// Frames dropped because they were too large, the queue was full or the peer was unreachable.
     pub dropped: u64,
     /// Incoming connections closed because of what they carried or because
     /// there were too many.
     pub refused: u64,
 }
 
-/// Does the work of [`LargeFrames`]: the connections, both ways.
+/// Runs the incoming and outgoing connections of [`LargeFrames`].
 #[derive(Debug)]
 pub struct Driver {
     shared: Arc<Shared>,
@@ -157,10 +156,10 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Runs until the listener that feeds `incoming` has stopped; then, or when
-    /// the future is dropped, all connections are closed. Received frames go to
-    /// `received` with the sender's advertised address. While that is full no
-    /// connection is read, so that the senders' own bounds apply.
+    /// Runs until the listener that feeds `incoming` stops or the future is dropped, which closes
+    /// all connections. Received frames go to `received` with the sender's advertised address.
+    /// While that channel is full, no connection is read, which applies backpressure to the
+    /// senders.
     pub async fn run(
         mut self,
         mut incoming: mpsc::Receiver<Incoming>,
@@ -206,7 +205,7 @@ impl fmt::Debug for Shared {
 }
 
 impl Shared {
-    /// The life of one outgoing connection, from the first frame to idleness.
+    /// Runs one outgoing connection, from its first frame until it is idle.
     async fn link(self: Arc<Self>, to: SocketAddr) {
         let Some(queue) = self.lock_queues().get(&to).cloned() else {
             return;
@@ -227,7 +226,7 @@ impl Shared {
         }
     }
 
-    /// Connects and writes frames until none came for a while.
+    /// Connects and writes frames until the idle timeout.
     async fn carry(&self, to: SocketAddr, queue: &FrameQueue) -> io::Result<()> {
         let connection = self.connector.connect(to, Protocol::Gossip).await;
         let (mut stream, _) = connection.map_err(io::Error::other)?;

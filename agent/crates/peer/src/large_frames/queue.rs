@@ -37,7 +37,7 @@ impl FrameQueue {
         dropped
     }
 
-    /// The oldest frame, as soon as there is one. Cancelling it loses nothing.
+    /// Waits for the oldest frame. Cancel-safe.
     pub(super) async fn pop(&self) -> Bytes {
         loop {
             let filled = self.filled.notified();
@@ -57,7 +57,7 @@ impl FrameQueue {
         self.lock().len()
     }
 
-    /// Empties the queue and returns how many frames that were.
+    /// Empties the queue and returns the number of frames dropped.
     pub(super) fn clear(&self) -> u64 {
         let count = std::mem::take(&mut *self.lock()).len();
         u64::try_from(count).unwrap_or(u64::MAX)

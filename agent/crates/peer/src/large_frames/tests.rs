@@ -191,8 +191,8 @@ async fn a_stream_that_breaks_the_format_is_closed_and_later_frames_still_arrive
 async fn a_slow_receiver_costs_a_bounded_number_of_frames() {
     let a = Gossiper::start("n1", SECRET);
     let b = Gossiper::start("n2", SECRET);
-    // Nobody takes the frames at b: its queue, the sockets' buffers and a's
-    // queue fill up, and from then on the oldest are dropped.
+    // b reads no frames, so its queue, the socket buffers and a's queue fill up. Then the oldest
+    // frames are dropped.
     let frame = Bytes::from(vec![1; FRAME_BYTES_MAX]);
     let mut sent = 0;
     let filled = async {

@@ -16,7 +16,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// The largest frame in bytes: as large as gossip makes them.
+/// The maximum frame size in bytes, equal to that of gossip.
 pub const FRAME_BYTES_MAX: usize = basic_membership::FRAME_LEN_MAX;
 /// `[v6]:port` with a scope takes 58 characters.
 const HELLO_BYTES_MAX: usize = 64;
@@ -28,7 +28,7 @@ pub(super) enum ReadError {
     /// The stream ended between two frames.
     #[error("the stream has ended")]
     End,
-    /// A length that no frame has.
+    /// The length is zero or above the limit.
     #[error("a frame of {0} bytes, where 1 to {1} are allowed")]
     Length(u32, usize),
     /// The hello is not an address.
@@ -46,7 +46,7 @@ pub(super) async fn write_hello(
     write_frame(stream, advertised.to_string().as_bytes()).await
 }
 
-/// Writes one frame in one piece. The caller keeps to [`FRAME_BYTES_MAX`].
+/// Writes a frame in a single write. The caller enforces [`FRAME_BYTES_MAX`].
 pub(super) async fn write_frame(
     stream: &mut (impl AsyncWrite + Unpin),
     frame: &[u8],
@@ -68,7 +68,7 @@ pub(super) async fn read_hello(
     text.parse().map_err(|_| ReadError::Hello)
 }
 
-/// Reads the length of the next frame; what follows is for [`read_body`].
+/// Reads the length of the next frame; [`read_body`] reads the rest.
 pub(super) async fn read_length(
     stream: &mut (impl AsyncRead + Unpin),
     bytes_max: usize,
