@@ -155,7 +155,8 @@ impl Topic {
             .map(|released| released.version.clone())
     }
 
-    /// The caller reads `found` while it holds the topic, so that an older reading cannot replace a newer one.
+    /// The caller reads `found` while it holds the topic's lock, so that an older read cannot
+    /// replace a newer one.
     fn update(&mut self, found: Result<Option<Arc<Released>>, FileError>) {
         self.unreadable = found.as_ref().err().map(ToString::to_string);
         if let Ok(found) = found

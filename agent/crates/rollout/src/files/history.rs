@@ -1,4 +1,5 @@
-//! What a file's versions mean. Nodes that have the same versions reach the same conclusions.
+//! Derives a file's state from its versions. Nodes that have the same versions reach the same
+//! result.
 
 use basic_agent_api_types::files::{FileStatus, FileVersion, ReleaseState};
 
@@ -36,7 +37,7 @@ impl History {
         history
     }
 
-    /// The versions that no other follows.
+    /// The versions that are not the parent of any other.
     pub(super) fn tips(&self) -> Vec<String> {
         let followed = |version| self.0.iter().any(|other| other.parents.contains(version));
         self.0

@@ -113,7 +113,7 @@ impl Files {
         files
     }
 
-    /// Rejects content for `id` that fails `check`, before this node stores it.
+    /// Registers a check that content for `id` must pass before this node stores it.
     pub fn veto(
         &self,
         id: FileId,

@@ -105,7 +105,8 @@ impl Swap {
             .open(&draft)?;
         file.write_all(content)?;
         if let Some(old) = optional(fs::metadata(&self.0))? {
-            // Only root can give a file away; others keep at least the group, if they are in it.
+            // Only root can change the owner. Other users keep at least the group, if they belong
+            // to it.
             let _ = fchown(&file, Some(old.uid()), Some(old.gid()))
                 .or_else(|_| fchown(&file, None, Some(old.gid())));
             file.set_permissions(old.permissions())?;

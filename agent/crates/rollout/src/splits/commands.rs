@@ -154,7 +154,8 @@ impl Change<'_> {
             .map_or(Ok(()), |_| Err(SplitError::InProgress))
     }
 
-    /// The old and the new group. The default for the old one leaves out servers that are idle now.
+    /// The old and the new group. The default for the old one excludes servers that are currently
+    /// idle.
     fn groups(&self, from: Option<&str>, to: &str) -> Result<(Selector, Selector), SplitError> {
         let to = Selector::parse(to)?;
         let from = match (from, &self.before) {

@@ -18,9 +18,9 @@ const RECENT: Duration = Duration::from_secs(5);
 const UNAVAILABLE_MAX: Duration = Duration::from_secs(3);
 /// Errors fail a step if an acceptable group would produce as many with less than this probability.
 const CHANCE_MAX: f64 = 1e-5;
-/// Latency fails a step if it is this many standard errors beyond the margin, ...
+/// Latency fails a step if it exceeds the margin by this many standard errors.
 const DEVIATIONS_MAX: f64 = 4.0;
-/// ... and each group has served this many requests.
+/// Latency can fail a step only once each group has served this many requests.
 const TIMED_MIN: u64 = 8;
 
 /// Sums over requests.
@@ -29,7 +29,7 @@ pub(super) struct Sample {
     pub(super) requests: u64,
     pub(super) errors: u64,
     pub(super) seconds: f64,
-    /// Of the squared latencies.
+    /// The sum of the squared latencies.
     pub(super) squares: f64,
 }
 

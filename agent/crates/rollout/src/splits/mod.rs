@@ -67,15 +67,15 @@ pub struct Parts {
     pub cluster: Cluster,
     /// The servers without an agent.
     pub registry: Registry,
-    /// Holds the split.
+    /// Stores the split.
     pub records: Records,
-    /// Applies it.
+    /// Applies the split.
     pub balancer: Balancer,
     /// Reaches the other proxies' counters.
     pub rpc: Rpc,
     /// Records each change.
     pub audit: AuditLog,
-    /// Knows the preferred writer.
+    /// Provides the preferred writer.
     pub database: Option<Database>,
 }
 
