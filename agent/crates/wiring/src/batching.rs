@@ -37,7 +37,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Batching<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.needs_flush {
-            // Reading goes on meanwhile, or two peers with full sockets would wait for each other.
+            // Keep reading during the flush, or two peers with full socket buffers would deadlock.
             if let Poll::Ready(flushed) = Pin::new(&mut self.stream).poll_flush(cx) {
                 self.needs_flush = false;
                 self.error = flushed.err().map(|error| error.kind());

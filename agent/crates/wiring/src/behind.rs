@@ -32,10 +32,11 @@ use basic_agent_peer::{Connector, Protocol};
 /// 1,024 connections.
 const LOCAL_POOLS: usize = 8;
 
-/// The ways to all apps that only their own hosts reach.
+/// The tunnels to apps that are reachable only through their agents.
 pub(super) struct Ways {
     connector: Connector,
-    /// Drives the shared connections: those who ask may end before the others.
+    /// Drives the shared connections, because the runtime that opened one may stop before its other
+    /// users.
     runtime: Handle,
     known: HashMap<String, Weak<AppBehindAgent>>,
 }
@@ -49,7 +50,7 @@ impl Ways {
         }
     }
 
-    /// The way to the app of `member`: the same for as long as anybody goes it.
+    /// The tunnel to `member`'s app. The same one is returned for as long as it is in use.
     pub(super) fn to(&mut self, member: &Member) -> Target {
         let name = format!("the agent of {} at {}", member.id, member.peer);
         let known = self.known.get(&name).and_then(Weak::upgrade);
@@ -71,7 +72,7 @@ impl Ways {
     }
 }
 
-/// The app beside another agent.
+/// An app that is reached through its node's agent.
 struct AppBehindAgent {
     connector: Connector,
     runtime: Handle,
@@ -97,7 +98,7 @@ impl Link {
 }
 
 impl AppBehindAgent {
-    /// A place for one more stream.
+    /// Reserves capacity for one more stream.
     async fn place(&self) -> io::Result<(SendRequest<Bytes>, OwnedSemaphorePermit)> {
         let current = Handle::current();
         let mut pools = self.local.iter();
@@ -121,7 +122,8 @@ impl AppBehindAgent {
             };
             match links[at].sender.clone().ready().await {
                 Ok(sender) => return Ok((sender, place)),
-                // It has ended, or takes nothing new because its agent stops.
+                // The connection has closed, or accepts no new streams because its agent is
+                // stopping.
                 Err(_) => drop(links.swap_remove(at)),
             }
         }

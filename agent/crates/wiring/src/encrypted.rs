@@ -33,38 +33,38 @@ use basic_agent_config::HostPort;
 use basic_agent_http::system_roots::{NoRoots, system_roots};
 use basic_agent_peer::configure;
 
-/// How long an app may leave unread what it is sent. The kernel cannot tell that from a host that is gone, which is
-/// why this is longer than another agent gets, who always reads.
+/// How long an app may leave sent data unread. The kernel cannot distinguish that from a dead host,
+/// so this is longer than the limit for other agents, which always read.
 const UNREAD_MAX: Duration = Duration::from_secs(60);
 
-/// Why an app cannot be spoken with by TLS.
+/// Why TLS to the app cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum EncryptedAppError {
-    /// The host is no name that a certificate could have.
+    /// The host is not a valid TLS server name.
     #[error("[app] url: its host is not a valid TLS server name")]
     Name(#[from] InvalidDnsNameError),
-    /// The app is elsewhere, and there is nothing to judge its certificate by.
+    /// The app is on another host, and there are no trust roots to verify its certificate.
     #[error(
         "[app] url is an https URL of another host; set [app] tls_ca, or let the system trust its certificate"
     )]
     NoRoots(#[from] NoRoots),
-    /// The file with certificates.
+    /// The certificate file cannot be read.
     #[error("[app] tls_ca: {} cannot be read, or holds no certificate", path.display())]
     File {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: pem::Error,
     },
-    /// What the certificates in the file are judged with.
+    /// No verifier can be built from the file's certificates.
     #[error("[app] tls_ca: {0}")]
     Verifier(#[from] VerifierBuilderError),
-    /// The TLS library.
+    /// The TLS library rejected the configuration.
     #[error("[app] url: TLS cannot be set up")]
     Setup(#[from] rustls::Error),
 }
 
-/// The app beside this agent, by TLS.
+/// Connects to the local app over TLS.
 struct EncryptedApp {
     addresses: Arc<Addresses>,
     /// Its certificate is not verified, which is safe only on loopback.
@@ -74,7 +74,7 @@ struct EncryptedApp {
     http2: TlsConnector,
 }
 
-/// The way to the app that is called `host` and was found at `addresses`.
+/// The target for the app `host`, which resolved to `addresses`.
 ///
 /// # Errors
 /// [`EncryptedAppError`].
@@ -185,7 +185,7 @@ fn explain(error: &io::Error) -> String {
     format!("the TLS handshake with the app failed: {error}")
 }
 
-/// Who is believed to be the app. That it holds the key of what it shows is checked in any case.
+/// Verifies the app's certificate. Possession of the private key is always checked.
 #[derive(Debug)]
 struct Believed {
     provider: Arc<CryptoProvider>,
@@ -194,9 +194,10 @@ struct Believed {
 
 #[derive(Debug)]
 enum By {
-    /// It answers on this host.
+    /// Any certificate is accepted, because the app is on this host.
     Host,
-    /// It shows one of these, made out to its name; what they have signed is for the other.
+    /// The app presents one of these certificates, issued for its name, or one that the verifier
+    /// finds signed by them.
     Listed(Vec<CertificateDer<'static>>, Arc<WebPkiServerVerifier>),
 }
 
@@ -211,8 +212,8 @@ impl ServerCertVerifier for Believed {
     ) -> Result<ServerCertVerified, rustls::Error> {
         match &self.by {
             By::Host => Ok(ServerCertVerified::assertion()),
-            // Many servers have one that they signed themselves and that calls itself an authority, as `openssl req
-            // -x509` makes them. The other takes no authority for a server.
+            // Many servers use a self-signed CA certificate, as `openssl req -x509` creates. The
+            // webpki verifier rejects a CA certificate as a server's, so check it here.
             By::Listed(listed, _) if listed.contains(shown) => {
                 verify_server_name(&ParsedCertificate::try_from(shown)?, name)?;
                 Ok(ServerCertVerified::assertion())

@@ -10,78 +10,78 @@ use basic_agent_peer as peer_port;
 /// The agent could not start, or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// The data directory.
+    /// The data directory is unusable.
     #[error(
         "the data directory {path} cannot be used; make it writable, or change [node] data_dir"
     )]
     DataDir {
-        /// Which.
+        /// The directory.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// The store.
+    /// The store cannot be opened.
     #[error(transparent)]
     OpenStore(#[from] basic_sync::storage::OpenError),
-    /// The replica.
+    /// The replica cannot be started.
     #[error("replication cannot start")]
     Replication(#[from] basic_sync::net::StartError),
-    /// The node's name.
+    /// The node's identity cannot be loaded or created.
     #[error(transparent)]
     Identity(#[from] basic_membership::IdentityError),
-    /// A name that membership does not take.
+    /// A name is invalid.
     #[error("membership rejected the node or cluster name")]
     Name(#[from] basic_membership::NameError),
-    /// The API's address.
+    /// The API's address cannot be bound.
     #[error("the API cannot listen on {address}{}; free the port, or change [api] listen", in_use(.source))]
     BindApi {
-        /// Which.
+        /// The address.
         address: SocketAddr,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// The proxy's address.
+    /// The proxy's address cannot be bound.
     #[error("the proxy cannot start; choose another address with [proxy] listen")]
     BindProxy(#[from] basic_balancer::BindError),
-    /// The proxy's threads.
+    /// The proxy's threads cannot be started.
     #[error("the proxy cannot start")]
     StartProxy(#[from] basic_balancer::StartError),
-    /// The peer port's address.
+    /// The peer port cannot be bound.
     #[error(transparent)]
     BindPeerPort(#[from] peer_port::BindError),
-    /// The keys and certificates.
+    /// The keys or certificates cannot be loaded.
     #[error(transparent)]
     Keys(#[from] basic_agent_control::keys::OpenKeysError),
-    /// The certificate for clients of the proxy.
+    /// The certificate shown to clients is unusable.
     #[error(transparent)]
     ClientCertificate(#[from] basic_agent_peer::CertificateFileError),
-    /// A webhook that cannot be called.
+    /// TLS for the webhook cannot be set up.
     #[error(transparent)]
     Webhook(#[from] basic_agent_observe::events::TlsError),
-    /// Membership.
+    /// Membership cannot be started.
     #[error("membership cannot start")]
     Join(#[from] basic_membership::JoinError),
-    /// The app's address.
+    /// The app's host name cannot be resolved.
     #[error("the app's host \"{host}\" cannot be resolved; correct [app] url")]
     ResolveApp {
-        /// Which.
+        /// The host name.
         host: String,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// An app that speaks TLS.
+    /// TLS to the app cannot be set up.
     #[error(transparent)]
     EncryptedApp(#[from] crate::EncryptedAppError),
     /// An operator removed this node.
     #[error(transparent)]
     Removed(#[from] basic_agent_control::operations::Removed),
-    /// The agents' own records.
+    /// The agents' records cannot be accessed.
     #[error("cannot read operator decisions")]
     Records(#[from] basic_agent_control::records::RecordError),
-    /// The signals.
+    /// The signal handlers cannot be installed.
     #[error("the agent cannot listen for signals")]
     Signals(#[source] io::Error),
-    /// A part of the agent ended.
+    /// A background task ended unexpectedly.
     #[error("the agent had to stop")]
     Task(#[from] TaskEnded),
     /// A feature could not start.

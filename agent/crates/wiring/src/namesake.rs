@@ -14,23 +14,25 @@ use tokio::time::timeout;
 
 use basic_agent_peer::{Connector, Incoming, PeerName, PeerStream, Protocol};
 
-/// Longest answer that is read, in bytes.
+/// Maximum size of a response, in bytes.
 const ANSWER_MAX: u64 = 256;
-/// Time for an answer to be given, and to be taken.
+/// The timeout for sending or reading a response.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// Answers whoever asks, for as long as connections come.
+/// Responds to each connection until the channel closes.
 pub async fn answer(mut incoming: mpsc::Receiver<Incoming>, cluster: Cluster) {
     while let Some(Incoming { stream, peer, .. }) = incoming.recv().await {
-        // One after the other: an answer fits into the kernel's buffer. Who does not take it has hung up.
+        // Serve sequentially, because a response fits in the kernel's buffer. A write error means
+        // that the client has disconnected.
         let _ = timeout(PATIENCE, tell(stream, living(&peer, &cluster))).await;
     }
 }
 
-/// Asks the agent at `address` where the node lives that has the id of this connector.
+/// Asks the agent at `address` for the address of the live member that has this connector's id.
 ///
 /// # Errors
-/// It gives no answer: it cannot be reached, say, or is of a version that knows of no such question.
+/// There is no response, for example because the agent is unreachable or too old to support the
+/// request.
 pub async fn ask(connector: &Connector, address: SocketAddr) -> io::Result<Option<SocketAddr>> {
     let connected = connector.connect(address, Protocol::Join).await;
     let (stream, _) = connected.map_err(io::Error::other)?;

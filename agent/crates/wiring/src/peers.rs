@@ -14,8 +14,8 @@ use tokio::task::JoinSet;
 use basic_agent_peer::large_frames::{Driver, LargeFrames};
 use basic_agent_peer::{ConnectError, Connector, Incoming, PeerStream, Protocol};
 
-/// Large gossip frames that wait for the gossip thread. More are dropped; gossip
-/// repeats itself.
+/// The capacity of the gossip thread's queue of large frames. Excess frames are dropped; gossip
+/// resends their contents.
 const LARGE_FRAMES_WAITING: usize = 64;
 
 /// Opens replication connections over the peer port.
@@ -24,7 +24,7 @@ pub struct ReplicationConnector {
 }
 
 impl ReplicationConnector {
-    /// Over this connector.
+    /// Wraps a peer connector.
     pub fn new(connector: Connector) -> Self {
         Self { connector }
     }
@@ -40,7 +40,7 @@ impl basic_sync::net::Connector for ReplicationConnector {
     }
 }
 
-/// Connects to the agent of `node`, and to no other that may have its address now.
+/// Connects to the agent of `node`. Fails if another node now has its address.
 pub(super) async fn connect_to(
     connector: &Connector,
     node: &str,
@@ -73,7 +73,7 @@ pub async fn serve_replication(mut incoming: mpsc::Receiver<Incoming>, replica: 
                     replica.serve(Box::new(stream), PeerId::new(peer.as_str())).await;
                 });
             }
-            // A connection that has ended leaves nothing behind.
+            // Reap finished connections.
             Some(_) = connections.join_next() => {}
         }
     }
@@ -87,8 +87,8 @@ impl basic_membership::LargeFrames for Outgoing {
     }
 }
 
-/// The way for gossip frames that are too large for a datagram: what membership
-/// needs of it, and the task that keeps it going.
+/// Sets up the transport for gossip frames that are too large for a datagram. Returns membership's
+/// end of it, and the task that drives it.
 pub fn large_frames(
     connector: Connector,
     advertised: SocketAddr,
@@ -111,7 +111,7 @@ async fn run_large_frames(
     let (received, mut frames) = mpsc::channel(LARGE_FRAMES_WAITING);
     let forwarding = async {
         while let Some((from, frame)) = frames.recv().await {
-            // A full queue drops it: gossip repeats itself.
+            // A full queue drops the frame; gossip resends its contents.
             let _ = forward.try_send(ReceivedFrame { from, frame });
         }
     };

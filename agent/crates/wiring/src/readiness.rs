@@ -23,21 +23,21 @@ use tracing::{error, info, warn};
 
 use basic_agent_config::Config;
 
-/// How long a node looks for the first other member, at least; with slow gossip, for
-/// as many rounds as [`DISCOVERY_ROUNDS`] says.
+/// The minimum time to search for the first other member. With slow gossip, [`DISCOVERY_ROUNDS`]
+/// applies instead.
 const DISCOVERY_MIN: Duration = Duration::from_secs(3);
-/// Rounds of gossip in which a member that runs is surely found.
+/// The number of gossip rounds within which a running member is certain to be found.
 const DISCOVERY_ROUNDS: u32 = 15;
-/// How long an empty node without seeds listens for a cluster that remembers its address.
-/// Members contact a missing one every second, ...
+/// How long an empty node without seeds listens for a cluster that remembers its address. Members
+/// contact a missing member every second.
 const LISTEN_MIN: Duration = Duration::from_millis(1500);
-/// ... and their seed about once a round.
+/// The same limit in gossip rounds. Members contact their seed about once per round.
 const LISTEN_ROUNDS: u32 = 8;
-/// Rounds of gossip after the first other member was found, for the rest to be found.
+/// Gossip rounds to wait for the remaining members after the first one is found.
 const SETTLING_ROUNDS: u32 = 2;
-/// How long a member that cannot be caught up with is waited for.
+/// How long to wait for a member that this node cannot catch up with.
 const HOPELESS_AFTER: Duration = Duration::from_secs(10);
-/// How often the time limits are looked at.
+/// How often the timeouts are checked.
 const LOOK: Duration = Duration::from_millis(50);
 
 /// Looks for other members. Others are to be expected if there are seeds besides this
@@ -99,7 +99,7 @@ fn others_running(members: &Members) -> usize {
     running.count()
 }
 
-/// Returns when this node has all that the running members have.
+/// Returns once this node has caught up with all running members.
 pub async fn caught_up(cluster: &Cluster, replica: &Handle) {
     let began = Instant::now();
     let mut members_changed = cluster.watch();
@@ -145,8 +145,8 @@ pub async fn caught_up(cluster: &Cluster, replica: &Handle) {
     );
 }
 
-/// Whether this node has all that the running members have; `None` where it may wait for it
-/// in vain.
+/// Whether this node has caught up with all running members; `None` if the remaining waits may
+/// never end.
 pub(super) fn has_all(members: &[Member], status: &Status) -> Option<bool> {
     let waits = waits(members, status);
     match waits.iter().any(|wait| wait.hopeless.is_none()) {
@@ -158,7 +158,7 @@ pub(super) fn has_all(members: &[Member], status: &Status) -> Option<bool> {
 /// A member whose data this node does not have yet.
 struct Wait {
     peer: PeerId,
-    /// Why waiting for it may be in vain.
+    /// Why the wait may never end.
     hopeless: Option<&'static str>,
 }
 
@@ -169,7 +169,7 @@ fn waits(members: &[Member], status: &Status) -> Vec<Wait> {
     let wait = |peer: PeerId| {
         let known = status.peers.iter().find(|known| known.peer == peer);
         let hopeless = match known {
-            // What they have comes by way of those that are near.
+            // The writes of peers without a direct link arrive through linked peers.
             Some(known) if known.caught_up || !known.near => return None,
             Some(known) if matches!(known.trust, Trust::Foreign | Trust::Fenced | Trust::Stale) => {
                 Some("its writes are not accepted")

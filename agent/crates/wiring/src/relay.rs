@@ -37,22 +37,22 @@ use basic_agent_peer::Incoming;
 
 /// A response header that is present if the app speaks TLS.
 pub(super) const APP_TLS: &str = "app-tls";
-/// The field that says why there is no connection to the app.
+/// The response header that explains why the app is unreachable.
 pub(super) const REASON: &str = "reason";
-/// Its length at most.
+/// The maximum length of that header's value.
 const REASON_BYTES_MAX: usize = 255;
-/// Connections to the app at once, for all peers.
+/// Maximum concurrent connections to the app, across all peers.
 const CONNECTIONS_MAX: usize = 2048;
 /// Bytes copied at once in one direction.
 const CHUNK: usize = tunnel::FRAME_BYTES_MAX as usize;
-/// How long nothing may move in either direction: longer than any proxy waits for anything.
+/// The idle timeout of a stream. It is longer than any timeout of a proxy.
 const IDLE_MAX: Duration = Duration::from_secs(2 * 3600);
-/// The same where the agent stops and the app owes no answer.
+/// The idle timeout during shutdown, when no response is pending.
 const IDLE_MAX_STOPPING: Duration = Duration::from_millis(500);
-/// How long a peer may take for its first words.
+/// The timeout for a peer's HTTP/2 handshake.
 const GREETING_MAX: Duration = Duration::from_secs(5);
 
-/// The app beside this agent, for the proxies of other nodes.
+/// Gives other nodes' proxies access to the local app.
 pub struct Relay {
     app: Target,
     connect_max: Duration,
@@ -89,8 +89,8 @@ impl Thread {
 }
 
 impl Relay {
-    /// Relays to `app`, which gets `connect_max` to accept, until `stopping` is true and
-    /// nothing is under way any more.
+    /// Relays to `app`, with `connect_max` as the connect timeout, until `stopping` is true and all
+    /// streams have finished.
     pub fn new(app: Target, connect_max: Duration, stopping: watch::Receiver<bool>) -> Self {
         Self {
             app,
@@ -140,7 +140,8 @@ impl Relay {
         }
     }
 
-    /// Serves one peer, until its connection ends; or, where the agent stops, its streams.
+    /// Serves one peer until its connection closes or, during shutdown, until its streams have
+    /// finished.
     async fn serve_peer(self: Arc<Self>, stream: impl Stream) {
         let greeted = timeout(GREETING_MAX, tunnel::accept(stream)).await;
         let Ok(Ok(mut connection)) = greeted else {
@@ -206,8 +207,8 @@ impl Relay {
         }
     }
 
-    /// Carries bytes both ways, until both sides have ended, one breaks, or nothing moves for
-    /// too long.
+    /// Copies bytes in both directions until both sides have closed, one fails, or the idle timeout
+    /// expires.
     async fn carry(&self, peer: impl Stream, app: Box<dyn Stream>) {
         let traffic = Traffic::default();
         let (from_peer, to_peer) = split(peer);
@@ -238,7 +239,7 @@ impl Relay {
     }
 }
 
-/// Starts another thread or takes the next in turn. Without any, the current runtime serves.
+/// Starts another thread, or picks an existing one round-robin. Falls back to the current runtime.
 fn next_runtime(threads: &mut VecDeque<Thread>, threads_max: Option<NonZeroUsize>) -> Handle {
     let may_grow = threads.len() < threads_max.map_or(1, NonZeroUsize::get);
     let started = may_grow.then(Thread::start).and_then(Result::ok);
@@ -250,14 +251,14 @@ fn next_runtime(threads: &mut VecDeque<Thread>, threads_max: Option<NonZeroUsize
     runtime
 }
 
-/// What passes through one connection.
+/// The activity on one relayed connection.
 #[derive(Default)]
 struct Traffic {
-    /// Something has, since somebody looked.
+    /// Bytes have been copied since the last idle check.
     has_moved: AtomicBool,
     /// The peer has sent something, and the app nothing since.
     is_asked: AtomicBool,
-    /// The app has sent something that the peer has not taken yet.
+    /// The app has sent bytes that the peer has not accepted yet.
     is_answering: AtomicBool,
 }
 
@@ -267,8 +268,9 @@ impl Traffic {
     }
 }
 
-/// An app that takes no more of a request may have answered it. What still comes is then let go, because a
-/// connection that closes with unread bytes takes the answer with it.
+/// Copies the peer's bytes to the app. An app that stops reading a request may already have
+/// responded. The rest of the request is then discarded, because closing a connection with unread
+/// bytes would lose the response.
 async fn carry_requests(
     mut peer: impl AsyncRead + Unpin,
     mut app: impl AsyncWrite + Unpin,
@@ -279,7 +281,7 @@ async fn carry_requests(
     loop {
         buffer.clear();
         if peer.read_buf(&mut buffer).await? == 0 {
-            // An app that has closed already needs no end.
+            // The app may have closed already.
             let _ = app.shutdown().await;
             return Ok(());
         }
@@ -313,8 +315,8 @@ async fn carry_answers(
     }
 }
 
-/// Says that there is no connection to the app. The reason is for people, and has only characters
-/// that can be shown.
+/// The response for a failed connection to the app. The reason is human-readable, without control
+/// characters.
 fn refusal(status: StatusCode, reason: &str) -> Response<()> {
     let shown = reason.replace(char::is_control, " ");
     let length = shown.floor_char_boundary(REASON_BYTES_MAX);

@@ -1,4 +1,5 @@
-//! Applies changed settings to a running agent. Everything that can fail comes first, so a change applies whole.
+//! Applies changed settings to a running agent. Every fallible step comes first, so a change
+//! applies atomically.
 
 use std::fmt;
 use std::sync::Arc;

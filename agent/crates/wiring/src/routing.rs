@@ -28,10 +28,10 @@ use basic_agent_control::servers::Registry;
 
 mod returns;
 
-/// How often one that was away is looked at until it has caught up.
+/// How often a returning node is checked until it has caught up.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// Keeps the balancer's endpoints in step with the members and with the servers without an agent.
+/// Keeps the balancer's endpoints in sync with the members and the servers without an agent.
 pub async fn feed_balancer(
     cluster: Cluster,
     registry: Registry,
@@ -109,7 +109,7 @@ pub async fn feed_serving(
     }
 }
 
-/// Keeps the peers of replication in step with the members.
+/// Keeps the replication peers in sync with the members.
 pub async fn feed_replication(cluster: Cluster, replica: Handle) {
     let mut changes = cluster.watch();
     loop {
@@ -139,14 +139,14 @@ fn replication_peers(members: &Members) -> Vec<Peer> {
         .collect()
 }
 
-/// Whether these are the labels of something in this node's own zone, which the label `zone` names.
+/// Whether `labels` has the same `zone` label as this node.
 pub(super) fn is_near(labels: &BTreeMap<String, String>, members: &[Member]) -> bool {
     let own = members.iter().find(|member| member.is_self);
     let own_zone = own.and_then(|own| own.metadata.labels.get("zone"));
     own_zone.is_some() && labels.get("zone") == own_zone
 }
 
-/// Whether a member takes requests; `None` where it is not to be listed at all.
+/// Whether a member accepts requests; `None` if it must not be an endpoint at all.
 fn admission(member: &Member) -> Option<Admission> {
     let announced = member.metadata.announced;
     Some(match member.state {
@@ -157,7 +157,8 @@ fn admission(member: &Member) -> Option<Admission> {
         }
         MemberState::Failed => Admission::Refusing(Refusal::Unreachable),
         MemberState::Joining | MemberState::CatchingUp => Admission::Refusing(Refusal::CatchingUp),
-        // It lives; what it announces shows through what an observer or an operator lays over it.
+        // The member is alive. Its announced state still applies beneath suspicion or an operator's
+        // decision.
         MemberState::Active
         | MemberState::Suspect
         | MemberState::Draining
@@ -174,7 +175,7 @@ fn admission(member: &Member) -> Option<Admission> {
     })
 }
 
-/// Whether a member takes requests that announces itself active, and is not taken out by an operator.
+/// The admission of a member that announces itself as active and that no operator has taken out.
 fn active_admission(member: &Member) -> Admission {
     if member.weight() == 0 {
         Admission::Refusing(Refusal::Administrative)

@@ -12,7 +12,7 @@ use super::routing::is_near;
 use super::targets::Targets;
 use basic_agent_control::servers::{Registry, Server, Servers};
 
-/// The endpoints of all servers but those whose name a node with an agent has.
+/// The endpoints of all servers, except those whose id belongs to a node with an agent.
 pub(super) fn endpoints(
     servers: &Servers,
     members: &Members,
@@ -43,7 +43,7 @@ fn endpoint(server: &Server, target: SocketAddr, near: bool, admission: Admissio
     }
 }
 
-/// Whether a server takes requests; `None` where it is not to be listed at all.
+/// Whether a server accepts requests; `None` if it must not be an endpoint at all.
 fn admission(server: &Server) -> Option<Admission> {
     Some(match server.state() {
         MemberState::Active if server.weight() == 0 => Admission::Refusing(Refusal::Administrative),
@@ -55,7 +55,7 @@ fn admission(server: &Server) -> Option<Admission> {
         MemberState::Failed => Admission::Refusing(Refusal::Unhealthy),
         MemberState::Maintenance => Admission::Refusing(Refusal::Administrative),
         MemberState::Removed => return None,
-        // The rest are states of nodes with an agent, but for `joining`.
+        // Except for `joining`, these states occur only for nodes with an agent.
         MemberState::Joining
         | MemberState::CatchingUp
         | MemberState::Suspect

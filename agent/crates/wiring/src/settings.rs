@@ -26,7 +26,7 @@ use basic_agent_control::servers::prober::Pace;
 /// The newest protocol between agents that this version speaks.
 const PROTOCOL: u16 = basic_sync::codec::PROTOCOL;
 
-/// How the node takes part in gossip.
+/// The membership configuration.
 ///
 /// # Errors
 /// [`RunError::Name`].
@@ -45,8 +45,8 @@ pub fn membership(
     Ok(settings)
 }
 
-/// What the node announces when it starts; `origin` names its copy of the data, `api`
-/// is what its API is bound to, and `app` where others go straight to its app.
+/// The metadata that the node announces at startup. `origin` identifies its replica, `api` is the
+/// API's bound address, and `app` is the address at which other nodes reach its app directly.
 pub fn metadata(config: &Config, origin: &str, api: SocketAddr, app: Option<String>) -> Metadata {
     let mut metadata = Metadata::new(PROTOCOL);
     metadata.api = Some(api);
@@ -60,8 +60,9 @@ pub fn metadata(config: &Config, origin: &str, api: SocketAddr, app: Option<Stri
     metadata
 }
 
-/// Where other nodes go straight to the app, which is at `app` for this one; `None` where they
-/// go through this agent, because what is said of the app leads nowhere from other hosts.
+/// The address at which other nodes reach the app directly, given that this node reaches it at
+/// `app`. `None` if they must go through this agent, because the app's address is not usable from
+/// other hosts.
 pub fn announced_app(config: &AppConfig, app: &Target, advertised: SocketAddr) -> Option<String> {
     let own = || match app {
         Target::Tcp(app) if is_on_host_of(*app, advertised) => config.url.host_port(),
@@ -71,7 +72,7 @@ pub fn announced_app(config: &AppConfig, app: &Target, advertised: SocketAddr) -
     announced.map(ToString::to_string)
 }
 
-/// How the node replicates.
+/// The replication options.
 pub fn replication(config: &Config, node: &str) -> basic_sync::net::Options {
     let mut options = basic_sync::net::Options::new(config.node.cluster.as_str(), node);
     options.protocol.vector_interval = config.replication.pull_interval;
@@ -100,7 +101,7 @@ fn policy(settings: &CollectionSettings) -> Policy {
     }
 }
 
-/// How the nodes for requests are chosen.
+/// The balancer's configuration.
 pub fn balancer(config: &Config) -> basic_balancer::Config {
     basic_balancer::Config {
         strategy: strategy(config.proxy.strategy),
@@ -124,7 +125,7 @@ fn strategy(configured: Strategy) -> basic_balancer::Strategy {
     }
 }
 
-/// How the proxy carries requests.
+/// The proxy's configuration.
 pub fn proxy(
     config: &Config,
     identity: &Identity,
@@ -135,7 +136,8 @@ pub fn proxy(
     let mut settings = basic_balancer::ProxyConfig::new(instance);
     settings.workers = NonZeroUsize::new(config.proxy.workers.into());
     settings.in_flight_max = config.proxy.requests_max.into();
-    // With HTTP/1 each request needs a connection, and so does whoever is told that there are too many.
+    // With HTTP/1 each request needs a connection, including each one that is rejected for
+    // overload.
     let requests = usize::from(config.proxy.requests_max);
     settings.connections_max = settings
         .connections_max
@@ -188,7 +190,7 @@ pub fn probe(config: &Config, app: Target) -> ProbeConfig {
     pace(config).probe(app, path)
 }
 
-/// How servers without an agent are probed: as the app is.
+/// The probe settings for servers without an agent, which are the same as the app's.
 pub fn pace(config: &Config) -> Pace {
     Pace {
         interval: config.app.probe_interval,
@@ -198,7 +200,7 @@ pub fn pace(config: &Config) -> Pace {
     }
 }
 
-/// Where the app beside this agent is.
+/// The target for the local app.
 ///
 /// # Errors
 /// [`RunError::ResolveApp`], [`RunError::EncryptedApp`].
@@ -280,7 +282,7 @@ mod tests {
                 "10.0.0.1:1",
                 Some("10.0.0.1:80"),
             ),
-            // The name of this host, as it resolves on another and as it may here.
+            // This host's name, as it resolves on other hosts and as it may resolve locally.
             (
                 "http://n1:80",
                 tcp("10.0.0.1:80"),

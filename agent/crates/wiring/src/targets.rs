@@ -24,19 +24,18 @@ use basic_agent_peer::Connector;
 
 /// What is known about the addresses of apps.
 pub struct Targets {
-    /// The app beside this agent.
+    /// The local app.
     own: Target,
-    /// Where apps may be besides the hosts of their members.
+    /// Networks in which apps may be, besides their members' hosts.
     allowed: Vec<IpNet>,
     ways: Ways,
     names: Names,
-    /// Addresses that were refused and said to be.
+    /// Rejected addresses that have already been logged.
     refused: HashSet<(NodeId, String)>,
 }
 
 impl Targets {
-    /// With the app beside this agent, and the way to other agents, whose connections live on
-    /// `runtime`.
+    /// `own` is the local app. Connections to other agents use `connector` and run on `runtime`.
     pub fn new(own: Target, allowed: Vec<IpNet>, connector: Connector, runtime: Handle) -> Self {
         Self {
             own,
@@ -47,7 +46,7 @@ impl Targets {
         }
     }
 
-    /// Where requests for this member's app go now, if they may go anywhere.
+    /// The current target for a member's app, if it has an allowed one.
     pub(super) fn of(&mut self, member: &Member) -> Option<Target> {
         if member.is_self {
             return Some(self.own.clone());
@@ -71,8 +70,7 @@ impl Targets {
         None
     }
 
-    /// Where requests for this server go now, if they may go anywhere; `judge` says whether
-    /// a server may be at an address.
+    /// The current address of a server, if it resolves and `judge` allows it.
     pub(super) fn of_server(
         &mut self,
         server: &Server,
@@ -81,7 +79,7 @@ impl Targets {
         let registered = server.registration.address.to_string();
         let address = self.look_up(&registered)?;
         match judge(address) {
-            // A node with an agent has begun to announce it meanwhile; it is a server all the same.
+            // An agent has since announced this address as its app, but it is still a valid server.
             Ok(()) | Err(AddressFault::App { .. }) => Some(address),
             Err(fault) => {
                 if self.refused.insert((server.id.clone(), registered)) {
@@ -100,7 +98,7 @@ impl Targets {
         self.names.resolved().await;
     }
 
-    /// Forgets what no member announces and no server has any longer.
+    /// Drops cached entries for addresses that are no longer announced or registered.
     pub(super) fn forget_all_but(&mut self, members: &Members, servers: &Servers) {
         let announced = members
             .iter()
@@ -115,8 +113,8 @@ impl Targets {
             .retain(|(id, name)| wanted.contains(&(id, name.clone())));
     }
 
-    /// Whether apps may be at `ip`, whoever announces it. No network is so wide that it allows what is no
-    /// server's address.
+    /// Whether any member may announce an app at `ip`. Addresses that are invalid for a server are
+    /// rejected even inside an allowed network.
     fn is_allowed(&self, ip: IpAddr) -> bool {
         let ip = ip.to_canonical();
         judge_ip(ip).is_ok() && self.allowed.iter().any(|network| network.contains(&ip))
@@ -130,7 +128,8 @@ impl Targets {
     }
 }
 
-/// Whether others than the agent at `peer` may go straight to its app at `target`.
+/// Whether `target` is on the host of the agent at `peer`, so that other nodes may connect to it
+/// directly.
 pub(super) fn is_on_host_of(target: SocketAddr, peer: SocketAddr) -> bool {
     target.ip() == peer.ip() || (target.ip().is_loopback() && peer.ip().is_loopback())
 }

@@ -9,7 +9,7 @@ use std::future::Future;
 use tokio::runtime::Handle;
 use tokio::task::{Id, JoinError, JoinSet};
 
-/// A task that ended although the agent goes on.
+/// A task ended while the agent was still running.
 #[derive(Debug, thiserror::Error)]
 pub enum TaskEnded {
     /// It returned.
@@ -20,12 +20,12 @@ pub enum TaskEnded {
     Panicked {
         /// Which task.
         name: &'static str,
-        /// What it said.
+        /// The panic.
         source: JoinError,
     },
 }
 
-/// The tasks that run now. They are ended when this is dropped.
+/// The running tasks. Dropping this aborts them.
 #[derive(Debug, Default)]
 pub struct Tasks {
     running: JoinSet<()>,
@@ -72,7 +72,7 @@ impl Tasks {
         }
     }
 
-    /// Ends all tasks and waits until they are gone.
+    /// Aborts all tasks and waits for them to finish.
     pub async fn stop(&mut self) {
         self.running.shutdown().await;
     }

@@ -30,17 +30,17 @@ use tokio::time::timeout;
 
 use replay::Replay;
 
-/// Bytes that wait between the proxy and the translation, in each direction.
+/// The buffer size between the proxy and the translator, in each direction.
 const WAITING_MAX: usize = 16 * 1024;
 /// How long replacing a connection may take.
 const RECONNECT_MAX: Duration = Duration::from_secs(5);
 /// How often an unprocessed request is sent again.
 const RESENDS_MAX: usize = 3;
 
-/// The app, by HTTP/2.
+/// Connects to an HTTP/2-only app.
 struct Translated(Target);
 
-/// The way to an `app` that speaks HTTP/2 alone.
+/// Wraps the target of an `app` that speaks only HTTP/2.
 pub(super) fn target(app: Target) -> Target {
     let (name, host) = (format!("{app} over HTTP/2"), app.host());
     Target::Via(Way::new(name, Arc::new(Translated(app))).with_host(host))
@@ -144,7 +144,7 @@ impl Upstream {
         uri.authority = uri.authority.or(host);
         uri.path_and_query
             .get_or_insert(PathAndQuery::from_static("/"));
-        // Without a host there is none to name, and the app says what it makes of that.
+        // Without a host the URI stays as it is, and the app decides how to respond.
         if let Ok(uri) = Uri::from_parts(uri) {
             *request.uri_mut() = uri;
         }

@@ -21,24 +21,26 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::batching::Batching;
 
-/// Streams that one side opens on a connection.
+/// Maximum number of streams that the client opens on a connection.
 pub(super) const STREAMS: u32 = 100;
-/// Those that the other side takes: what has ended here may still be under way there.
+/// Maximum number of streams that the server accepts. It is higher because a stream that the client
+/// has closed may still be open at the server.
 const STREAMS_TAKEN: u32 = 2 * STREAMS;
-/// Bytes of one stream that may come before any is taken: 5 MB/s where an answer takes 50 ms.
+/// The flow-control window of a stream. It allows 5 MB/s at a round-trip time of 50 ms.
 const WINDOW: u32 = 256 * 1024;
 /// The largest payload of a frame. With its header and TLS, it fits one 64 KiB TCP segment.
 pub(super) const FRAME_BYTES_MAX: u32 = 63 * 1024;
-/// Bytes of one stream that wait to be sent. Any room beside a full frame would be filled with a short one.
+/// The send buffer of a stream. It holds exactly one full frame, because extra space would produce
+/// short frames.
 const SENDING_MAX: usize = FRAME_BYTES_MAX as usize;
-/// All fields of a request or an answer, which are ours.
+/// The size limit of a request's or response's headers, which only agents write.
 const FIELDS_BYTES_MAX: u32 = 4 * 1024;
 
-/// The field that says what will be spoken inside (RFC 7639), where that is not HTTP/1.1.
+/// The header that names the tunnelled protocol (RFC 7639), unless it is HTTP/1.1.
 const ALPN: &str = "alpn";
 
-/// The side that opens streams, on a connection that has just been made. The future drives it, and
-/// ends with it.
+/// Performs the client handshake on a new connection. The returned future drives the connection
+/// until it closes.
 pub(super) async fn open(
     connection: impl AsyncRead + AsyncWrite + Unpin,
 ) -> Result<(client::SendRequest<Bytes>, impl Future<Output = ()>), h2::Error> {
@@ -52,11 +54,11 @@ pub(super) async fn open(
         .max_frame_size(FRAME_BYTES_MAX)
         .handshake(Batching::new(connection));
     let (sender, connection) = handshake.await?;
-    // Each stream learns of it by itself.
+    // Each stream receives the connection's error itself.
     Ok((sender, async { drop(connection.await) }))
 }
 
-/// The side that serves them.
+/// Performs the server handshake.
 pub(super) async fn accept<C: AsyncRead + AsyncWrite + Unpin>(
     connection: C,
 ) -> Result<server::Connection<Batching<C>, Bytes>, h2::Error> {
@@ -71,7 +73,7 @@ pub(super) async fn accept<C: AsyncRead + AsyncWrite + Unpin>(
         .await
 }
 
-/// Asks for a connection to the app, to speak this version of HTTP.
+/// The request for a connection to the app that will carry this HTTP version.
 pub(super) fn request(version: HttpVersion) -> Request<()> {
     let mut request = Request::new(());
     *request.method_mut() = Method::CONNECT;
@@ -83,7 +85,7 @@ pub(super) fn request(version: HttpVersion) -> Request<()> {
     request
 }
 
-/// What is to be spoken over the connection that is asked for.
+/// The HTTP version that the requested connection will carry.
 pub(super) fn version_of<T>(request: &Request<T>) -> HttpVersion {
     let named = request.headers().get(ALPN);
     if named.is_some_and(|named| named == HttpVersion::Http2.alpn()) {
@@ -97,10 +99,10 @@ pub(super) fn version_of<T>(request: &Request<T>) -> HttpVersion {
 pub(super) struct Tunnel {
     send: SendStream<Bytes>,
     receive: RecvStream,
-    /// What has come and is not read yet.
+    /// Bytes received but not yet read.
     unread: Bytes,
     has_ended: bool,
-    /// Its place on the connection.
+    /// Its slot in the connection's stream limit.
     _place: OwnedSemaphorePermit,
 }
 
@@ -151,7 +153,7 @@ impl AsyncWrite for Tunnel {
             return Poll::Ready(Ok(0));
         }
         self.send.reserve_capacity(bytes.len());
-        // It is woken by room for others, too.
+        // Loop, because capacity for other streams also wakes this one.
         while self.send.capacity() == 0 {
             match ready!(self.send.poll_capacity(cx)) {
                 Some(Ok(_)) => {}
@@ -165,7 +167,7 @@ impl AsyncWrite for Tunnel {
         Poll::Ready(sent.map(|()| length).map_err(broken))
     }
 
-    /// What is written goes out by itself.
+    /// The connection's task sends written data, so there is nothing to flush.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }

@@ -15,7 +15,7 @@ fn credentials(secret: &str, node: &str) -> Credentials {
     Credentials::from_keys(&[PeerKeys::derive(secret.as_bytes())], "c1", node).unwrap()
 }
 
-/// The way of an agent with this secret to the app of node `of`, which should be at `peer`.
+/// A tunnel from an agent with this secret to the app of node `of`, which is expected at `peer`.
 fn way(secret: &str, of: &str, peer: SocketAddr) -> AppBehindAgent {
     AppBehindAgent {
         connector: Connector::new(&credentials(secret, "n1"), Duration::from_secs(20)),
@@ -28,7 +28,7 @@ fn way(secret: &str, of: &str, peer: SocketAddr) -> AppBehindAgent {
     }
 }
 
-/// The agent of n2, beside an app.
+/// The agent of n2 and its app.
 struct Agent {
     peer: SocketAddr,
     app: TcpListener,
@@ -122,7 +122,7 @@ async fn many_connections_to_the_app_share_few_to_its_agent() {
     }
     assert_eq!(agent.statistics.snapshot().admitted, 3);
     drop(streams);
-    // What none of them needs any more is closed.
+    // Connections that no stream needs any more are closed.
     while way.local[0]
         .1
         .lock()
@@ -149,7 +149,7 @@ async fn what_one_client_does_not_read_holds_back_no_other() {
                 sent += more as u64;
             }
         };
-        // Until nothing more goes in for a while.
+        // Write until backpressure stops progress.
         let _ = tokio::time::timeout(Duration::from_millis(300), filling).await;
         assert!(sent > 0);
         let mut other = soon(way.connect(HttpVersion::Http1)).await.unwrap();

@@ -14,7 +14,7 @@ fn certificate(name: &str) -> CertifiedKey<KeyPair> {
     rcgen::generate_simple_self_signed([name.to_owned()]).unwrap()
 }
 
-/// One that calls itself an authority, as `openssl req -x509` makes them.
+/// A self-signed CA certificate, as `openssl req -x509` creates.
 fn authority(name: &str) -> CertifiedKey<KeyPair> {
     let mut params = CertificateParams::new([name.to_owned()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -23,7 +23,7 @@ fn authority(name: &str) -> CertifiedKey<KeyPair> {
     CertifiedKey { cert, signing_key }
 }
 
-/// An app that says what will be spoken, or else "hello", to whoever agrees on TLS.
+/// An app that sends the negotiated protocol, or else "hello", after each TLS handshake.
 async fn app(made: &CertifiedKey<KeyPair>, versions: &[HttpVersion]) -> SocketAddr {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();

@@ -14,7 +14,7 @@ pub(crate) async fn soon<T>(future: impl Future<Output = T>) -> T {
     timeout(PATIENCE, future).await.expect("it happens in time")
 }
 
-/// An app that is a listener, and its relay, told to stop by the sender.
+/// A listener that acts as the app, its relay, and the sender that stops the relay.
 pub(crate) async fn app() -> (TcpListener, Arc<Relay>, watch::Sender<bool>) {
     let app = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let (stop, stopping) = watch::channel(false);
@@ -49,7 +49,7 @@ async fn asked(relay: Arc<Relay>) -> (io::Result<Tunnel>, JoinHandle<()>) {
     (asked.map(|(tunnel, _)| tunnel), task)
 }
 
-/// The same where the app accepts, with the app's end.
+/// Opens a stream that the app accepts, and also returns the app's end.
 async fn relayed(app: &TcpListener, relay: Arc<Relay>) -> (Tunnel, TcpStream, JoinHandle<()>) {
     let (tunnel, task) = asked(relay).await;
     let (accepted, _) = soon(app.accept()).await.unwrap();
@@ -81,7 +81,7 @@ async fn an_app_that_answers_early_is_heard_though_the_request_goes_on() {
     peer.write_all(b"a").await.unwrap();
     app.write_all(b"too large").await.unwrap();
     app.shutdown().await.unwrap();
-    // Closed with bytes that nobody has read: what comes now is answered with a reset.
+    // Closing with unread bytes makes further writes cause a reset.
     drop(app);
     peer.write_all(&[b'x'; 100_000]).await.unwrap();
     peer.shutdown().await.unwrap();
@@ -107,7 +107,7 @@ async fn an_app_that_breaks_off_has_not_ended() {
     soon(app.read_exact(&mut [0; 4])).await.unwrap();
     app.write_all(b"ans").await.unwrap();
     soon(peer.read_exact(&mut [0; 3])).await.unwrap();
-    // With bytes that it has not read, the kernel tells the relay that it broke off.
+    // Closing with unread bytes makes the kernel send the relay a reset.
     drop(app);
     let more = soon(peer.read(&mut [0; 1])).await;
     assert_eq!(more.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
@@ -121,7 +121,7 @@ async fn beyond_the_bound_a_connection_is_refused_and_the_others_go_on() {
     let taken = Arc::clone(&relay.places).try_acquire_many_owned(all);
     let error = asked(Arc::clone(&relay)).await.0.err().unwrap();
     assert!(error.to_string().contains("are open"), "{error}");
-    // The app is well.
+    // The error must not blame the app.
     assert_eq!(error.kind(), io::ErrorKind::ResourceBusy);
     peer.write_all(b"question").await.unwrap();
     soon(served.read_exact(&mut [0; 8])).await.unwrap();

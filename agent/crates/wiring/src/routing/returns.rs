@@ -20,35 +20,36 @@ use basic_sync::protocol::{Status, Trust};
 
 use super::super::readiness;
 
-/// How long a node that is back counts as behind where it is not seen to come on.
+/// How long a returning node counts as behind while its progress is unknown.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Who is back and behind.
+/// The nodes that have returned and are still behind.
 #[derive(Debug, Default)]
 pub(super) struct Returns {
-    /// Those that membership does not hear from.
+    /// The members that are currently unreachable.
     away: HashSet<NodeId>,
-    /// This node has been cut off from most others.
+    /// This node is cut off from the majority.
     alone: bool,
     behind: HashMap<NodeId, Wait>,
 }
 
-/// What a node is waited for.
+/// The wait for one node to catch up.
 #[derive(Debug)]
 struct Wait {
-    /// Since when it is not seen to come on.
+    /// When the node's progress was last known.
     since: Instant,
-    /// What it must have; of this node itself, what the others have.
+    /// The writes that it must have. `None` for this node itself, which must catch up with the
+    /// others.
     goal: Option<VersionVector>,
 }
 
-/// How the data stands. What cannot be told is `None`.
+/// Replication progress. `None` means unknown.
 pub(super) trait Data {
-    /// What this node has.
+    /// This node's version vector.
     fn vector(&self) -> &VersionVector;
-    /// Whether a peer has all of it.
+    /// Whether a peer has every write in `goal`.
     fn has(&self, id: &NodeId, goal: &VersionVector) -> Option<bool>;
-    /// Whether this node has all that the others have.
+    /// Whether this node has caught up with the others.
     fn is_whole(&self, members: &[Member]) -> Option<bool>;
 }
 
@@ -60,7 +61,7 @@ impl Data for Status {
     fn has(&self, id: &NodeId, goal: &VersionVector) -> Option<bool> {
         let mut peers = self.peers.iter();
         let peer = peers.find(|peer| peer.peer.as_str() == id.as_str());
-        // Of those that are not near nothing is heard.
+        // Peers without a direct link report no progress, so do not wait for them.
         let Some(peer) = peer.filter(|peer| peer.near) else {
             return Some(true);
         };
@@ -76,7 +77,7 @@ impl Data for Status {
 }
 
 impl Returns {
-    /// Takes in how all stand.
+    /// Updates the state from the members and their replication progress.
     pub(super) fn look(&mut self, now: Instant, members: &[Member], data: &impl Data) {
         let was_alone = std::mem::replace(&mut self.alone, is_alone(members));
         for member in members.iter().filter(|member| !member.is_self) {
@@ -111,12 +112,12 @@ impl Returns {
         });
     }
 
-    /// Whether this one was away and has not caught up yet.
+    /// Whether a member has returned and not caught up yet.
     pub(super) fn is_behind(&self, member: &Member) -> bool {
         self.behind.contains_key(&member.id)
     }
 
-    /// Whether anybody is waited for.
+    /// Whether any node is still behind.
     pub(super) fn is_waiting(&self) -> bool {
         !self.behind.is_empty()
     }
@@ -126,7 +127,7 @@ fn is_away(member: &Member) -> bool {
     member.state == MemberState::Failed && !member.directive.failed
 }
 
-/// Whether this node hears from less than half of all, itself among them.
+/// Whether fewer than half of all nodes are reachable, counting this one.
 fn is_alone(members: &[Member]) -> bool {
     let counted =
         |member: &&Member| !matches!(member.state, MemberState::Left | MemberState::Removed);
@@ -144,7 +145,7 @@ mod tests {
     use super::super::tests::member;
     use super::*;
 
-    /// The data of a node, and whether others or this one have caught up.
+    /// A node's vector, and whether the others or the node itself have caught up.
     #[derive(Default)]
     struct Known {
         vector: VersionVector,
@@ -166,7 +167,7 @@ mod tests {
         }
     }
 
-    /// Members n1, which looks, n2 and so on, in these states.
+    /// Members n1, n2 and so on, in these states. n1 is the local node.
     fn members(states: &[MemberState]) -> Vec<Member> {
         let announced = basic_membership::AnnouncedState::Active;
         let numbered = states.iter().enumerate();
@@ -183,7 +184,7 @@ mod tests {
         behind.map(|member| member.id.to_string()).collect()
     }
 
-    /// Who is behind after the members were in one state after the other.
+    /// The nodes that are behind after this sequence of membership views.
     fn after(views: &[&[MemberState]]) -> Vec<String> {
         let (mut returns, data) = (Returns::default(), Known::default());
         for states in views {

@@ -7,7 +7,7 @@ use basic_membership::{Directive, Incarnation, Metadata};
 
 use super::*;
 
-/// A member in this state that announces itself as a node in that state does, with a healthy app.
+/// A member with this state and announced state, and a healthy app.
 pub(super) fn member(state: MemberState, announced: AnnouncedState) -> Member {
     let mut metadata = Metadata::new(1);
     metadata.announced = announced;
@@ -81,7 +81,7 @@ fn an_operator_takes_a_node_out_whatever_it_announces() {
         Some(Admission::Refusing(Refusal::CatchingUp))
     );
 
-    // Doubted as well.
+    // Drained and suspect at once.
     let mut doubted = member(MemberState::Suspect, AnnouncedState::Active);
     doubted.directive.drain = true;
     assert_eq!(admission(&doubted), Some(Admission::Draining));
@@ -109,7 +109,7 @@ fn an_active_node_needs_a_healthy_app_and_a_weight() {
         admission(&idle),
         Some(Admission::Refusing(Refusal::Administrative))
     );
-    // The operator's word counts for more than the node's.
+    // The operator's weight overrides the node's own.
     idle.directive.weight = Some(10);
     assert_eq!(admission(&idle), Some(Admission::Accepting));
 }

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::super::relay::tests::https;
 use super::*;
 
-/// Says what it was asked.
+/// Responds with a summary of the request.
 async fn echo(request: Request<Incoming>) -> Result<Response<Full<bytes::Bytes>>, Infallible> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
@@ -29,7 +29,7 @@ async fn echo(request: Request<Incoming>) -> Result<Response<Full<bytes::Bytes>>
     Ok(answer)
 }
 
-/// An app that speaks HTTP/2 alone, on so many connections one after the other.
+/// An HTTP/2-only app that serves `connections` connections in sequence.
 async fn app(connections: usize) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -38,7 +38,7 @@ async fn app(connections: usize) -> SocketAddr {
             let (accepted, _) = listener.accept().await.unwrap();
             let builder = server::Builder::new(TokioExecutor::new());
             let serving = builder.serve_connection(TokioIo::new(accepted), service_fn(echo));
-            // It closes its connection after a while, whatever comes.
+            // The app closes each connection after a fixed time.
             let _ = timeout(Duration::from_millis(500), serving).await;
         }
     });
