@@ -11,8 +11,8 @@ use clap::Parser as _;
 use tikv_jemalloc_ctl::{Access as _, AsName as _};
 use tikv_jemallocator::Jemalloc;
 
-/// A write is made of some dozens of short-lived pieces of memory, most of them freed by another thread than took them;
-/// jemalloc is cheaper than glibc's allocator for that, and takes hardly more memory.
+/// A write makes dozens of short-lived allocations, most of which are freed on another thread.
+/// jemalloc handles that faster than glibc's allocator, and uses hardly more memory.
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
@@ -24,13 +24,13 @@ fn main() -> ExitCode {
     for setting in ["arenas.dirty_decay_ms\0", "arena.0.dirty_decay_ms\0"] {
         let _ = setting.name().write(DECAY_MILLISECONDS);
     }
-    // Ends here with 2 and a hint if the command line makes no sense, and with 0 if only help was asked for.
+    // Exits with code 2 and a hint on a usage error, and with 0 after printing help.
     let cli = Cli::parse();
     match cli.execute(agent::run) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             if let Some(report) = error.report() {
-                // Where standard error is gone too, the exit code has to do.
+                // If standard error is closed too, only the exit code remains.
                 let _ = writeln!(io::stderr(), "{report}");
             }
             error.exit_code()

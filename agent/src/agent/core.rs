@@ -22,7 +22,7 @@ use crate::wiring::{namesake, peers, settings};
 use super::open::Node;
 use basic_agent_control::rpc::Rpc;
 
-/// Peer connections that wait to be taken up by what they are for.
+/// The capacity of each protocol's queue of accepted peer connections.
 const INCOMING_WAITING: usize = 64;
 
 #[derive(Clone)]
@@ -148,7 +148,7 @@ async fn serve_peers(
     mut closed: watch::Receiver<bool>,
 ) {
     let closing = async move {
-        // A sender that is gone closes it as well.
+        // A dropped sender also closes the port.
         let _ = closed.wait_for(|closed| *closed).await;
     };
     let served = listener

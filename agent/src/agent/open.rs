@@ -16,7 +16,7 @@ use crate::keys::OpenedKeys;
 use crate::peer_port::{self, PeerPort};
 use crate::wiring::settings;
 
-/// Memory for pages of the store.
+/// The size of the store's page cache.
 const STORE_CACHE_BYTES: usize = 32 * 1024 * 1024;
 
 /// Everything that is opened and bound before anything runs.
@@ -31,7 +31,7 @@ pub(super) struct OpenedTraffic {
     pub(super) node: Node,
     pub(super) balancer: Balancer,
     pub(super) proxy: Proxy,
-    /// What clients see that speak TLS.
+    /// The TLS configuration for the proxy's clients.
     pub(super) client_tls: Option<ServerTls>,
     pub(super) keys: OpenedKeys,
     pub(super) app: Target,
@@ -58,7 +58,7 @@ impl Opened {
             .mode(0o700)
             .create(data_dir)
             .map_err(data_dir_error)?;
-        // The store first: it also keeps a second agent out of the directory.
+        // Open the store first, because its lock keeps a second agent out of the directory.
         let store = JournaledStorage::open(data_dir, STORE_CACHE_BYTES)?;
         let configured = config
             .node
