@@ -234,6 +234,9 @@ impl Agent {
                 "no other node has taken this node's role or vote; the cluster may wait for its return"
             );
         }
+        if let Some(database) = &self.database {
+            database.stop().await;
+        }
         self.replica.end_writes();
         if !self.replica.flush(FLUSH_MAX).await {
             warn!(

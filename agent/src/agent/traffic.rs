@@ -3,11 +3,13 @@
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
+use basic_agent_autopilot::database_server;
 use basic_agent_autopilot::supervisor::Supervisor;
 use basic_agent_links::Links;
 use basic_agent_observe::traces::Traces;
 use basic_agent_peer::link::{LinkKeys, LinkStream};
 use basic_agent_rollout::splits::{self, Splits};
+use basic_agent_wiring::primary;
 use basic_balancer::probe::{Probe, ProbeHandle};
 use basic_balancer::{Balancer, Proxy, RunningProxy, Target};
 use basic_sql::Database;
@@ -111,6 +113,14 @@ impl Traffic {
             )
         };
         let (database, replicating) = database.map(open).unzip();
+        let opened = voter.clone().and_then(|voter| {
+            let launcher = database_server::launcher();
+            primary::open(config, cluster, core.advertised, &core.rpc, voter, launcher)
+        });
+        let (primary, running_server) = opened.unzip();
+        if let Some((database, primary)) = database.as_ref().zip(primary.clone()) {
+            database.delegate(Arc::new(primary));
+        }
         let (supervisor, supervising) = Supervisor::new(
             settings.clone(),
             cluster.identity().id.as_str(),
@@ -141,10 +151,16 @@ impl Traffic {
         let keys = keys.run(cluster.clone(), records.clone(), audit.clone());
         tasks.spawn("keys", keys.clone().follow());
         let links = start_links(config, &core, &keys, audit, &database, link_port, tasks)?;
+        if let Some(running_server) = running_server {
+            tasks.spawn("database server", running_server);
+        }
         // A link decides which id offsets the database may use.
         if let Some(replicating) = replicating {
             let (fenced, cluster, own) = (
-                database.clone().zip(voter.clone()),
+                database
+                    .clone()
+                    .zip(voter.clone())
+                    .filter(|_| primary.is_none()),
                 cluster.clone(),
                 core.advertised,
             );
@@ -168,9 +184,11 @@ impl Traffic {
         }
         let traces = features::observe::traces(config, &core, tasks)?;
         let proxy = proxy.with_tracer(traces.clone().map(|traces| traces as _));
-        let proxy = database::gate(proxy, database.as_ref(), config)
-            .await
-            .run()?;
+        let proxy = match primary {
+            Some(primary) => proxy.with_write_gate(primary::gate(primary)),
+            None => database::gate(proxy, database.as_ref(), config).await,
+        };
+        let proxy = proxy.run()?;
         Ok(Self {
             core,
             clock,

@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
+use basic_agent_config::Config;
+use basic_agent_config::sink::SinkSource;
 use basic_agent_delivery::sinks::{Parts, Sinks};
+use basic_sql::Database;
+use tokio::sync::watch;
 
 use super::Context;
 use crate::api::{self, Features};
@@ -26,8 +30,29 @@ pub(super) fn start(
     })
     .map_err(RunError::feature("sinks"))?;
     tasks.spawn("sinks", sinks.clone().run());
+    if let Some(database) = context.database {
+        tasks.spawn(
+            "tables of sinks",
+            follow_tables(context.settings.clone(), database.clone()),
+        );
+    }
     features.routes.push(api::sinks::routes(sinks.clone()));
     features.monitored.push(Arc::new(sinks.clone()));
     features.sinks = Some(sinks);
     Ok(())
+}
+
+/// Tells the database which tables feed sinks, as the settings change.
+async fn follow_tables(mut settings: watch::Receiver<Arc<Config>>, database: Database) {
+    loop {
+        let config = settings.borrow_and_update().clone();
+        let tables = config.sinks.values().filter_map(|sink| match &sink.source {
+            SinkSource::Table(name) => Some(name.clone()),
+            _ => None,
+        });
+        database.set_sink_tables(tables.collect());
+        if settings.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+    }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::record::{Node, Phase, Record, Version};
 use crate::register::Quorum;
-use crate::standbys::Standbys;
+use crate::standbys::{Confirmation, Standbys};
 
 /// How long a writer may be absent, to reconnect for instance, before another takes over.
 const FAILOVER_DELAY: Duration = Duration::from_millis(400);
@@ -63,6 +63,8 @@ pub struct Report<P> {
     pub sees_writer: bool,
     /// Its [`Election::waiting_for`] is not empty.
     pub waiting: bool,
+    /// What its writes have needed since before `position` was read. Only the writer's own counts.
+    pub confirmation: Confirmation,
 }
 
 /// The reports of this node and the connected ones, by name.
@@ -257,6 +259,14 @@ impl<P: Position> Election<P> {
                     && standbys.have(record, reports, write)
             }
             _ => false,
+        }
+    }
+
+    /// What a database that acknowledges writes by itself must wait for, in place of [`Election::is_durable`].
+    pub fn confirmation(&self, record: &Record) -> Confirmation {
+        match &self.role {
+            Role::Writer { standbys, .. } => standbys.confirmation(record),
+            _ => Confirmation::ByOneOf(BTreeSet::new()),
         }
     }
 

@@ -31,4 +31,4 @@ pub use driver::{Connect, Save, Stream, Voter};
 pub use election::{Election, Health, Position, Report, Reports};
 pub use record::{Node, Phase, Record, Version};
 pub use register::{Members, Message, Quorum, Register, TICK};
-pub use standbys::STANDBYS_MAX;
+pub use standbys::{Confirmation, STANDBYS_MAX};

@@ -2,7 +2,8 @@
 //!
 //! A proposal may take effect at any time until the record changes. So from the moment the writer
 //! considers a set, a write needs a member of that set too. It proposes the set once a member has
-//! all that was acknowledged before.
+//! all that was acknowledged before. A database that waits for its standbys by itself needs time to
+//! adopt a set, so "before" ends only when it reports that it has.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -17,12 +18,35 @@ const ABSENCE_MAX: Duration = Duration::from_secs(1);
 /// ... and how far it may lag.
 const LAG_MAX: Duration = Duration::from_secs(5);
 
+/// Who must have a write before it is acknowledged.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Confirmation {
+    /// Each write is checked with [`crate::Election::is_durable`].
+    #[default]
+    Checked,
+    /// Nobody.
+    NotRequired,
+    /// One of these nodes. Without any, no write is acknowledged.
+    ByOneOf(BTreeSet<Node>),
+}
+
+impl Confirmation {
+    fn implies(&self, set: &BTreeSet<Node>) -> bool {
+        match self {
+            Self::Checked => true,
+            Self::NotRequired => set.is_empty(),
+            Self::ByOneOf(nodes) => set.is_empty() || nodes.is_subset(set),
+        }
+    }
+}
+
 pub(crate) struct Standbys<P> {
     progress: BTreeMap<Node, Progress<P>>,
     /// The revision that `considered` and `proposed` would follow.
     revision: u64,
     /// A set, and the writer's position when writes began to need it.
-    considered: Option<(BTreeSet<Node>, P)>,
+    considered: Option<(BTreeSet<Node>, Option<P>)>,
     proposed: BTreeSet<BTreeSet<Node>>,
 }
 
@@ -46,9 +70,19 @@ impl<P: Position> Standbys<P> {
 
     /// Whether a write is on a member of every set that the record has or may get.
     pub(crate) fn have(&self, record: &Record, reports: &Reports<P>, write: Option<&P>) -> bool {
+        (self.sets(record)).all(|set| covers(set, record, reports, write))
+    }
+
+    /// The same condition, or a stricter one, as a single set.
+    pub(crate) fn confirmation(&self, record: &Record) -> Confirmation {
+        let sets = self.sets(record).filter(|set| !set.is_empty()).cloned();
+        sets.reduce(|common, set| &common & &set)
+            .map_or(Confirmation::NotRequired, Confirmation::ByOneOf)
+    }
+
+    fn sets<'a>(&'a self, record: &'a Record) -> impl Iterator<Item = &'a BTreeSet<Node>> {
         let considered = self.considered.iter().map(|(set, _)| set);
-        let mut sets = considered.chain(&self.proposed).chain([&record.standbys]);
-        sets.all(|set| covers(set, record, reports, write))
+        considered.chain(&self.proposed).chain([&record.standbys])
     }
 
     /// The set to propose, if any. A successor must propose one even if nothing changes.
@@ -70,8 +104,11 @@ impl<P: Position> Standbys<P> {
             return None;
         }
         self.considered.take_if(|(set, _)| *set != wanted);
-        let (set, target) = (self.considered).get_or_insert_with(|| (wanted, position.clone()));
-        covers(set, record, scene.reports, Some(target)).then(|| {
+        let (set, target) = self.considered.get_or_insert((wanted, None));
+        if scene.own.confirmation.implies(set) {
+            target.get_or_insert_with(|| position.clone());
+        }
+        covers(set, record, scene.reports, target.as_ref()).then(|| {
             self.proposed.insert(set.clone());
             set.clone()
         })

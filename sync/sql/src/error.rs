@@ -76,6 +76,10 @@ pub enum Code {
     Redundancy,
     /// The node cannot tell whether it has the cluster's current rows.
     Isolated,
+    /// The database server that the agent runs, or one of its tools, has failed.
+    Server,
+    /// Replication works, but something deserves a look.
+    Advice,
     /// The request or setting is wrong.
     Invalid,
     /// There is no such node or conflict.
@@ -92,7 +96,8 @@ impl std::fmt::Display for Code {
 }
 
 impl Error {
-    pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
+    /// An error with the usual next step for its code.
+    pub fn new(code: Code, message: impl Into<String>) -> Self {
         let next = match code {
             Code::Connection => "check that the database exists and is running at [database] url",
             Code::Authentication => {
@@ -119,7 +124,9 @@ impl Error {
             Code::DifferentRows => {
                 "`basic-agent database adopt` on that node saves its rows to a file and copies the cluster's; with --as-source its rows become the cluster's"
             }
-            Code::Unsupported => "change the table, or add it to [database] exclude on all nodes",
+            Code::Unsupported => {
+                "change the table, add it to [database] exclude on all nodes, or use topology \"primary\""
+            }
             Code::Trigger => {
                 "wrap the trigger's body in `IF @basic_agent_applying IS NULL THEN ... END IF` on every node"
             }
@@ -138,9 +145,13 @@ impl Error {
             Code::Isolated => {
                 "start the other nodes and check [peer] seeds and the firewall; if they are gone for good, run `basic-agent database writer NODE` on this node"
             }
-            Code::Ids | Code::Redundancy | Code::Invalid | Code::NotFound | Code::Other => {
-                "see `basic-agent database status`"
-            }
+            Code::Server => "fix the cause that the message names; the agent tries again by itself",
+            Code::Ids
+            | Code::Redundancy
+            | Code::Advice
+            | Code::Invalid
+            | Code::NotFound
+            | Code::Other => "see `basic-agent database status`",
         };
         Self {
             code,
@@ -150,7 +161,8 @@ impl Error {
         }
     }
 
-    pub(crate) fn next(self, next: impl Into<String>) -> Self {
+    /// Replaces the next step.
+    pub fn next(self, next: impl Into<String>) -> Self {
         Self {
             next: next.into(),
             ..self
@@ -177,6 +189,7 @@ impl Error {
                 | Code::Peer
                 | Code::Collision
                 | Code::Redundancy
+                | Code::Advice
         )
     }
 }

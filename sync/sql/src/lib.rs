@@ -37,15 +37,15 @@ use std::time::Duration;
 
 pub use cluster::{
     Acknowledgement, Connect, Database, Failover, Joining, Link, LostValues, Member, Membership,
-    NodeReport, Permit, Position, Remembered, Report, State, Stream, TableReader, Topology,
-    Transfer, Verification,
+    NodeReport, Permit, Position, Primary, Remembered, Report, State, Stream, TableReader,
+    Topology, Transfer, Verification,
 };
 pub use error::{Code, Error};
 pub use replica::{
     Conflict, Conflicts, Difference, Loss, Outcome, Overwritten, Plan, Resolution, RowChange,
     RowChanges, TableCursor, plan, uninstall,
 };
-pub use url::DatabaseUrl;
+pub use url::{DatabaseUrl, Endpoint};
 
 /// The step between generated ids, and so the most nodes whose ids can be kept apart.
 pub const ID_STRIDE: u32 = 16;

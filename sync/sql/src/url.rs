@@ -25,7 +25,34 @@ pub struct DatabaseUrl {
     pub(crate) ca_file: Option<PathBuf>,
 }
 
+/// The parts of a server's URL.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Endpoint<'a> {
+    /// PostgreSQL, rather than MySQL or MariaDB.
+    pub is_postgres: bool,
+    /// A host name, or the path of a Unix socket.
+    pub host: &'a str,
+    /// The TCP port.
+    pub port: u16,
+    /// The account.
+    pub user: &'a str,
+    /// The database.
+    pub name: &'a str,
+}
+
 impl DatabaseUrl {
+    /// Its parts; `None` for SQLite.
+    pub fn endpoint(&self) -> Option<Endpoint<'_>> {
+        (self.dialect != Dialect::Sqlite).then_some(Endpoint {
+            is_postgres: self.dialect == Dialect::Postgres,
+            host: &self.host,
+            port: self.port,
+            user: &self.user,
+            name: &self.name,
+        })
+    }
+
     /// Reads the password from this file at every connection.
     pub fn with_password_file(self, password_file: Option<PathBuf>) -> Self {
         Self {
@@ -34,7 +61,8 @@ impl DatabaseUrl {
         }
     }
 
-    pub(crate) fn password(&self) -> Result<Option<String>> {
+    /// The password, from its file if there is one. Never log it.
+    pub fn password(&self) -> Result<Option<String>> {
         let Some(path) = &self.password_file else {
             return Ok(self.password.clone());
         };

@@ -1,10 +1,11 @@
 //! What runs without an operator: the supervised app, scheduled backups and scaling advice.
 //!
 //! [`process`] knows nothing of the cluster. [`supervisor`] uses it to run this node's app, and [`apps`] drains and
-//! restarts the app of any node.
+//! restarts the app of any node. [`database_server`] uses it too.
 
 pub mod apps;
 pub mod backups;
+pub mod database_server;
 pub mod process;
 pub mod scaling;
 pub mod supervisor;

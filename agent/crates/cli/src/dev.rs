@@ -32,10 +32,14 @@ pub(super) struct Dev {
     /// The database to replicate, such as sqlite:{node}.db. Without a placeholder, all nodes share it.
     #[arg(long, value_name = "URL")]
     database: Option<String>,
+    /// How the database is replicated. With primary, each agent runs a server in --dir and relays at the port
+    /// {database_port}, as in postgres://app@127.0.0.1:{database_port}/app.
+    #[arg(long, value_parser = ["per-node", "primary", "shared"], requires = "database")]
+    topology: Option<String>,
     /// The app's health check path [default: only connect to its port]
     #[arg(long, value_name = "PATH")]
     health: Option<String>,
-    /// The first port. Each node uses four (peer, API, proxy, app), and the next node starts ten higher.
+    /// The first port. Each node uses five (peer, API, proxy, app, database), and the next node starts ten higher.
     #[arg(long, value_name = "PORT", default_value_t = 9400, value_parser = value_parser!(u16).range(1..=65000))]
     base_port: u16,
     /// The directory of the agents' data, and of agent.toml with further settings for all nodes.
@@ -44,7 +48,7 @@ pub(super) struct Dev {
     /// A setting for all nodes. May be repeated.
     #[arg(long, value_name = "TABLE.KEY=VALUE")]
     set: Vec<String>,
-    /// The server and its arguments. {port} and {node} are replaced, and the variable PORT is set.
+    /// The server and its arguments. {port}, {node} and {database_port} are replaced, and the variable PORT is set.
     #[arg(last = true, required = true)]
     command: Vec<String>,
 }
@@ -168,9 +172,12 @@ impl Dev {
         if let Some(url) = &self.database {
             settings.push(format!("database.url={}", node.substitute(url)));
             settings.push("database.require_majority=true".to_owned());
-            settings.extend(
-                (node.substitute(url) == *url).then(|| "database.topology=shared".to_owned()),
-            );
+            let implied = (node.substitute(url) == *url).then_some("shared");
+            let topology = self.topology.as_deref().or(implied);
+            settings.extend(topology.map(|topology| format!("database.topology={topology}")));
+            if topology == Some("primary") {
+                settings.push(format!("database.data_dir={dir}/{name}-database"));
+            }
         }
         settings.extend(self.set.iter().map(|setting| node.substitute(setting)));
         let binary = env::current_exe()?.to_string_lossy().into_owned();
@@ -231,6 +238,7 @@ impl Node {
 
     fn substitute(&self, text: &str) -> String {
         text.replace("{port}", &self.app.to_string())
+            .replace("{database_port}", &(self.app + 1).to_string())
             .replace("{node}", &self.name)
     }
 }

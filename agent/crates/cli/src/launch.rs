@@ -37,6 +37,8 @@ pub enum LaunchError {
 #[derive(Debug, Args)]
 pub(super) struct Reap {
     stop_timeout_ms: u64,
+    #[arg(long)]
+    interrupt: bool,
     #[arg(last = true, required = true)]
     command: Vec<String>,
 }
@@ -44,14 +46,14 @@ pub(super) struct Reap {
 impl Reap {
     pub(super) fn execute(self) -> Result<(), CliError> {
         let (program, arguments) = (&self.command[0], &self.command[1..]);
-        exit_with(
-            program,
-            reaper::run(
+        let limit = Duration::from_millis(self.stop_timeout_ms);
+        match self.interrupt {
+            true => exit_with(
                 program,
-                arguments,
-                Duration::from_millis(self.stop_timeout_ms),
+                reaper::run_interruptible(program, arguments, limit),
             ),
-        )
+            false => exit_with(program, reaper::run(program, arguments, limit)),
+        }
     }
 }
 

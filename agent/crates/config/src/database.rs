@@ -2,11 +2,12 @@
 
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use toml_edit::{Array, Value};
 
-use super::hook::{strings, texts};
+use super::hook::{CommandLine, strings, texts};
 use super::redact::redact;
 use super::schema::FlagShape;
 use super::value::{Choice, Setting, ValueError};
@@ -20,7 +21,7 @@ pub struct DatabaseConfig {
     pub install_url: Option<DatabaseUrl>,
     /// A file that contains the password for `url`.
     pub password_file: Option<PathBuf>,
-    /// Whether each node has its own database.
+    /// Whether each node has its own database. With `primary` all use one; see [`DatabaseConfig::primary`].
     pub topology: Topology,
     /// Patterns of node-local tables, such as `cache_*`.
     pub exclude: Vec<String>,
@@ -34,6 +35,44 @@ pub struct DatabaseConfig {
     pub id_stride: bool,
 }
 
+impl DatabaseConfig {
+    /// The server that the agent runs, if the topology is `primary`.
+    pub fn primary(&self) -> Option<&PrimaryConfig> {
+        self.url.as_ref()?.primary.as_deref()
+    }
+}
+
+/// The settings of topology `primary`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd)]
+#[non_exhaustive]
+pub struct PrimaryConfig {
+    /// The server's data directory.
+    pub data_dir: PathBuf,
+    /// The server and its options. Empty for the installed one.
+    pub command: CommandLine,
+    /// A Unix socket that also leads to the writer.
+    pub socket: Option<PathBuf>,
+    /// The bytes of log that are kept for an absent standby.
+    pub log_max: u64,
+}
+
+/// The values of `[database] topology`. [`Topology`] is released, and cannot gain a variant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
+pub(super) enum TopologyName {
+    PerNode,
+    Primary,
+    Shared,
+}
+
+impl Choice for TopologyName {
+    const EXPECTED: &'static str = "\"per-node\", \"primary\" or \"shared\"";
+    const CHOICES: &'static [(&'static str, Self)] = &[
+        ("per-node", Self::PerNode),
+        ("primary", Self::Primary),
+        ("shared", Self::Shared),
+    ];
+}
+
 /// Whether each node has its own database.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd)]
 pub enum Topology {
@@ -42,12 +81,6 @@ pub enum Topology {
     PerNode,
     /// All nodes use one database.
     Shared,
-}
-
-impl Choice for Topology {
-    const EXPECTED: &'static str = "\"per-node\" or \"shared\"";
-    const CHOICES: &'static [(&'static str, Self)] =
-        &[("per-node", Self::PerNode), ("shared", Self::Shared)];
 }
 
 /// Where the proxy sends writes.
@@ -68,30 +101,36 @@ impl Choice for Writes {
 
 /// A connection string. `Debug` and `Display` hide its password.
 #[derive(Clone, PartialEq, Eq, PartialOrd)]
-pub struct DatabaseUrl(String);
+pub struct DatabaseUrl {
+    text: String,
+    /// The server behind it. It is kept here because [`DatabaseConfig`] is released, and cannot gain a field.
+    pub(super) primary: Option<Arc<PrimaryConfig>>,
+}
 
 impl DatabaseUrl {
     /// The text as configured, including the password. Never log it.
     pub fn expose(&self) -> &str {
-        &self.0
+        &self.text
     }
 
     /// The URL as the drivers take it.
     pub fn parsed(&self) -> basic_sql::DatabaseUrl {
-        self.0.parse().expect("checked when the setting was read")
+        self.text
+            .parse()
+            .expect("checked when the setting was read")
     }
 }
 
 impl fmt::Display for DatabaseUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&redact(&self.0))
+        f.write_str(&redact(&self.text))
     }
 }
 
 impl fmt::Debug for DatabaseUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("DatabaseUrl")
-            .field(&redact(&self.0))
+            .field(&redact(&self.text))
             .finish()
     }
 }
@@ -103,11 +142,14 @@ impl Setting for DatabaseUrl {
         if text.parse::<basic_sql::DatabaseUrl>().is_err() || text.contains(char::is_control) {
             return Err(ValueError::malformed::<Self>(&redact(text)));
         }
-        Ok(Self(text.to_owned()))
+        Ok(Self {
+            text: text.to_owned(),
+            primary: None,
+        })
     }
 
     fn to_text(&self) -> String {
-        self.0.clone()
+        self.text.clone()
     }
 
     fn to_redacted_toml(&self) -> Value {

@@ -53,7 +53,7 @@ pub use autopilot::{BackupConfig, LaunchConfig, ScalingConfig};
 pub use backup_key::read_backup_key;
 pub use check::Conflict;
 pub use collection::CollectionFault;
-pub use database::{DatabaseConfig, DatabaseUrl, Topology, Writes};
+pub use database::{DatabaseConfig, DatabaseUrl, PrimaryConfig, Topology, Writes};
 pub use environment::Environment;
 pub use file::FileError;
 pub use flag::FlagValue;

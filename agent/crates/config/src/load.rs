@@ -1,5 +1,6 @@
 //! Merges the sources, reads each key once and collects all errors.
 
+mod database;
 mod observe;
 mod sink;
 
@@ -9,7 +10,6 @@ use std::path::PathBuf;
 
 use super::autopilot::{BackupConfig, LaunchConfig, ScalingConfig};
 use super::check;
-use super::database::DatabaseConfig;
 use super::environment::Environment;
 use super::family::{Family, Named};
 use super::file;
@@ -220,17 +220,7 @@ impl Reader {
                 stop_timeout: self.required(&schema::app::STOP_TIMEOUT),
                 restarts_max: self.required(&schema::app::RESTARTS_MAX),
             },
-            database: DatabaseConfig {
-                url: self.optional(&schema::database::URL),
-                install_url: self.optional(&schema::database::INSTALL_URL),
-                password_file: self.optional(&schema::database::PASSWORD_FILE),
-                topology: self.required(&schema::database::TOPOLOGY),
-                exclude: self.required(&schema::database::EXCLUDE).0,
-                writes: self.required(&schema::database::WRITES),
-                apply_wait: self.required(&schema::database::APPLY_WAIT),
-                require_majority: self.required(&schema::database::REQUIRE_MAJORITY),
-                id_stride: self.required(&schema::database::ID_STRIDE),
-            },
+            database: self.database(),
             api: ApiConfig {
                 listen: self.required(&schema::api::LISTEN),
                 watches_max: self.required(&schema::api::WATCHES_MAX),

@@ -26,6 +26,8 @@ use tokio::time::timeout;
 const FRAME_MAX: u32 = 16 << 20;
 /// Calls that are served at once, and that one fan-out makes at once.
 const CALLS_MAX: usize = 64;
+/// Connections that wait for a streaming method. A pool of database connections opens many at once.
+const STREAMS_WAITING: usize = 1024;
 /// How long a peer may take to send a request or to read a response.
 const TRANSFER_MAX: Duration = Duration::from_secs(10);
 
@@ -76,7 +78,7 @@ impl Rpc {
 
     /// Registers a streaming method, and returns the connections that peers open for it.
     pub fn accept(&self, method: &'static str) -> mpsc::Receiver<Incoming> {
-        let (sender, receiver) = mpsc::channel(CALLS_MAX);
+        let (sender, receiver) = mpsc::channel(STREAMS_WAITING);
         self.streams.insert(method, sender);
         receiver
     }

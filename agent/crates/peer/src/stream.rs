@@ -54,6 +54,17 @@ impl PeerStream {
         }
     }
 
+    /// Lets the other side leave data unread for any time, as a database connection may. Keepalive still ends an
+    /// idle connection to a dead host.
+    ///
+    /// # Errors
+    /// The other side has closed the socket.
+    pub fn allow_unread_data(&self) -> io::Result<()> {
+        #[cfg(target_os = "linux")]
+        SockRef::from(self.tls.get_ref().0.get_ref()).set_tcp_user_timeout(None)?;
+        Ok(())
+    }
+
     /// Registers the socket with the current runtime, so that its events do not cross threads.
     ///
     /// # Errors

@@ -173,9 +173,9 @@ pub(super) fn known_members(cluster: &Cluster) -> BTreeMap<String, KnownMember> 
     known
 }
 
-fn membership(database: &Database, cluster: &Cluster, records: &Records) -> Membership {
-    let (members, own) = (cluster.members(), cluster.identity().id.as_str());
-    let others: BTreeMap<_, _> = known_members(cluster)
+/// The other nodes that may have a database.
+pub(super) fn others(cluster: &Cluster) -> BTreeMap<String, Member> {
+    known_members(cluster)
         .into_iter()
         .filter(|(_, known)| known.state != MemberState::Removed && !known.is_witness)
         .map(|(node, known)| {
@@ -186,7 +186,12 @@ fn membership(database: &Database, cluster: &Cluster, records: &Records) -> Memb
             };
             (node, member)
         })
-        .collect();
+        .collect()
+}
+
+fn membership(database: &Database, cluster: &Cluster, records: &Records) -> Membership {
+    let (members, own) = (cluster.members(), cluster.identity().id.as_str());
+    let others = others(cluster);
     // Nodes that start together begin their search at different offsets. If two still take the
     // same one, the store keeps one record and the other node moves on.
     let mut offsets: Vec<_> = database

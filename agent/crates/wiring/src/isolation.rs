@@ -43,11 +43,8 @@ impl Isolation {
         let remembered: Option<Remembered> = records.get(System::Database, WRITER).ok().flatten();
         let (own, roster) = (&cluster.identity().id, cluster.roster());
         let Some(remembered) = remembered else {
-            // The database waits for the members that it knows in any case.
-            let is_new = roster.iter().all(|entry| entry.id == *own);
-            let first = config.peer.seeds.first().filter(|_| is_new).cloned();
             return Self {
-                awaited: first.map_or(Awaited::Nothing, Awaited::FirstSeed),
+                awaited: unmet_seed(config, cluster).map_or(Awaited::Nothing, Awaited::FirstSeed),
                 was_writer: false,
             };
         };
@@ -76,16 +73,8 @@ impl Isolation {
         match self.awaited {
             Awaited::Nothing => return,
             Awaited::FirstSeed(seed) => {
-                database.isolate(format!(
-                    "this node has never reached the cluster's database, and its first seed, {seed}, does not respond"
-                ));
-                while !is_running(&seed, cluster, own).await {
-                    sleep(
-                        seed.socket_address()
-                            .map_or(LOOKUP_INTERVAL, |_| POLL_INTERVAL),
-                    )
-                    .await;
-                }
+                database.isolate(seed_is_silent(&seed));
+                await_seed(&seed, cluster, own).await;
             }
             Awaited::Members(mut names) => {
                 let list = Vec::from_iter(names.iter().map(String::as_str)).join(", ");
@@ -104,6 +93,27 @@ impl Isolation {
             }
         }
         database.release();
+    }
+}
+
+/// The first seed, if this node has never met another. The database waits for the members that it knows in any case.
+pub(super) fn unmet_seed(config: &Config, cluster: &Cluster) -> Option<HostPort> {
+    let is_new = (cluster.roster().iter()).all(|entry| entry.id == cluster.identity().id);
+    config.peer.seeds.first().filter(|_| is_new).cloned()
+}
+
+pub(super) fn seed_is_silent(seed: &HostPort) -> String {
+    format!(
+        "this node has never reached the cluster's database, and its first seed, {seed}, does not respond"
+    )
+}
+
+pub(super) async fn await_seed(seed: &HostPort, cluster: &Cluster, own: SocketAddr) {
+    let interval = seed
+        .socket_address()
+        .map_or(LOOKUP_INTERVAL, |_| POLL_INTERVAL);
+    while !is_running(seed, cluster, own).await {
+        sleep(interval).await;
     }
 }
 

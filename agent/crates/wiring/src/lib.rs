@@ -7,6 +7,7 @@
 //! - `encrypted`, `translated`: connections to TLS apps and HTTP/2-only apps.
 //! - [`clock`]: refuses writes while this node's clock is ahead.
 //! - `database`: members, streams and the proxy's write gate for database replication.
+//! - [`primary`]: the same for topology `primary`.
 //! - [`voting`]: members, streams and the file for the writer record.
 //! - [`isolation`]: keeps a starting node from serving a database that may be empty or stale.
 //! - [`health`]: announces probe results as gossip metadata.
@@ -25,6 +26,7 @@ pub mod health;
 pub mod isolation;
 pub mod namesake;
 pub mod peers;
+pub mod primary;
 pub mod probes;
 pub mod readiness;
 pub mod relay;

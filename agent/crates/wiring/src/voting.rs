@@ -30,9 +30,9 @@ pub fn open(
     rpc: &Rpc,
 ) -> io::Result<Option<(Voter, impl Future<Output = ()> + Send + use<>)>> {
     let is_witness = config.node.is_witness();
-    if !is_witness
-        && (config.database.url.is_none() || config.database.topology != Topology::PerNode)
-    {
+    let database = &config.database;
+    let is_per_node = database.url.is_some() && database.topology == Topology::PerNode;
+    if !is_witness && !is_per_node && database.primary().is_none() {
         return Ok(None);
     }
     let path = config.node.data_dir.join(FILE_NAME);

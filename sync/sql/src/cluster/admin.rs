@@ -57,12 +57,18 @@ pub struct LostValues {
 impl Database {
     /// What an installation consists of.
     pub async fn plan(&self) -> Result<Plan> {
+        if let Some(primary) = self.primary() {
+            return primary.plan().await;
+        }
         let config = self.0.config.clone();
         blocking(move || replica::plan(config, true)).await
     }
 
     /// Hands the writer's role to `node`, also without a majority, and waits for the handover.
     pub async fn set_writer(&self, node: &str) -> Result<()> {
+        if let Some(primary) = self.primary() {
+            return primary.set_writer(node).await;
+        }
         let is_open = |view: &View| {
             view.status(node).is_some_and(|status| status.open)
                 && view
@@ -89,6 +95,9 @@ impl Database {
 
     /// The values that merges on any node have discarded. `clear` deletes them after listing them.
     pub async fn overwritten(&self, clear: bool) -> LostValues {
+        if self.primary().is_some() {
+            return LostValues::default();
+        }
         let request = Request::Overwritten { clear };
         let (Verification { mut failed, .. }, found) =
             self.ask_all::<(Vec<_>, Option<String>)>(request).await;
@@ -102,24 +111,32 @@ impl Database {
 
     /// The page of conflicts after a cursor, which is empty at first.
     pub async fn conflicts(&self, after: String) -> Result<Conflicts> {
+        if self.primary().is_some() {
+            return Ok(Conflicts::default());
+        }
         self.on_worker(move |worker| worker.member()?.conflicts(&after))
             .await
     }
 
     /// One conflict, with the row's values.
     pub async fn conflict(&self, id: String) -> Result<Conflict> {
+        self.require_rows()?;
         self.on_worker(move |worker| worker.member()?.conflict(&id))
             .await
     }
 
     /// Discards or restores a withheld row on all nodes.
     pub async fn resolve(&self, id: String, resolution: Resolution) -> Result<Outcome> {
+        self.require_rows()?;
         self.change(move |replica| replica.resolve(&id, resolution))
             .await
     }
 
     /// The tables, columns, indexes and other objects that some nodes lack.
     pub async fn schema_diff(&self) -> Verification {
+        if let Some(primary) = self.primary() {
+            return primary.verify().await;
+        }
         let (mut result, schemas) = self
             .ask_all::<BTreeSet<(String, String)>>(Request::Describe)
             .await;
@@ -145,6 +162,7 @@ impl Database {
 
     /// Rebuilds the tables that have paused any node from `source`'s version of them.
     pub async fn schema_apply(&self, source: &str) -> Result<Outcome> {
+        self.require_rows()?;
         let mut outcome: Outcome = self.call(source, Request::Accept).await?;
         let others: Vec<_> = self
             .view()
@@ -182,6 +200,9 @@ impl Database {
 
     /// Compares every node's tables with its shadow, and the shadows with each other.
     pub async fn verify(&self) -> Verification {
+        if let Some(primary) = self.primary() {
+            return primary.verify().await;
+        }
         let (mut result, found) = self
             .ask_all::<(Vec<Difference>, Digests)>(Request::Verify)
             .await;
@@ -229,6 +250,7 @@ impl Database {
 
     /// Rebuilds the tables of this node that differ from the replicated state, or only lists them.
     pub async fn repair(&self, apply: bool) -> Result<Outcome> {
+        self.require_rows()?;
         if apply {
             return self.change(|replica| replica.repair(true)).await;
         }
@@ -245,17 +267,26 @@ impl Database {
 
     /// Replaces this node's rows with the cluster's after saving them, or makes them the cluster's.
     pub async fn adopt(&self, as_source: bool) -> Result<Outcome> {
+        if let Some(primary) = self.primary() {
+            return primary.adopt(as_source).await;
+        }
         self.on_worker(move |worker| worker.adopt(as_source)).await
     }
 
     /// Removes the agent's tables and triggers from this node's database, until the next start.
     pub async fn uninstall(&self) -> Result<Outcome> {
+        self.require_rows().map_err(|error| {
+            error.next("stop the agent, and then run `basic-agent database uninstall` again")
+        })?;
         self.flush().await;
         self.on_worker(|worker| worker.uninstall()).await
     }
 
     /// The schema and every row committed so far, from one snapshot.
     pub async fn backup(&self) -> Result<impl Read + Send + Sync + use<>> {
+        if let Some(primary) = self.primary() {
+            return self.dump(primary).await;
+        }
         let state = self.view().own.state;
         if state != State::Ready {
             let error = Error::new(
@@ -271,7 +302,7 @@ impl Database {
                 .and_then(|()| worker.member()?.capture())
         })
         .await?;
-        self.export(Vector::default()).await
+        Ok(Box::new(self.export(Vector::default()).await?) as Box<dyn Read + Send + Sync>)
     }
 
     /// Writes the rows of a [`Database::backup`] again, in one transaction. A truncated one changes nothing.
@@ -280,12 +311,16 @@ impl Database {
         backup: impl Stream<Item = Bytes>,
         delete_newer: bool,
     ) -> Result<Outcome> {
+        self.0.config.create_directory()?;
         let (mut backup, mut file) = (
             std::pin::pin!(backup),
             spool::file(&self.0.config.directory),
         );
         while let Some(bytes) = backup.next().await {
             file.write_all(&bytes)?;
+        }
+        if let Some(primary) = self.primary() {
+            return self.load(primary, file, delete_newer).await;
         }
         let backup = Delta::open(file, self.0.config.url.dialect)?;
         self.change(move |replica| replica.restore(backup, delete_newer))

@@ -14,6 +14,7 @@ use basic_writer::{
 use serde::{Deserialize, Serialize};
 
 use super::hold::unacknowledged;
+use super::redundancy::Failover;
 use super::view::{State, Status, View};
 use super::writer::Claim;
 use crate::error::{Code, Error, Result};
@@ -168,22 +169,8 @@ impl View {
 
     /// Why no writer can be chosen, if that is so.
     pub(super) fn blocked_election(&self) -> Option<Error> {
-        let nodes: Vec<_> = self
-            .fencing
-            .election
-            .waiting_for()
-            .iter()
-            .cloned()
-            .collect();
-        let cause = match self.fencing.quorum.as_ref()?.has_majority() {
-            true => "acknowledged writes may exist only on unavailable nodes",
-            false => "this node cannot reach a majority of the voters",
-        };
-        let message = format!(
-            "writes are refused because {cause}; waiting for {}",
-            nodes.join(", ")
-        );
-        Some(Error::new(Code::NoWriter, message)).filter(|_| !nodes.is_empty())
+        let waiting_for = self.fencing.election.waiting_for();
+        Failover::refusal(self.fencing.quorum.as_ref()?, waiting_for)
     }
 
     /// Whether this node acknowledges a write that was admitted in `term`. `None` means wait.

@@ -98,7 +98,18 @@ impl Database {
 
     /// This node's position; `None` unless it is ready.
     pub fn position(&self) -> Option<Position> {
-        position(&self.view())
+        let Some(primary) = self.primary() else {
+            return position(&self.view());
+        };
+        let lineage = Lineage {
+            id: (0, primary.cluster()?),
+            priority: 0,
+            populated: None,
+        };
+        Some(Position {
+            lineage: Some(lineage),
+            ..Position::default()
+        })
     }
 
     /// Waits until [`Database::position`] differs from `seen`.

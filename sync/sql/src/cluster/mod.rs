@@ -7,6 +7,7 @@ mod hold;
 mod lifecycle;
 mod link;
 mod peers;
+mod primary;
 mod redundancy;
 mod report;
 mod schedule;
@@ -39,6 +40,7 @@ use tokio::time::{sleep, timeout};
 pub use admin::{LostValues, Verification};
 pub use hold::{Acknowledgement, Permit};
 pub use link::{Joining, Link, Position, Transfer};
+pub use primary::Primary;
 pub use redundancy::Failover;
 pub use report::{NodeReport, Report, Topology};
 pub use table_reader::TableReader;
@@ -82,6 +84,7 @@ pub struct Database(Arc<Shared>);
 struct Shared {
     config: Arc<Config>,
     connect: Connect,
+    primary: OnceLock<Arc<dyn Primary>>,
     clock: Clock,
     view: watch::Sender<View>,
     /// Projections of the view, which notify only when they change.
@@ -120,6 +123,7 @@ impl Database {
             view: watch::Sender::new(View::new(config.clone(), Membership::default())),
             config,
             connect,
+            primary: OnceLock::new(),
             clock,
             status: watch::Sender::default(),
             serving: watch::Sender::default(),
@@ -181,6 +185,9 @@ impl Database {
 
     /// Gives up the roles of writer and standby, and waits as long as the others can take them.
     pub async fn leave(&self) {
+        if let Some(primary) = self.primary() {
+            return primary.leave().await;
+        }
         self.update(|view| view.fencing.leaving = true);
         self.until(View::has_left).await;
     }
@@ -192,7 +199,7 @@ impl Database {
 
     /// The nodes whose application may be sent requests; `None` means all.
     pub fn serving(&self) -> watch::Receiver<Option<BTreeSet<String>>> {
-        self.0.serving.subscribe()
+        (self.primary()).map_or_else(|| self.0.serving.subscribe(), |primary| primary.serving())
     }
 
     /// What the agent should store for the cluster, if this node is the writer.
@@ -211,6 +218,9 @@ impl Database {
 
     /// Waits until the database has caught up, or cannot without help.
     pub async fn started(&self) {
+        if let Some(primary) = self.primary() {
+            return primary.started().await;
+        }
         self.until(View::has_started).await;
     }
 
@@ -313,6 +323,9 @@ impl Database {
                 return std::future::pending().await;
             }
             let (config, db) = (self.0.config.clone(), idle.take());
+            if self.captures_nothing() {
+                continue;
+            }
             let mut ping = std::pin::pin!(blocking(move || {
                 let mut db = db.map_or_else(|| engine::connect(&config.url), Ok)?;
                 db.batch("SELECT 1").map(|()| db)

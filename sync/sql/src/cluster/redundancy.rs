@@ -1,6 +1,8 @@
 //! What the loss of a host would mean now, for operators.
 
-use basic_writer::{Node, Phase};
+use std::collections::BTreeSet;
+
+use basic_writer::{Node, Phase, Quorum, Record};
 use serde::{Deserialize, Serialize};
 
 use super::Database;
@@ -27,34 +29,84 @@ pub struct Failover {
     pub waiting_for: Vec<String>,
 }
 
+impl Failover {
+    /// Describes a record that is in use.
+    pub fn new(record: &Record, quorum: &Quorum, waiting_for: &BTreeSet<String>) -> Self {
+        let name = |node: &Node| node.name.clone();
+        let is_fencing = matches!(record.phase, Phase::Fencing { .. });
+        let standbys = record.standbys.iter().filter(|_| !is_fencing);
+        Self {
+            fenced: true,
+            term: record.version.term,
+            standbys: standbys.map(name).collect(),
+            voters: quorum.voters.iter().map(name).collect(),
+            witnesses: quorum.witnesses.iter().cloned().collect(),
+            waiting_for: waiting_for.iter().cloned().collect(),
+        }
+    }
+
+    /// Why the loss of the writer would need an operator, with this many other databases.
+    pub fn warnings(record: &Record, quorum: &Quorum, others: usize) -> Vec<Error> {
+        let mut warnings = Vec::new();
+        let mut warn = |message: &str, next: &str| {
+            warnings.push(Error::new(Code::Redundancy, message).next(next));
+        };
+        if (others > 0 || quorum.connected.len() > 1)
+            && record.standbys.is_empty()
+            && record.phase == Phase::Open
+        {
+            warn(
+                &format!(
+                    "{} writes alone: no standby is in sync, so no node takes over if it fails",
+                    record.writer.name
+                ),
+                "restore the other nodes; they become standbys once they have caught up",
+            );
+        }
+        if others == 1 && quorum.voters.len() == 1 && quorum.witnesses.is_empty() {
+            warn(
+                "two nodes cannot outvote each other, so a failure of the writer needs an operator",
+                "add a witness on a third host with `basic-agent join TOKEN --witness`",
+            );
+        }
+        warnings
+    }
+
+    /// Why no writer can be chosen, if that is so.
+    pub fn refusal(quorum: &Quorum, waiting_for: &BTreeSet<String>) -> Option<Error> {
+        let nodes = Vec::from_iter(waiting_for.iter().map(String::as_str)).join(", ");
+        let cause = match quorum.has_majority() {
+            true => "acknowledged writes may exist only on unavailable nodes",
+            false => "this node cannot reach a majority of the voters",
+        };
+        let message = format!("writes are refused because {cause}; waiting for {nodes}");
+        Some(Error::new(Code::NoWriter, message)).filter(|_| !nodes.is_empty())
+    }
+
+    /// The failure to store the record, which only that node knows of.
+    pub fn storage_problem(quorum: &Quorum) -> Option<Error> {
+        let failure = quorum.failure.as_ref()?;
+        let message = format!(
+            "it cannot store the writer record, so it neither votes nor takes over: {failure}"
+        );
+        Some(
+            Error::new(Code::Full, message)
+                .next("free disk space in its data directory; it resumes by itself"),
+        )
+    }
+}
+
 impl Database {
     /// The writer record.
     pub fn failover(&self) -> Failover {
+        if let Some(primary) = self.primary() {
+            return primary.failover();
+        }
         let view = self.view();
         let Some((record, quorum)) = view.record().zip(view.fencing.quorum.as_ref()) else {
             return Failover::default();
         };
-        let name = |node: &Node| node.name.clone();
-        let is_fencing = matches!(record.phase, Phase::Fencing { .. });
-        Failover {
-            fenced: true,
-            term: record.version.term,
-            standbys: record
-                .standbys
-                .iter()
-                .filter(|_| !is_fencing)
-                .map(name)
-                .collect(),
-            voters: quorum.voters.iter().map(name).collect(),
-            witnesses: quorum.witnesses.iter().cloned().collect(),
-            waiting_for: view
-                .fencing
-                .election
-                .waiting_for()
-                .iter()
-                .cloned()
-                .collect(),
-        }
+        Failover::new(record, quorum, view.fencing.election.waiting_for())
     }
 }
 
@@ -125,24 +177,7 @@ impl View {
             }
             None => {}
             Some(record) => {
-                if (others > 0 || quorum.connected.len() > 1)
-                    && record.standbys.is_empty()
-                    && record.phase == Phase::Open
-                {
-                    warn(
-                        format!(
-                            "{} writes alone: no standby is in sync, so no node takes over if it fails",
-                            record.writer.name
-                        ),
-                        "restore the other nodes; they become standbys once they have caught up",
-                    );
-                }
-                if others == 1 && quorum.voters.len() == 1 && quorum.witnesses.is_empty() {
-                    warn(
-                        "two nodes cannot outvote each other, so a failure of the writer needs an operator".to_owned(),
-                        "add a witness on a third host with `basic-agent join TOKEN --witness`",
-                    );
-                }
+                problems.extend(Failover::warnings(record, quorum, others));
                 // Without a majority, the refusal of writes is reported already.
                 if self.open_writer(record).is_none() && quorum.has_majority() {
                     problems.extend(self.blocked_election());
@@ -152,15 +187,7 @@ impl View {
         problems
     }
 
-    /// The failure to store the record, which only this node knows of.
     pub(super) fn vote_problem(&self) -> Option<Error> {
-        let failure = self.fencing.quorum.as_ref()?.failure.as_ref()?;
-        let message = format!(
-            "it cannot store the writer record, so it neither votes nor takes over: {failure}"
-        );
-        Some(
-            Error::new(Code::Full, message)
-                .next("free disk space in its data directory; it resumes by itself"),
-        )
+        Failover::storage_problem(self.fencing.quorum.as_ref()?)
     }
 }

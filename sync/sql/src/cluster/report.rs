@@ -64,6 +64,8 @@ pub enum Topology {
     Replicated,
     /// All nodes use the same.
     Shared,
+    /// The agents run the servers, which replicate by themselves. All nodes use the writer's.
+    Primary,
 }
 
 impl fmt::Display for Topology {
@@ -74,6 +76,7 @@ impl fmt::Display for Topology {
             }
             Self::Replicated => "replicated",
             Self::Shared => "shared by all nodes",
+            Self::Primary => "replicated by the engine",
         })
     }
 }
@@ -84,6 +87,7 @@ impl fmt::Display for Report {
             return self.mode.fmt(f);
         };
         match state {
+            State::Ready if self.mode == Topology::Primary => write!(f, "{}: {engine}", self.mode)?,
             State::Ready if self.tables == 1 => write!(f, "{}: {engine}, 1 table", self.mode)?,
             State::Ready => write!(f, "{}: {engine}, {} tables", self.mode, self.tables)?,
             _ => write!(
@@ -112,6 +116,9 @@ impl fmt::Display for State {
 impl Database {
     /// The current status.
     pub fn report(&self) -> Report {
+        if let Some(primary) = self.primary() {
+            return self.with_capture(primary.report());
+        }
         let (view, config) = (self.view(), &self.0.config);
         let others = view
             .membership
@@ -134,6 +141,9 @@ impl Database {
     /// Whether this node's database is fit for traffic. So is one that waits for the other nodes
     /// to enable replication, or a rolling restart could never enable it.
     pub fn is_ready(&self) -> bool {
+        if let Some(primary) = self.primary() {
+            return primary.is_ready();
+        }
         let view = self.view();
         match view.own.state {
             _ if view.config.shared => true,

@@ -156,6 +156,8 @@ pub(super) struct View {
     pub(super) captured: u64,
     /// The last one whose response was released before that. Until it completes, all peers lag.
     pub(super) uncaptured: Option<u64>,
+    /// With topology `primary`, the only tables that are captured.
+    pub(super) sink_tables: Option<BTreeSet<String>>,
     lags: BTreeMap<String, Lag>,
 }
 
@@ -196,6 +198,7 @@ impl View {
             config,
             membership,
             link: None,
+            sink_tables: None,
             own,
             peers,
             election,

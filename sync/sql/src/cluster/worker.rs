@@ -3,7 +3,7 @@
 
 mod replicate;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::Receiver;
 use std::time::Instant;
@@ -39,6 +39,8 @@ pub(super) struct Worker {
     pub(super) journal: Journal,
     schedule: Schedule,
     started: Instant,
+    /// The view's `sink_tables`, as of the session.
+    sink_tables: Option<BTreeSet<String>>,
 }
 
 /// One connection to the database.
@@ -69,6 +71,7 @@ impl Worker {
             ids: Ids::default(),
             schedule: Schedule::new(now),
             started: now,
+            sink_tables: None,
         }
     }
 
@@ -207,6 +210,7 @@ impl Worker {
         config.create_directory()?;
         lock(&self.database.0.readers).clear();
         let mut replica = Replica::open(config.clone())?;
+        replica.only.clone_from(&self.sink_tables);
         if !config.shared {
             replica.claim()?;
             replica.remove_remnants()?;
@@ -222,6 +226,10 @@ impl Worker {
 
     /// Returns how the round ended, unless it changes nothing.
     fn round(&mut self, began: Instant) -> Result<Option<Event>> {
+        self.follow_sinks()?;
+        if self.database.captures_nothing() {
+            return Ok(None);
+        }
         let is_new = self.session.is_none();
         self.session()?;
         if self.database.0.config.shared {
@@ -255,6 +263,25 @@ impl Worker {
             }
         }
         self.replicate()
+    }
+
+    fn follow_sinks(&mut self) -> Result<()> {
+        let wanted = self.database.view().sink_tables.clone();
+        if wanted != self.sink_tables {
+            if wanted.as_ref().is_some_and(BTreeSet::is_empty) && self.captures_shared() {
+                self.remove_capture()?;
+            }
+            (self.session, self.sink_tables) = (None, wanted);
+        }
+        Ok(())
+    }
+
+    /// Removes an installation, if there is one. The next round that needs one starts afresh.
+    pub(super) fn remove_capture(&mut self) -> Result<()> {
+        self.session = None;
+        self.replica()?.uninstall_if_installed()?;
+        self.session = None;
+        Ok(())
     }
 
     fn measure(&mut self) -> Result<Size> {

@@ -92,10 +92,9 @@ impl Replica {
     }
 
     pub(super) fn excludes(&self, label: &str) -> bool {
-        self.config
-            .exclude
-            .iter()
-            .any(|pattern| WildMatch::new(pattern).matches(label))
+        let mut patterns = self.config.exclude.iter();
+        patterns.any(|pattern| WildMatch::new(pattern).matches(label))
+            || self.only.as_ref().is_some_and(|only| !only.contains(label))
     }
 
     pub(crate) fn read_catalog(&mut self) -> Result<()> {

@@ -12,6 +12,8 @@ use crate::schema::{Local, PREFIX};
 use crate::value::Value;
 use crate::{Config, ID_STRIDE};
 
+const ADVICE_NAMES_MAX: usize = 8;
+
 /// What the agent would do to a database.
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 #[schema(as = database::Plan)]
@@ -62,6 +64,7 @@ pub fn plan(config: Arc<Config>, running: bool) -> Result<Plan> {
             Ok(stride) => statements.extend(stride.unwrap_or_default()),
             Err(error) => problems.push(error),
         }
+        problems.extend(advice(&replica));
         if !running {
             problems.extend(replica.claim().err());
         }
@@ -75,6 +78,23 @@ pub fn plan(config: Arc<Config>, running: bool) -> Result<Plan> {
         statements,
         problems,
     })
+}
+
+/// Recommends the engine's own replication for a schema with parts that rows do not carry.
+fn advice(replica: &Replica) -> Option<Error> {
+    let tables = replica.problems().into_iter();
+    let tables = tables.filter_map(|problem| Some(format!("table {}", problem.table?)));
+    let missed: Vec<_> = tables.chain(replica.catalog.objects.clone()).collect();
+    if missed.is_empty() || replica.dialect == Dialect::Sqlite {
+        return None;
+    }
+    let mut names = missed[..missed.len().min(ADVICE_NAMES_MAX)].join(", ");
+    if missed.len() > ADVICE_NAMES_MAX {
+        names += &format!(" and {} more", missed.len() - ADVICE_NAMES_MAX);
+    }
+    let message = format!("topology \"per-node\" would miss {names}");
+    let next = "set [database] topology = \"primary\", which copies the whole database exactly";
+    Some(Error::new(crate::Code::Advice, message).next(next))
 }
 
 /// Removes everything that the agent installed, while the agent is stopped. Blocks.
@@ -114,6 +134,13 @@ impl Replica {
         }
         tracing::warn!("one of the agent's tables was dropped; the database must join again");
         self.remove().map(drop)
+    }
+
+    pub(crate) fn uninstall_if_installed(&mut self) -> Result<()> {
+        if self.db.is_installed()? {
+            self.uninstall()?;
+        }
+        Ok(())
     }
 
     pub(crate) fn uninstall(&mut self) -> Result<Outcome> {

@@ -74,6 +74,8 @@ pub(crate) struct Replica {
     dot: Option<Dot>,
     written: recent::Written,
     pub(crate) recent: Arc<Mutex<Recent>>,
+    /// If set, every other table is excluded.
+    pub(crate) only: Option<BTreeSet<String>>,
     scan: audit::Scan,
     /// By table, the highest id that arrived already withheld or deleted.
     uninserted: BTreeMap<u64, u64>,
@@ -188,6 +190,7 @@ impl Replica {
             drained: 0,
             written: Default::default(),
             recent: Arc::default(),
+            only: None,
             postdates_inserts: false,
             conflict_count: None,
         };

@@ -44,6 +44,17 @@ impl Process {
         stop_timeout: Duration,
         on_line: impl FnMut(&[u8]) + Send + 'static,
     ) -> io::Result<Self> {
+        Self::spawn_with(words, variables, false, stop_timeout, on_line)
+    }
+
+    /// With `interrupt`, the command is stopped with SIGINT instead of SIGTERM.
+    pub(crate) fn spawn_with(
+        words: &[String],
+        variables: Vec<(String, String)>,
+        interrupt: bool,
+        stop_timeout: Duration,
+        on_line: impl FnMut(&[u8]) + Send + 'static,
+    ) -> io::Result<Self> {
         let (socket, theirs) = UnixStream::pair()?;
         let (reader, writer) = io::pipe()?;
         let (reading, output) = mpsc::channel(1);
@@ -58,7 +69,9 @@ impl Process {
         });
         let reaper = Command::new(own_binary()?)
             .arg0("basic-agent")
-            .args(["reap", &stop_timeout.as_millis().to_string(), "--"])
+            .args(["reap", &stop_timeout.as_millis().to_string()])
+            .args(interrupt.then_some("--interrupt"))
+            .arg("--")
             .args(words)
             .env_clear()
             .envs(inherited)
@@ -106,8 +119,13 @@ impl Process {
 
     /// Sends SIGTERM, and SIGKILL after the stop timeout.
     pub async fn stop(mut self) {
+        self.end().await;
+    }
+
+    /// Like [`Process::stop`], and returns the exit code.
+    pub(crate) async fn end(&mut self) -> i32 {
         let _ = self.socket.shutdown().await;
-        self.wait().await;
+        self.wait().await
     }
 }
 

@@ -25,6 +25,24 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The other end of [`super::Process`]. Returns the command's exit code.
 pub async fn run(program: &str, arguments: &[String], stop_timeout: Duration) -> io::Result<i32> {
+    run_until(program, arguments, Signal::TERM, stop_timeout).await
+}
+
+/// Like [`run`], but stops the command with SIGINT.
+pub async fn run_interruptible(
+    program: &str,
+    arguments: &[String],
+    stop_timeout: Duration,
+) -> io::Result<i32> {
+    run_until(program, arguments, Signal::INT, stop_timeout).await
+}
+
+async fn run_until(
+    program: &str,
+    arguments: &[String],
+    stop: Signal,
+    stop_timeout: Duration,
+) -> io::Result<i32> {
     #[cfg(target_os = "linux")]
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
     let socket = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
@@ -38,7 +56,7 @@ pub async fn run(program: &str, arguments: &[String], stop_timeout: Duration) ->
         _ = socket.read_u8() => {}
         _ = terminate.recv() => {}
     }
-    Ok(children.stop(stop_timeout).await)
+    Ok(children.stop(stop, stop_timeout).await)
 }
 
 /// For PID 1: repeats this command line in a child, forwards signals to it and reaps orphans. Returns its exit code.
@@ -101,10 +119,10 @@ impl Children {
         }
     }
 
-    async fn stop(mut self, timeout: Duration) -> i32 {
+    async fn stop(mut self, stop: Signal, timeout: Duration) -> i32 {
         // Once the group is empty, its id may be reused.
         let mut group = Some(self.main);
-        for (signal, limit) in [(Signal::TERM, timeout), (Signal::KILL, KILL_TIMEOUT)] {
+        for (signal, limit) in [(stop, timeout), (Signal::KILL, KILL_TIMEOUT)] {
             group = group.filter(|group| kill_process_group(*group, signal).is_ok());
             // Many servers take a second SIGTERM as a demand to exit at once.
             let (began, mut signalled) = (Instant::now(), HashSet::new());

@@ -21,6 +21,7 @@ use super::output::Output;
 use super::{CliError, block_on};
 use basic_agent_config::{Config, Environment, Sources};
 use basic_agent_wiring::database::settings;
+use basic_agent_wiring::primary;
 
 /// Some commands read or rewrite the whole database.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
@@ -79,7 +80,8 @@ enum Action {
         #[arg(long)]
         as_source: bool,
     },
-    /// Remove the agent's tables, triggers and id stride from this node's database.
+    /// Remove the agent's tables, triggers and id stride from this node's database, or with topology primary its
+    /// files from the data directory.
     Uninstall,
 }
 
@@ -148,20 +150,33 @@ impl Database {
             return online;
         }
         let file = file_or_default(self.client.config.clone(), &environment);
-        let Some(settings) = settings(
-            &Config::load(&Sources {
-                file,
-                environment,
-                flags: Vec::new(),
-            })?
-            .config,
-            "",
-        ) else {
+        let flags = Vec::new();
+        let config = Config::load(&Sources {
+            file,
+            environment,
+            flags,
+        })?
+        .config;
+        let Some(settings) = settings(&config, "") else {
             return online;
         };
         let failed = |error: basic_sql::Error| {
             CliError::Agent(format!("{error}\n  next: {}", error.next).into())
         };
+        if let Some(settings) = primary::settings(&config, "") {
+            return block_on(async {
+                match self.action {
+                    Action::Plan => self.print(
+                        basic_primary::examine(settings).await.map_err(failed)?,
+                        output,
+                    ),
+                    _ => self.print(
+                        basic_primary::uninstall(settings).await.map_err(failed)?,
+                        output,
+                    ),
+                }
+            });
+        }
         match self.action {
             Action::Plan => self.print(
                 basic_sql::plan(settings.into(), false).map_err(failed)?,

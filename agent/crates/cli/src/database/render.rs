@@ -1,7 +1,9 @@
 //! The results of the `database` commands as text.
 
 use basic_agent_api_types::database::DatabaseStatus;
-use basic_sql::{Code, Conflict, Conflicts, Error, LostValues, Outcome, Plan, Verification};
+use basic_sql::{
+    Code, Conflict, Conflicts, Error, LostValues, Outcome, Plan, Topology, Verification,
+};
 use serde::Serialize;
 
 use crate::output::{Output, counted};
@@ -48,6 +50,9 @@ impl Render for Plan {
         );
         if !self.grants.is_empty() {
             text += &format!("\n-- Run as an administrator:\n{}", sql(&self.grants));
+        }
+        if self.statements.is_empty() {
+            return text + "-- `basic-agent run` installs nothing in the database.\n";
         }
         text + "\n-- `basic-agent run` installs:\n" + &sql(&self.statements)
     }
@@ -109,12 +114,17 @@ pub(super) fn override_warning(status: &DatabaseStatus) -> Option<String> {
             "This serves rows that may be out of date: {problem}."
         )));
     }
+    let fate = match status.report.mode {
+        Topology::Primary => "their data directories are saved and replaced by a copy",
+        _ => {
+            "their writes are merged if nothing collides, and otherwise rolled back and listed by `basic-agent database conflicts overwritten`"
+        }
+    };
     (!missing.is_empty()).then(|| {
         line(format!(
             "This overrides the vote, because the following nodes are unavailable: {}. Acknowledged writes that only \
              they have will be missing. If one of them still runs as the writer, it goes on acknowledging writes until \
-             it hears of this, so stop it first. When they return, their writes are merged if nothing collides, and \
-             otherwise rolled back and listed by `basic-agent database conflicts overwritten`.",
+             it hears of this, so stop it first. When they return, {fate}.",
             list(missing)
         ))
     })
@@ -223,7 +233,11 @@ impl Render for Outcome {
             .saved
             .as_ref()
             .map(|path| line(format!("the replaced rows are saved in {}", path.display())));
-        line(format!("done; tables affected: {}", list(&self.tables))) + &saved.unwrap_or_default()
+        let done = match self.tables.is_empty() {
+            true => "done".to_owned(),
+            false => format!("done; tables affected: {}", list(&self.tables)),
+        };
+        line(done) + &saved.unwrap_or_default()
     }
 }
 

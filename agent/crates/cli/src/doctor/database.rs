@@ -5,6 +5,7 @@ use basic_sql::{Code, Error, Topology};
 use super::report::Check;
 use super::{Subject, blocking};
 use basic_agent_wiring::database::settings;
+use basic_agent_wiring::primary;
 
 const NAME: &str = "database";
 
@@ -23,8 +24,15 @@ pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
     else {
         return checks(Topology::NotConfigured.to_string(), []);
     };
-    let (mode, running) = (settings.topology(), subject.own_pid().is_some());
-    match blocking(move || basic_sql::plan(settings.into(), running)).await {
+    let running = subject.own_pid().is_some();
+    let (mode, plan) = match primary::settings(&subject.config, "") {
+        Some(settings) => (Topology::Primary, basic_primary::examine(settings).await),
+        None => (
+            settings.topology(),
+            blocking(move || basic_sql::plan(settings.into(), running)).await,
+        ),
+    };
+    match plan {
         Ok(plan) => checks(
             format!(
                 "{mode} once the agent runs with it; {}, {}",

@@ -3,8 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bytesize::ByteSize;
+
 use super::{AnyKey, Initial, Key, KeyId};
-use crate::database::{DatabaseUrl, TablePatterns, Topology, Writes};
+use crate::database::{DatabaseUrl, TablePatterns, TopologyName, Writes};
+use crate::hook::CommandLine;
 
 pub(super) static KEYS: &[&dyn AnyKey] = &[
     &URL,
@@ -16,6 +19,10 @@ pub(super) static KEYS: &[&dyn AnyKey] = &[
     &APPLY_WAIT,
     &REQUIRE_MAJORITY,
     &ID_STRIDE,
+    &DATA_DIR,
+    &COMMAND,
+    &SOCKET,
+    &LOG_MAX,
 ];
 
 const fn id(name: &'static str) -> KeyId {
@@ -49,10 +56,10 @@ pub(crate) static PASSWORD_FILE: Key<PathBuf> = Key::new(
     "File that contains the password for url.",
 );
 
-pub(crate) static TOPOLOGY: Key<Topology> = Key::new(
+pub(crate) static TOPOLOGY: Key<TopologyName> = Key::new(
     id("topology"),
     Initial::Default("per-node"),
-    "per-node: each node has its own database, and the agents replicate it; shared: all nodes use one database.",
+    "per-node: each node has its own database, and the agents replicate its rows; primary: the agents run the servers, which replicate by themselves, and all nodes use the writer's; shared: all nodes use one database.",
 );
 
 pub(crate) static EXCLUDE: Key<TablePatterns> = Key::new(
@@ -85,3 +92,32 @@ pub(crate) static ID_STRIDE: Key<bool> = Key::new(
     Initial::Default("true"),
     "Generate ids in steps of 16, with an offset per node. Without it, writes need a majority.",
 );
+
+pub(crate) static DATA_DIR: Key<PathBuf> = Key::new(
+    id("data_dir"),
+    Initial::Unset {
+        example: "/var/lib/mysql",
+    },
+    "Topology primary: the server's data directory. The agent runs the server as its owner.",
+);
+
+pub(crate) static COMMAND: Key<CommandLine> = Key::new(
+    id("command"),
+    Initial::Default(""),
+    "Topology primary: the server and its options, to which the agent appends its own. If empty, the installed server with its own configuration.",
+);
+
+pub(crate) static SOCKET: Key<PathBuf> = Key::new(
+    id("socket"),
+    Initial::Unset {
+        example: "/run/mysqld/mysqld.sock",
+    },
+    "Topology primary: a Unix socket that also leads to the writer's server, for an app that connects that way.",
+);
+
+pub(crate) static LOG_MAX: Key<ByteSize> = Key::new(
+    id("log_max"),
+    Initial::Default("1GiB"),
+    "Topology primary: how much of the server's log is kept for an absent standby. One that needs more gets a new copy.",
+)
+.within(ByteSize::mib(32), ByteSize::tib(1));

@@ -51,15 +51,19 @@ environment = "agent/app.env"
 stop_timeout = "3s"
 restarts_max = 2
 [database]
-url = "postgres://agent@db/app"
+url = "postgres://agent@localhost/app"
 install_url = "postgres://owner@db/app"
 password_file = "password"
-topology = "shared"
+topology = "primary"
 exclude = ["cache_*"]
 writes = "anywhere"
 apply_wait = "2s"
 require_majority = true
 id_stride = false
+data_dir = "/var/lib/postgresql/15/main"
+command = ["postgres"]
+socket = "/run/postgresql/.s.PGSQL.5432"
+log_max = "2GiB"
 [api]
 listen = "127.0.0.1:6"
 watches_max = 5

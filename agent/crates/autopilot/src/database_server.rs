@@ -1,0 +1,66 @@
+//! Runs the database server of topology `primary`, under the same reaper as the app.
+
+use std::collections::VecDeque;
+use std::io::{self, Write as _};
+use std::sync::Arc;
+use std::time::Duration;
+
+use basic_agent_observe::logs;
+use basic_primary::{Launch, Launcher};
+use tokio::sync::watch;
+
+use crate::process::Process;
+
+/// A server that takes longer to write its pages is killed, and recovers from its log.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+const LAST_LINES: usize = 4;
+const LINE_CHARS_MAX: usize = 300;
+
+/// Passes the server's output to the log store and to standard output.
+pub fn launcher() -> Launcher {
+    Arc::new(|launch| Box::pin(run(launch)))
+}
+
+async fn run(launch: Launch) -> (i32, String) {
+    let (lines, last_lines) = watch::channel(VecDeque::new());
+    let on_line = move |line: &[u8]| {
+        logs::append("database", line);
+        let text = String::from_utf8_lossy(line);
+        // The other lines may quote statements and rows, and findings need no token.
+        if ["FATAL", "PANIC", "[ERROR]", "setpriv", "basic-agent"]
+            .iter()
+            .any(|mark| text.contains(mark))
+        {
+            lines.send_modify(|lines| {
+                if lines.len() == LAST_LINES {
+                    lines.pop_front();
+                }
+                lines.push_back(
+                    logs::redact(&text)
+                        .chars()
+                        .take(LINE_CHARS_MAX)
+                        .collect::<String>(),
+                );
+            });
+        }
+        let _ = io::stdout().write_all(&[line, b"\n"].concat());
+    };
+    let spawned = Process::spawn_with(
+        &launch.words,
+        launch.variables,
+        launch.interrupt,
+        STOP_TIMEOUT,
+        on_line,
+    );
+    let mut process = match spawned {
+        Ok(process) => process,
+        Err(error) => return (1, error.to_string()),
+    };
+    let code = tokio::select! {
+        code = process.wait() => code,
+        () = launch.stop.cancelled() => process.end().await,
+    };
+    let mut lines = Vec::from(last_lines.borrow().clone());
+    lines.push("see `basic-agent logs` and the server's own log".to_owned());
+    (code, lines.join(" | "))
+}

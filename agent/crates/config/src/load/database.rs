@@ -1,0 +1,88 @@
+//! Reads `[database]`.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::Reader;
+use crate::database::{DatabaseConfig, DatabaseUrl, PrimaryConfig, Topology, TopologyName};
+use crate::origin::Origin;
+use crate::problem::Problem;
+use crate::schema::{KeyId, database as keys};
+use crate::value::ValueError;
+
+impl Reader {
+    pub(super) fn database(&mut self) -> DatabaseConfig {
+        let url = self.optional(&keys::URL);
+        let install_url = self.optional(&keys::INSTALL_URL);
+        let password_file = self.optional(&keys::PASSWORD_FILE);
+        let topology = self.required(&keys::TOPOLOGY);
+        let mut config = DatabaseConfig {
+            url,
+            install_url,
+            password_file,
+            topology: match topology {
+                TopologyName::PerNode => Topology::PerNode,
+                TopologyName::Primary | TopologyName::Shared => Topology::Shared,
+            },
+            exclude: self.required(&keys::EXCLUDE).0,
+            writes: self.required(&keys::WRITES),
+            apply_wait: self.required(&keys::APPLY_WAIT),
+            require_majority: self.required(&keys::REQUIRE_MAJORITY),
+            id_stride: self.required(&keys::ID_STRIDE),
+        };
+        let data_dir = self.optional(&keys::DATA_DIR);
+        let command = self.required(&keys::COMMAND);
+        let socket = self.optional(&keys::SOCKET);
+        let log_max = self.required(&keys::LOG_MAX).as_u64();
+        match (topology, &mut config.url, data_dir) {
+            (TopologyName::Primary, Some(url), _) if !is_local_server(url) => self.refuse_database(
+                keys::URL.id(),
+                url.to_string(),
+                "a PostgreSQL or MySQL URL with a loopback address, which topology \"primary\" needs; for an app that uses a Unix socket, also set [database] socket",
+            ),
+            (TopologyName::Primary, Some(url), Some(data_dir)) => {
+                url.primary = Some(Arc::new(PrimaryConfig {
+                    data_dir,
+                    command,
+                    socket,
+                    log_max,
+                }));
+            }
+            (TopologyName::Primary, ..) => self.refuse_database(
+                keys::TOPOLOGY.id(),
+                "primary".to_owned(),
+                "possible without [database] url and data_dir",
+            ),
+            (_, _, Some(data_dir)) => self.refuse_database(
+                keys::DATA_DIR.id(),
+                data_dir.display().to_string(),
+                "used unless [database] topology is \"primary\"",
+            ),
+            _ => {}
+        }
+        config
+    }
+
+    fn refuse_database(&mut self, key: KeyId, value: String, expected: &'static str) {
+        if self.faulty.iter().any(|faulty| faulty.table == key.table) {
+            return;
+        }
+        let given = self.effective.iter().find(|given| given.key.id() == key);
+        self.problems.push(Problem {
+            origin: given.map_or(Origin::Default, |given| given.origin.clone()),
+            subject: Some(key.to_string()),
+            fault: ValueError::Malformed { value, expected }.into(),
+        });
+    }
+}
+
+/// The server sees every relayed client as local, so other hosts must not reach the relay.
+fn is_local_server(url: &DatabaseUrl) -> bool {
+    url.parsed().endpoint().is_some_and(|endpoint| {
+        endpoint.host == "localhost"
+            || endpoint
+                .host
+                .parse()
+                .is_ok_and(|ip: IpAddr| ip.is_loopback())
+    })
+}

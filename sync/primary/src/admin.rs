@@ -1,0 +1,306 @@
+//! Status and operators' commands.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use basic_sql::{Code, Difference, Error, Failover, Outcome, Plan, Report, State, Verification};
+use basic_writer::{Phase, Record};
+use futures_util::future::join_all;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::engine::{self, Contents};
+use crate::history::Log;
+use crate::peers::{Purpose, read};
+use crate::view::{Adoption, Goal, Route, View};
+use crate::{Config, Primary, Result, TICK};
+
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a standby may take to apply the log before it is compared.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+
+type Checksums = BTreeMap<String, String>;
+
+/// Checks what can be checked while the agent is stopped, and changes nothing.
+///
+/// # Errors
+/// If the server or its data directory cannot be used.
+pub async fn examine(config: Config) -> Result<Plan> {
+    let config = Arc::new(config);
+    let engine = engine::open(&config).await?;
+    let mut plan = empty_plan(&config, engine.version());
+    plan.installed = engine.directory().member()?.is_some();
+    if engine.contents()? == Contents::Nothing {
+        let message = format!("{} is empty", config.data_dir.display());
+        let next = "a joining node gets a copy, and the first node creates a new database; otherwise correct [database] data_dir";
+        plan.problems
+            .push(Error::new(Code::Advice, message).next(next));
+    }
+    plan.problems.extend(engine.directory().staging().err());
+    if engine.is_in_use() {
+        let url = config.endpoint();
+        match engine.connect_to(url.host, url.port).await {
+            Ok(session) => {
+                plan.tables = session.tables().await?;
+                plan.problems.extend(session.warnings().await?);
+            }
+            Err(error) => plan.problems.push(error),
+        }
+        plan.problems.push(engine::in_use(engine.directory()));
+    }
+    Ok(plan)
+}
+
+/// Makes the data directory an ordinary server's, while the agent is stopped.
+///
+/// # Errors
+/// If a server is running on it, or it cannot be changed.
+pub async fn uninstall(config: Config) -> Result<Outcome> {
+    let engine = engine::open(&Arc::new(config)).await?;
+    if engine.is_in_use() {
+        return Err(engine::in_use(engine.directory()).next("stop the agent and the server first"));
+    }
+    engine.directory().set_member(None)?;
+    engine.uninstall()?;
+    Ok(Outcome::default())
+}
+
+fn empty_plan(config: &Config, version: &str) -> Plan {
+    Plan {
+        database: format!(
+            "{} ({version} in {})",
+            config.url,
+            config.data_dir.display()
+        ),
+        installed: false,
+        tables: Vec::new(),
+        grants: Vec::new(),
+        statements: Vec::new(),
+        problems: Vec::new(),
+    }
+}
+
+#[async_trait]
+impl basic_sql::Primary for Primary {
+    fn report(&self) -> Report {
+        self.view().report()
+    }
+
+    fn failover(&self) -> Failover {
+        self.view().failover()
+    }
+
+    fn is_ready(&self) -> bool {
+        let view = self.view();
+        view.is_placed && view.own.relaying
+    }
+
+    fn serving(&self) -> watch::Receiver<Option<BTreeSet<String>>> {
+        self.0.serving.subscribe()
+    }
+
+    fn cluster(&self) -> Option<u64> {
+        let view = self.view();
+        Some(view.leader(view.record()?)?.lineage.as_ref()?.cluster)
+    }
+
+    async fn started(&self) {
+        self.until(|view| view.own.relaying).await;
+    }
+
+    async fn leave(&self) {
+        self.update(|view| view.leaving = true);
+        self.until(View::has_left).await;
+    }
+
+    async fn stop(&self) {
+        self.update(|view| view.stopping = true);
+        self.until(|view| view.local.has_stopped).await;
+    }
+
+    async fn plan(&self) -> Result<Plan> {
+        let (engine, session) = self.writer_session().await?;
+        let mut plan = empty_plan(&self.0.config, engine.version());
+        (plan.installed, plan.tables, plan.problems) =
+            (true, session.tables().await?, session.warnings().await?);
+        let mut others = session.databases().await?;
+        others.remove(self.0.config.endpoint().name);
+        let (message, next) = (
+            "these databases are replicated, but backups and `verify` leave them out",
+            "back them up with the engine's dump program",
+        );
+        plan.problems
+            .extend(engine::advice(&Vec::from_iter(others), message, next));
+        Ok(plan)
+    }
+
+    async fn set_writer(&self, node: &str) -> Result<()> {
+        let is_open = |view: &View| view.route() == Route::Open(node.to_owned());
+        let names = |record: &Record| match &record.phase {
+            Phase::Draining { successor } => successor.name == node,
+            _ => record.writer.name == node,
+        };
+        // Another change of the writer record may have come first.
+        let is_dropped = |view: &View| {
+            !view
+                .record()
+                .into_iter()
+                .chain(view.election.proposal())
+                .any(names)
+        };
+        let handover = async {
+            loop {
+                self.update(|view| view.appoint(node, Instant::now()))?;
+                self.until(|view| is_open(view) || is_dropped(view)).await;
+                if is_open(&self.view()) {
+                    return Ok(());
+                }
+                sleep(TICK).await;
+            }
+        };
+        let late = |_| Error::new(Code::NoWriter, format!("{node} did not take over"));
+        timeout(HANDOVER_TIMEOUT, handover).await.map_err(late)?
+    }
+
+    /// The writer is read before and after the standbys, to tell which tables changed meanwhile.
+    async fn verify(&self) -> Verification {
+        let mut result = Verification::default();
+        let Report { writer, nodes, .. } = self.view().report();
+        let writer = writer.unwrap_or_else(|| self.0.config.node.clone());
+        let before = self.checksums_of(&writer, Log::default()).await;
+        // By then the writer's status includes all that it has just read.
+        sleep(3 * TICK).await;
+        let log = self
+            .view()
+            .status(&writer)
+            .and_then(|status| status.log.clone())
+            .unwrap_or_default();
+        let standbys: Vec<_> = nodes
+            .into_iter()
+            .map(|report| report.node)
+            .filter(|node| *node != writer)
+            .collect();
+        let found = join_all(
+            standbys
+                .iter()
+                .map(|node| self.checksums_of(node, log.clone())),
+        )
+        .await;
+        let (before, after) = match (before, self.checksums_of(&writer, Log::default()).await) {
+            (Ok(before), Ok(after)) => (before, after),
+            (Err(error), _) | (_, Err(error)) => {
+                result.failed.insert(writer, error.message);
+                return result;
+            }
+        };
+        result.nodes.push(writer.clone());
+        for (node, checksums) in standbys.into_iter().zip(found) {
+            let checksums = match checksums {
+                Ok(checksums) => checksums,
+                Err(error) => {
+                    result.failed.insert(node, error.message);
+                    continue;
+                }
+            };
+            for table in before
+                .keys()
+                .chain(checksums.keys())
+                .collect::<BTreeSet<_>>()
+            {
+                if before.get(table) != after.get(table) {
+                    result.in_flight.insert(table.clone());
+                } else if before.get(table) != checksums.get(table) {
+                    result.differences.push(Difference {
+                        node: node.clone(),
+                        table: table.clone(),
+                        key: serde_json::Value::Null,
+                        detail: format!("its rows differ from {writer}; `basic-agent database adopt` on {node} makes a new copy"),
+                    });
+                }
+            }
+            result.nodes.push(node);
+        }
+        result.nodes.sort();
+        result
+    }
+
+    async fn adopt(&self, as_source: bool) -> Result<Outcome> {
+        let before = self.update(|view| {
+            let is_possible = as_source || matches!(view.goal(), Goal::Follow { .. });
+            let no_source = || {
+                Error::new(
+                    Code::Peer,
+                    "no other node is the writer, so there is nothing to copy",
+                )
+                .next("see `basic-agent database status`")
+            };
+            is_possible.then_some(()).ok_or_else(no_source)?;
+            if as_source
+                && view.local.contents == Some(Contents::Nothing)
+                && view.peers.values().any(|peer| peer.lineage.is_some())
+            {
+                return Err(Error::new(
+                    Code::Invalid,
+                    "this node has no database, so it cannot be the source",
+                ));
+            }
+            view.adoption = Some(if as_source {
+                Adoption::AsSource
+            } else {
+                Adoption::Replace
+            });
+            view.local.failure = None;
+            Ok(view.local.saved.clone())
+        })?;
+        self.until(|view| {
+            view.adoption.is_none()
+                && (view.local.failure.is_some() || view.own.state == State::Ready)
+        })
+        .await;
+        let view = self.view();
+        let saved = view.local.saved.iter().find(|path| !before.contains(path));
+        let outcome = Outcome {
+            saved: saved.map(Into::into),
+            ..Outcome::default()
+        };
+        view.local.failure.clone().map_or(Ok(outcome), Err)
+    }
+
+    async fn backup(&self, file: &File) -> Result<()> {
+        self.dump(file).await
+    }
+
+    async fn restore(&self, dump: File, delete_newer: bool) -> Result<Outcome> {
+        self.load(dump, delete_newer).await
+    }
+}
+
+impl Primary {
+    /// Those of this node's server, once it has applied `log`.
+    pub(crate) async fn checksums(&self, log: &Log) -> Result<Checksums> {
+        let caught_up = self.found(|view| {
+            let server = view.local.engine.clone().zip(view.local.port);
+            server.filter(|_| {
+                view.local
+                    .current()
+                    .is_some_and(|seen| seen.applied.covers(log))
+            })
+        });
+        let late = |_| Error::new(Code::Busy, "its server has not caught up with the writer");
+        let (engine, port) = timeout(CATCH_UP_TIMEOUT, caught_up).await.map_err(late)?;
+        engine.connect(port).await?.checksums().await
+    }
+
+    async fn checksums_of(&self, node: &str, log: Log) -> Result<Checksums> {
+        if node == self.0.config.node {
+            return self.checksums(&log).await;
+        }
+        let mut stream = self.open(node, Purpose::Checksums(log)).await?;
+        read(&mut stream)
+            .await
+            .map_err(|error| Error::new(Code::Peer, error.to_string()))?
+    }
+}

@@ -1,0 +1,261 @@
+//! The server's data directory: who owns it, the agent's file in it, and its replacement by a copy.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, chown, fchown};
+use std::path::{Path, PathBuf};
+
+use basic_sql::{Code, Error};
+use serde::{Deserialize, Serialize};
+
+use crate::Result;
+use crate::history::Lineage;
+
+const MEMBERSHIP_FILE: &str = "basic-agent.json";
+const FORMAT: u32 = 1;
+const SAVED: &str = ".saved-";
+/// With less free space than this, a node reports a full disk and gives up the writer's role.
+const FREE_MIN: u64 = 64 << 20;
+
+/// What makes a data directory part of a cluster. It is stored there, so it stays with the data.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Member {
+    format: u32,
+    /// The voter whose database it is.
+    pub(crate) node: u64,
+    pub(crate) lineage: Lineage,
+    /// It still has all that it has confirmed to a writer.
+    pub(crate) intact: bool,
+    /// It was the writer's, and has followed no other since.
+    pub(crate) led: bool,
+}
+
+/// What a directory that is replaced holds, and so what becomes of it.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Previous {
+    /// Perhaps the only copy of some rows. It is saved and reported.
+    Unique,
+    /// At most accounts and settings. It is saved.
+    WithoutTables,
+    /// Nothing that the copy lacks. It is deleted with the staging directory.
+    Redundant,
+}
+
+/// The account under which the server and its tools run.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Owner {
+    pub(crate) user: u32,
+    pub(crate) group: u32,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Directory {
+    /// Absolute, and without symbolic links.
+    pub(crate) path: PathBuf,
+    pub(crate) owner: Owner,
+}
+
+impl Member {
+    pub(crate) fn new(node: u64, lineage: Lineage) -> Self {
+        Self {
+            format: FORMAT,
+            node,
+            lineage,
+            ..Self::default()
+        }
+    }
+}
+
+impl Directory {
+    /// A directory that does not exist yet belongs to its parent's owner.
+    pub(crate) fn open(path: &Path) -> Result<Self> {
+        let path = std::path::absolute(path).map_err(failed(path))?;
+        let (existing, name) = match path.parent().filter(|_| !path.exists()) {
+            Some(parent) => (parent, path.file_name()),
+            None => (path.as_path(), None),
+        };
+        let mut path = existing.canonicalize().map_err(failed(existing))?;
+        let metadata = path.metadata().map_err(failed(existing))?;
+        path.extend(name);
+        let (user, group) = (metadata.uid(), metadata.gid());
+        let own = rustix::process::geteuid();
+        if !own.is_root() && own.as_raw() != user {
+            let message = format!(
+                "{} belongs to user {user}, not to the agent's",
+                existing.display()
+            );
+            return Err(Error::new(Code::Privilege, message)
+                .next("run the agent as root or as that user, or correct the directory's owner"));
+        }
+        let owner = Owner { user, group };
+        Ok(Self { path, owner })
+    }
+
+    pub(crate) fn join(&self, name: &str) -> PathBuf {
+        self.path.join(name)
+    }
+
+    /// A directory inside this one, which need not exist.
+    pub(crate) fn child(&self, name: &str) -> Self {
+        Self {
+            path: self.join(name),
+            owner: self.owner,
+        }
+    }
+
+    pub(crate) fn parent(&self) -> Self {
+        Self {
+            path: self.path.parent().unwrap_or(&self.path).to_owned(),
+            owner: self.owner,
+        }
+    }
+
+    /// The names in it, none if it does not exist.
+    pub(crate) fn names(&self) -> Result<Vec<String>> {
+        let name =
+            |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
+        match fs::read_dir(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            entries => (entries.and_then(|entries| entries.map(name).collect()))
+                .map_err(failed(&self.path)),
+        }
+    }
+
+    pub(crate) fn create(&self) -> Result<()> {
+        let Owner { user, group } = self.owner;
+        (DirBuilder::new().mode(0o700).create(&self.path))
+            .and_then(|()| chown(&self.path, Some(user), Some(group)))
+            .map_err(failed(&self.path))
+    }
+
+    /// Replaces a file atomically and durably. Only the owner can read it.
+    pub(crate) fn write(&self, name: &str, content: &[u8]) -> Result<()> {
+        let write = || {
+            let mut file = tempfile::NamedTempFile::new_in(&self.path)?;
+            fchown(
+                file.as_file(),
+                Some(self.owner.user),
+                Some(self.owner.group),
+            )?;
+            file.write_all(content)?;
+            file.as_file().sync_all()?;
+            file.persist(self.join(name))?;
+            File::open(&self.path)?.sync_all()
+        };
+        write().map_err(failed(&self.join(name)))
+    }
+
+    pub(crate) fn remove(&self, name: &str) -> Result<()> {
+        missing_is_fine(fs::remove_file(self.join(name))).map_err(failed(&self.join(name)))
+    }
+
+    pub(crate) fn member(&self) -> Result<Option<Member>> {
+        let path = self.join(MEMBERSHIP_FILE);
+        let json = match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            other => other.map_err(failed(&path))?,
+        };
+        let member = serde_json::from_slice::<Member>(&json).ok();
+        let unreadable = || {
+            Error::new(
+                Code::Invalid,
+                format!("{} is corrupt, or from a newer agent", path.display()),
+            )
+            .next("upgrade the agent, or remove that file and run `basic-agent database adopt`")
+        };
+        member
+            .filter(|member| member.format <= FORMAT)
+            .map(Some)
+            .ok_or_else(unreadable)
+    }
+
+    pub(crate) fn set_member(&self, member: Option<&Member>) -> Result<()> {
+        match member {
+            Some(member) => self.write(MEMBERSHIP_FILE, &serde_json::to_vec(member)?),
+            None => self.remove(MEMBERSHIP_FILE),
+        }
+    }
+
+    /// The directory beside this one in which a copy is prepared.
+    pub(crate) fn staging(&self) -> Result<Self> {
+        let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+        if self.path.exists() && device(&self.path) != self.path.parent().and_then(device) {
+            let message = format!(
+                "{} is a mount point, so a copy cannot replace it",
+                self.path.display()
+            );
+            return Err(Error::new(Code::Invalid, message).next(
+                "move the data to a directory inside it, and set [database] data_dir to that",
+            ));
+        }
+        Ok(self.sibling(".copy"))
+    }
+
+    /// Puts `copy`, which is in the staging directory, in this directory's place.
+    pub(crate) fn replace(&self, copy: &Self, previous: Previous) -> Result<()> {
+        let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ");
+        let moved = match previous {
+            Previous::Unique => self.sibling(&format!("{SAVED}{time}")),
+            Previous::WithoutTables => self.sibling(&format!(".empty-{time}")),
+            Previous::Redundant => copy.parent().child("previous"),
+        };
+        missing_is_fine(fs::rename(&self.path, &moved.path))
+            .and_then(|()| fs::rename(&copy.path, &self.path))
+            .and_then(|()| File::open(self.parent().path)?.sync_all())
+            .map_err(failed(&self.path))
+    }
+
+    pub(crate) fn delete(&self) -> Result<()> {
+        missing_is_fine(fs::remove_dir_all(&self.path)).map_err(failed(&self.path))
+    }
+
+    /// The directories that copies have replaced, oldest first.
+    pub(crate) fn saved(&self) -> Vec<String> {
+        let prefix = self.sibling(SAVED).path.display().to_string();
+        let entries = self
+            .path
+            .parent()
+            .and_then(|parent| fs::read_dir(parent).ok());
+        let paths = entries.into_iter().flatten().flatten();
+        let mut paths: Vec<_> = paths
+            .map(|entry| entry.path().display().to_string())
+            .collect();
+        paths.retain(|path| path.starts_with(&prefix));
+        paths.sort();
+        paths
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        rustix::fs::statvfs(&self.path).is_ok_and(|disk| {
+            disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_MIN
+        })
+    }
+
+    fn sibling(&self, suffix: &str) -> Self {
+        let mut path = self.path.clone().into_os_string();
+        path.push(suffix);
+        Self {
+            path: path.into(),
+            owner: self.owner,
+        }
+    }
+}
+
+pub(crate) fn failed(path: &Path) -> impl Fn(io::Error) -> Error + use<> {
+    let path = path.to_owned();
+    move |error| {
+        let message = format!("cannot use {}: {error}", path.display());
+        match error.kind() {
+            io::ErrorKind::StorageFull => Error::new(Code::Full, message),
+            _ => Error::new(Code::Server, message)
+                .next("check [database] data_dir; the agent must be able to write to it and to its parent"),
+        }
+    }
+}
+
+fn missing_is_fine(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}

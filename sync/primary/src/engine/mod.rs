@@ -1,0 +1,193 @@
+//! The seam between the agent and the engines' own replication.
+
+mod mysql;
+mod postgres;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use basic_sql::{Code, Error, Stream};
+use basic_writer::{Confirmation, Node};
+use serde::{Deserialize, Serialize};
+
+use crate::directory::Directory;
+use crate::history::{Lineage, Log};
+use crate::server::{Launch, Launcher};
+use crate::tool::Tool;
+use crate::{Config, Result};
+
+const LOOPBACK: &str = "127.0.0.1";
+
+/// What a stopped server's data directory holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Contents {
+    #[default]
+    Nothing,
+    /// A server without user tables.
+    Empty,
+    Tables,
+}
+
+/// How to start a server.
+pub(crate) struct Start<'a> {
+    pub(crate) node: &'a Node,
+    /// Its private port.
+    pub(crate) port: u16,
+    /// The local port that leads to the server that it follows.
+    pub(crate) upstream: u16,
+    /// Otherwise it starts as it was left, which may be writable.
+    pub(crate) as_standby: bool,
+}
+
+/// The server from which a copy is made.
+pub(crate) struct Source<'a> {
+    /// A local port that leads to it.
+    pub(crate) port: u16,
+    /// A connection that delivers the output of its [`Engine::snapshot`], if both sides have one.
+    pub(crate) snapshot: Option<Box<dyn Stream>>,
+    pub(crate) node: &'a Node,
+    pub(crate) launcher: &'a Launcher,
+}
+
+/// One look at a running server.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Observation {
+    /// All that it has written or confirmed, once that is known.
+    pub(crate) received: Option<Log>,
+    pub(crate) applied: Log,
+    pub(crate) writable: bool,
+    pub(crate) streaming: bool,
+    /// If commits wait for a standby, a number that changes whenever one confirms something.
+    pub(crate) waiting: Option<u64>,
+    /// Why it does not receive the log, if it says.
+    pub(crate) interruption: Option<String>,
+    /// Why it cannot go on without a new copy.
+    pub(crate) broken: Option<String>,
+}
+
+/// What is checked about once a second.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Upkeep {
+    /// A standby that is behind this cannot catch up.
+    pub(crate) oldest: Log,
+    /// See [`Lineage::events`].
+    pub(crate) events: BTreeMap<String, bool>,
+}
+
+/// One engine's programs and files.
+#[async_trait]
+pub(crate) trait Engine: Send + Sync {
+    /// The product and its major version, which all nodes must share.
+    fn version(&self) -> &str;
+    fn directory(&self) -> &Directory;
+    fn contents(&self) -> Result<Contents>;
+    /// Whether a server is using the directory.
+    fn is_in_use(&self) -> bool;
+    /// Whether a server that the agent did not start may have changed the data since.
+    fn has_run_unsupervised(&self) -> bool;
+    /// Whether a restarted standby still has what it had received.
+    fn keeps_received_log(&self) -> bool;
+    /// Whether the server accepts any standby's confirmation, so that the relay must select them.
+    fn needs_confirmation_filter(&self) -> bool;
+    /// Prepares the directory, and returns the command.
+    fn launch(&self, start: &Start<'_>) -> Result<Launch>;
+    /// Undoes what [`Engine::launch`] has prepared.
+    fn uninstall(&self) -> Result<()>;
+    async fn connect_to(&self, host: &str, port: u16) -> Result<Arc<dyn Session>>;
+    async fn connect(&self, port: u16) -> Result<Arc<dyn Session>> {
+        self.connect_to(LOOPBACK, port).await
+    }
+    /// Creates a server with the account of the URL in `target`, which does not exist.
+    async fn initialize(&self, target: &Directory, node: &Node, launcher: &Launcher) -> Result<()>;
+    /// Copies a whole server into `target`, which does not exist. Its parent is for scratch files.
+    async fn copy(&self, source: Source<'_>, target: &Directory) -> Result<()>;
+    /// A program that prints a copy of the local server, if one is needed and installed.
+    fn snapshot(&self, _port: u16) -> Option<Tool> {
+        None
+    }
+    /// Programs whose output, in order, replaces the URL's database. They connect to the relay.
+    fn dump(&self) -> Result<Vec<Tool>>;
+    /// The program that runs a dump.
+    fn load(&self) -> Result<Tool>;
+    /// The packet that tells a new client why it is refused.
+    fn refusal(&self, message: &str) -> Vec<u8>;
+}
+
+/// An administrator's connection. Its own commits wait for no standby.
+#[async_trait]
+pub(crate) trait Session: Send + Sync {
+    async fn observe(&self) -> Result<Observation>;
+    /// Makes a standby read from the upstream port. Idempotent.
+    async fn follow(&self, upstream: u16) -> Result<()>;
+    /// Applies the log up to `start`, and makes the server writable from there on.
+    async fn promote(&self, start: &Log, lineage: &Lineage) -> Result<()>;
+    /// Returns once commits wait as `confirmation` says.
+    async fn require(&self, confirmation: &Confirmation) -> Result<()>;
+    /// Identifies the clients' open transactions.
+    async fn transactions(&self) -> Result<BTreeSet<String>>;
+    /// Ends all writing. Returns false if only stopping the server does that.
+    async fn quiesce(&self) -> Result<bool>;
+    /// Also trims the log.
+    async fn upkeep(&self) -> Result<Upkeep>;
+    /// What a change of writer would lose or break.
+    async fn warnings(&self) -> Result<Vec<Error>>;
+    /// The names of the server's databases, other than the engine's own.
+    async fn databases(&self) -> Result<BTreeSet<String>>;
+    /// Creates the URL's database if it is missing.
+    async fn create_database(&self) -> Result<()>;
+    /// The tables of the URL's database.
+    async fn tables(&self) -> Result<Vec<String>>;
+    /// A checksum of the rows of each of them.
+    async fn checksums(&self) -> Result<BTreeMap<String, String>>;
+}
+
+pub(crate) async fn open(config: &Arc<Config>) -> Result<Arc<dyn Engine>> {
+    let directory = Directory::open(&config.data_dir)?;
+    Ok(match config.endpoint().is_postgres {
+        true => Arc::new(postgres::Postgres::open(config.clone(), directory).await?),
+        false => Arc::new(mysql::Mysql::open(config.clone(), directory).await?),
+    })
+}
+
+/// A warning about the named objects, if there are any.
+pub(crate) fn advice(names: &[String], message: &str, next: &str) -> Option<Error> {
+    let message = format!("{message}: {}", names.join(", "));
+    (!names.is_empty()).then(|| Error::new(Code::Advice, message).next(next))
+}
+
+fn socket_advice(config: &Config, accounts: &[String]) -> Option<Error> {
+    let message = "[database] socket leads to the server over TCP, where peer authentication does not work, so these accounts cannot log in";
+    let next = "give each account that is in use a password, and put it in the app's settings";
+    advice(accounts, message, next).filter(|_| config.socket.is_some())
+}
+
+/// Explains a failure to log in as an administrator.
+fn login_failed(error: Error) -> Error {
+    let message = format!("cannot log in to the database server: {error}");
+    let error = Error { message, ..error };
+    match error.code {
+        Code::Connection => error,
+        _ => error.next(
+            "[database] url needs an administrator that can log in from 127.0.0.1 over TCP; peer authentication does not work. Correct it, or start the server by hand and create such an account",
+        ),
+    }
+}
+
+pub(crate) fn in_use(directory: &Directory) -> Error {
+    let message = format!(
+        "another database server is running on {}",
+        directory.path.display()
+    );
+    Error::new(Code::Server, message)
+        .next("stop and disable the system's database service; the agent runs the server itself")
+}
+
+fn not_a_data_directory(directory: &Directory, product: &str) -> Error {
+    let message = format!(
+        "{} is neither empty nor a data directory of {product}",
+        directory.path.display()
+    );
+    Error::new(Code::Invalid, message).next("correct [database] data_dir")
+}

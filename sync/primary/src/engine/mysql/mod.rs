@@ -1,0 +1,337 @@
+//! MariaDB and MySQL: the binary log with GTIDs, and lossless semi-synchronous replication.
+//!
+//! The agent's settings are options and global variables, so a server that is started by hand has
+//! none of them.
+
+mod copy;
+mod gtid;
+mod session;
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use basic_writer::Node;
+use rustix::process::{Flock, FlockType, fcntl_getlk};
+
+use super::{Contents, Engine, Session, Source, Start, not_a_data_directory};
+use crate::directory::Directory;
+use crate::server::{Launch, Launcher};
+use crate::tool::{self, Tool};
+use crate::{Config, Result};
+
+const SYSTEM_DATABASES: [&str; 4] = ["mysql", "information_schema", "performance_schema", "sys"];
+/// A server leaves the first when it stops, and the second when it crashes. The agent's uses other names.
+const TRACES: [&str; 2] = ["ib_buffer_pool", "ibtmp1"];
+const SOCKET: &str = "basic-agent.sock";
+/// The log is trimmed by whole files.
+const LOG_FILES: u64 = 8;
+
+#[derive(Clone)]
+pub(super) struct Mysql {
+    config: Arc<Config>,
+    directory: Directory,
+    program: PathBuf,
+    version: String,
+    is_mariadb: bool,
+    /// Whether the server's own settings turn the event scheduler on.
+    runs_events: bool,
+}
+
+impl Mysql {
+    pub(super) async fn open(config: Arc<Config>, directory: Directory) -> Result<Self> {
+        let program = match config.command.first() {
+            Some(program) => tool::find(&[program], None)?,
+            None => tool::find(&["mariadbd", "mysqld"], None)?,
+        };
+        let text = Tool::new(&program, directory.owner)
+            .args(["--version"])
+            .run()
+            .await?;
+        let is_mariadb = text.contains("MariaDB");
+        let numbers = text
+            .split_once("Ver ")
+            .unwrap_or_default()
+            .1
+            .split('.')
+            .take(2);
+        let product = if is_mariadb { "MariaDB" } else { "MySQL" };
+        let version = format!("{product} {}", Vec::from_iter(numbers).join("."));
+        let mut this = Self {
+            config,
+            directory,
+            program,
+            version,
+            is_mariadb,
+            runs_events: false,
+        };
+        // Printing the settings may create files.
+        let scratch = tempfile::tempdir()?;
+        let help = this
+            .server(&this.program)
+            .option("datadir", scratch.path().join("none").display());
+        let help = help.args(["--verbose", "--help"]).run().await?;
+        this.runs_events = help
+            .lines()
+            .any(|line| line.split_whitespace().eq(["event-scheduler", "ON"]));
+        Ok(this)
+    }
+
+    /// A program that takes the server's options, with those of `[database] command`.
+    fn server(&self, program: &std::path::Path) -> Tool {
+        let tool =
+            Tool::new(program, self.directory.owner).args(self.config.command.iter().skip(1));
+        tool.args((self.directory.owner.user == 0).then_some("--user=root"))
+    }
+
+    /// The server on any directory, reachable only by a socket in it.
+    fn server_in(&self, directory: &Directory, node: &Node) -> Tool {
+        let server = (self.server(&self.program))
+            .option("datadir", directory.path.display())
+            .option("socket", directory.join(SOCKET).display())
+            .option("pid-file", directory.join("basic-agent.pid").display())
+            .option("server-id", node.id % u64::from(u32::MAX) + 1)
+            .args([
+                "--innodb-buffer-pool-filename=basic-agent-buffer-pool",
+                "--innodb-temp-data-file-path=basic-agent-temporary:12M:autoextend",
+                "--event-scheduler=OFF",
+                // With a binary log, only administrators could otherwise create triggers and functions.
+                "--log-bin-trust-function-creators=ON",
+            ]);
+        match self.is_mariadb {
+            true => server.args(["--skip-slave-start"]),
+            false => server.args([
+                "--skip-replica-start",
+                "--mysqlx=OFF",
+                "--plugin-load-add=mysql_clone.so;semisync_source.so;semisync_replica.so",
+            ]),
+        }
+    }
+
+    /// MariaDB's or MySQL's program for a job, without the settings of a user's files.
+    fn tool(&self, mariadb: &str, mysql: &str) -> Result<Tool> {
+        let name = if self.is_mariadb { mariadb } else { mysql };
+        let program = tool::find(&[name], Some(&self.program))?;
+        Ok(Tool::new(&program, self.directory.owner).args(["--no-defaults"]))
+    }
+
+    fn log_in(&self, tool: Tool, host: &str, port: u16) -> Result<Tool> {
+        let tool = tool
+            .args(["--protocol=tcp"])
+            .option("host", host)
+            .option("port", port);
+        Ok(tool
+            .option("user", self.config.endpoint().user)
+            .variable("MYSQL_PWD", self.config.url.password()?))
+    }
+
+    fn dumper(&self, host: &str, port: u16) -> Result<Tool> {
+        let options = [
+            "--routines",
+            "--events",
+            "--hex-blob",
+            "--max-allowed-packet=1G",
+            "--default-character-set=utf8mb4",
+        ];
+        self.log_in(
+            self.tool("mariadb-dump", "mysqldump")?.args(options),
+            host,
+            port,
+        )
+    }
+
+    fn client(&self) -> Result<Tool> {
+        let options = [
+            "--binary-mode",
+            "--comments",
+            "--max-allowed-packet=1G",
+            "--default-character-set=utf8mb4",
+        ];
+        Ok(self.tool("mariadb", "mysql")?.args(options))
+    }
+}
+
+#[async_trait]
+impl Engine for Mysql {
+    fn version(&self) -> &str {
+        &self.version
+    }
+
+    fn directory(&self) -> &Directory {
+        &self.directory
+    }
+
+    fn contents(&self) -> Result<Contents> {
+        let names = self.directory.names()?;
+        if names.is_empty() {
+            return Ok(Contents::Nothing);
+        }
+        let marker = if self.is_mariadb {
+            "mysql/db.frm"
+        } else {
+            "mysql.ibd"
+        };
+        if !self.directory.join(marker).exists() {
+            return Err(not_a_data_directory(&self.directory, &self.version));
+        }
+        for name in names {
+            let database = self.directory.child(&name);
+            if !SYSTEM_DATABASES.contains(&name.as_str())
+                && !name.starts_with('#')
+                && database.path.is_dir()
+                && database.names()?.iter().any(|file| file != "db.opt")
+            {
+                return Ok(Contents::Tables);
+            }
+        }
+        // MySQL's general tablespaces are files beside its own.
+        let is_tablespace = |name: &String| name.ends_with(".ibd") && name != marker;
+        Ok(if self.directory.names()?.iter().any(is_tablespace) {
+            Contents::Tables
+        } else {
+            Contents::Empty
+        })
+    }
+
+    fn is_in_use(&self) -> bool {
+        let is_locked = |file| {
+            matches!(
+                fcntl_getlk(file, &Flock::from(FlockType::WriteLock)),
+                Ok(Some(_))
+            )
+        };
+        (["ibdata1", "aria_log_control"].iter())
+            .any(|name| File::open(self.directory.join(name)).is_ok_and(is_locked))
+    }
+
+    fn has_run_unsupervised(&self) -> bool {
+        TRACES.iter().any(|name| self.directory.join(name).exists())
+    }
+
+    fn keeps_received_log(&self) -> bool {
+        false
+    }
+
+    fn needs_confirmation_filter(&self) -> bool {
+        true
+    }
+
+    fn launch(&self, start: &Start<'_>) -> Result<Launch> {
+        TRACES
+            .iter()
+            .try_for_each(|name| self.directory.remove(name))?;
+        let server = (self.server_in(&self.directory, start.node))
+            .option("port", start.port)
+            .option(
+                "max-binlog-size",
+                (self.config.log_max / LOG_FILES).min(1 << 30),
+            )
+            .args([
+                "--bind-address=127.0.0.1",
+                "--skip-networking=OFF",
+                "--read-only",
+                "--log-bin=basic-agent-log",
+                "--log-bin-index=basic-agent-log.index",
+                "--relay-log=basic-agent-relay",
+                "--relay-log-index=basic-agent-relay.index",
+                "--sync-binlog=1",
+                "--sync-relay-log=1",
+                "--innodb-flush-log-at-trx-commit=1",
+            ]);
+        // Semi-synchronous replication must never time out, and must wait before a commit is visible.
+        let options: &[&str] = match self.is_mariadb {
+            true => &[
+                "--binlog-format=ROW",
+                "--log-slave-updates",
+                "--gtid-strict-mode=ON",
+                "--slave-parallel-threads=4",
+                "--rpl-semi-sync-master-wait-point=AFTER_SYNC",
+                "--rpl-semi-sync-master-timeout=4294967295",
+                "--rpl-semi-sync-master-wait-no-slave=ON",
+                "--rpl-semi-sync-slave-kill-conn-timeout=1",
+                // Otherwise crash recovery would cut acknowledged transactions from the log.
+                "--rpl-semi-sync-slave-enabled=OFF",
+            ],
+            false => &[
+                "--loose-binlog-format=ROW",
+                "--log-replica-updates",
+                "--gtid-mode=ON",
+                "--enforce-gtid-consistency=ON",
+                "--replica-preserve-commit-order=ON",
+                "--rpl-semi-sync-source-wait-point=AFTER_SYNC",
+                "--rpl-semi-sync-source-timeout=4294967295",
+                "--rpl-semi-sync-source-wait-no-replica=ON",
+            ],
+        };
+        Ok(Launch::new(server.args(options.iter().copied()), false))
+    }
+
+    fn uninstall(&self) -> Result<()> {
+        // MariaDB would otherwise try to follow the agent's port.
+        self.directory.remove("master.info")
+    }
+
+    async fn connect_to(&self, host: &str, port: u16) -> Result<Arc<dyn Session>> {
+        Ok(Arc::new(session::Connection::open(self, host, port).await?))
+    }
+
+    async fn initialize(&self, target: &Directory, node: &Node, launcher: &Launcher) -> Result<()> {
+        self.create_server(target, node, launcher).await
+    }
+
+    async fn copy(&self, source: Source<'_>, target: &Directory) -> Result<()> {
+        self.copy_server(source, target).await?;
+        TRACES.iter().try_for_each(|name| target.remove(name))
+    }
+
+    fn snapshot(&self, port: u16) -> Option<Tool> {
+        let backup = self
+            .tool("mariadb-backup", "")
+            .ok()
+            .filter(|_| self.is_mariadb)?;
+        let backup = backup
+            .args(["--backup", "--stream=xbstream"])
+            .option("datadir", self.directory.path.display());
+        self.log_in(
+            backup.option("target-dir", std::env::temp_dir().display()),
+            "127.0.0.1",
+            port,
+        )
+        .ok()
+    }
+
+    fn dump(&self) -> Result<Vec<Tool>> {
+        let url = self.config.endpoint();
+        let dump = self
+            .dumper(url.host, url.port)?
+            .args(["--single-transaction", "--add-drop-database"]);
+        let dump = dump.args((!self.is_mariadb).then_some("--set-gtid-purged=OFF"));
+        Ok(vec![dump.args(["--databases", "--", url.name])])
+    }
+
+    fn load(&self) -> Result<Tool> {
+        let url = self.config.endpoint();
+        self.log_in(self.client()?, url.host, url.port)
+    }
+
+    fn refusal(&self, message: &str) -> Vec<u8> {
+        const CONNECTION_ERROR: u16 = 1040;
+        let payload = [
+            &[0xff][..],
+            &CONNECTION_ERROR.to_le_bytes(),
+            message.as_bytes(),
+        ]
+        .concat();
+        [&payload.len().to_le_bytes()[..3], &[0], &payload].concat()
+    }
+}
+
+/// A string, for a session without NO_BACKSLASH_ESCAPES.
+fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
+}
+
+fn identifier(name: &str) -> String {
+    format!("`{}`", name.replace('`', "``"))
+}

@@ -1,0 +1,342 @@
+//! PostgreSQL: streaming replication with synchronous standbys.
+//!
+//! The agent's settings are in a file of its own, which includes the server's. So a server that is
+//! started by hand has none of them.
+
+mod session;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use basic_sql::{Code, Error};
+use basic_writer::{Confirmation, Node};
+use rustix::process::Pid;
+
+use super::{Contents, Engine, Session, Source, Start, not_a_data_directory};
+use crate::directory::{Directory, failed};
+use crate::server::{Launch, Launcher};
+use crate::tool::{self, Tool};
+use crate::{Config, Result};
+
+const SETTINGS_FILE: &str = "basic-agent.conf";
+const STANDBYS_FILE: &str = "basic-agent-standbys.conf";
+const STANDBY_SIGNAL: &str = "standby.signal";
+const OWN_SETTINGS: [&str; 3] = ["postgresql.conf", "pg_hba.conf", "pg_ident.conf"];
+/// Objects from this id on are users'.
+const FIRST_USER_OID: u32 = 16384;
+/// Creates the roles that are missing, and empties the database.
+const DUMP_PREAMBLE: &str = include_str!("preamble.sql");
+
+pub(super) struct Postgres {
+    config: Arc<Config>,
+    directory: Directory,
+    program: PathBuf,
+    major: String,
+    version: String,
+}
+
+impl Postgres {
+    pub(super) async fn open(config: Arc<Config>, directory: Directory) -> Result<Self> {
+        let stored = fs::read_to_string(directory.join("PG_VERSION")).ok();
+        let stored = stored.as_deref().map(str::trim);
+        let program = match config.command.first() {
+            Some(program) => tool::find(&[program], None)?,
+            None => installed(stored)?,
+        };
+        let text = Tool::new(&program, directory.owner)
+            .args(["--version"])
+            .run()
+            .await?;
+        let major = text
+            .split(|c: char| !c.is_ascii_digit())
+            .find(|digits| !digits.is_empty());
+        let major = major.unwrap_or_default().to_owned();
+        if directory.owner.user == 0 {
+            let message = format!(
+                "{} belongs to root, and PostgreSQL does not run as root",
+                directory.path.display()
+            );
+            return Err(Error::new(Code::Privilege, message)
+                .next("create the directory if it is missing, and give it to the user postgres with chown -R"));
+        }
+        if let Some(stored) = stored.filter(|stored| *stored != major) {
+            let message = format!(
+                "{} holds data of PostgreSQL {stored}, but {} is version {major}",
+                directory.path.display(),
+                program.display()
+            );
+            return Err(Error::new(Code::Server, message)
+                .next("install that version, or set [database] command to it"));
+        }
+        let version = format!("PostgreSQL {major}");
+        Ok(Self {
+            config,
+            directory,
+            program,
+            major,
+            version,
+        })
+    }
+
+    fn tool(&self, name: &str) -> Result<Tool> {
+        let program = tool::find(&[name], Some(&self.program))?;
+        Ok(Tool::new(&program, self.directory.owner)
+            .variable("PGPASSWORD", self.config.url.password()?))
+    }
+
+    fn client(&self, name: &str, host: &str, port: u16) -> Result<Tool> {
+        let tool = self
+            .tool(name)?
+            .args(["--no-password"])
+            .option("host", host)
+            .option("port", port);
+        Ok(tool.option("username", self.config.endpoint().user))
+    }
+
+    /// A client of the URL's database, through the relay.
+    fn relay_client(&self, name: &str) -> Result<Tool> {
+        let url = self.config.endpoint();
+        let tool = self.client(name, url.host, url.port)?;
+        Ok(tool.variable("PGDATABASE", Some(url.name.to_owned())))
+    }
+
+    /// The server's own settings: those that the command names, the directory's, or Debian's.
+    fn settings_file(&self) -> PathBuf {
+        let named = self.config.command.iter().rev().find_map(|word| {
+            let (name, path) = word.split_once('=')?;
+            (name.ends_with("config_file") || name.ends_with("config-file"))
+                .then(|| PathBuf::from(path))
+        });
+        let own = self.directory.join(OWN_SETTINGS[0]);
+        let cluster = self.config.data_dir.file_name().unwrap_or_default();
+        let debian = Path::new("/etc/postgresql")
+            .join(&self.major)
+            .join(cluster)
+            .join(OWN_SETTINGS[0]);
+        named.unwrap_or(if own.exists() || !debian.exists() {
+            own
+        } else {
+            debian
+        })
+    }
+}
+
+#[async_trait]
+impl Engine for Postgres {
+    fn version(&self) -> &str {
+        &self.version
+    }
+
+    fn directory(&self) -> &Directory {
+        &self.directory
+    }
+
+    fn contents(&self) -> Result<Contents> {
+        let names = self.directory.names()?;
+        if names.is_empty() {
+            return Ok(Contents::Nothing);
+        } else if !names.iter().any(|name| name == "PG_VERSION") {
+            return Err(not_a_data_directory(&self.directory, "PostgreSQL"));
+        }
+        let is_users = |name: &String| name.parse().is_ok_and(|oid: u32| oid >= FIRST_USER_OID);
+        let base = self.directory.child("base");
+        let mut has_tables = !self.directory.child("pg_tblspc").names()?.is_empty();
+        for database in base.names()? {
+            has_tables |= base.child(&database).names()?.iter().any(is_users);
+        }
+        Ok(if has_tables {
+            Contents::Tables
+        } else {
+            Contents::Empty
+        })
+    }
+
+    fn is_in_use(&self) -> bool {
+        let text = fs::read_to_string(self.directory.join("postmaster.pid")).unwrap_or_default();
+        let Some(pid) = text
+            .lines()
+            .next()
+            .and_then(|pid| Pid::from_raw(pid.parse().ok()?))
+        else {
+            return false;
+        };
+        // After a crash, the id may be another process's.
+        let directory = fs::read_link(format!("/proc/{}/cwd", pid.as_raw_pid()));
+        directory.is_ok_and(|directory| directory == self.directory.path)
+    }
+
+    fn has_run_unsupervised(&self) -> bool {
+        let options = fs::read_to_string(self.directory.join("postmaster.opts"));
+        options.is_ok_and(|options| !options.contains(SETTINGS_FILE))
+            && !self.directory.join(STANDBY_SIGNAL).exists()
+    }
+
+    fn keeps_received_log(&self) -> bool {
+        true
+    }
+
+    fn needs_confirmation_filter(&self) -> bool {
+        false
+    }
+
+    fn launch(&self, start: &Start<'_>) -> Result<Launch> {
+        let included = literal(&self.settings_file().display().to_string());
+        let settings = format!("include {included}\ninclude '{STANDBYS_FILE}'\n");
+        self.directory.write(SETTINGS_FILE, settings.as_bytes())?;
+        write_standbys(&self.directory, &Confirmation::ByOneOf([].into()))?;
+        if start.as_standby {
+            self.directory.write(STANDBY_SIGNAL, b"")?;
+        }
+        let upstream = format!(
+            "host=127.0.0.1 port={} user={} application_name={} sslmode=disable gssencmode=disable",
+            start.upstream,
+            literal(self.config.endpoint().user).replace("''", "\\'"),
+            standby_name(start.node)
+        );
+        let path = self.directory.path.display().to_string();
+        let tool = Tool::new(&self.program, self.directory.owner)
+            .args(self.config.command.iter().skip(1))
+            .args(["-D", &path])
+            .option("config_file", self.directory.join(SETTINGS_FILE).display())
+            .option("data_directory", &path)
+            .option("listen_addresses", "127.0.0.1")
+            .option("port", start.port)
+            .option("unix_socket_directories", "")
+            .option("external_pid_file", "basic-agent.pid")
+            .option("hot_standby", "on")
+            .option("synchronous_commit", "on")
+            .option("restart_after_crash", "off")
+            .option("primary_conninfo", upstream)
+            .option("primary_slot_name", "")
+            .option("wal_retrieve_retry_interval", "100ms")
+            .option("wal_keep_size", format!("{}MB", self.config.log_max >> 20))
+            .variable("PGPASSWORD", self.config.url.password()?);
+        Ok(Launch::new(tool, true))
+    }
+
+    fn uninstall(&self) -> Result<()> {
+        [STANDBY_SIGNAL, SETTINGS_FILE, STANDBYS_FILE]
+            .iter()
+            .try_for_each(|name| self.directory.remove(name))
+    }
+
+    async fn connect_to(&self, host: &str, port: u16) -> Result<Arc<dyn Session>> {
+        Ok(Arc::new(
+            session::Connection::open(&self.config, &self.directory, host, port).await?,
+        ))
+    }
+
+    async fn initialize(&self, target: &Directory, _: &Node, _: &Launcher) -> Result<()> {
+        let initdb = self.tool("initdb")?.option("pgdata", target.path.display());
+        let initdb = initdb
+            .option("username", self.config.endpoint().user)
+            .args(["--encoding=UTF8", "--locale=C.UTF-8"]);
+        let initdb = match self.config.url.password()? {
+            Some(password) => {
+                let scratch = target.parent();
+                scratch.write("password", password.as_bytes())?;
+                initdb
+                    .option("pwfile", scratch.join("password").display())
+                    .args(["--auth=scram-sha-256"])
+            }
+            None => initdb.args(["--auth=trust"]),
+        };
+        initdb.run().await.map(drop)
+    }
+
+    async fn copy(&self, source: Source<'_>, target: &Directory) -> Result<()> {
+        let backup = self
+            .client("pg_basebackup", "127.0.0.1", source.port)?
+            .option("pgdata", target.path.display());
+        let backup = backup.args(["--checkpoint=fast", "--wal-method=stream", "--no-manifest"]);
+        backup
+            .variable("PGSSLMODE", Some("disable".to_owned()))
+            .run()
+            .await?;
+        // The source may keep its settings elsewhere.
+        for name in OWN_SETTINGS
+            .into_iter()
+            .filter(|name| !target.join(name).exists())
+        {
+            let own = self.directory.join(name);
+            if own.exists() {
+                target.write(name, &fs::read(&own).map_err(failed(&own))?)?;
+            }
+        }
+        target.write(STANDBY_SIGNAL, b"")
+    }
+
+    fn dump(&self) -> Result<Vec<Tool>> {
+        let preamble = self
+            .relay_client("psql")?
+            .args(["-XAtq", "-c", DUMP_PREAMBLE]);
+        let dump =
+            self.relay_client("pg_dump")?
+                .args(["--clean", "--if-exists", "--encoding=UTF8"]);
+        Ok(vec![
+            preamble.variable("PGCLIENTENCODING", Some("UTF8".to_owned())),
+            dump,
+        ])
+    }
+
+    fn load(&self) -> Result<Tool> {
+        let options = [
+            "-Xq",
+            "--single-transaction",
+            "--set=ON_ERROR_STOP=1",
+            "--set=VERBOSITY=terse",
+            "--file=-",
+        ];
+        Ok(self.relay_client("psql")?.args(options))
+    }
+
+    fn refusal(&self, message: &str) -> Vec<u8> {
+        let fields = format!("SFATAL\0C57P03\0M{message}\0\0");
+        let length = u32::try_from(fields.len() + 4).unwrap_or(u32::MAX);
+        [b"E", &length.to_be_bytes()[..], fields.as_bytes()].concat()
+    }
+}
+
+/// Debian's server of that version, or else its newest, or else the one in `PATH`.
+fn installed(major: Option<&str>) -> Result<PathBuf> {
+    let program = |major: &str| {
+        Path::new("/usr/lib/postgresql")
+            .join(major)
+            .join("bin/postgres")
+    };
+    let newest_first = (13..100).rev().map(|major| program(&major.to_string()));
+    let mut candidates = major.map(program).into_iter().chain(newest_first);
+    candidates
+        .find(|program| program.is_file())
+        .map_or_else(|| tool::find(&["postgres"], None), Ok)
+}
+
+fn standby_name(node: &Node) -> String {
+    format!("node_{}", node.id)
+}
+
+/// Returns the value that it has given `synchronous_standby_names`.
+fn write_standbys(directory: &Directory, confirmation: &Confirmation) -> Result<String> {
+    let names = match confirmation {
+        Confirmation::NotRequired => String::new(),
+        Confirmation::ByOneOf(nodes) if !nodes.is_empty() => {
+            format!(
+                "ANY 1 ({})",
+                Vec::from_iter(nodes.iter().map(standby_name)).join(", ")
+            )
+        }
+        _ => "nobody".to_owned(),
+    };
+    directory.write(
+        STANDBYS_FILE,
+        format!("synchronous_standby_names = '{names}'\n").as_bytes(),
+    )?;
+    Ok(names)
+}
+
+/// A string in a settings file.
+fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
+}

@@ -1,0 +1,290 @@
+//! The agent's statements on a running PostgreSQL server.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basic_sql::{Code, Error};
+use basic_writer::Confirmation;
+use tokio::time::sleep;
+use tokio_postgres::{Client, NoTls, SimpleQueryMessage, Statement};
+
+use super::{standby_name, write_standbys};
+use crate::directory::Directory;
+use crate::engine::{Observation, Session, Upkeep, advice, login_failed, socket_advice};
+use crate::history::{Lineage, Log};
+use crate::{Config, Result};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Settings of the server or the role must not end or flood this session.
+const OPTIONS: &str = "-c synchronous_commit=local -c statement_timeout=0 -c lock_timeout=0 -c search_path=pg_catalog \
+    -c log_statement=none -c log_min_duration_statement=-1 -c default_transaction_read_only=off -c jit=off";
+/// A standby has a received position only once it has replayed its own files and asked for more.
+const OBSERVE: &str = "SELECT NOT standby, \
+    (CASE WHEN NOT standby THEN applied WHEN received IS NOT NULL THEN greatest(received, applied) END - '0/0')::int8, \
+    (applied - '0/0')::int8, (SELECT status = 'streaming' FROM pg_stat_get_wal_receiver()), \
+    CASE WHEN EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep') THEN \
+    (SELECT coalesce(max(flush_lsn) - '0/0', 0)::int8 FROM pg_stat_get_wal_senders() WHERE sync_priority > 0) END \
+    FROM (SELECT pg_is_in_recovery() AS standby, pg_last_wal_receive_lsn() AS received, \
+    CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END AS applied) AS log";
+const OLDEST: &str = "SELECT ('x' || substr(name, 1, 8) || '00000000')::bit(64)::int8 \
+    + ('x' || substr(name, 9))::bit(32)::int8 * pg_size_bytes(current_setting('wal_segment_size')) \
+    FROM (SELECT min(substr(name, 9) COLLATE \"C\") AS name FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$') AS first";
+const TABLES: &str =
+    "SELECT oid::regclass FROM pg_class WHERE relkind = 'r' AND oid >= 16384 AND relpersistence =";
+
+pub(super) struct Connection {
+    config: Arc<Config>,
+    directory: Directory,
+    host: String,
+    port: u16,
+    client: Client,
+    observe: Statement,
+}
+
+impl Connection {
+    /// It uses the database `postgres`, so that the app's can be dropped.
+    pub(super) async fn open(
+        config: &Arc<Config>,
+        directory: &Directory,
+        host: &str,
+        port: u16,
+    ) -> Result<Self> {
+        let client = connect(config, host, port, "postgres").await?;
+        let level = column(&client, "SHOW wal_level").await?;
+        if level == ["minimal"] {
+            return Err(Error::new(
+                Code::Server,
+                "the server has wal_level = minimal, which allows no standbys",
+            )
+            .next("remove wal_level and max_wal_senders from its settings"));
+        }
+        Ok(Self {
+            observe: client.prepare(OBSERVE).await?,
+            config: config.clone(),
+            directory: directory.clone(),
+            host: host.to_owned(),
+            port,
+            client,
+        })
+    }
+
+    async fn column(&self, sql: &str) -> Result<Vec<String>> {
+        column(&self.client, sql).await
+    }
+
+    /// A connection to the URL's database, unless that does not exist.
+    async fn app(&self) -> Result<Option<Client>> {
+        let name = self.config.endpoint().name;
+        if name != "postgres" && !self.databases().await?.contains(name) {
+            return Ok(None);
+        }
+        connect(&self.config, &self.host, self.port, name)
+            .await
+            .map(Some)
+    }
+
+    async fn app_column(&self, sql: &str) -> Result<Vec<String>> {
+        match self.app().await? {
+            Some(app) => column(&app, sql).await,
+            None => Ok(Vec::new()),
+        }
+    }
+}
+
+#[async_trait]
+impl Session for Connection {
+    async fn observe(&self) -> Result<Observation> {
+        let row = self.client.query_one(&self.observe, &[]).await?;
+        let number = |index| row.get::<_, Option<i64>>(index).map(i64::cast_unsigned);
+        Ok(Observation {
+            writable: row.get(0),
+            received: number(1).map(Log::at),
+            applied: Log::at(number(2).unwrap_or(0)),
+            streaming: row.get::<_, Option<bool>>(3) == Some(true),
+            waiting: number(4),
+            ..Observation::default()
+        })
+    }
+
+    async fn follow(&self, _: u16) -> Result<()> {
+        Ok(())
+    }
+
+    async fn promote(&self, start: &Log, _: &Lineage) -> Result<()> {
+        self.column("SELECT pg_promote(false) WHERE pg_is_in_recovery()")
+            .await?;
+        loop {
+            let now = self.observe().await?;
+            match now.writable {
+                true if now.applied.covers(start) => return Ok(()),
+                // Promotion drops an incomplete last record, but positions must never go back.
+                true => drop(
+                    self.column(
+                        "SELECT pg_logical_emit_message(true, 'basic-agent', repeat(' ', 65536))",
+                    )
+                    .await?,
+                ),
+                false => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    async fn require(&self, confirmation: &Confirmation) -> Result<()> {
+        const SHOW: &str = "SHOW synchronous_standby_names";
+        const OVERRIDDEN: &str = "SELECT name FROM pg_settings WHERE name = 'synchronous_standby_names' \
+            AND (source = 'command line' OR sourcefile LIKE '%postgresql.auto.conf')";
+        let was_waiting = self.column(SHOW).await? != [""];
+        let wanted = write_standbys(&self.directory, confirmation)?;
+        let names = match confirmation {
+            Confirmation::ByOneOf(nodes) => nodes.iter().map(standby_name).collect(),
+            _ => Vec::new(),
+        };
+        self.column("SELECT pg_reload_conf()").await?;
+        // Each process reads the new value by itself.
+        let confirming = "SELECT application_name FROM pg_stat_replication WHERE sync_priority > 0";
+        while self.column(SHOW).await? != [wanted.as_str()]
+            || self
+                .column(confirming)
+                .await?
+                .iter()
+                .any(|name| !names.contains(name))
+        {
+            if !self.column(OVERRIDDEN).await?.is_empty() {
+                return Err(Error::new(
+                    Code::Server,
+                    "synchronous_standby_names is set, but the agent must control it",
+                )
+                .next("remove it from postgresql.auto.conf and from [database] command"));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        // Commits learn from the checkpointer that they must wait, and it may be busy.
+        if !was_waiting && !wanted.is_empty() {
+            self.column("CHECKPOINT").await?;
+        }
+        Ok(())
+    }
+
+    async fn transactions(&self) -> Result<BTreeSet<String>> {
+        let sql = "SELECT pid || ' ' || xact_start FROM pg_stat_activity \
+            WHERE backend_type = 'client backend' AND xact_start IS NOT NULL AND application_name <> 'basic-agent'";
+        Ok(self.column(sql).await?.into_iter().collect())
+    }
+
+    async fn quiesce(&self) -> Result<bool> {
+        Ok(false)
+    }
+
+    async fn upkeep(&self) -> Result<Upkeep> {
+        let oldest = self.column(OLDEST).await?.concat();
+        Ok(Upkeep {
+            oldest: Log::at(oldest.parse().unwrap_or(0)),
+            ..Upkeep::default()
+        })
+    }
+
+    async fn warnings(&self) -> Result<Vec<Error>> {
+        let unlogged = advice(
+            &self
+                .app_column(&format!("{TABLES} 'u' ORDER BY 1 LIMIT 20"))
+                .await?,
+            "unlogged tables are empty after a change of writer",
+            "if their rows matter, run ALTER TABLE ... SET LOGGED",
+        );
+        let tablespaces = advice(
+            &self
+                .column("SELECT spcname FROM pg_tablespace WHERE oid >= 16384")
+                .await?,
+            "a node that has a copy of these tablespaces cannot get a new one by itself",
+            "move their tables to the default tablespace, or empty a node's tablespace directories when it needs a copy",
+        );
+        let peers = "SELECT rolname FROM pg_authid WHERE rolcanlogin AND rolpassword IS NULL AND oid >= 16384 \
+            AND NOT EXISTS (SELECT FROM pg_hba_file_rules WHERE type = 'host' AND auth_method = 'trust')";
+        let peers = socket_advice(&self.config, &self.column(peers).await?);
+        Ok([unlogged, tablespaces, peers]
+            .into_iter()
+            .flatten()
+            .collect())
+    }
+
+    async fn databases(&self) -> Result<BTreeSet<String>> {
+        let sql =
+            "SELECT datname FROM pg_database WHERE NOT datistemplate AND datname <> 'postgres'";
+        Ok(self.column(sql).await?.into_iter().collect())
+    }
+
+    async fn create_database(&self) -> Result<()> {
+        if self.app().await?.is_none() {
+            let name = self.config.endpoint().name.replace('"', "\"\"");
+            self.column(&format!("CREATE DATABASE \"{name}\"")).await?;
+        }
+        Ok(())
+    }
+
+    async fn tables(&self) -> Result<Vec<String>> {
+        self.app_column(&format!("{TABLES} 'p' ORDER BY 1")).await
+    }
+
+    async fn checksums(&self) -> Result<BTreeMap<String, String>> {
+        let (mut checksums, Some(app)) = (BTreeMap::new(), self.app().await?) else {
+            return Ok(BTreeMap::new());
+        };
+        // The text of a value must not depend on a node's settings.
+        column(&app, "SET timezone = 'UTC'; SET datestyle = ISO; SET intervalstyle = postgres; SET bytea_output = hex; SET extra_float_digits = 3; SET lc_monetary = 'C'").await?;
+        for table in self.tables().await? {
+            let sql = format!(
+                "SELECT concat(count(*), ' ', sum(hashtextextended(ROW(whole.*)::text, 0))) FROM ONLY {table} AS whole"
+            );
+            checksums.insert(table, column(&app, &sql).await?.concat());
+        }
+        Ok(checksums)
+    }
+}
+
+async fn connect(config: &Config, host: &str, port: u16, database: &str) -> Result<Client> {
+    let mut options = tokio_postgres::Config::new();
+    options
+        .host(host)
+        .port(port)
+        .user(config.endpoint().user)
+        .dbname(database);
+    options.application_name("basic-agent").options(OPTIONS);
+    if let Some(password) = config.url.password()? {
+        options.password(password);
+    }
+    let (client, connection) = options.connect(NoTls).await.map_err(|error| {
+        let is_unwilling = error.to_string().starts_with("invalid configuration");
+        let error = Error::from(error);
+        let code = if is_unwilling {
+            Code::Authentication
+        } else {
+            error.code
+        };
+        login_failed(Error { code, ..error })
+    })?;
+    tokio::spawn(connection);
+    if column(&client, "SHOW is_superuser").await? != ["on"] {
+        return Err(login_failed(Error::new(
+            Code::Privilege,
+            "the account is not a superuser",
+        )));
+    }
+    column(
+        &client,
+        "SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'idle_session_timeout'",
+    )
+    .await?;
+    Ok(client)
+}
+
+/// The first value of each row, as text.
+async fn column(client: &Client, sql: &str) -> Result<Vec<String>> {
+    let messages = client.simple_query(sql).await?;
+    let values = messages.iter().filter_map(|message| match message {
+        SimpleQueryMessage::Row(row) => Some(row.get(0).unwrap_or_default().to_owned()),
+        _ => None,
+    });
+    Ok(values.collect())
+}

@@ -1,0 +1,297 @@
+//! Connections between agents. Each begins with a request and its response, as a big-endian 32-bit
+//! length and JSON. What follows depends on the request.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::Ipv4Addr;
+use std::process::Stdio;
+use std::time::Duration;
+
+use basic_sql::{Code, Error, Stream};
+use basic_writer::Version;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tracing::{debug, warn};
+
+use crate::history::Log;
+use crate::relay::{self, forward};
+use crate::{Primary, Result, TICK};
+
+const FRAME_MAX: u32 = 16 << 20;
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
+/// A peer that is silent for this long counts as disconnected.
+const SILENCE_MAX: Duration = Duration::from_millis(1500);
+/// After this much longer, its relayed connections are closed, which releases their locks.
+const ABSENCE_MAX: Duration = Duration::from_secs(3);
+const RECONNECT_DELAY: Duration = Duration::from_millis(200);
+/// Connections that one standby or copy may have to its source.
+const TUNNELS_MAX: usize = 32;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Purpose {
+    /// Statuses follow, as frames.
+    Watch,
+    /// The bytes of a connection to the server follow, for an app, ...
+    Client,
+    /// ... for a standby, ...
+    Replicate,
+    /// ... or for a program that copies it.
+    Copy,
+    /// The output of the engine's snapshot program follows.
+    Snapshot,
+    /// One frame follows, once the server has applied that much.
+    Checksums(Log),
+}
+
+#[derive(Serialize, Deserialize)]
+struct Request {
+    term: Option<Version>,
+    purpose: Purpose,
+}
+
+impl Primary {
+    /// Serves a connection that the named peer has opened.
+    pub async fn serve(self, peer: String, stream: Box<dyn Stream>) {
+        let mut access = self.0.access.subscribe();
+        let absence = async {
+            while timeout(ABSENCE_MAX, async {
+                access
+                    .wait_for(|access| access.peers.contains(&peer))
+                    .await
+                    .is_ok()
+            })
+            .await
+                == Ok(true)
+            {
+                let _ = access
+                    .wait_for(|access| !access.peers.contains(&peer))
+                    .await;
+            }
+        };
+        let mut stream = stream;
+        let serving = async {
+            let request: Request = timeout(SILENCE_MAX, read(&mut stream))
+                .await
+                .map_err(io::Error::from)??;
+            if matches!(request.purpose, Purpose::Watch) {
+                return self.send_statuses(stream).await;
+            }
+            tokio::select! {
+                outcome = self.respond(&peer, request, stream) => outcome,
+                () = absence => Ok(()),
+            }
+        };
+        if let Err(error) = serving.await {
+            debug!(%error, peer, "a peer's database connection has ended");
+        }
+    }
+
+    /// Connects to a peer, which must be in this node's term.
+    pub(crate) async fn open(&self, node: &str, purpose: Purpose) -> Result<Box<dyn Stream>> {
+        let term = self.view().term;
+        self.open_in(term, node, purpose).await
+    }
+
+    pub(crate) async fn open_in(
+        &self,
+        term: Option<Version>,
+        node: &str,
+        purpose: Purpose,
+    ) -> Result<Box<dyn Stream>> {
+        let address = self
+            .view()
+            .membership
+            .others
+            .get(node)
+            .map(|member| member.address);
+        let opening = async {
+            let mut stream =
+                (self.0.connect)(node.to_owned(), address.ok_or(io::ErrorKind::NotFound)?).await?;
+            write(&mut stream, &Request { term, purpose }).await?;
+            let response: Result<()> = read(&mut stream).await?;
+            Ok::<_, io::Error>(response.map(|()| stream))
+        };
+        let outcome = timeout(2 * SILENCE_MAX, opening)
+            .await
+            .unwrap_or_else(|late| Err(late.into()));
+        outcome.map_err(|error| {
+            Error::new(
+                Code::Peer,
+                format!("cannot reach the agent on {node}: {error}"),
+            )
+        })?
+    }
+
+    /// Leads the connections to `listener` to a peer's server. They end when this is dropped.
+    pub(crate) async fn tunnel(
+        &self,
+        listener: &TcpListener,
+        node: &str,
+        purpose: Purpose,
+    ) -> Error {
+        let (term, mut tunnels) = (self.view().term, FuturesUnordered::new());
+        let carry = |local: TcpStream| async {
+            local.set_nodelay(true)?;
+            let remote = self
+                .open_in(term, node, purpose.clone())
+                .await
+                .map_err(io::Error::other)?;
+            relay::join(Box::new(local), remote).await
+        };
+        loop {
+            tokio::select! {
+                accepted = listener.accept(), if tunnels.len() < TUNNELS_MAX => match accepted {
+                    Ok((local, _)) => tunnels.push(carry(local)),
+                    Err(error) => return Error::new(Code::Other, format!("cannot accept a local connection: {error}")),
+                },
+                Some(outcome) = tunnels.next() => debug!(?outcome, node, "a replication connection has ended"),
+            }
+        }
+    }
+
+    pub(crate) async fn follow_peers(&self) {
+        let (mut tasks, mut followed) = (JoinSet::new(), BTreeSet::new());
+        loop {
+            while let Some(Ok(peer)) = tasks.try_join_next() {
+                followed.remove(&peer);
+            }
+            let expected: Vec<_> = self.view().expected().cloned().collect();
+            for peer in expected
+                .into_iter()
+                .filter(|peer| followed.insert(peer.clone()))
+            {
+                let this = self.clone();
+                tasks.spawn(async move {
+                    if let Err(error) = this.receive_statuses(&peer).await {
+                        debug!(%error, peer, "no database status from a peer");
+                    }
+                    this.update(|view| view.peers.remove(&peer));
+                    sleep(RECONNECT_DELAY).await;
+                    peer
+                });
+            }
+            sleep(TICK).await;
+        }
+    }
+
+    async fn receive_statuses(&self, peer: &str) -> io::Result<()> {
+        let mut stream = self
+            .open(peer, Purpose::Watch)
+            .await
+            .map_err(io::Error::other)?;
+        while self.view().membership.others.contains_key(peer) {
+            let status = timeout(SILENCE_MAX, read(&mut stream)).await??;
+            self.update(|view| view.peers.insert(peer.to_owned(), status));
+        }
+        Ok(())
+    }
+
+    async fn send_statuses(&self, mut stream: Box<dyn Stream>) -> io::Result<()> {
+        let mut statuses = self.0.status.subscribe();
+        write(&mut stream, &Ok::<(), Error>(())).await?;
+        loop {
+            let status = statuses.borrow_and_update().clone();
+            timeout(SILENCE_MAX, write(&mut stream, &status)).await??;
+            let _ = timeout(HEARTBEAT_INTERVAL, statuses.changed()).await;
+        }
+    }
+
+    async fn respond(
+        &self,
+        peer: &str,
+        Request { term, purpose }: Request,
+        mut stream: Box<dyn Stream>,
+    ) -> io::Result<()> {
+        let current = self.0.access.borrow().term;
+        let local = {
+            let view = self.view();
+            view.local.engine.clone().zip(view.local.port)
+        };
+        let is_current = term
+            .zip(current)
+            .is_some_and(|(theirs, own)| theirs.same_term(&own));
+        let Some((engine, port)) = local.filter(|_| is_current) else {
+            let refusal = Error::new(
+                Code::NoWriter,
+                "that node's server is not running, or the writer has changed",
+            );
+            return write(&mut stream, &Err::<(), _>(refusal)).await;
+        };
+        if matches!(purpose, Purpose::Client) {
+            return self.serve_remote_client(current, stream).await;
+        }
+        write(&mut stream, &Ok::<(), Error>(())).await?;
+        let serving = async {
+            match purpose {
+                Purpose::Checksums(applied) => {
+                    write(&mut stream, &self.checksums(&applied).await).await
+                }
+                Purpose::Snapshot => {
+                    let tool = engine.snapshot(port).ok_or(io::ErrorKind::NotFound)?;
+                    let mut running = tool
+                        .spawn(Stdio::null(), Stdio::piped())
+                        .map_err(io::Error::other)?;
+                    let output = running
+                        .child
+                        .stdout
+                        .take()
+                        .ok_or(io::ErrorKind::BrokenPipe)?;
+                    let (sent, finished) =
+                        tokio::join!(forward(output, &mut stream), running.finish());
+                    finished
+                        .inspect_err(|error| warn!(%error, peer, "cannot copy the database"))
+                        .map_err(io::Error::other)?;
+                    sent
+                }
+                Purpose::Replicate if engine.needs_confirmation_filter() => {
+                    relay::join_standby(
+                        stream,
+                        connect_local(port).await?,
+                        peer,
+                        self.0.access.subscribe(),
+                    )
+                    .await
+                }
+                _ => relay::join(stream, Box::new(connect_local(port).await?)).await,
+            }
+        };
+        let mut access = self.0.access.subscribe();
+        tokio::select! {
+            outcome = serving => outcome,
+            () = async { drop(access.wait_for(|access| access.term != current).await) } => Ok(()),
+        }
+    }
+}
+
+pub(crate) async fn connect_local(port: u16) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+pub(crate) async fn write(stream: &mut Box<dyn Stream>, value: &impl Serialize) -> io::Result<()> {
+    let json = serde_json::to_vec(value)?;
+    let length = u32::try_from(json.len()).map_err(io::Error::other)?;
+    stream
+        .write_all(&[&length.to_be_bytes()[..], &json].concat())
+        .await?;
+    stream.flush().await
+}
+
+/// Reads nothing beyond the frame, because raw bytes may follow.
+pub(crate) async fn read<T: DeserializeOwned>(stream: &mut Box<dyn Stream>) -> io::Result<T> {
+    let length = stream.read_u32().await?;
+    if length > FRAME_MAX {
+        return Err(io::Error::other("a message is too large"));
+    }
+    let mut json = vec![0; length as usize];
+    stream.read_exact(&mut json).await?;
+    Ok(serde_json::from_slice(&json)?)
+}

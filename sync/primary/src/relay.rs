@@ -1,0 +1,377 @@
+//! Leads every connection to the URL's address to the writer's server. It does not read the
+//! clients' bytes, so TLS, authentication and all of the protocol are the server's own.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use basic_sql::{Code, Error, Stream};
+use basic_writer::{Confirmation, Version};
+use futures_util::stream::{self, BoxStream, SelectAll};
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_util::codec::LengthDelimitedCodec;
+use tracing::{debug, warn};
+
+use crate::peers::{Purpose, connect_local, write};
+use crate::view::{Access, Route};
+use crate::{Primary, Result, TICK};
+
+/// Connections to one relay. Further ones wait in the kernel's backlog.
+pub(crate) const CLIENTS_MAX: usize = 4096;
+/// Other nodes' connections to this node's server. They must leave room on the peer port.
+pub(crate) const REMOTE_CLIENTS_MAX: usize = 800;
+/// How long a new connection or a write request waits for a writer.
+const ROUTE_TIMEOUT: Duration = Duration::from_secs(20);
+const BIND_INTERVAL: Duration = Duration::from_secs(1);
+const BUFFER_BYTES: usize = 32 << 10;
+
+type Accepted = BoxStream<'static, io::Result<Box<dyn Stream>>>;
+
+impl Primary {
+    /// Waits out a handover or a failover. HTTP writes are held here, so that they do not fail halfway.
+    ///
+    /// # Errors
+    /// If no node accepts writes.
+    pub async fn admit(&self) -> Result<()> {
+        let busy = |_| Error::new(Code::NoWriter, "too many requests are waiting for a writer");
+        let _place = self.0.queued_writes.try_acquire().map_err(busy)?;
+        timeout(ROUTE_TIMEOUT, self.route())
+            .await
+            .unwrap_or_else(|_| Err(self.no_writer()))
+            .map(drop)
+    }
+
+    pub(crate) async fn relay(&self) {
+        let mut accepted = loop {
+            let outcome = self.listen().await;
+            let state = Some(outcome.as_ref().map(drop).map_err(Clone::clone));
+            let previous = self.update(|view| std::mem::replace(&mut view.listening, state));
+            match outcome {
+                Ok(accepted) => break accepted,
+                Err(error) if previous.is_none() => {
+                    warn!(%error, next = error.next, "the database relay cannot start")
+                }
+                Err(_) => {}
+            }
+            sleep(BIND_INTERVAL).await;
+        };
+        let mut clients = JoinSet::new();
+        loop {
+            tokio::select! {
+                Some(_) = clients.join_next() => {}
+                Some(client) = accepted.next(), if clients.len() < CLIENTS_MAX => match client {
+                    Ok(client) => drop(clients.spawn(self.clone().serve_client(client))),
+                    Err(error) => {
+                        warn!(%error, "cannot accept a database connection");
+                        sleep(TICK).await;
+                    }
+                },
+            }
+        }
+    }
+
+    async fn listen(&self) -> Result<SelectAll<Accepted>> {
+        let (url, mut listeners) = (self.0.config.endpoint(), SelectAll::new());
+        let failed = |address: String, error: io::Error| {
+            Error::new(Code::Server, format!("cannot listen on {address}: {error}")).next(
+                "stop and disable the system's database service; the agent runs the server itself",
+            )
+        };
+        let both: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+        for address in url
+            .host
+            .parse()
+            .map_or(both.to_vec(), |address| vec![address])
+        {
+            match TcpListener::bind((address, url.port)).await {
+                Ok(listener) => listeners.push(accept_tcp(listener)),
+                // The host has no IPv6.
+                Err(error) if !listeners.is_empty() && error.kind() != io::ErrorKind::AddrInUse => {
+                }
+                Err(error) => return Err(failed(format!("{}:{}", url.host, url.port), error)),
+            }
+        }
+        if let Some(path) = &self.0.config.socket {
+            listeners.push(
+                accept_unix(path)
+                    .await
+                    .map_err(|error| failed(path.display().to_string(), error))?,
+            );
+        }
+        Ok(listeners)
+    }
+
+    /// The open writer, and its term.
+    async fn route(&self) -> Result<(String, Option<Version>)> {
+        let mut access = self.0.access.subscribe();
+        let decided = access
+            .wait_for(|access| access.route != Route::Pending)
+            .await;
+        match decided.map(|access| (access.route.clone(), access.term)) {
+            Ok((Route::Open(writer), term)) => Ok((writer, term)),
+            Ok((Route::Refused(error), _)) => Err(error),
+            _ => Err(self.no_writer()),
+        }
+    }
+
+    fn no_writer(&self) -> Error {
+        let unready = || Error::new(Code::NoWriter, "no node's database is ready for writes");
+        self.view().refusal().unwrap_or_else(unready)
+    }
+
+    async fn serve_client(self, mut client: Box<dyn Stream>) {
+        let reaching = async {
+            loop {
+                let (writer, term) = self.route().await?;
+                let server = match writer == self.0.config.node {
+                    true => self.admit_client(term).await.map(Server::Local),
+                    false => self
+                        .open_in(term, &writer, Purpose::Client)
+                        .await
+                        .map(Server::Remote),
+                };
+                match server {
+                    // The writer has just failed or closed.
+                    Err(error) if error.code != Code::Busy => sleep(TICK / 2).await,
+                    server => return Ok((server?, term)),
+                }
+            }
+        };
+        let outcome = match timeout(ROUTE_TIMEOUT, reaching)
+            .await
+            .unwrap_or_else(|_| Err(self.no_writer()))
+        {
+            Ok((Server::Local(server), term)) => self.join_client(term, client, server).await,
+            Ok((Server::Remote(server), term)) => {
+                let mut access = self.0.access.subscribe();
+                let is_over = |access: &Access| {
+                    access.term != term || matches!(access.route, Route::Refused(_))
+                };
+                tokio::select! {
+                    outcome = join(client, server) => outcome,
+                    () = async { drop(access.wait_for(is_over).await) } => Ok(()),
+                }
+            }
+            Err(error) => {
+                let engine = self.view().local.engine.clone();
+                let packet = engine.map(|engine| engine.refusal(&format!("basic-agent: {error}")));
+                refuse(
+                    &mut client,
+                    &packet.unwrap_or_default(),
+                    self.0.config.endpoint().is_postgres,
+                )
+                .await
+            }
+        };
+        if let Err(error) = outcome {
+            debug!(%error, "a database connection has ended");
+        }
+    }
+
+    pub(crate) async fn serve_remote_client(
+        &self,
+        term: Option<Version>,
+        mut client: Box<dyn Stream>,
+    ) -> io::Result<()> {
+        let place = self.0.remote_clients.try_acquire();
+        let server = match place {
+            Ok(_) => self.admit_client(term).await,
+            Err(_) => Err(Error::new(
+                Code::Busy,
+                format!("the writer already has {REMOTE_CLIENTS_MAX} connections from other nodes"),
+            )),
+        };
+        write(&mut client, &server.as_ref().map(drop)).await?;
+        self.join_client(term, client, server.map_err(io::Error::other)?)
+            .await
+    }
+
+    /// Connects to this node's server, if it is the open writer in `term`.
+    async fn admit_client(&self, term: Option<Version>) -> Result<TcpStream> {
+        let closed = || Error::new(Code::NoWriter, "this node is not the writer");
+        let port = {
+            let access = self.0.access.borrow();
+            let is_open = matches!(access.route, Route::Open(_)) && access.term == term;
+            access.serving.filter(|_| is_open).ok_or_else(closed)?.1
+        };
+        connect_local(port).await.map_err(|_| closed())
+    }
+
+    /// Relays between a client and this node's server, for as long as that may acknowledge commits.
+    async fn join_client(
+        &self,
+        term: Option<Version>,
+        client: Box<dyn Stream>,
+        server: TcpStream,
+    ) -> io::Result<()> {
+        let serving = term.zip(Some(server.peer_addr()?.port()));
+        let ((requests, mut to_client), (mut responses, to_server)) =
+            (tokio::io::split(client), server.into_split());
+        let (mut gate, mut end) = (self.0.access.subscribe(), self.0.access.subscribe());
+        let responding = async {
+            let mut buffer = vec![0; BUFFER_BYTES];
+            loop {
+                let length = responses.read(&mut buffer).await?;
+                self.0.traffic.fetch_add(1, Relaxed);
+                let may_respond = gate
+                    .wait_for(|access| !access.holding || access.serving != serving)
+                    .await;
+                if !may_respond.is_ok_and(|access| access.serving == serving) || length == 0 {
+                    return to_client.shutdown().await;
+                }
+                to_client.write_all(&buffer[..length]).await?;
+                to_client.flush().await?;
+            }
+        };
+        tokio::select! {
+            outcome = responding => outcome,
+            () = forward_requests(requests, to_server) => Ok(()),
+            () = async { drop(end.wait_for(|access| access.serving != serving).await) } => Ok(()),
+        }
+    }
+}
+
+enum Server {
+    Local(TcpStream),
+    Remote(Box<dyn Stream>),
+}
+
+/// Relays until the server has closed its side.
+pub(crate) async fn join(client: Box<dyn Stream>, server: Box<dyn Stream>) -> io::Result<()> {
+    let ((requests, to_client), (responses, to_server)) =
+        (tokio::io::split(client), tokio::io::split(server));
+    tokio::select! {
+        outcome = forward(responses, to_client) => outcome,
+        () = forward_requests(requests, to_server) => Ok(()),
+    }
+}
+
+/// Like [`join`], for a MySQL standby. The server would accept a confirmation from any standby, so
+/// that of one outside the required set is withheld until it belongs to the set.
+pub(crate) async fn join_standby(
+    standby: Box<dyn Stream>,
+    server: TcpStream,
+    node: &str,
+    mut access: watch::Receiver<Access>,
+) -> io::Result<()> {
+    let ((requests, to_standby), (responses, mut to_server)) =
+        (tokio::io::split(standby), server.into_split());
+    let mut codec = LengthDelimitedCodec::builder();
+    let mut packets = codec
+        .little_endian()
+        .length_field_length(3)
+        .length_adjustment(4)
+        .num_skip(0)
+        .new_read(requests);
+    let may_confirm = |access: &Access| match &access.confirmers {
+        Confirmation::ByOneOf(nodes) => nodes.iter().any(|member| member.name == node),
+        other => *other == Confirmation::NotRequired,
+    };
+    let filtering = async {
+        let mut withheld = None;
+        loop {
+            let is_due = async { access.wait_for(may_confirm).await.is_ok() };
+            let packet = tokio::select! {
+                biased;
+                true = is_due, if withheld.is_some() => withheld.take().unwrap_or_default(),
+                packet = packets.try_next() => match packet? {
+                    // Each confirmation includes the earlier ones.
+                    Some(packet) if is_confirmation(&packet) => {
+                        withheld = Some(packet);
+                        continue;
+                    }
+                    Some(packet) => packet,
+                    None => return Ok(()),
+                },
+            };
+            to_server.write_all(&packet).await?;
+        }
+    };
+    tokio::select! {
+        outcome = forward(responses, to_standby) => outcome,
+        outcome = filtering => outcome,
+    }
+}
+
+/// A packet has three bytes of length and one of sequence. Only a login's later packets may begin alike.
+fn is_confirmation(packet: &[u8]) -> bool {
+    matches!(packet, [_, _, _, 0, 0xef, ..])
+}
+
+/// Copies until the end, and passes the end on.
+pub(crate) async fn forward(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+) -> io::Result<()> {
+    let mut buffer = vec![0; BUFFER_BYTES];
+    loop {
+        let length = from.read(&mut buffer).await?;
+        if length == 0 {
+            return to.shutdown().await;
+        }
+        to.write_all(&buffer[..length]).await?;
+        to.flush().await?;
+    }
+}
+
+/// Never returns: after the client's end, or a failure to send, the server's last words must still arrive.
+async fn forward_requests(from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
+    if forward(from, &mut to).await.is_err() {
+        let _ = to.shutdown().await;
+    }
+    std::future::pending().await
+}
+
+/// Sends the error in place of the server's first packet.
+async fn refuse(client: &mut Box<dyn Stream>, packet: &[u8], is_postgres: bool) -> io::Result<()> {
+    const ENCRYPTION_REQUEST_BYTES: usize = 8;
+    let mut request = [0; 1024];
+    // A PostgreSQL client speaks first, and shows no error in response to a request for encryption.
+    while is_postgres
+        && timeout(BIND_INTERVAL, client.read(&mut request)).await?? == ENCRYPTION_REQUEST_BYTES
+    {
+        client.write_all(b"N").await?;
+    }
+    client.write_all(packet).await?;
+    client.shutdown().await
+}
+
+fn accept_tcp(listener: TcpListener) -> Accepted {
+    let accept =
+        move |context: &mut std::task::Context<'_>| {
+            listener.poll_accept(context).map(|accepted| {
+                Some(accepted.and_then(|(client, _)| {
+                    client.set_nodelay(true).map(|()| Box::new(client) as _)
+                }))
+            })
+        };
+    stream::poll_fn(accept).boxed()
+}
+
+/// Anybody may connect, as to the server's own socket. It grants nothing that the TCP port does not.
+async fn accept_unix(path: &Path) -> io::Result<Accepted> {
+    let is_socket = path
+        .symlink_metadata()
+        .is_ok_and(|metadata| metadata.file_type().is_socket());
+    if is_socket && UnixStream::connect(path).await.is_err() {
+        fs::remove_file(path)?;
+    }
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    let listener = UnixListener::bind(path)?;
+    fs::set_permissions(path, Permissions::from_mode(0o777))?;
+    let accept = move |context: &mut std::task::Context<'_>| {
+        listener
+            .poll_accept(context)
+            .map(|accepted| Some(accepted.map(|(client, _)| Box::new(client) as _)))
+    };
+    Ok(stream::poll_fn(accept).boxed())
+}

@@ -1,0 +1,137 @@
+//! The status of all nodes' servers, for operators. No IO.
+
+use std::collections::BTreeSet;
+
+use basic_sql::{Code, Error, Failover, NodeReport, Report, State, Topology};
+
+use crate::engine::Contents;
+use crate::view::{Goal, Route, View};
+
+impl View {
+    pub(crate) fn report(&self) -> Report {
+        let names: BTreeSet<_> = self.expected().chain([&self.config.node]).collect();
+        let engine = if self.config.endpoint().is_postgres {
+            "postgres"
+        } else {
+            "mysql"
+        };
+        Report {
+            mode: Topology::Primary,
+            engine: Some(engine.to_owned()),
+            state: Some(self.own.state),
+            writer: self.record().map(|record| record.writer.name.clone()),
+            nodes: names
+                .into_iter()
+                .map(|node| self.node_report(node))
+                .collect(),
+            ..Report::default()
+        }
+    }
+
+    pub(crate) fn failover(&self) -> Failover {
+        let describe = |record| Failover::new(record, &self.quorum, self.election.waiting_for());
+        self.record().map(describe).unwrap_or_default()
+    }
+
+    /// What only this node can know, other than the failure that stops its server.
+    pub(crate) fn local_problems(&self) -> Vec<Error> {
+        let local = &self.local;
+        let mut problems = local.warnings.clone();
+        problems.extend(local.interruption.clone());
+        problems.extend(Failover::storage_problem(&self.quorum));
+        if local.port.is_some() && local.sample.is_none() {
+            problems.push(
+                Error::new(Code::Connection, "the database server does not respond").next(
+                    "check the host's disks and load; the agent restarts a server that hangs",
+                ),
+            );
+        }
+        if local.is_full {
+            problems.push(Error::new(
+                Code::Full,
+                format!("the disk of {} is full", self.config.data_dir.display()),
+            ));
+        }
+        if !local.saved.is_empty() {
+            let message = format!(
+                "a new copy has replaced data that may exist nowhere else; it is saved in {}",
+                local.saved.join(", ")
+            );
+            let next = "a deposed writer's directory holds commits that no client saw succeed; start a server on it to look at them, and then delete it";
+            problems.push(Error::new(Code::Advice, message).next(next));
+        }
+        problems
+    }
+
+    /// Why this node's relay leads nowhere.
+    pub(crate) fn refusal(&self) -> Option<Error> {
+        match self.route() {
+            Route::Open(_) => None,
+            Route::Refused(error) => Some(error),
+            Route::Pending => self
+                .unfounded()
+                .or_else(|| Failover::refusal(&self.quorum, self.election.waiting_for())),
+        }
+    }
+
+    /// Why this node's data is not part of a cluster, if there is no writer to copy from.
+    fn unfounded(&self) -> Option<Error> {
+        let contents = self
+            .local
+            .contents
+            .filter(|_| self.member().is_none() && self.goal() == Goal::Wait)?;
+        let next = "start the other nodes with topology \"primary\", and check [peer] seeds and the firewall; `basic-agent database adopt --as-source` makes this node's data the cluster's";
+        let missing = Vec::from_iter(
+            self.expected()
+                .filter(|node| !self.peers.contains_key(*node))
+                .map(String::as_str),
+        );
+        let message = match (&self.isolation, self.record()) {
+            (Some(reason), None) => reason.clone(),
+            _ if !missing.is_empty() => format!("waiting for {}, to decide whose data is the cluster's", missing.join(", ")),
+            (_, None) => return None,
+            (_, Some(_)) if contents == Contents::Tables => "this node's data directory is not part of the cluster, or a server has run on it without the agent".to_owned(),
+            (_, Some(_)) => "this node's data directory has no tables, and no writer can provide a copy".to_owned(),
+        };
+        Some(Error::new(Code::Isolated, message).next(next))
+    }
+
+    fn node_report(&self, node: &str) -> NodeReport {
+        let mut report = NodeReport {
+            node: node.to_owned(),
+            state: State::Unreachable,
+            ..NodeReport::default()
+        };
+        let Some(status) = self.status(node) else {
+            // Membership reports a node that is down.
+            if self
+                .membership
+                .others
+                .get(node)
+                .is_some_and(|member| member.live)
+            {
+                let message = format!(
+                    "the agent on {node} does not report a database with topology \"primary\""
+                );
+                report.problems.push(Error::new(Code::Peer, message));
+            }
+            return report;
+        };
+        (report.state, report.serving) = (status.state, status.relaying);
+        report.problems.clone_from(&status.problems);
+        report.caught_up = status.state == State::Ready
+            && self.record().is_some_and(|record| {
+                let is_holder = record.holders().any(|holder| holder.name == node);
+                is_holder || record.standbys.len() >= basic_writer::STANDBYS_MAX
+            });
+        if node == self.config.node {
+            report.problems.extend(self.refusal());
+            let others = self.expected().count();
+            let warnings = self
+                .record()
+                .map(|record| Failover::warnings(record, &self.quorum, others));
+            report.problems.extend(warnings.into_iter().flatten());
+        }
+        report
+    }
+}

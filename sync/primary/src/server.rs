@@ -1,0 +1,131 @@
+//! A server's process, and the agent's connection to it.
+
+use std::sync::Arc;
+
+use basic_sql::{Code, Error};
+use futures_util::future::BoxFuture;
+use tokio::sync::{Mutex, watch};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::Result;
+use crate::engine::{Engine, Session};
+use crate::tool::Tool;
+
+/// A database server to run.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Launch {
+    /// The program and its arguments.
+    pub words: Vec<String>,
+    /// Further variables of its environment. They may hold a password.
+    pub variables: Vec<(String, String)>,
+    /// It is stopped with SIGINT instead of SIGTERM.
+    pub interrupt: bool,
+    /// Asks for it to be stopped.
+    pub stop: CancellationToken,
+}
+
+/// Runs a server so that it cannot outlive the agent. Returns once all of its processes are gone,
+/// with its exit code and its last output.
+pub type Launcher = Arc<dyn Fn(Launch) -> BoxFuture<'static, (i32, String)> + Send + Sync>;
+
+/// Clones share it, and dropping the last one stops the server.
+#[derive(Clone)]
+pub(crate) struct Process {
+    stop: Arc<DropGuard>,
+    exit: watch::Receiver<Option<(i32, String)>>,
+}
+
+/// A session that is opened again once if it was lost.
+pub(crate) struct Link {
+    engine: Arc<dyn Engine>,
+    port: u16,
+    session: Mutex<Option<Arc<dyn Session>>>,
+}
+
+impl Launch {
+    pub(crate) fn new(tool: Tool, interrupt: bool) -> Self {
+        Self {
+            words: tool.words,
+            variables: tool.variables,
+            interrupt,
+            stop: CancellationToken::new(),
+        }
+    }
+}
+
+impl Process {
+    pub(crate) fn start(launcher: &Launcher, launch: Launch) -> Self {
+        let (stop, (exited, exit)) = (launch.stop.clone(), watch::channel(None));
+        let running = launcher(launch);
+        tokio::spawn(async move { exited.send_replace(Some(running.await)) });
+        let stop = Arc::new(stop.drop_guard());
+        Self { stop, exit }
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stop.token().is_cancelled()
+    }
+
+    /// Waits for an exit that nobody has asked for.
+    pub(crate) async fn exit(&self) -> Error {
+        failure(&self.ended().await)
+    }
+
+    /// Fails unless it shuts down cleanly.
+    pub(crate) async fn stop(&self) -> Result<()> {
+        self.stop.token().cancel();
+        match self.ended().await {
+            (0, _) => Ok(()),
+            exit => Err(failure(&exit)),
+        }
+    }
+
+    async fn ended(&self) -> (i32, String) {
+        let mut exit = self.exit.clone();
+        let ended = exit.wait_for(Option::is_some).await;
+        ended
+            .ok()
+            .and_then(|exit| exit.clone())
+            .unwrap_or((1, String::new()))
+    }
+}
+
+fn failure((code, output): &(i32, String)) -> Error {
+    let kind = if output.contains("No space left") {
+        Code::Full
+    } else {
+        Code::Server
+    };
+    Error::new(
+        kind,
+        format!("the database server exited with code {code}: {output}"),
+    )
+}
+
+impl Link {
+    pub(crate) fn new(engine: Arc<dyn Engine>, port: u16) -> Self {
+        let session = Mutex::default();
+        Self {
+            engine,
+            port,
+            session,
+        }
+    }
+
+    pub(crate) async fn with<T, F>(&self, work: impl Fn(Arc<dyn Session>) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let known = self.session.lock().await.clone();
+        if let Some(session) = known {
+            match work(session).await {
+                Err(error) if error.code == Code::Connection => {}
+                outcome => return outcome,
+            }
+        }
+        let session = self.engine.connect(self.port).await?;
+        *self.session.lock().await = Some(session.clone());
+        work(session).await
+    }
+}

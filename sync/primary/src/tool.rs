@@ -1,0 +1,183 @@
+//! Finds and runs the engines' programs, as the owner of the data directory.
+
+use std::env;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use basic_sql::{Code, Error};
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::{Child, Command};
+
+use crate::Result;
+use crate::directory::Owner;
+
+/// How much of a failed program's output is reported.
+const LAST_LINES: usize = 4;
+const LINE_CHARS_MAX: usize = 300;
+
+/// A command line, and its variables.
+#[derive(Clone, Debug)]
+pub(crate) struct Tool {
+    name: String,
+    pub(crate) words: Vec<String>,
+    pub(crate) variables: Vec<(String, String)>,
+}
+
+/// Dropping it kills the program.
+pub(crate) struct Running {
+    name: String,
+    pub(crate) child: Child,
+}
+
+/// The first of the programs that exists. `beside` is searched before `PATH`.
+pub(crate) fn find(names: &[&str], beside: Option<&Path>) -> Result<PathBuf> {
+    let path = env::var_os("PATH").unwrap_or_default();
+    let beside = beside.and_then(|program| Some(program.canonicalize().ok()?.parent()?.to_owned()));
+    let directories = beside.into_iter().chain(env::split_paths(&path));
+    let directories = directories.chain(["/usr/bin", "/usr/sbin"].map(PathBuf::from));
+    let mut candidates = directories.flat_map(|directory| {
+        names.iter().map(move |name| match name.contains('/') {
+            true => PathBuf::from(name),
+            false => directory.join(name),
+        })
+    });
+    let found = candidates.find(|candidate| candidate.is_file());
+    found
+        .and_then(|found| std::path::absolute(found).ok())
+        .ok_or_else(|| {
+            Error::new(
+                Code::Server,
+                format!("the program {} was not found", names.join(" or ")),
+            )
+            .next("install the database server with its client programs, or set [database] command")
+        })
+}
+
+impl Tool {
+    pub(crate) fn new(program: &Path, owner: Owner) -> Self {
+        let mut words = Vec::new();
+        if owner.user != rustix::process::geteuid().as_raw() {
+            let (user, group) = (
+                format!("--reuid={}", owner.user),
+                format!("--regid={}", owner.group),
+            );
+            // Debian's PostgreSQL reads its TLS key through a supplementary group.
+            words.extend([
+                "setpriv".to_owned(),
+                user,
+                group,
+                "--init-groups".to_owned(),
+            ]);
+        }
+        words.push(program.display().to_string());
+        Self {
+            name: program
+                .file_name()
+                .unwrap_or_default()
+                .display()
+                .to_string(),
+            words,
+            variables: Vec::new(),
+        }
+    }
+
+    pub(crate) fn args(mut self, words: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.words.extend(words.into_iter().map(Into::into));
+        self
+    }
+
+    /// Adds `--name=value`.
+    pub(crate) fn option(self, name: &str, value: impl std::fmt::Display) -> Self {
+        self.args([format!("--{name}={value}")])
+    }
+
+    pub(crate) fn variable(mut self, name: &str, value: Option<String>) -> Self {
+        self.variables
+            .extend(value.map(|value| (name.to_owned(), value)));
+        self
+    }
+
+    pub(crate) fn spawn(
+        &self,
+        input: impl Into<Stdio>,
+        output: impl Into<Stdio>,
+    ) -> Result<Running> {
+        // The agent's variables may hold the cluster secret.
+        let inherited = env::vars_os()
+            .filter(|(name, _)| !name.as_encoded_bytes().starts_with(b"BASIC_AGENT_"));
+        let child = Command::new(&self.words[0])
+            .args(&self.words[1..])
+            .env_clear()
+            .envs(inherited)
+            .envs(self.variables.iter().cloned())
+            .current_dir("/")
+            .stdin(input)
+            .stdout(output)
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .map_err(|error| failure(&self.words[0], &error.to_string()))?;
+        let name = self.name.clone();
+        Ok(Running { name, child })
+    }
+
+    /// Returns its output, which must be small.
+    pub(crate) async fn run(&self) -> Result<String> {
+        self.feed("").await
+    }
+
+    /// Like [`Tool::run`], with a short input.
+    pub(crate) async fn feed(&self, input: &str) -> Result<String> {
+        let mut running = self.spawn(Stdio::piped(), Stdio::piped())?;
+        if let Some(mut pipe) = running.child.stdin.take() {
+            // If it has exited already, it says why.
+            let _ = pipe.write_all(input.as_bytes()).await;
+        }
+        running.finish().await
+    }
+
+    /// Runs it with its output as the input of `reader`.
+    pub(crate) async fn pipe(&self, reader: &Self) -> Result<()> {
+        let (output, input) = std::io::pipe()?;
+        let reading = reader.spawn(output, Stdio::null())?;
+        let writing = self.spawn(Stdio::null(), input)?;
+        let (read, written) = tokio::join!(reading.finish(), writing.finish());
+        match (read, written) {
+            (Err(read), Err(written)) => Err(Error::new(read.code, format!("{written}; {read}"))),
+            (read, written) => read.and(written).map(drop),
+        }
+    }
+}
+
+impl Running {
+    pub(crate) async fn finish(self) -> Result<String> {
+        let output = self.child.wait_with_output().await?;
+        if !output.status.success() {
+            let errors = String::from_utf8_lossy(&output.stderr);
+            return Err(failure(
+                &self.name,
+                &format!("{}: {}", output.status, last_lines(&errors)),
+            ));
+        }
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    }
+}
+
+fn last_lines(text: &str) -> String {
+    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+    let mut lines: Vec<String> = (lines
+        .rev()
+        .take(LAST_LINES)
+        .map(|line| line.chars().take(LINE_CHARS_MAX).collect()))
+    .collect();
+    lines.reverse();
+    lines.join(" | ")
+}
+
+fn failure(program: &str, cause: &str) -> Error {
+    let code = match cause.contains("No space left") {
+        true => Code::Full,
+        false => Code::Server,
+    };
+    Error::new(code, format!("{program} failed: {cause}"))
+}
