@@ -66,6 +66,23 @@ impl Engine {
         Ok(())
     }
 
+    /// Appends the settings with which the agent creates and runs the node's server.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn configure_primary(self, node: &NodeLayout) -> io::Result<()> {
+        let url = serde_json::json!(self.url(node));
+        let data_dir = serde_json::json!(node.directory().join("database"));
+        let command = match self {
+            Self::Mariadb => r#"["mariadbd", "--no-defaults", "--character-set-server=utf8mb4"]"#,
+            _ => "[]",
+        };
+        writeln!(
+            File::options().append(true).open(node.config_file())?,
+            "\n[database]\ntopology = \"primary\"\nurl = {url}\ndata_dir = {data_dir}\ncommand = {command}"
+        )
+    }
+
     /// Appends the database settings to a node's `agent.toml`.
     ///
     /// # Errors

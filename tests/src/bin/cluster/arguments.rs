@@ -39,6 +39,7 @@ const EXAMPLES: &str = "\
 Examples:
   scripts/cluster up                     three nodes, ready for requests
   scripts/cluster up --database mariadb  the same with MariaDB instead of SQLite
+  scripts/cluster up --topology primary  the same with PostgreSQL's own replication
   eval \"$(scripts/cluster env)\"          $API_1, $PROXY_1, $PID_1 …
   curl $PROXY_1/whoami                   one of the three servers responds
   scripts/cluster kill 2                 kill node 2's agent and server
@@ -116,8 +117,17 @@ pub(crate) struct UpOptions {
     #[arg(long, value_name = "PORT", default_value_t = 9400)]
     pub(crate) base_port: u16,
     /// Where the sample servers keep their users; a missing server is installed from Debian
-    #[arg(long, value_name = "ENGINE", value_enum, default_value = "sqlite")]
+    #[arg(
+        long,
+        value_name = "ENGINE",
+        value_enum,
+        default_value = "sqlite",
+        default_value_if("topology", "primary", "postgres")
+    )]
     pub(crate) database: Engine,
+    /// Who replicates: the agents, or with primary the engine (by default PostgreSQL)
+    #[arg(long, value_parser = ["per-node", "primary"], default_value = "per-node")]
+    pub(crate) topology: String,
     /// Also start a stand-in for each JobFirst service, and deliver users to them
     #[arg(long)]
     pub(crate) services: bool,

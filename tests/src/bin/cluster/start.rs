@@ -69,7 +69,7 @@ pub(crate) async fn start_missing(
     node: &NodeLayout,
 ) -> Result<Vec<&'static str>, Failure> {
     let mut started = Vec::new();
-    if start_database(state, node).await? {
+    if !state.is_primary && start_database(state, node).await? {
         started.push("database");
     }
     let mut processes = state.processes(node);

@@ -26,6 +26,8 @@ pub(crate) struct State {
     pub(crate) layout: Layout,
     pub(crate) binaries: Binaries,
     pub(crate) engine: Engine,
+    /// The agents run the database servers.
+    pub(crate) is_primary: bool,
     nodes: Vec<Processes>,
 }
 
@@ -57,6 +59,8 @@ struct Document {
     binaries: PathBuf,
     #[serde(default)]
     engine: Engine,
+    #[serde(default)]
+    is_primary: bool,
     nodes: Vec<Processes>,
 }
 
@@ -68,6 +72,7 @@ impl State {
             layout,
             binaries,
             engine,
+            is_primary: false,
             nodes,
         }
     }
@@ -127,6 +132,7 @@ impl State {
             layout,
             binaries,
             engine: document.engine,
+            is_primary: document.is_primary,
             nodes,
         })
     }
@@ -139,6 +145,7 @@ impl State {
             base_port: self.layout.base_port(),
             binaries: self.binaries.directory().to_owned(),
             engine: self.engine,
+            is_primary: self.is_primary,
             nodes: self.nodes.clone(),
         };
         let path = state_file(self.layout.directory());

@@ -18,9 +18,15 @@ use crate::{down, output, services, start, status};
 
 /// Records the engine. It is in a node's directory so that it is deleted with the data.
 const ENGINE_FILE: &str = "node-1/engine.json";
+const TOPOLOGY_FILE: &str = "node-1/topology";
 
 /// Starts all nodes and waits until each is ready, sees all, and forwards.
 pub(crate) async fn up(directory: PathBuf, options: &UpOptions) -> Result<(), Failure> {
+    let has_server = matches!(options.database, Engine::Mariadb | Engine::Postgres);
+    if options.topology == "primary" && (!has_server || options.clusters > 1) {
+        let needs = "--topology primary needs --database postgres or mariadb, and one cluster";
+        return Err(Failure::Usage(needs.to_owned()));
+    }
     let layouts =
         layouts(&directory, options).map_err(|error| Failure::Usage(error.to_string()))?;
     let (mut locks, mut new) = (Vec::new(), Vec::new());
@@ -83,7 +89,7 @@ fn prepare(layout: Layout, options: &UpOptions) -> Result<State, Failure> {
     if options.fresh {
         delete_nodes(directory)?;
     }
-    check_engine(directory, options.database)?;
+    check_engine(directory, options)?;
     layout
         .write()
         .with_context(|| format!("cannot write to {}", directory.display()))?;
@@ -91,10 +97,17 @@ fn prepare(layout: Layout, options: &UpOptions) -> Result<State, Failure> {
         directory.join(ENGINE_FILE),
         serde_json::to_vec(&options.database)?,
     )?;
+    fs::write(directory.join(TOPOLOGY_FILE), &options.topology)?;
+    let is_primary = options.topology == "primary";
     for node in layout.iter() {
-        options.database.configure(&node)?;
+        match is_primary {
+            true => options.database.configure_primary(&node)?,
+            false => options.database.configure(&node)?,
+        }
     }
-    Ok(State::new(layout, binaries, options.database))
+    let mut state = State::new(layout, binaries, options.database);
+    state.is_primary = is_primary;
+    Ok(state)
 }
 
 /// Links a pair of clusters. A link from an earlier run keeps its roles, and reconnects by itself.
@@ -130,8 +143,21 @@ async fn bring_up(state: &mut State, options: &UpOptions) -> Result<(), Failure>
     start::wait(state, &nodes, all_up).await
 }
 
-/// Refuses to reuse data that was replicated from another engine.
-fn check_engine(directory: &Path, wanted: Engine) -> Result<(), Failure> {
+/// Refuses to reuse data that was replicated from another engine, or in another way.
+fn check_engine(directory: &Path, options: &UpOptions) -> Result<(), Failure> {
+    let (wanted, topology) = (
+        options.database,
+        fs::read_to_string(directory.join(TOPOLOGY_FILE)),
+    );
+    if let Some(topology) = topology
+        .ok()
+        .filter(|topology| *topology != options.topology)
+    {
+        return Err(Failure::Failed(anyhow!(
+            "this cluster was created with --topology {topology}; to change that, \
+             stop it and add --fresh, which deletes its data, or use another --dir"
+        )));
+    }
     let name = fs::read_to_string(directory.join(ENGINE_FILE)).unwrap_or_default();
     match serde_json::from_str::<Engine>(&name) {
         Ok(engine) if engine != wanted => Err(Failure::Failed(anyhow!(
@@ -147,7 +173,7 @@ async fn already_running(
     wanted: &Layout,
     options: &UpOptions,
 ) -> Result<(), Failure> {
-    check_engine(wanted.directory(), options.database)?;
+    check_engine(wanted.directory(), options)?;
     if options.services && running.node(1)?.1.services.is_none() {
         return Err(Failure::Failed(anyhow!(
             "the cluster runs without services; run `scripts/cluster down` first"

@@ -15,13 +15,14 @@ use basic_writer::{Confirmation, Node};
 use rustix::process::Pid;
 
 use super::{Contents, Engine, Session, Source, Start, not_a_data_directory};
-use crate::directory::{Directory, failed};
+use crate::directory::{Directory, Owner, failed};
 use crate::server::{Launch, Launcher};
 use crate::tool::{self, Tool};
 use crate::{Config, Result};
 
 const SETTINGS_FILE: &str = "basic-agent.conf";
 const STANDBYS_FILE: &str = "basic-agent-standbys.conf";
+const LOCK_FILE: &str = "postmaster.pid";
 const STANDBY_SIGNAL: &str = "standby.signal";
 const OWN_SETTINGS: [&str; 3] = ["postgresql.conf", "pg_hba.conf", "pg_ident.conf"];
 /// Objects from this id on are users'.
@@ -38,7 +39,10 @@ pub(super) struct Postgres {
 }
 
 impl Postgres {
-    pub(super) async fn open(config: Arc<Config>, directory: Directory) -> Result<Self> {
+    pub(super) async fn open(config: Arc<Config>, mut directory: Directory) -> Result<Self> {
+        if directory.owner.user == 0 && directory.names()?.is_empty() {
+            directory.owner = account("postgres", directory.owner).await?;
+        }
         let stored = fs::read_to_string(directory.join("PG_VERSION")).ok();
         let stored = stored.as_deref().map(str::trim);
         let program = match config.command.first() {
@@ -59,7 +63,7 @@ impl Postgres {
                 directory.path.display()
             );
             return Err(Error::new(Code::Privilege, message)
-                .next("create the directory if it is missing, and give it to the user postgres with chown -R"));
+                .next("give it to the user postgres with chown -R"));
         }
         if let Some(stored) = stored.filter(|stored| *stored != major) {
             let message = format!(
@@ -100,6 +104,20 @@ impl Postgres {
         let url = self.config.endpoint();
         let tool = self.client(name, url.host, url.port)?;
         Ok(tool.variable("PGDATABASE", Some(url.name.to_owned())))
+    }
+
+    /// PostgreSQL mistakes a killed server that nobody has reaped for a running one. The rest of the
+    /// file stays, because it lets the server find processes that still use the shared memory.
+    fn disown_lock_file(&self) -> Result<()> {
+        let text = fs::read_to_string(self.directory.join(LOCK_FILE)).unwrap_or_default();
+        let (pid, rest) = text.split_once('\n').unwrap_or_default();
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+        match status.contains("State:\tZ") {
+            true => self
+                .directory
+                .write(LOCK_FILE, format!("{}\n{rest}", i32::MAX).as_bytes()),
+            false => Ok(()),
+        }
     }
 
     /// The server's own settings: those that the command names, the directory's, or Debian's.
@@ -154,7 +172,7 @@ impl Engine for Postgres {
     }
 
     fn is_in_use(&self) -> bool {
-        let text = fs::read_to_string(self.directory.join("postmaster.pid")).unwrap_or_default();
+        let text = fs::read_to_string(self.directory.join(LOCK_FILE)).unwrap_or_default();
         let Some(pid) = text
             .lines()
             .next()
@@ -186,6 +204,7 @@ impl Engine for Postgres {
         let settings = format!("include {included}\ninclude '{STANDBYS_FILE}'\n");
         self.directory.write(SETTINGS_FILE, settings.as_bytes())?;
         write_standbys(&self.directory, &Confirmation::ByOneOf([].into()))?;
+        self.disown_lock_file()?;
         if start.as_standby {
             self.directory.write(STANDBY_SIGNAL, b"")?;
         }
@@ -311,6 +330,18 @@ fn installed(major: Option<&str>) -> Result<PathBuf> {
     candidates
         .find(|program| program.is_file())
         .map_or_else(|| tool::find(&["postgres"], None), Ok)
+}
+
+/// The ids of a user of this host.
+async fn account(name: &str, caller: Owner) -> Result<Owner> {
+    let id = Tool::new(Path::new("id"), caller);
+    let (user, group) = (
+        id.clone().args(["-u", name]).run().await?,
+        id.args(["-g", name]).run().await?,
+    );
+    let number = |text: String| text.trim().parse().unwrap_or(0);
+    let (user, group) = (number(user), number(group));
+    Ok(Owner { user, group })
 }
 
 fn standby_name(node: &Node) -> String {
