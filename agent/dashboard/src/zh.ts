@@ -79,6 +79,8 @@ export const messages = {
   Events: "事件",
   "Events and audit": "事件与审计",
   "Every other agent serves this dashboard too.": "也可以通过其他任一 Agent 打开控制台。",
+  "Every app uses this node's database server. Open database connections are closed.":
+    "所有应用都将使用该节点的数据库服务器，现有的数据库连接会被关闭。",
   "Every proxy sends write requests to this node.": "所有代理都会把写请求发往该节点。",
   "Everything is healthy": "一切正常",
   Evidence: "依据",
@@ -169,6 +171,7 @@ export const messages = {
   "Release to": "发布范围",
   "Remove split": "取消切分",
   Replicas: "副本",
+  "replicated by the engine": "引擎原生复制",
   "Replication lag": "复制延迟",
   "Replication with {0}": "与 {0} 的复制连接",
   Requests: "请求",

@@ -31,7 +31,9 @@ interface Failover {
 export function DatabaseView({ cluster: { database } }: ClusterProps) {
   const admin = useRole("admin");
   const replicated = database.mode === "replicated";
-  const failover = useApi<{ failover?: Failover }>(replicated ? "database" : null).data?.failover;
+  const primary = database.mode === "primary";
+  const hasWriter = replicated || primary;
+  const failover = useApi<{ failover?: Failover }>(hasWriter ? "database" : null).data?.failover;
   if (database.mode === "not-configured") {
     return (
       <Card>
@@ -46,11 +48,15 @@ export function DatabaseView({ cluster: { database } }: ClusterProps) {
     <>
       <div class="stats">
         <Stat label="Engine">
-          {database.engine} <small>{term(database.mode)}</small>
+          {database.engine} <small>{primary ? t("replicated by the engine") : term(database.mode)}</small>
         </Stat>
         <Stat label="Writer">{database.writer ?? NONE}</Stat>
-        <Stat label="Tables">{number(database.tables)}</Stat>
-        <Stat label="Conflicts">{number(database.conflicts)}</Stat>
+        {!primary && (
+          <>
+            <Stat label="Tables">{number(database.tables)}</Stat>
+            <Stat label="Conflicts">{number(database.conflicts)}</Stat>
+          </>
+        )}
       </div>
       {failover?.fenced && (
         <div class="stats">
@@ -89,16 +95,20 @@ export function DatabaseView({ cluster: { database } }: ClusterProps) {
                   : null,
             ],
           ]}
-          actions={({ node, serving }) =>
-            replicated &&
-            serving &&
+          actions={({ node, state, serving }) =>
+            hasWriter &&
+            (primary ? canLead(state) : serving) &&
             node !== database.writer && (
               <Action
                 label="Make writer"
                 subject={node}
                 run={(reason) => request("PUT", "database/writer", { body: { node, ...reason } })}
               >
-                <p>{t("Every proxy sends write requests to this node.")}</p>
+                <p>
+                  {primary
+                    ? t("Every app uses this node's database server. Open database connections are closed.")
+                    : t("Every proxy sends write requests to this node.")}
+                </p>
                 {!!failover?.waiting_for.length && (
                   <p class="notice warn">
                     {t(
@@ -113,7 +123,7 @@ export function DatabaseView({ cluster: { database } }: ClusterProps) {
           }
         />
       </Card>
-      {admin ? (
+      {primary ? null : admin ? (
         <>
           {replicated && <Conflicts />}
           <Tables key={database.tables} />
@@ -124,6 +134,9 @@ export function DatabaseView({ cluster: { database } }: ClusterProps) {
     </>
   );
 }
+
+/** In topology `primary`, a node without a copy can be serving, and a standby that has lost its writer is waiting. */
+const canLead = (state: string) => state === "ready" || state === "waiting";
 
 function Tables() {
   const plan = useApi<{ tables: string[] }>("database/plan", 0);
