@@ -36,6 +36,7 @@ impl Agent {
         let traffic = Traffic::start(
             opened.traffic,
             &current,
+            loaded.application(),
             is_draining,
             closed.clone(),
             &mut tasks,

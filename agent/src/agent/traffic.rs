@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use basic_agent_autopilot::database_server;
 use basic_agent_autopilot::supervisor::Supervisor;
+use basic_agent_config::ApplicationConfig;
 use basic_agent_links::Links;
 use basic_agent_observe::traces::Traces;
 use basic_agent_peer::link::{LinkKeys, LinkStream};
@@ -60,6 +61,7 @@ impl Traffic {
     pub(super) async fn start(
         opened: OpenedTraffic,
         settings: &watch::Receiver<Arc<Config>>,
+        _application: &ApplicationConfig,
         draining: watch::Receiver<bool>,
         closed: watch::Receiver<bool>,
         tasks: &mut Tasks,

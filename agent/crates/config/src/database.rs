@@ -40,6 +40,11 @@ impl DatabaseConfig {
     pub fn primary(&self) -> Option<&PrimaryConfig> {
         self.url.as_ref()?.primary.as_deref()
     }
+
+    /// Whether the topology is `primary` with SQLite, which has no server.
+    pub fn replicates_pages(&self) -> bool {
+        self.url.as_ref().is_some_and(|url| url.replicates_pages)
+    }
 }
 
 /// The settings of topology `primary`.
@@ -105,6 +110,7 @@ pub struct DatabaseUrl {
     text: String,
     /// The server behind it. It is kept here because [`DatabaseConfig`] is released, and cannot gain a field.
     pub(super) primary: Option<Arc<PrimaryConfig>>,
+    pub(super) replicates_pages: bool,
 }
 
 impl DatabaseUrl {
@@ -145,6 +151,7 @@ impl Setting for DatabaseUrl {
         Ok(Self {
             text: text.to_owned(),
             primary: None,
+            replicates_pages: false,
         })
     }
 

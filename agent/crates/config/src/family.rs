@@ -32,11 +32,12 @@ pub(super) struct Family {
 pub(super) type Named = (&'static str, String);
 
 /// All families, in display order.
-pub(super) static FAMILIES: [&Family; 6] = [
+pub(super) static FAMILIES: [&Family; 7] = [
     &COLLECTIONS,
     &ROUTES,
     &super::schema::files::FILES,
     &SINKS,
+    &super::schema::job::JOBS,
     &super::schema::alerts::RULES,
     &super::schema::alerts::RECEIVERS,
 ];

@@ -11,6 +11,7 @@
 mod access;
 mod address;
 mod alerts;
+mod application;
 mod autopilot;
 mod backup_key;
 mod check;
@@ -49,6 +50,7 @@ mod tests;
 pub use access::{AccessConfig, Auth, HostName};
 pub use address::{AppUrl, HealthPath, HostPort, HttpUrl, UrlFault};
 pub use alerts::{AlertFormat, AlertReceiver, AlertRule, AlertsConfig, PrivateUrl, TracesConfig};
+pub use application::{ApplicationConfig, JobSettings, RunOn, Schedule, Zone};
 pub use autopilot::{BackupConfig, LaunchConfig, ScalingConfig};
 pub use backup_key::read_backup_key;
 pub use check::Conflict;

@@ -1,5 +1,6 @@
 //! Merges the sources, reads each key once and collects all errors.
 
+mod application;
 mod database;
 mod observe;
 mod sink;
@@ -8,7 +9,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use super::autopilot::{BackupConfig, LaunchConfig, ScalingConfig};
+use super::application::ApplicationConfig;
+use super::autopilot::{BackupConfig, ScalingConfig};
 use super::check;
 use super::environment::Environment;
 use super::family::{Family, Named};
@@ -50,6 +52,13 @@ pub struct Loaded {
     pub peer_secret: PeerSecretSource,
 }
 
+impl Loaded {
+    /// The settings of the app's directories, placement and jobs.
+    pub fn application(&self) -> &ApplicationConfig {
+        &self.origins.application
+    }
+}
+
 impl Config {
     /// Reads all sources and checks every value, also against the others.
     ///
@@ -75,6 +84,7 @@ impl Config {
             effective,
             effective_of_named,
             faulty,
+            application,
             ..
         } = reader;
         let origins = Origins {
@@ -82,6 +92,7 @@ impl Config {
             named: effective_of_named,
             sources: sources.clone(),
             layer,
+            application,
         };
         let peer_secret = PeerSecretSource::of(&sources.environment, &config);
         problems.extend(check::conflicts(
@@ -153,6 +164,7 @@ struct Reader {
     /// Keys with a refused value, which are not worth comparing with others.
     faulty: Vec<KeyId>,
     is_witness: bool,
+    application: ApplicationConfig,
 }
 
 impl Reader {
@@ -214,12 +226,7 @@ impl Reader {
                 probes_up: self.required(&schema::app::PROBES_UP),
                 probes_down: self.required(&schema::app::PROBES_DOWN),
             },
-            launch: LaunchConfig {
-                command: self.required(&schema::app::COMMAND),
-                environment: self.optional(&schema::app::ENVIRONMENT),
-                stop_timeout: self.required(&schema::app::STOP_TIMEOUT),
-                restarts_max: self.required(&schema::app::RESTARTS_MAX),
-            },
+            launch: self.launch(),
             database: self.database(),
             api: ApiConfig {
                 listen: self.required(&schema::api::LISTEN),

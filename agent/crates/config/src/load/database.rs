@@ -4,7 +4,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::Reader;
-use crate::database::{DatabaseConfig, DatabaseUrl, PrimaryConfig, Topology, TopologyName};
+use crate::application::RunOn;
+use crate::database::{DatabaseConfig, DatabaseUrl, PrimaryConfig, Topology, TopologyName, Writes};
 use crate::origin::Origin;
 use crate::problem::Problem;
 use crate::schema::{KeyId, database as keys};
@@ -35,6 +36,9 @@ impl Reader {
         let socket = self.optional(&keys::SOCKET);
         let log_max = self.required(&keys::LOG_MAX).as_u64();
         match (topology, &mut config.url, data_dir) {
+            (TopologyName::Primary, Some(url), _) if url.parsed().endpoint().is_none() => {
+                (url.replicates_pages, self.application.run_on) = (true, RunOn::Writer);
+            }
             (TopologyName::Primary, Some(url), _) if !is_local_server(url) => self.refuse_database(
                 keys::URL.id(),
                 url.to_string(),
@@ -60,7 +64,24 @@ impl Reader {
             ),
             _ => {}
         }
+        if self.application.needs_writer() {
+            self.fence_writer(&mut config);
+        }
         config
+    }
+
+    /// What runs only on the writer needs one that a majority has chosen.
+    fn fence_writer(&mut self, config: &mut DatabaseConfig) {
+        let has_own_stride = self
+            .assignments
+            .iter()
+            .any(|given| given.key.id() == keys::ID_STRIDE.id());
+        config.require_majority = true;
+        config.id_stride &= has_own_stride || self.application.run_on != RunOn::Writer;
+        if config.writes == Writes::Anywhere {
+            let expected = "possible with [jobs] or run_on = \"writer\", which need one writer";
+            self.refuse_database(keys::WRITES.id(), "anywhere".to_owned(), expected);
+        }
     }
 
     fn refuse_database(&mut self, key: KeyId, value: String, expected: &'static str) {

@@ -7,8 +7,10 @@ use basic_agent_api_types::files::FileId;
 
 use super::{AnyKey, Initial, Key, KeyId};
 use crate::address::{AppUrl, HealthPath, HostPort};
+use crate::application::{Directories, RunOn};
 use crate::hook::CommandLine;
 use crate::probe::{ProbeHeader, ProbeHost, ProbeMode, StatusRange};
+use crate::sink::Text;
 
 pub(super) static KEYS: &[&dyn AnyKey] = &[
     &URL,
@@ -29,6 +31,10 @@ pub(super) static KEYS: &[&dyn AnyKey] = &[
     &ENVIRONMENT,
     &STOP_TIMEOUT,
     &RESTARTS_MAX,
+    &USER,
+    &RUN_ON,
+    &DIRECTORIES,
+    &IGNORE,
 ];
 
 const fn id(name: &'static str) -> KeyId {
@@ -159,4 +165,30 @@ pub(crate) static RESTARTS_MAX: Key<u16> = Key::new(
     id("restarts_max"),
     Initial::Default("10"),
     "Consecutive restarts of the command before the agent reports a crash loop and gives up.",
+);
+
+pub(crate) static USER: Key<Text> = Key::new(
+    id("user"),
+    Initial::Unset {
+        example: "www-data",
+    },
+    "The user that runs the command and the jobs, if the agent runs as root.",
+);
+
+pub(crate) static RUN_ON: Key<RunOn> = Key::new(
+    id("run_on"),
+    Initial::Default("all"),
+    "all: every node serves requests; writer: only the writer does, and only it launches the command.",
+);
+
+pub(crate) static DIRECTORIES: Key<Directories> = Key::new(
+    id("directories"),
+    Initial::Default(""),
+    "Directories whose files are replicated, such as [\"/srv/app/uploads\"]. They are matched between nodes by their last component, or by the names of a table { NAME = \"PATH\" }.",
+);
+
+pub(crate) static IGNORE: Key<Vec<Text>> = Key::new(
+    id("ignore"),
+    Initial::Default(""),
+    "Patterns of files and directories in them that stay local, such as [\"*.tmp\", \"cache/\"].",
 );

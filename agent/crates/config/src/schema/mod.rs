@@ -13,6 +13,7 @@ pub(super) mod database;
 pub(super) mod events;
 pub(crate) mod files;
 pub(super) mod gossip;
+pub(super) mod job;
 pub(super) mod log;
 pub(super) mod node;
 pub(super) mod peer;

@@ -50,6 +50,10 @@ command = ["./server", "a,b"]
 environment = "agent/app.env"
 stop_timeout = "3s"
 restarts_max = 2
+user = "www-data"
+run_on = "all"
+directories = ["/srv/uploads"]
+ignore = ["*.tmp"]
 [database]
 url = "postgres://agent@localhost/app"
 install_url = "postgres://owner@db/app"

@@ -1,0 +1,224 @@
+//! What belongs to the app besides its requests: its directories, where it runs, and its jobs.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ZonedDateTime};
+use toml_edit::{InlineTable, Value};
+
+use crate::hook::{CommandLine, strings, texts};
+use crate::schema::FlagShape;
+use crate::value::{Choice, Setting, ValueError};
+
+/// Further keys of `[app]`, and `[jobs]`. They are read only at startup.
+#[derive(Debug, Clone, Default, PartialEq)]
+#[non_exhaustive]
+pub struct ApplicationConfig {
+    /// The replicated directories, by the name that matches them between nodes.
+    pub directories: BTreeMap<String, PathBuf>,
+    /// Patterns of paths in them that are not replicated.
+    pub ignore: Vec<String>,
+    /// Which nodes serve requests. SQLite with topology `primary` implies the writer.
+    pub run_on: RunOn,
+    /// The user of the app and the jobs.
+    pub user: Option<String>,
+    /// The jobs, by name.
+    pub jobs: BTreeMap<String, JobSettings>,
+}
+
+impl ApplicationConfig {
+    /// Whether something runs only on the writer, which must then be chosen by majority.
+    pub fn needs_writer(&self) -> bool {
+        self.run_on == RunOn::Writer || !self.jobs.is_empty()
+    }
+}
+
+/// Which nodes serve requests.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd)]
+#[non_exhaustive]
+pub enum RunOn {
+    /// Every node.
+    #[default]
+    All,
+    /// Only the writer.
+    Writer,
+}
+
+impl Choice for RunOn {
+    const EXPECTED: &'static str = "\"all\" or \"writer\"";
+    const CHOICES: &'static [(&'static str, Self)] =
+        &[("all", Self::All), ("writer", Self::Writer)];
+}
+
+/// One `[jobs.NAME]`.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct JobSettings {
+    /// Not empty.
+    pub command: CommandLine,
+    /// Without one, it is a worker that runs all the time.
+    pub schedule: Option<Schedule>,
+    /// The zone in which the schedule is read.
+    pub time_zone: Zone,
+    /// How long a scheduled run may take.
+    pub timeout: Duration,
+}
+
+impl JobSettings {
+    /// The first due time after `time`, if there is one.
+    pub fn due_after(&self, time: Timestamp) -> Option<Timestamp> {
+        let zone = TimeZone::get(&self.time_zone.0).unwrap_or(TimeZone::UTC);
+        let cron: croner::Cron = self.schedule.as_ref()?.0.parse().ok()?;
+        let whole = Timestamp::from_second(time.as_second()).ok()?;
+        Some(
+            cron.find_next_occurrence(&ZonedDateTime::new(whole, zone), false)
+                .ok()?
+                .timestamp(),
+        )
+    }
+}
+
+/// A cron expression.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd)]
+pub struct Schedule(String);
+
+impl fmt::Display for Schedule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl Setting for Schedule {
+    const EXPECTED: &'static str =
+        "a cron expression that is ever due, such as \"*/5 * * * *\" or \"@daily\"";
+
+    fn from_text(text: &str) -> Result<Self, ValueError> {
+        let now = ZonedDateTime::new(Timestamp::now(), TimeZone::UTC);
+        let next = text
+            .parse()
+            .and_then(|cron: croner::Cron| cron.find_next_occurrence(&now, false));
+        next.map(|_| Self(text.to_owned()))
+            .map_err(|_| ValueError::malformed::<Self>(text))
+    }
+
+    fn to_text(&self) -> String {
+        self.0.clone()
+    }
+}
+
+/// The name of a time zone that this host knows.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd)]
+pub struct Zone(String);
+
+impl fmt::Display for Zone {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl Setting for Zone {
+    const EXPECTED: &'static str = "a time zone of this host's tzdata, such as \"Asia/Shanghai\"";
+
+    fn from_text(text: &str) -> Result<Self, ValueError> {
+        match text == "UTC" || TimeZone::get(text).is_ok() {
+            true => Ok(Self(text.to_owned())),
+            false => Err(ValueError::malformed::<Self>(text)),
+        }
+    }
+
+    fn to_text(&self) -> String {
+        self.0.clone()
+    }
+}
+
+/// Paths by name. In a list, a path's name is its last component.
+#[derive(Clone, PartialEq, PartialOrd)]
+pub(crate) struct Directories(pub(crate) BTreeMap<String, PathBuf>);
+
+impl Directories {
+    fn new<'a>(
+        entries: impl IntoIterator<Item = (Option<&'a str>, &'a str)>,
+    ) -> Result<Self, ValueError> {
+        let mut directories = BTreeMap::<String, PathBuf>::new();
+        for (name, text) in entries {
+            let refuse = |expected| ValueError::Malformed {
+                value: text.to_owned(),
+                expected,
+            };
+            let path = PathBuf::from_text(text)?;
+            let name = name.or_else(|| Path::new(text).file_name()?.to_str());
+            let name = name
+                .filter(|name| !matches!(*name, "" | "." | "..") && !name.contains(['/', '\0']));
+            let name =
+                name.ok_or_else(|| refuse("a directory with a name; write { NAME = \"PATH\" }"))?;
+            let absolute = |path: &Path| std::path::absolute(path).unwrap_or_default();
+            let overlaps = |other: &PathBuf| {
+                absolute(other).starts_with(absolute(&path))
+                    || absolute(&path).starts_with(absolute(other))
+            };
+            if directories.values().any(overlaps) {
+                return Err(refuse("outside the other directories"));
+            } else if directories.insert(name.to_owned(), path).is_some() {
+                return Err(refuse(
+                    "the only directory with its name; write { NAME = \"PATH\" }",
+                ));
+            }
+        }
+        Ok(Self(directories))
+    }
+}
+
+impl Setting for Directories {
+    const EXPECTED: &'static str =
+        "an array of paths, or a table such as { uploads = \"/srv/app/uploads\" }";
+    const FLAG_SHAPE: FlagShape = FlagShape::Many;
+
+    fn from_text(text: &str) -> Result<Self, ValueError> {
+        Self::new(
+            texts(text)
+                .into_iter()
+                .map(|entry| match entry.split_once('=') {
+                    Some((name, path)) if !name.contains('/') => (Some(name), path),
+                    _ => (None, entry),
+                }),
+        )
+    }
+
+    fn to_text(&self) -> String {
+        let entries = self
+            .0
+            .iter()
+            .map(|(name, path)| format!("{name}={}", path.display()));
+        Vec::from_iter(entries).join(",")
+    }
+
+    fn from_toml(value: &Value) -> Result<Self, ValueError> {
+        let Some(table) = value.as_inline_table() else {
+            return Self::new(strings::<Self>(value)?.into_iter().map(|path| (None, path)));
+        };
+        let entries = table.iter().map(|(name, path)| {
+            Ok((
+                Some(name),
+                path.as_str()
+                    .ok_or_else(|| ValueError::wrong_type::<Self>(path))?,
+            ))
+        });
+        Self::new(entries.collect::<Result<Vec<_>, ValueError>>()?)
+    }
+
+    fn to_toml(&self) -> Value {
+        if self
+            .0
+            .iter()
+            .all(|(name, path)| path.file_name().is_some_and(|last| last == name.as_str()))
+        {
+            return self.0.values().map(Setting::to_text).collect();
+        }
+        Value::from(InlineTable::from_iter(
+            self.0.iter().map(|(name, path)| (name, path.to_text())),
+        ))
+    }
+}

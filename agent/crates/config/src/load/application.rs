@@ -1,0 +1,56 @@
+//! Reads the keys of `[app]` that launch and place it, and `[jobs]`.
+
+use super::Reader;
+use crate::application::JobSettings;
+use crate::autopilot::LaunchConfig;
+use crate::origin::Origin;
+use crate::problem::Problem;
+use crate::schema::{app, job};
+use crate::value::ValueError;
+
+impl Reader {
+    /// Also fills in `application`.
+    pub(super) fn launch(&mut self) -> LaunchConfig {
+        let launch = LaunchConfig {
+            command: self.required(&app::COMMAND),
+            environment: self.optional(&app::ENVIRONMENT),
+            stop_timeout: self.required(&app::STOP_TIMEOUT),
+            restarts_max: self.required(&app::RESTARTS_MAX),
+        };
+        self.application.user = self.optional(&app::USER).map(|user| user.0);
+        self.application.run_on = self.required(&app::RUN_ON);
+        self.application.directories = self.required(&app::DIRECTORIES).0;
+        self.application.ignore = Vec::from_iter(
+            self.required(&app::IGNORE)
+                .into_iter()
+                .map(|pattern| pattern.0),
+        );
+        self.application.jobs = self.tables(&job::JOBS, Self::job);
+        launch
+    }
+
+    fn job(&mut self) -> JobSettings {
+        let job = JobSettings {
+            command: self.optional(&job::COMMAND).unwrap_or_default(),
+            schedule: self.optional(&job::SCHEDULE),
+            time_zone: self.required(&job::TIME_ZONE),
+            timeout: self.required(&job::TIMEOUT),
+        };
+        if job.command.words().is_empty() && !self.faulty.contains(&job::COMMAND.id()) {
+            let expected = "a program with its arguments, which every job needs";
+            self.problems.push(Problem {
+                origin: self
+                    .assignments
+                    .first()
+                    .map_or(Origin::Default, |given| given.origin.clone()),
+                subject: Some(self.subject(job::COMMAND.id())),
+                fault: ValueError::Malformed {
+                    value: String::new(),
+                    expected,
+                }
+                .into(),
+            });
+        }
+        job
+    }
+}
