@@ -151,9 +151,11 @@ impl basic_sql::Primary for Primary {
                 .chain(view.election.proposal())
                 .any(names)
         };
+        // The operator was warned of an override only if one was needed at the start.
+        let may_override = !self.view().election.waiting_for().is_empty();
         let handover = async {
             loop {
-                self.update(|view| view.appoint(node, Instant::now()))?;
+                self.update(|view| view.appoint(node, may_override, Instant::now()))?;
                 self.until(|view| is_open(view) || is_dropped(view)).await;
                 if is_open(&self.view()) {
                     return Ok(());

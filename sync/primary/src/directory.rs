@@ -1,11 +1,12 @@
 //! The server's data directory: who owns it, the agent's file in it, and its replacement by a copy.
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, chown, fchown};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, fchown, lchown};
 use std::path::{Path, PathBuf};
 
 use basic_sql::{Code, Error};
+use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
@@ -124,8 +125,25 @@ impl Directory {
     pub(crate) fn create(&self) -> Result<()> {
         let Owner { user, group } = self.owner;
         (DirBuilder::new().mode(0o700).create(&self.path))
-            .and_then(|()| chown(&self.path, Some(user), Some(group)))
+            .and_then(|()| lchown(&self.path, Some(user), Some(group)))
             .map_err(failed(&self.path))
+    }
+
+    /// `None` if it does not exist. A link is refused, because the owner could point it at the agent's secrets.
+    pub(crate) fn read(&self, name: &str) -> Result<Option<Vec<u8>>> {
+        let (path, mut content) = (self.join(name), Vec::new());
+        let opened = rustix::fs::open(
+            &path,
+            OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+            Mode::empty(),
+        );
+        match opened
+            .map_err(io::Error::from)
+            .and_then(|file| File::from(file).read_to_end(&mut content))
+        {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            outcome => outcome.map(|_| Some(content)).map_err(failed(&path)),
+        }
     }
 
     /// Replaces a file atomically and durably. Only the owner can read it.
@@ -151,9 +169,8 @@ impl Directory {
 
     pub(crate) fn member(&self) -> Result<Option<Member>> {
         let path = self.join(MEMBERSHIP_FILE);
-        let json = match fs::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            other => other.map_err(failed(&path))?,
+        let Some(json) = self.read(MEMBERSHIP_FILE)? else {
+            return Ok(None);
         };
         let member = serde_json::from_slice::<Member>(&json).ok();
         let unreadable = || {
@@ -241,7 +258,7 @@ impl Directory {
     }
 }
 
-pub(crate) fn failed(path: &Path) -> impl Fn(io::Error) -> Error + use<> {
+fn failed(path: &Path) -> impl Fn(io::Error) -> Error + use<> {
     let path = path.to_owned();
     move |error| {
         let message = format!("cannot use {}: {error}", path.display());

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 
+use crate::keeper::HANG_MAX;
 use crate::server::Link;
 use crate::view::{Route, Sample, Service, View};
 use crate::{Primary, TICK};
@@ -25,9 +26,10 @@ impl Primary {
             let (engine, current) = self
                 .found(|view| view.local.engine.clone().zip(port(view)))
                 .await;
+            let mut responded = Instant::now();
             let observing = async {
                 loop {
-                    self.observe(&Link::new(engine.clone(), current), current)
+                    self.observe(&Link::new(engine.clone(), current), current, &mut responded)
                         .await;
                 }
             };
@@ -40,18 +42,29 @@ impl Primary {
     }
 
     /// Returns after a timeout, which leaves the connection in an unknown state.
-    async fn observe(&self, link: &Link, port: u16) {
+    async fn observe(&self, link: &Link, port: u16, responded: &mut Instant) {
         loop {
             let stamp = self.view().local.stamp.clone();
             let observing = link.with(|session| async move { session.observe().await });
             let outcome = timeout(RESPONSE_TIMEOUT, observing).await;
             let has_timed_out = outcome.is_err();
-            if let Ok(Err(error)) = &outcome {
-                tracing::debug!(%error, "cannot observe the database server");
+            match &outcome {
+                Ok(Ok(_)) => *responded = Instant::now(),
+                failure => tracing::debug!(?failure, "cannot observe the database server"),
             }
             let interval = self.update(|view| {
-                if view.local.port == Some(port) && view.local.service == Service::Serving {
-                    let observation = outcome.ok().and_then(Result::ok);
+                let observation = outcome.ok().and_then(Result::ok);
+                // A writer that nobody can replace is not given up for a stall.
+                let is_alone = view.own.leading
+                    && view
+                        .record()
+                        .is_some_and(|record| record.standbys.is_empty());
+                let is_excused =
+                    observation.is_none() && is_alone && responded.elapsed() < HANG_MAX;
+                if view.local.port == Some(port)
+                    && view.local.service == Service::Serving
+                    && !is_excused
+                {
                     view.observed(observation.map(|observation| Sample {
                         stamp: stamp.clone(),
                         observation,

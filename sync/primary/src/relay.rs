@@ -365,13 +365,44 @@ async fn accept_unix(path: &Path) -> io::Result<Accepted> {
     if is_socket && UnixStream::connect(path).await.is_err() {
         fs::remove_file(path)?;
     }
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    if let Some(directory) = path
+        .parent()
+        .filter(|directory| !directory.exists() && *directory != Path::new(""))
+    {
+        fs::create_dir_all(directory)?;
+        fs::set_permissions(directory, Permissions::from_mode(0o755))?;
+    }
     let listener = UnixListener::bind(path)?;
-    fs::set_permissions(path, Permissions::from_mode(0o777))?;
+    open_to_all(path)?;
     let accept = move |context: &mut std::task::Context<'_>| {
         listener
             .poll_accept(context)
             .map(|accepted| Some(accepted.map(|(client, _)| Box::new(client) as _)))
     };
     Ok(stream::poll_fn(accept).boxed())
+}
+
+/// The directory's owner could put a link in the socket's place, so the mode is set through a descriptor.
+#[cfg(target_os = "linux")]
+fn open_to_all(path: &Path) -> io::Result<()> {
+    use std::os::fd::AsRawFd as _;
+
+    use rustix::fs::{Mode, OFlags};
+    let socket = fs::File::from(rustix::fs::open(
+        path,
+        OFlags::PATH | OFlags::NOFOLLOW,
+        Mode::empty(),
+    )?);
+    if !socket.metadata()?.file_type().is_socket() {
+        return Err(io::ErrorKind::AlreadyExists.into());
+    }
+    fs::set_permissions(
+        format!("/proc/self/fd/{}", socket.as_raw_fd()),
+        Permissions::from_mode(0o777),
+    )
+}
+
+#[cfg(not(target_os = "linux"))]
+fn open_to_all(path: &Path) -> io::Result<()> {
+    fs::set_permissions(path, Permissions::from_mode(0o777))
 }

@@ -57,7 +57,7 @@ impl View {
                 "a new copy has replaced data that may exist nowhere else; it is saved in {}",
                 local.saved.join(", ")
             );
-            let next = "a deposed writer's directory holds commits that no client saw succeed; start a server on it to look at them, and then delete it";
+            let next = "delete it once you need nothing from it; after an ordinary failover it has only commits that no client saw succeed, but after `adopt` or an override it may have any rows";
             problems.push(Error::new(Code::Advice, message).next(next));
         }
         problems

@@ -21,6 +21,7 @@ pub(crate) struct Tool {
     name: String,
     pub(crate) words: Vec<String>,
     pub(crate) variables: Vec<(String, String)>,
+    directory: PathBuf,
 }
 
 /// Dropping it kills the program.
@@ -53,6 +54,20 @@ pub(crate) fn find(names: &[&str], beside: Option<&Path>) -> Result<PathBuf> {
         })
 }
 
+/// The ids of a user of this host.
+pub(crate) async fn account(name: &str) -> Option<Owner> {
+    let number = async |option| {
+        let output = Command::new("id")
+            .args([option, name])
+            .output()
+            .await
+            .ok()?;
+        String::from_utf8_lossy(&output.stdout).trim().parse().ok()
+    };
+    let (user, group) = (number("-u").await?, number("-g").await?);
+    Some(Owner { user, group })
+}
+
 impl Tool {
     pub(crate) fn new(program: &Path, owner: Owner) -> Self {
         let mut words = Vec::new();
@@ -77,7 +92,9 @@ impl Tool {
                 .display()
                 .to_string(),
             words,
-            variables: Vec::new(),
+            // The agent's home may be closed to the owner.
+            variables: vec![("HOME".to_owned(), "/nonexistent".to_owned())],
+            directory: "/".into(),
         }
     }
 
@@ -89,6 +106,11 @@ impl Tool {
     /// Adds `--name=value`.
     pub(crate) fn option(self, name: &str, value: impl std::fmt::Display) -> Self {
         self.args([format!("--{name}={value}")])
+    }
+
+    pub(crate) fn in_directory(self, directory: &Path) -> Self {
+        let directory = directory.to_owned();
+        Self { directory, ..self }
     }
 
     pub(crate) fn variable(mut self, name: &str, value: Option<String>) -> Self {
@@ -110,7 +132,7 @@ impl Tool {
             .env_clear()
             .envs(inherited)
             .envs(self.variables.iter().cloned())
-            .current_dir("/")
+            .current_dir(&self.directory)
             .stdin(input)
             .stdout(output)
             .stderr(Stdio::piped())

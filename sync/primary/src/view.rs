@@ -376,7 +376,12 @@ impl View {
     }
 
     /// Hands over to `node` by a vote if that loses nothing, and otherwise overrides the voters.
-    pub(crate) fn appoint(&mut self, node: &str, now: Instant) -> Result<(), Error> {
+    pub(crate) fn appoint(
+        &mut self,
+        node: &str,
+        may_override: bool,
+        now: Instant,
+    ) -> Result<(), Error> {
         let reports = self.reports();
         let able = reports
             .get(node)
@@ -401,6 +406,8 @@ impl View {
         {
             self.election
                 .hand_over(&record, successor, is_open, now, &reports);
+        } else if !may_override {
+            return Err(Failover::refusal(&self.quorum, waiting_for).expect("it waits for a node"));
         } else {
             tracing::warn!(writer = node, unreachable = ?waiting_for, "overriding the voters");
             self.election

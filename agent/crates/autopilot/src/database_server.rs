@@ -16,7 +16,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const LAST_LINES: usize = 4;
 const LINE_CHARS_MAX: usize = 300;
 
-/// Passes the server's output to the log store and to standard output.
+/// Passes the server's output to standard output, and its errors to the log store.
 pub fn launcher() -> Launcher {
     Arc::new(|launch| Box::pin(run(launch)))
 }
@@ -24,13 +24,13 @@ pub fn launcher() -> Launcher {
 async fn run(launch: Launch) -> (i32, String) {
     let (lines, last_lines) = watch::channel(VecDeque::new());
     let on_line = move |line: &[u8]| {
-        logs::append("database", line);
         let text = String::from_utf8_lossy(line);
-        // The other lines may quote statements and rows, and findings need no token.
+        // The other lines may quote statements and rows, which only administrators may see.
         if ["FATAL", "PANIC", "[ERROR]", "setpriv", "basic-agent"]
             .iter()
             .any(|mark| text.contains(mark))
         {
+            logs::append("database", line);
             lines.send_modify(|lines| {
                 if lines.len() == LAST_LINES {
                     lines.pop_front();
@@ -61,6 +61,6 @@ async fn run(launch: Launch) -> (i32, String) {
         () = launch.stop.cancelled() => process.end().await,
     };
     let mut lines = Vec::from(last_lines.borrow().clone());
-    lines.push("see `basic-agent logs` and the server's own log".to_owned());
+    lines.push("see the agent's output and the server's own log".to_owned());
     (code, lines.join(" | "))
 }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::directory::Directory;
 use crate::history::{Lineage, Log};
 use crate::server::{Launch, Launcher};
-use crate::tool::Tool;
+use crate::tool::{self, Tool};
 use crate::{Config, Result};
 
 const LOOPBACK: &str = "127.0.0.1";
@@ -65,6 +65,10 @@ pub(crate) struct Observation {
     pub(crate) interruption: Option<String>,
     /// Why it cannot go on without a new copy.
     pub(crate) broken: Option<String>,
+    /// It has given up receiving, until it is told to follow again.
+    pub(crate) has_given_up: bool,
+    /// It applies no more of the log until it is restarted.
+    pub(crate) is_paused: bool,
 }
 
 /// What is checked about once a second.
@@ -92,7 +96,7 @@ pub(crate) trait Engine: Send + Sync {
     /// Whether the server accepts any standby's confirmation, so that the relay must select them.
     fn needs_confirmation_filter(&self) -> bool;
     /// Prepares the directory, and returns the command.
-    fn launch(&self, start: &Start<'_>) -> Result<Launch>;
+    async fn launch(&self, start: &Start<'_>) -> Result<Launch>;
     /// Undoes what [`Engine::launch`] has prepared.
     fn uninstall(&self) -> Result<()>;
     async fn connect_to(&self, host: &str, port: u16) -> Result<Arc<dyn Session>>;
@@ -119,9 +123,17 @@ pub(crate) trait Engine: Send + Sync {
 #[async_trait]
 pub(crate) trait Session: Send + Sync {
     async fn observe(&self) -> Result<Observation>;
+    /// Prepares a server that has just started.
+    async fn resume(&self) -> Result<()> {
+        Ok(())
+    }
     /// Makes a standby read from the upstream port. Idempotent.
     async fn follow(&self, upstream: u16) -> Result<()>;
-    /// Applies the log up to `start`, and makes the server writable from there on.
+    /// Returns once a restart would no longer lose what the server has received.
+    async fn secure(&self) -> Result<()> {
+        Ok(())
+    }
+    /// Makes the server writable, at `start` or later.
     async fn promote(&self, start: &Log, lineage: &Lineage) -> Result<()>;
     /// Returns once commits wait as `confirmation` says.
     async fn require(&self, confirmation: &Confirmation) -> Result<()>;
@@ -144,8 +156,16 @@ pub(crate) trait Session: Send + Sync {
 }
 
 pub(crate) async fn open(config: &Arc<Config>) -> Result<Arc<dyn Engine>> {
-    let directory = Directory::open(&config.data_dir)?;
-    Ok(match config.endpoint().is_postgres {
+    let mut directory = Directory::open(&config.data_dir)?;
+    // A new directory gets the engine's usual account, rather than root from its parent.
+    let is_postgres = config.endpoint().is_postgres;
+    if directory.owner.user == 0
+        && (!directory.path.exists() || is_postgres && directory.names()?.is_empty())
+    {
+        let usual = tool::account(if is_postgres { "postgres" } else { "mysql" }).await;
+        directory.owner = usual.unwrap_or(directory.owner);
+    }
+    Ok(match is_postgres {
         true => Arc::new(postgres::Postgres::open(config.clone(), directory).await?),
         false => Arc::new(mysql::Mysql::open(config.clone(), directory).await?),
     })

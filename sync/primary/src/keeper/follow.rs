@@ -5,15 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basic_sql::{Code, Error};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::{Keeper, Server, delete, listen, stage};
+use super::{Keeper, Server, UPKEEP_INTERVAL, delete, listen, stage};
 use crate::Result;
 use crate::directory::{Directory, Member, Previous};
-use crate::engine::{Contents, Engine, Source};
+use crate::engine::{Contents, Engine, Observation, Source};
 use crate::history::Lineage;
 use crate::peers::Purpose;
+use crate::server::Link;
 use crate::view::{Status, View};
 
 /// A standby that receives nothing for this long is reported.
@@ -51,9 +52,18 @@ impl Keeper {
                 view.local.contents,
             )
         };
+        let is_current = stored
+            .as_ref()
+            .is_some_and(|member| member.lineage.epochs == lineage.epochs);
         let is_related = stored.is_some_and(|member| member.lineage.cluster == lineage.cluster);
         let previous = if is_related && is_own && !replace {
-            let server = self.start(engine.clone(), true).await?;
+            // PostgreSQL may need more of the log before it accepts connections.
+            let (primary, upstream) = (self.primary.clone(), self.upstream.clone());
+            let server = tokio::select! {
+                biased;
+                server = self.start(engine.clone(), true) => server?,
+                error = primary.tunnel(&upstream, source, Purpose::Replicate), if is_current => return Err(error),
+            };
             self.stream(&server, source, &lineage).await?
         } else if is_own && !replace {
             // Its data must never be elected, because the cluster has other data now.
@@ -121,13 +131,14 @@ impl Keeper {
                 error = primary.tunnel(&self.upstream, source, Purpose::Replicate) => Err(error),
                 error = self.catch_up(server, source) => Err(error),
                 () = self.report_interruptions(source) => pending().await,
+                error = self.keep_receiving(&link, upstream) => Err(error),
                 cause = primary.found(|view| view.needs_copy(source)) => {
                     warn!(source, cause, "the standby cannot catch up; making a new copy");
                     Ok(Previous::Redundant)
                 }
             }
         };
-        self.supervise(server, &link, streaming).await
+        self.supervise(server, streaming).await
     }
 
     /// Notes when the server has all that it may have confirmed earlier, and keeps the list of events.
@@ -137,9 +148,14 @@ impl Keeper {
             primary
                 .until(|view| view.local.current().is_some_and(|seen| seen.streaming))
                 .await;
-            let target = primary
-                .found(|view| view.peers.get(source)?.log.clone())
-                .await;
+            // Another standby may lack what only this one had confirmed.
+            let target = primary.found(|view| {
+                let (peer, former) = (view.peers.get(source)?, &view.record()?.last_writer().name);
+                peer.log
+                    .clone()
+                    .filter(|_| peer.leading || peer.intact && former == source)
+            });
+            let target = target.await;
             primary
                 .until(|view| view.own.log.as_ref().is_some_and(|log| log.covers(&target)))
                 .await;
@@ -157,6 +173,31 @@ impl Keeper {
         error
     }
 
+    async fn keep_receiving(&self, link: &Link, upstream: u16) -> Error {
+        let is_stuck =
+            |seen: &&Observation| seen.is_paused || seen.has_given_up && seen.broken.is_none();
+        loop {
+            let is_paused = self.primary.found(|view| {
+                view.local
+                    .current()
+                    .filter(is_stuck)
+                    .map(|seen| seen.is_paused)
+            });
+            if is_paused.await {
+                return Error::new(
+                    Code::Busy,
+                    "the standby is restarted, because the writer has raised a limit",
+                );
+            } else if let Err(error) = link
+                .with(|session| async move { session.follow(upstream).await })
+                .await
+            {
+                return error;
+            }
+            sleep(UPKEEP_INTERVAL).await;
+        }
+    }
+
     async fn report_interruptions(&self, source: &str) {
         let is_streaming = |view: &View| view.local.current().is_some_and(|seen| seen.streaming);
         loop {
@@ -167,7 +208,7 @@ impl Keeper {
                 self.primary.update(|view| {
                     let cause = view.local.current().and_then(|seen| seen.interruption.as_deref());
                     let message = format!("it receives no log from {source}: {}", cause.unwrap_or("its server's output says why"));
-                    let next = "see `basic-agent logs`; the account in [database] url must be allowed to replicate from 127.0.0.1";
+                    let next = "see the agent's output; the account in [database] url must be allowed to replicate from 127.0.0.1";
                     view.local.interruption = Some(Error::new(Code::Server, message).next(next));
                 });
             }

@@ -16,7 +16,7 @@ use crate::directory::{Member, Previous};
 use crate::engine::{Contents, Engine};
 use crate::history::Lineage;
 use crate::server::Link;
-use crate::view::{Service, View};
+use crate::view::{Adoption, Service, View};
 
 /// Clients that have been silent for this long are between requests. A handover waits for that, ...
 const QUIET: Duration = Duration::from_millis(120);
@@ -55,14 +55,26 @@ impl Keeper {
         (member.intact, member.led) = (true, true);
         let founding = async {
             self.primary.until(|view| view.local.sample.is_some()).await;
-            self.primary.update(|view| {
+            // The goal must stay the same until the new record has arrived.
+            let previous = self.primary.update(|view| {
+                view.adoption = Some(Adoption::AsSource);
                 view.found(Instant::now());
+                view.term
+            });
+            let is_founded = |view: &View| {
+                view.term != previous && view.record().is_some_and(|record| record.writer == node)
+            };
+            let late = |_| Error::new(Code::Server, "the writer record cannot be stored");
+            timeout(FOUNDING_TIMEOUT, self.primary.until(is_founded))
+                .await
+                .map_err(late)?;
+            server.engine.directory().set_member(Some(&member))?;
+            self.primary.update(|view| {
                 (view.local.member, view.local.failure, view.adoption) = (Some(member), None, None);
             });
-            sleep(FOUNDING_TIMEOUT).await;
             Ok(())
         };
-        self.supervise(&server, &server.link(), founding).await
+        self.supervise(&server, founding).await
     }
 
     pub(super) async fn lead(&mut self, engine: Arc<dyn Engine>) -> Result<()> {
@@ -82,7 +94,7 @@ impl Keeper {
             pending().await
         };
         let has_quiesced = tokio::select! {
-            outcome = self.supervise(&server, &link, leading) => outcome?,
+            outcome = self.supervise(&server, leading) => outcome?,
             never = refusing => never,
         };
         if !has_quiesced {
@@ -105,6 +117,8 @@ impl Keeper {
                     .zip(view.local.current()?.received.clone())
             })
             .await;
+        link.with(|session| async move { session.secure().await })
+            .await?;
         let (id, mut lineage) = (random()?, Lineage::default());
         self.amend(server.engine.directory(), |member| {
             member.lineage.begin(id, version.term, start.clone());

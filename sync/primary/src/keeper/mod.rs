@@ -28,7 +28,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// A failure after this long is not part of a crash loop.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// A server that does not respond for this long is restarted.
-const HANG_MAX: Duration = Duration::from_secs(30);
+pub(crate) const HANG_MAX: Duration = Duration::from_secs(30);
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Crash recovery can take long, so a slow start is reported, but not ended.
 const START_NOTICE: Duration = Duration::from_secs(20);
@@ -71,7 +71,7 @@ pub(crate) async fn run(primary: Primary) {
         debug!(?goal, "the database server has a new goal");
         let outcome = tokio::select! {
             biased;
-            () = primary.until(|view| view.term != term || view.goal() != goal) => Ok(()),
+            () = primary.until(|view| view.goal() != goal || view.term != term && goal != Goal::Found) => Ok(()),
             outcome = keeper.pursue(&goal) => outcome,
         };
         let Err(error) = outcome else {
@@ -139,7 +139,7 @@ impl Keeper {
         let as_standby = !is_alone(&self.primary.view());
         let server = self.start(engine, as_standby).await?;
         self.recover();
-        self.supervise(&server, &server.link(), pending()).await
+        self.supervise(&server, pending()).await
     }
 
     /// Reads the data directory, unless the agent's server is running on it.
@@ -190,12 +190,14 @@ impl Keeper {
                 let port = listen().await?.1;
                 let node = self.primary.view().quorum.node.clone();
                 let upstream = self.upstream.local_addr()?.port();
-                let launch = engine.launch(&Start {
-                    node: &node,
-                    port,
-                    upstream,
-                    as_standby,
-                })?;
+                let launch = engine
+                    .launch(&Start {
+                        node: &node,
+                        port,
+                        upstream,
+                        as_standby,
+                    })
+                    .await?;
                 info!(
                     engine = engine.version(),
                     port, "starting the database server"
@@ -235,14 +237,14 @@ impl Keeper {
                         Code::Busy,
                         format!("the database server is still starting: {error}"),
                     );
-                    let error = error.next("wait, because recovery after a crash takes time; `basic-agent logs` shows its output");
+                    let error = error.next("wait, because recovery after a crash takes time; if the agent's output shows no progress, `basic-agent database adopt` makes a new copy");
                     self.primary
                         .update(|view| view.local.interruption = Some(error));
                 }
                 Err(error) if error.code == Code::Connection => {}
                 outcome => {
                     self.primary.update(|view| view.local.interruption = None);
-                    return outcome.map(drop);
+                    return outcome?.resume().await;
                 }
             }
             sleep((began.elapsed() / 10).clamp(Duration::from_millis(20), UPKEEP_INTERVAL)).await;
@@ -295,7 +297,6 @@ impl Keeper {
     async fn supervise<T>(
         &self,
         server: &Server,
-        link: &Link,
         work: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         let responds = |view: &View| view.local.sample.is_some();
@@ -310,13 +311,14 @@ impl Keeper {
         tokio::select! {
             outcome = work => outcome,
             error = server.process.exit() => Err(error),
-            error = self.keep_up(server, link) => Err(error),
+            error = self.keep_up(server) => Err(error),
             () = watchdog => Err(Error::new(Code::Server, format!("the database server did not respond for {HANG_MAX:?}"))),
         }
     }
 
-    async fn keep_up(&self, server: &Server, link: &Link) -> Error {
-        let directory = server.engine.directory();
+    /// It has a connection of its own, because its statements can wait behind commits that wait for a standby.
+    async fn keep_up(&self, server: &Server) -> Error {
+        let (directory, link) = (server.engine.directory(), server.link());
         loop {
             sleep(UPKEEP_INTERVAL).await;
             let (is_full, saved) = (directory.is_full(), directory.saved());

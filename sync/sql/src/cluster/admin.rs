@@ -75,8 +75,12 @@ impl Database {
                     .record()
                     .is_none_or(|record| record.writer.name == node && view.accepts_writes(record))
         };
+        // The operator was warned of an override only if one was needed at the start.
+        let may_override = self.view().blocked_election().is_some();
         let handover = async {
             loop {
+                let refusal = self.view().blocked_election().filter(|_| !may_override);
+                refusal.map_or(Ok(()), Err)?;
                 self.update(|view| view.appoint(node, self.now()))?;
                 // Another change of the writer record may have come first.
                 let is_dropped = |view: &View| view.record().is_some() && !view.is_appointed(node);

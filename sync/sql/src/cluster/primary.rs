@@ -70,6 +70,12 @@ impl Database {
                 .is_none_or(BTreeSet::is_empty)
     }
 
+    /// Whether this node's relay has led to a writer, and is not cut off.
+    pub(super) fn is_relaying(&self) -> bool {
+        let serving = self.serving().borrow().clone();
+        serving.is_some_and(|nodes| nodes.contains(&self.0.config.node))
+    }
+
     /// Refuses a command that only row replication has.
     pub(super) fn require_rows(&self) -> Result<()> {
         let Some(_) = self.primary() else {

@@ -227,7 +227,9 @@ impl Worker {
     /// Returns how the round ended, unless it changes nothing.
     fn round(&mut self, began: Instant) -> Result<Option<Event>> {
         self.follow_sinks()?;
-        if self.database.captures_nothing() {
+        if self.database.primary().is_some()
+            && self.sink_tables.as_ref().is_none_or(BTreeSet::is_empty)
+        {
             return Ok(None);
         }
         let is_new = self.session.is_none();
@@ -267,7 +269,8 @@ impl Worker {
 
     fn follow_sinks(&mut self) -> Result<()> {
         let wanted = self.database.view().sink_tables.clone();
-        if wanted != self.sink_tables {
+        let is_reachable = || self.database.is_relaying();
+        if wanted != self.sink_tables && is_reachable() {
             if wanted.as_ref().is_some_and(BTreeSet::is_empty) && self.captures_shared() {
                 self.remove_capture()?;
             }

@@ -33,10 +33,11 @@ impl Render for Plan {
                 .map(|statement| format!("{statement};\n"))
                 .collect()
         };
-        let state = if self.installed {
-            "installed"
-        } else {
-            "not installed"
+        let state = match (self.statements.is_empty(), self.installed) {
+            (true, true) => "part of a cluster",
+            (true, false) => "not part of a cluster yet",
+            (false, true) => "installed",
+            (false, false) => "not installed",
         };
         let mut text = line(format!(
             "-- {}: {}, {state}",
@@ -232,7 +233,7 @@ impl Render for Outcome {
         let saved = self
             .saved
             .as_ref()
-            .map(|path| line(format!("the replaced rows are saved in {}", path.display())));
+            .map(|path| line(format!("the replaced data is saved in {}", path.display())));
         let done = match self.tables.is_empty() {
             true => "done".to_owned(),
             false => format!("done; tables affected: {}", list(&self.tables)),

@@ -200,7 +200,8 @@ impl Mysql {
         let client = self
             .client()?
             .args(["--user=root"])
-            .option("socket", directory.join(SOCKET).display());
+            .option("socket", SOCKET)
+            .in_directory(&directory.path);
         let working = async {
             while client.feed("DO 1").await.is_err() {
                 sleep(POLL_INTERVAL).await;

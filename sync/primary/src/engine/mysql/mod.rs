@@ -24,6 +24,7 @@ use crate::{Config, Result};
 const SYSTEM_DATABASES: [&str; 4] = ["mysql", "information_schema", "performance_schema", "sys"];
 /// A server leaves the first when it stops, and the second when it crashes. The agent's uses other names.
 const TRACES: [&str; 2] = ["ib_buffer_pool", "ibtmp1"];
+/// Relative to the data directory, because a socket's path has at most 107 bytes.
 const SOCKET: &str = "basic-agent.sock";
 /// The log is trimmed by whole files.
 const LOG_FILES: u64 = 8;
@@ -89,7 +90,7 @@ impl Mysql {
     fn server_in(&self, directory: &Directory, node: &Node) -> Tool {
         let server = (self.server(&self.program))
             .option("datadir", directory.path.display())
-            .option("socket", directory.join(SOCKET).display())
+            .option("socket", SOCKET)
             .option("pid-file", directory.join("basic-agent.pid").display())
             .option("server-id", node.id % u64::from(u32::MAX) + 1)
             .args([
@@ -148,7 +149,11 @@ impl Mysql {
             "--max-allowed-packet=1G",
             "--default-character-set=utf8mb4",
         ];
-        Ok(self.tool("mariadb", "mysql")?.args(options))
+        // A failed statement may hold a password or rows.
+        let quiet = self
+            .is_mariadb
+            .then_some("--loose-skip-print-query-on-error");
+        Ok(self.tool("mariadb", "mysql")?.args(options).args(quiet))
     }
 }
 
@@ -217,7 +222,7 @@ impl Engine for Mysql {
         true
     }
 
-    fn launch(&self, start: &Start<'_>) -> Result<Launch> {
+    async fn launch(&self, start: &Start<'_>) -> Result<Launch> {
         TRACES
             .iter()
             .try_for_each(|name| self.directory.remove(name))?;

@@ -184,6 +184,8 @@ impl Session for Connection {
             applied,
             writable,
             streaming: receiving == "Yes",
+            has_given_up: receiving == "No",
+            is_paused: false,
             waiting,
             interruption: Some(field("Last_IO_Error", "Last_IO_Error"))
                 .filter(|error| !error.is_empty()),
@@ -191,55 +193,80 @@ impl Session for Connection {
         })
     }
 
+    /// Discards the relay log, as MariaDB would anyway, and tells a new copy where it is.
+    async fn resume(&self) -> Result<()> {
+        self.rows("RESET REPLICA ALL").await?;
+        if !self.engine.is_mariadb {
+            return Ok(());
+        }
+        if let Some(position) = self.engine.directory.read(COPY_POSITION)? {
+            let position = literal(&String::from_utf8_lossy(&position));
+            self.rows(&format!("SET GLOBAL gtid_slave_pos = {position}"))
+                .await?;
+            self.engine.directory.remove(COPY_POSITION)?;
+        }
+        // Otherwise a standby at an earlier position would take this log for complete.
+        if self
+            .column("SELECT @@gtid_binlog_state = '' AND @@gtid_slave_pos <> ''")
+            .await?
+            == ["1"]
+        {
+            self.rows("SET GLOBAL gtid_binlog_state = @@gtid_slave_pos")
+                .await?;
+        }
+        Ok(())
+    }
+
     async fn follow(&self, upstream: u16) -> Result<()> {
-        let (config, directory) = (&self.engine.config, &self.engine.directory);
+        let config = &self.engine.config;
         let (user, password) = (
             literal(config.endpoint().user),
             literal(&config.url.password()?.unwrap_or_default()),
         );
-        let start = match self.engine.is_mariadb {
-            true => "START REPLICA".to_owned(),
-            false => format!("START REPLICA USER = {user} PASSWORD = {password}"),
-        };
         let status = self.rows("SHOW REPLICA STATUS").await?.pop();
-        let applying =
-            status.and_then(|row| row.get(self.either("Slave_SQL_Running", "Replica_SQL_Running")));
-        // Restarting both threads would discard the relay log, with transactions that it has confirmed.
-        if text(applying.as_ref()) != "Yes" {
-            let copied = std::fs::read_to_string(directory.join(COPY_POSITION));
-            let position =
-                copied.map_or("@@gtid_current_pos".to_owned(), |copied| literal(&copied));
-            let statements = match self.engine.is_mariadb {
-                true => format!(
-                    "SET GLOBAL rpl_semi_sync_slave_enabled = ON, GLOBAL gtid_slave_pos = {position};
-                    CHANGE MASTER TO MASTER_HOST = '127.0.0.1', MASTER_PORT = {upstream}, MASTER_USER = {user},
-                    MASTER_PASSWORD = {password}, MASTER_USE_GTID = slave_pos, MASTER_SSL = 0, MASTER_CONNECT_RETRY = 1"
-                ),
-                false => format!(
-                    "SET GLOBAL rpl_semi_sync_replica_enabled = ON;
-                    CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {upstream}, SOURCE_AUTO_POSITION = 1,
-                    GET_SOURCE_PUBLIC_KEY = 1, SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 0"
-                ),
-            };
-            let mut connection = self.connection.lock().await;
-            connection
-                .query_drop(format!("STOP REPLICA; RESET REPLICA ALL; {statements}"))
-                .await?;
-            directory.remove(COPY_POSITION)?;
+        let receiving =
+            status.and_then(|row| row.get(self.either("Slave_IO_Running", "Replica_IO_Running")));
+        if !matches!(text(receiving.as_ref()).as_str(), "" | "No") {
+            return Ok(());
         }
-        self.rows(&start).await.map(drop)
+        // Restarting both threads discards the relay log, which may hold confirmed transactions.
+        self.secure().await?;
+        let statements = match self.engine.is_mariadb {
+            true => format!(
+                "SET GLOBAL rpl_semi_sync_slave_enabled = ON, GLOBAL gtid_slave_pos = @@gtid_current_pos;
+                CHANGE MASTER TO MASTER_HOST = '127.0.0.1', MASTER_PORT = {upstream}, MASTER_USER = {user},
+                MASTER_PASSWORD = {password}, MASTER_USE_GTID = slave_pos, MASTER_SSL = 0, MASTER_CONNECT_RETRY = 1;
+                START REPLICA"
+            ),
+            false => format!(
+                "SET GLOBAL rpl_semi_sync_replica_enabled = ON;
+                CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {upstream}, SOURCE_AUTO_POSITION = 1,
+                GET_SOURCE_PUBLIC_KEY = 1, SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 0;
+                START REPLICA USER = {user} PASSWORD = {password}"
+            ),
+        };
+        let mut connection = self.connection.lock().await;
+        Ok(connection
+            .query_drop(format!("STOP REPLICA; RESET REPLICA ALL; {statements}"))
+            .await?)
     }
 
-    async fn promote(&self, start: &Log, lineage: &Lineage) -> Result<()> {
+    async fn secure(&self) -> Result<()> {
         loop {
             let now = self.observe().await?;
-            if now.applied.covers(start) {
-                break;
+            if now
+                .received
+                .is_some_and(|received| now.applied.covers(&received))
+            {
+                return Ok(());
             } else if let Some(cause) = now.broken {
                 return Err(Error::new(Code::Server, cause));
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    async fn promote(&self, _: &Log, lineage: &Lineage) -> Result<()> {
         self.rows("STOP REPLICA").await?;
         self.rows("RESET REPLICA ALL").await?;
         self.require(&Confirmation::ByOneOf([].into())).await?;

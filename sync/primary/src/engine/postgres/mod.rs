@@ -15,7 +15,7 @@ use basic_writer::{Confirmation, Node};
 use rustix::process::Pid;
 
 use super::{Contents, Engine, Session, Source, Start, not_a_data_directory};
-use crate::directory::{Directory, Owner, failed};
+use crate::directory::Directory;
 use crate::server::{Launch, Launcher};
 use crate::tool::{self, Tool};
 use crate::{Config, Result};
@@ -25,6 +25,14 @@ const STANDBYS_FILE: &str = "basic-agent-standbys.conf";
 const LOCK_FILE: &str = "postmaster.pid";
 const STANDBY_SIGNAL: &str = "standby.signal";
 const OWN_SETTINGS: [&str; 3] = ["postgresql.conf", "pg_hba.conf", "pg_ident.conf"];
+/// Settings, with their labels in the output of `pg_controldata`.
+const LIMITS: [(&str, &str); 5] = [
+    ("max_connections", "max_connections"),
+    ("max_worker_processes", "max_worker_processes"),
+    ("max_wal_senders", "max_wal_senders"),
+    ("max_prepared_transactions", "max_prepared_xacts"),
+    ("max_locks_per_transaction", "max_locks_per_xact"),
+];
 /// Objects from this id on are users'.
 const FIRST_USER_OID: u32 = 16384;
 /// Creates the roles that are missing, and empties the database.
@@ -39,10 +47,7 @@ pub(super) struct Postgres {
 }
 
 impl Postgres {
-    pub(super) async fn open(config: Arc<Config>, mut directory: Directory) -> Result<Self> {
-        if directory.owner.user == 0 && directory.names()?.is_empty() {
-            directory.owner = account("postgres", directory.owner).await?;
-        }
+    pub(super) async fn open(config: Arc<Config>, directory: Directory) -> Result<Self> {
         let stored = fs::read_to_string(directory.join("PG_VERSION")).ok();
         let stored = stored.as_deref().map(str::trim);
         let program = match config.command.first() {
@@ -96,6 +101,7 @@ impl Postgres {
             .args(["--no-password"])
             .option("host", host)
             .option("port", port);
+        let tool = tool.variable("PGSSLMODE", Some("disable".to_owned()));
         Ok(tool.option("username", self.config.endpoint().user))
     }
 
@@ -104,6 +110,37 @@ impl Postgres {
         let url = self.config.endpoint();
         let tool = self.client(name, url.host, url.port)?;
         Ok(tool.variable("PGDATABASE", Some(url.name.to_owned())))
+    }
+
+    /// A standby cannot replay the log of a server with higher limits, and each node may have its own settings.
+    async fn raised_limits(&self, server: &Tool) -> Result<Vec<String>> {
+        let control = self
+            .tool("pg_controldata")?
+            .variable("LC_ALL", Some("C".to_owned()));
+        let control = control
+            .option("pgdata", self.directory.path.display())
+            .run()
+            .await?;
+        let mut options = Vec::new();
+        for (name, label) in LIMITS {
+            let needed = control
+                .lines()
+                .find_map(|line| line.strip_prefix(label)?.rsplit(' ').next()?.parse().ok());
+            let own: Option<u64> = server
+                .clone()
+                .args(["-C", name])
+                .run()
+                .await?
+                .trim()
+                .parse()
+                .ok();
+            options.extend(
+                needed
+                    .filter(|_| own < needed)
+                    .map(|needed| format!("--{name}={needed}")),
+            );
+        }
+        Ok(options)
     }
 
     /// PostgreSQL mistakes a killed server that nobody has reaped for a running one. The rest of the
@@ -182,7 +219,16 @@ impl Engine for Postgres {
         };
         // After a crash, the id may be another process's.
         let directory = fs::read_link(format!("/proc/{}/cwd", pid.as_raw_pid()));
-        directory.is_ok_and(|directory| directory == self.directory.path)
+        let is_server = || {
+            let status = fs::read_to_string(format!("/proc/{}/status", pid.as_raw_pid()));
+            status.is_ok_and(|status| {
+                status.starts_with("Name:\tpost") && !status.contains("State:\tZ")
+            })
+        };
+        directory.map_or_else(
+            |_| is_server(),
+            |directory| directory == self.directory.path,
+        )
     }
 
     fn has_run_unsupervised(&self) -> bool {
@@ -199,7 +245,7 @@ impl Engine for Postgres {
         false
     }
 
-    fn launch(&self, start: &Start<'_>) -> Result<Launch> {
+    async fn launch(&self, start: &Start<'_>) -> Result<Launch> {
         let included = literal(&self.settings_file().display().to_string());
         let settings = format!("include {included}\ninclude '{STANDBYS_FILE}'\n");
         self.directory.write(SETTINGS_FILE, settings.as_bytes())?;
@@ -232,7 +278,11 @@ impl Engine for Postgres {
             .option("wal_retrieve_retry_interval", "100ms")
             .option("wal_keep_size", format!("{}MB", self.config.log_max >> 20))
             .variable("PGPASSWORD", self.config.url.password()?);
-        Ok(Launch::new(tool, true))
+        let limits = match start.as_standby {
+            true => self.raised_limits(&tool).await?,
+            false => Vec::new(),
+        };
+        Ok(Launch::new(tool.args(limits), true))
     }
 
     fn uninstall(&self) -> Result<()> {
@@ -270,18 +320,14 @@ impl Engine for Postgres {
             .client("pg_basebackup", "127.0.0.1", source.port)?
             .option("pgdata", target.path.display());
         let backup = backup.args(["--checkpoint=fast", "--wal-method=stream", "--no-manifest"]);
-        backup
-            .variable("PGSSLMODE", Some("disable".to_owned()))
-            .run()
-            .await?;
+        backup.run().await?;
         // The source may keep its settings elsewhere.
         for name in OWN_SETTINGS
             .into_iter()
             .filter(|name| !target.join(name).exists())
         {
-            let own = self.directory.join(name);
-            if own.exists() {
-                target.write(name, &fs::read(&own).map_err(failed(&own))?)?;
+            if let Some(own) = self.directory.read(name)? {
+                target.write(name, &own)?;
             }
         }
         target.write(STANDBY_SIGNAL, b"")
@@ -330,18 +376,6 @@ fn installed(major: Option<&str>) -> Result<PathBuf> {
     candidates
         .find(|program| program.is_file())
         .map_or_else(|| tool::find(&["postgres"], None), Ok)
-}
-
-/// The ids of a user of this host.
-async fn account(name: &str, caller: Owner) -> Result<Owner> {
-    let id = Tool::new(Path::new("id"), caller);
-    let (user, group) = (
-        id.clone().args(["-u", name]).run().await?,
-        id.args(["-g", name]).run().await?,
-    );
-    let number = |text: String| text.trim().parse().unwrap_or(0);
-    let (user, group) = (number(user), number(group));
-    Ok(Owner { user, group })
 }
 
 fn standby_name(node: &Node) -> String {

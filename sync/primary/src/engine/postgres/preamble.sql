@@ -21,6 +21,8 @@ SELECT $sql$DO $do$ DECLARE name text; BEGIN
     PERFORM lo_unlink(oid) FROM pg_largeobject_metadata;
 END $do$;$sql$
 UNION ALL
-SELECT format('CREATE SCHEMA public AUTHORIZATION %s; GRANT %s ON SCHEMA public TO PUBLIC;', nspowner::regrole,
-    CASE WHEN current_setting('server_version_num')::int < 150000 THEN 'ALL' ELSE 'USAGE' END)
+SELECT format('CREATE SCHEMA public AUTHORIZATION %s; GRANT %s ON SCHEMA public TO PUBLIC; COMMENT ON SCHEMA public IS %L;',
+    nspowner::regrole,
+    CASE WHEN current_setting('server_version_num')::int < 150000 THEN 'ALL' ELSE 'USAGE' END,
+    obj_description(oid, 'pg_namespace'))
 FROM pg_namespace WHERE nspname = 'public'

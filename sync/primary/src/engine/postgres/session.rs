@@ -25,7 +25,8 @@ const OBSERVE: &str = "SELECT NOT standby, \
     (CASE WHEN NOT standby THEN applied WHEN received IS NOT NULL THEN greatest(received, applied) END - '0/0')::int8, \
     (applied - '0/0')::int8, (SELECT status = 'streaming' FROM pg_stat_get_wal_receiver()), \
     CASE WHEN EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep') THEN \
-    (SELECT coalesce(max(flush_lsn) - '0/0', 0)::int8 FROM pg_stat_get_wal_senders() WHERE sync_priority > 0) END \
+    (SELECT coalesce(max(flush_lsn) - '0/0', 0)::int8 FROM pg_stat_get_wal_senders() WHERE sync_priority > 0) END, \
+    CASE WHEN standby THEN pg_is_wal_replay_paused() END \
     FROM (SELECT pg_is_in_recovery() AS standby, pg_last_wal_receive_lsn() AS received, \
     CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END AS applied) AS log";
 const OLDEST: &str = "SELECT ('x' || substr(name, 1, 8) || '00000000')::bit(64)::int8 \
@@ -104,6 +105,7 @@ impl Session for Connection {
             applied: Log::at(number(2).unwrap_or(0)),
             streaming: row.get::<_, Option<bool>>(3) == Some(true),
             waiting: number(4),
+            is_paused: row.get::<_, Option<bool>>(5) == Some(true),
             ..Observation::default()
         })
     }
