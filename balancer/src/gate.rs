@@ -14,6 +14,16 @@ pub trait WriteGate: Debug + Send + Sync {
     ///
     /// An error becomes the `detail` of a 503 response with the code `not-sent`.
     fn admit(&self) -> GateFuture<'_, Result<Box<dyn WritePermit>, String>>;
+
+    /// Whether every request passes the gate, as if it were a write.
+    fn covers_reads(&self) -> bool {
+        false
+    }
+
+    /// How long a request that was not sent waits for a reachable writer.
+    fn failover_timeout(&self) -> std::time::Duration {
+        std::time::Duration::from_secs(10)
+    }
 }
 
 /// Permission for one attempt of a write.

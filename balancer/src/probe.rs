@@ -158,6 +158,25 @@ impl Probe {
         ProbeHandle { health, task }
     }
 
+    /// Like [`Probe::following`], for an app that is meant to run only at times. It counts as
+    /// healthy unless `is_due` holds, and from then on until its checks fail.
+    pub fn following_while(
+        settings: watch::Receiver<(ProbeConfig, ProbeOptions)>,
+        mut is_due: watch::Receiver<bool>,
+    ) -> ProbeHandle {
+        let (publisher, health) = watch::channel(Tally::healthy().health(SystemTime::now()));
+        let task = tokio::spawn(async move {
+            while is_due.wait_for(|is_due| *is_due).await.is_ok() {
+                tokio::select! {
+                    () = probe(settings.clone(), Tally::healthy(), publisher.clone()) => {}
+                    () = async { drop(is_due.wait_for(|is_due| !is_due).await) } => {}
+                }
+                publisher.send_replace(Tally::healthy().health(SystemTime::now()));
+            }
+        });
+        ProbeHandle { health, task }
+    }
+
     /// A probe that never checks, for a node without an app.
     pub fn idle() -> ProbeHandle {
         let (publisher, health) = watch::channel(Tally::new(1, 1).health(SystemTime::now()));

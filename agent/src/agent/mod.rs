@@ -11,6 +11,7 @@ mod open;
 mod signals;
 mod start;
 mod traffic;
+pub(crate) mod writer;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -140,6 +141,7 @@ struct Agent {
     records: Records,
     database: Option<Database>,
     voter: Option<Voter>,
+    roles: writer::Roles,
     files: Files,
     events: Events,
     proxy: RunningProxy,
@@ -161,7 +163,7 @@ impl Agent {
         let database = self.database.clone();
         let files = self.files.clone();
         let supervisor = self.apps.supervisor().clone();
-        let began = self.began;
+        let (began, roles) = (self.began, self.roles.clone());
         async move {
             announce(&cluster, AnnouncedState::CatchingUp).await;
             readiness::caught_up(&cluster, &replica).await;
@@ -169,7 +171,9 @@ impl Agent {
             if let Some(database) = database {
                 database.started().await;
             }
+            roles.writer.started().await;
             supervisor.start().await;
+            roles.placement.inspect(|placement| placement.start());
             announce(&cluster, AnnouncedState::Active).await;
             systemd::notify("READY=1");
             info!(took_ms = began.elapsed().as_millis(), "ready");
@@ -215,6 +219,9 @@ impl Agent {
         }
         // First, or the planned stop of the app would be reported as a failure.
         self.probe.stop().await;
+        if let Some(placement) = &self.roles.placement {
+            placement.stop().await;
+        }
         self.apps
             .stop_local(limit.saturating_sub(drain_began.elapsed()))
             .await;
@@ -222,9 +229,7 @@ impl Agent {
             database.flush().await;
         }
         let resigning = async {
-            if let Some(database) = &self.database {
-                database.leave().await;
-            }
+            self.roles.writer.leave().await;
             if let Some(voter) = &self.voter {
                 voter.leave().await;
             }
@@ -234,9 +239,7 @@ impl Agent {
                 "no other node has taken this node's role or vote; the cluster may wait for its return"
             );
         }
-        if let Some(database) = &self.database {
-            database.stop().await;
-        }
+        self.roles.writer.stop().await;
         self.replica.end_writes();
         if !self.replica.flush(FLUSH_MAX).await {
             warn!(

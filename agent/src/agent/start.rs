@@ -81,6 +81,7 @@ impl Agent {
         );
         let context = Context {
             apps: &apps,
+            roles: &traffic.roles,
             config: &config,
             core: &core,
             monitor: &monitor,
@@ -111,6 +112,7 @@ impl Agent {
             records: core.records,
             database,
             voter: traffic.voter,
+            roles: traffic.roles,
             files,
             events: core.events,
             proxy,

@@ -3,14 +3,13 @@
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-use basic_agent_autopilot::database_server;
 use basic_agent_autopilot::supervisor::Supervisor;
 use basic_agent_config::ApplicationConfig;
 use basic_agent_links::Links;
 use basic_agent_observe::traces::Traces;
 use basic_agent_peer::link::{LinkKeys, LinkStream};
 use basic_agent_rollout::splits::{self, Splits};
-use basic_agent_wiring::primary;
+
 use basic_balancer::probe::{Probe, ProbeHandle};
 use basic_balancer::{Balancer, Proxy, RunningProxy, Target};
 use basic_sql::Database;
@@ -35,6 +34,7 @@ use crate::wiring::{database, health, probes, readiness, routing, voting};
 use super::RELAY_TASK;
 use super::core::Core;
 use super::open::OpenedTraffic;
+use super::writer::Roles;
 
 /// Queued peer connections for the app or the database; many arrive at once when a load begins.
 const INCOMING_APP_WAITING: usize = 256;
@@ -45,6 +45,7 @@ pub(super) struct Traffic {
     pub(super) scrub: Scrub,
     pub(super) database: Option<Database>,
     pub(super) voter: Option<Voter>,
+    pub(super) roles: Roles,
     pub(super) supervisor: Arc<Supervisor>,
     pub(super) registry: Registry,
     pub(super) probe: ProbeHandle,
@@ -61,7 +62,7 @@ impl Traffic {
     pub(super) async fn start(
         opened: OpenedTraffic,
         settings: &watch::Receiver<Arc<Config>>,
-        _application: &ApplicationConfig,
+        application: &ApplicationConfig,
         draining: watch::Receiver<bool>,
         closed: watch::Receiver<bool>,
         tasks: &mut Tasks,
@@ -92,8 +93,8 @@ impl Traffic {
             ..
         } = &core;
         let isolation = Isolation::at_start(config, cluster, records);
-        let voting =
-            voting::open(config, cluster, &core.rpc).map_err(RunError::feature("voting"))?;
+        let voting = voting::open(config, application, cluster, &core.rpc)
+            .map_err(RunError::feature("voting"))?;
         let (voter, voting) = voting.unzip();
         if let Some(voting) = voting {
             tasks.spawn("voting", voting);
@@ -115,22 +116,34 @@ impl Traffic {
             )
         };
         let (database, replicating) = database.map(open).unzip();
-        let opened = voter.clone().and_then(|voter| {
-            let launcher = database_server::launcher();
-            primary::open(config, cluster, core.advertised, &core.rpc, voter, launcher)
-        });
-        let (primary, running_server) = opened.unzip();
-        if let Some((database, primary)) = database.as_ref().zip(primary.clone()) {
-            database.delegate(Arc::new(primary));
-        }
         let (supervisor, supervising) = Supervisor::new(
             settings.clone(),
             cluster.identity().id.as_str(),
             app.clone(),
         );
         tasks.spawn("app supervision", supervising);
-        let (registry, probe) =
-            start_routing(settings, &core, &proxy, &balancer, app, &database, tasks);
+        let (roles, running_server) = Roles::open(
+            (config, application),
+            &core,
+            voter.as_ref(),
+            database.as_ref(),
+            &supervisor,
+            tasks,
+        )?;
+        let is_probed = roles
+            .placement
+            .as_ref()
+            .map(|placement| placement.is_probed());
+        let is_probed = is_probed.filter(|is_probed| !*is_probed.borrow());
+        let (registry, probe) = start_routing(
+            settings,
+            &core,
+            &proxy,
+            &balancer,
+            (app, is_probed),
+            &database,
+            tasks,
+        );
         // Before there is anybody to send requests to, clients wait in the kernel's queue.
         readiness::discover(config, core.advertised, cluster, replica).await;
         let operations = Operations::new(
@@ -162,7 +175,7 @@ impl Traffic {
                 database
                     .clone()
                     .zip(voter.clone())
-                    .filter(|_| primary.is_none()),
+                    .filter(|_| roles.primary.is_none()),
                 cluster.clone(),
                 core.advertised,
             );
@@ -186,9 +199,9 @@ impl Traffic {
         }
         let traces = features::observe::traces(config, &core, tasks)?;
         let proxy = proxy.with_tracer(traces.clone().map(|traces| traces as _));
-        let proxy = match primary {
-            Some(primary) => proxy.with_write_gate(primary::gate(primary)),
-            None => database::gate(proxy, database.as_ref(), config).await,
+        let proxy = match roles.gate(database.as_ref(), config).await {
+            Some(gate) => proxy.with_write_gate(gate),
+            None => proxy,
         };
         let proxy = proxy.run()?;
         Ok(Self {
@@ -197,6 +210,7 @@ impl Traffic {
             scrub,
             database,
             voter,
+            roles,
             supervisor,
             registry,
             probe,
@@ -286,7 +300,7 @@ fn start_routing(
     core: &Core,
     proxy: &Proxy,
     balancer: &Balancer,
-    app: Target,
+    (app, is_probed): (Target, Option<watch::Receiver<bool>>),
     database: &Option<Database>,
     tasks: &mut Tasks,
 ) -> (Registry, ProbeHandle) {
@@ -332,7 +346,7 @@ fn start_routing(
         ),
     );
 
-    let (probe, following) = probes::app(settings.clone(), app);
+    let (probe, following) = probes::app_while(settings.clone(), app, is_probed);
     tasks.spawn("probe settings", following);
     tasks.spawn(
         "app health",

@@ -1,4 +1,6 @@
-//! App supervision, scheduled backups, scaling advice and service discovery.
+//! App supervision, jobs, scheduled backups, scaling advice and service discovery.
+
+use std::sync::Arc;
 
 use basic_agent_autopilot::backups::Backups;
 use basic_agent_autopilot::scaling::Advisor;
@@ -12,8 +14,16 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
     let (config, core) = (context.config, context.core);
     if !config.launch.command.words().is_empty() {
         features.monitored.push(context.apps.supervisor().clone());
+    }
+    let (jobs, writer) = (context.roles.jobs.clone(), context.roles.writer.clone());
+    if !config.launch.command.words().is_empty() || !jobs.list().is_empty() {
         connect_shared_files(context, tasks);
     }
+    features.monitored.push(jobs.clone());
+    features.monitored.push(Arc::new(writer.clone()));
+    features
+        .routes
+        .push(api::jobs::routes(jobs, writer, context.audit.clone()));
     let node = core.cluster.identity().id.as_str();
     let backups = Backups::new(
         config,

@@ -23,6 +23,7 @@ use basic_sql::Database;
 use tokio::sync::watch;
 
 use crate::agent::core::Core;
+use crate::agent::writer::Roles;
 use crate::api::Features;
 use crate::config::Config;
 use crate::error::RunError;
@@ -40,6 +41,7 @@ pub(crate) struct Context<'a> {
     pub(crate) splits: &'a Arc<Splits>,
     pub(crate) links: &'a Arc<Links>,
     pub(crate) apps: &'a Arc<Apps>,
+    pub(crate) roles: &'a Roles,
     pub(crate) core: &'a Core,
     pub(crate) monitor: &'a Monitor,
     pub(crate) series: Series,

@@ -218,7 +218,10 @@ pub(super) async fn attempt_until_answered<A: Asker>(
     let mut attempts = Attempts::default();
     let mut via = Via::PooledOrNew;
     let mut tried = Vec::new();
-    let gate = worker.gate.as_deref().filter(|_| options.is_write());
+    let gate = worker
+        .gate
+        .as_deref()
+        .filter(|gate| options.is_write() || gate.covers_reads());
     let write = gate.map(|gate| Box::new(Write::new(gate, timers)));
     let write = write.as_deref();
     let conclude = |failure| match write {

@@ -14,9 +14,6 @@ use crate::gate::{WriteGate, WritePermit};
 /// Delay between two attempts of a pinned write.
 const BACKOFF: Duration = Duration::from_millis(50);
 
-/// How long an unsent write waits for a reachable writer.
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// One write, across all of its attempts.
 pub(super) struct Write<'a> {
     gate: &'a dyn WriteGate,
@@ -62,7 +59,7 @@ impl<'a> Write<'a> {
     pub(super) fn awaits_failover(&self, now: Instant) -> bool {
         let since = self.unreachable_since.get().unwrap_or(now);
         self.unreachable_since.set(Some(since));
-        now.saturating_duration_since(since) < FAILOVER_TIMEOUT
+        now.saturating_duration_since(since) < self.gate.failover_timeout()
     }
 
     /// Releases the permit and delays the next attempt. Fails if the client has disconnected meanwhile.

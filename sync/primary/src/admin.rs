@@ -16,7 +16,7 @@ use crate::engine::{self, Contents};
 use crate::history::Log;
 use crate::peers::{Purpose, read};
 use crate::view::{Adoption, Goal, Route, View};
-use crate::{Config, Primary, Result, TICK};
+use crate::{Config, Primary, Result, TICK, pages};
 
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a standby may take to apply the log before it is compared.
@@ -29,6 +29,9 @@ type Checksums = BTreeMap<String, String>;
 /// # Errors
 /// If the server or its data directory cannot be used.
 pub async fn examine(config: Config) -> Result<Plan> {
+    if !config.has_server() {
+        return pages::examine(&config).await;
+    }
     let config = Arc::new(config);
     let engine = engine::open(&config).await?;
     let mut plan = empty_plan(&config, engine.version());
@@ -59,6 +62,9 @@ pub async fn examine(config: Config) -> Result<Plan> {
 /// # Errors
 /// If a server is running on it, or it cannot be changed.
 pub async fn uninstall(config: Config) -> Result<Outcome> {
+    if !config.has_server() {
+        return pages::forget(&config).map(|()| Outcome::default());
+    }
     let engine = engine::open(&Arc::new(config)).await?;
     if engine.is_in_use() {
         return Err(engine::in_use(engine.directory()).next("stop the agent and the server first"));
@@ -68,7 +74,7 @@ pub async fn uninstall(config: Config) -> Result<Outcome> {
     Ok(Outcome::default())
 }
 
-fn empty_plan(config: &Config, version: &str) -> Plan {
+pub(crate) fn empty_plan(config: &Config, version: &str) -> Plan {
     Plan {
         database: format!(
             "{} ({version} in {})",
@@ -122,6 +128,13 @@ impl basic_sql::Primary for Primary {
     }
 
     async fn plan(&self) -> Result<Plan> {
+        if !self.0.config.has_server() {
+            let installed = self.view().member().is_some();
+            return Ok(Plan {
+                installed,
+                ..empty_plan(&self.0.config, "SQLite")
+            });
+        }
         let (engine, session) = self.writer_session().await?;
         let mut plan = empty_plan(&self.0.config, engine.version());
         (plan.installed, plan.tables, plan.problems) =
@@ -272,11 +285,20 @@ impl basic_sql::Primary for Primary {
     }
 
     async fn backup(&self, file: &File) -> Result<()> {
-        self.dump(file).await
+        match self.0.config.has_server() {
+            true => self.dump(file).await,
+            false => self.backup_pages(self.0.store.clone(), file).await,
+        }
     }
 
     async fn restore(&self, dump: File, delete_newer: bool) -> Result<Outcome> {
-        self.load(dump, delete_newer).await
+        match self.0.config.has_server() {
+            true => self.load(dump, delete_newer).await,
+            false => {
+                self.restore_pages(self.0.store.clone(), dump, delete_newer)
+                    .await
+            }
+        }
     }
 }
 
@@ -284,7 +306,10 @@ impl Primary {
     /// Those of this node's server, once it has applied `log`.
     pub(crate) async fn checksums(&self, log: &Log) -> Result<Checksums> {
         let caught_up = self.found(|view| {
-            let server = view.local.engine.clone().zip(view.local.port);
+            let server = view
+                .local
+                .port
+                .map(|port| (view.local.engine.clone(), port));
             server.filter(|_| {
                 view.local
                     .current()
@@ -293,7 +318,10 @@ impl Primary {
         });
         let late = |_| Error::new(Code::Busy, "its server has not caught up with the writer");
         let (engine, port) = timeout(CATCH_UP_TIMEOUT, caught_up).await.map_err(late)?;
-        engine.connect(port).await?.checksums().await
+        match engine {
+            Some(engine) => engine.connect(port).await?.checksums().await,
+            None => self.page_checksums(self.0.store.clone()).await,
+        }
     }
 
     async fn checksums_of(&self, node: &str, log: Log) -> Result<Checksums> {

@@ -92,6 +92,15 @@ impl Directory {
         Ok(Self { path, owner })
     }
 
+    /// Only for looking at it and beside it.
+    pub(crate) fn unchecked(path: &Path) -> Self {
+        let path = std::path::absolute(path).unwrap_or_default();
+        Self {
+            path,
+            owner: Owner { user: 0, group: 0 },
+        }
+    }
+
     pub(crate) fn join(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
@@ -210,7 +219,7 @@ impl Directory {
 
     /// Puts `copy`, which is in the staging directory, in this directory's place.
     pub(crate) fn replace(&self, copy: &Self, previous: Previous) -> Result<()> {
-        let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ");
+        let time = timestamp();
         let moved = match previous {
             Previous::Unique => self.sibling(&format!("{SAVED}{time}")),
             Previous::WithoutTables => self.sibling(&format!(".empty-{time}")),
@@ -268,6 +277,13 @@ fn failed(path: &Path) -> impl Fn(io::Error) -> Error + use<> {
                 .next("check [database] data_dir; the agent must be able to write to it and to its parent"),
         }
     }
+}
+
+/// The time, for the name of a file.
+pub(crate) fn timestamp() -> String {
+    jiff::Timestamp::now()
+        .strftime("%Y%m%dT%H%M%S%.3fZ")
+        .to_string()
 }
 
 fn missing_is_fine(result: io::Result<()>) -> io::Result<()> {

@@ -39,17 +39,13 @@ impl Primary {
         let (engine, session) = self.writer_session().await?;
         let has_tables = !session.tables().await?.is_empty();
         if has_tables && !delete_newer {
-            return Err(Error::new(
-                Code::Invalid,
-                "a restore replaces the whole database, and this one has tables",
-            )
-            .next("add --delete-newer; the current database is saved to a file first"));
+            return Err(self::has_tables());
         }
         session.create_database().await?;
         let directory = &self.0.config.directory;
         let saved = directory.join(format!(
             "before-restore-{}.sql",
-            jiff::Timestamp::now().as_millisecond()
+            crate::directory::timestamp()
         ));
         if has_tables {
             DirBuilder::new()
@@ -130,4 +126,12 @@ impl Primary {
         }
         Ok(dump.rewind()?)
     }
+}
+
+pub(crate) fn has_tables() -> Error {
+    Error::new(
+        Code::Invalid,
+        "a restore replaces the whole database, and this one has tables",
+    )
+    .next("add --delete-newer; the current database is saved to a file first")
 }

@@ -8,7 +8,9 @@
 //! - `history`: positions in the engine's log, and whose log continues whose. No IO.
 //! - `directory`, `tool`, `engine`: the data directory, and all that differs between the engines.
 //! - `view`, `report`: what this node knows about all nodes, and what follows from it. No IO.
-//! - `server`, `keeper`, `probe`: run the server, bring it to the view's goal, and observe it.
+//! - `pursuit`: the loop that follows the view's goal.
+//! - `server`, `keeper`, `probe`: run the server, bring it to that goal, and observe it.
+//! - `pages`: the same for SQLite, which has no server.
 //! - `peers`, `relay`: the connections to other agents, and those of clients.
 //! - `admin`, `dump`: operators' commands.
 //!
@@ -20,15 +22,17 @@ mod dump;
 mod engine;
 mod history;
 mod keeper;
+mod pages;
 mod peers;
 mod probe;
+mod pursuit;
 mod relay;
 mod report;
 mod server;
 mod tool;
 mod view;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -41,6 +45,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
 
 pub use admin::{examine, uninstall};
+pub use pages::Permit;
 pub use server::{Launch, Launcher};
 
 use self::view::{Access, Status, View};
@@ -58,7 +63,7 @@ pub struct Config {
     pub node: String,
     /// Where the relay listens, and an administrator's account.
     pub url: DatabaseUrl,
-    /// The server's data directory.
+    /// The server's data directory, or SQLite's file.
     pub data_dir: PathBuf,
     /// The server and its options. Empty for the installed one.
     pub command: Vec<String>,
@@ -66,32 +71,44 @@ pub struct Config {
     pub socket: Option<PathBuf>,
     /// The bytes of log that are kept for an absent standby.
     pub log_max: u64,
-    /// A private directory for dumps.
+    /// The app's directories by name, if the SQLite files in them are to be replicated.
+    pub directories: BTreeMap<String, PathBuf>,
+    /// A private directory for dumps and state.
     pub directory: PathBuf,
 }
 
 impl Config {
-    /// Settings for the installed server. `None` if `url` is SQLite's.
-    pub fn new(
-        node: &str,
-        url: DatabaseUrl,
-        data_dir: PathBuf,
-        directory: PathBuf,
-    ) -> Option<Self> {
-        url.endpoint()?;
-        Some(Self {
+    /// Settings for the installed server, or for SQLite. Without a URL, the node only takes part in choosing a writer.
+    pub fn new(node: &str, url: Option<DatabaseUrl>, directory: PathBuf) -> Self {
+        let path = url.as_ref().and_then(|url| url.sqlite_path());
+        Self {
             node: node.to_owned(),
-            url,
-            data_dir,
+            data_dir: path.map(PathBuf::from).unwrap_or_default(),
+            url: url.unwrap_or_else(|| "sqlite:none".parse().expect("it is a valid URL")),
             command: Vec::new(),
             socket: None,
             log_max: 1 << 30,
+            directories: BTreeMap::new(),
             directory,
-        })
+        }
+    }
+
+    fn has_server(&self) -> bool {
+        self.url.endpoint().is_some()
+    }
+
+    fn sqlite_file(&self) -> Option<PathBuf> {
+        Some(self.data_dir.clone())
+            .filter(|path| !self.has_server() && !path.as_os_str().is_empty())
+    }
+
+    /// Whether there may be SQLite files to replicate.
+    fn has_files(&self) -> bool {
+        self.sqlite_file().is_some() || !self.directories.is_empty()
     }
 
     fn endpoint(&self) -> Endpoint<'_> {
-        self.url.endpoint().expect("checked by `Config::new`")
+        self.url.endpoint().expect("it is called only for a server")
     }
 }
 
@@ -104,6 +121,7 @@ struct Shared {
     connect: Connect,
     launcher: Launcher,
     voter: Voter,
+    store: Arc<pages::Store>,
     view: watch::Sender<View>,
     /// Projections of the view, which notify only when they change.
     status: watch::Sender<Status>,
@@ -122,6 +140,7 @@ impl Primary {
         let quorum = voter.quorum().borrow().clone();
         Self(Arc::new(Shared {
             view: watch::Sender::new(View::new(config.clone(), quorum, Instant::now())),
+            store: Arc::new(pages::Store::new(config.clone())),
             config,
             connect,
             launcher,
@@ -137,16 +156,52 @@ impl Primary {
 
     /// Runs until it is dropped, which stops the server. Set the membership before polling it.
     pub async fn run(&self) {
+        let (primary, store) = (self.clone(), self.0.store.clone());
         // The keeper waits for disks and processes, so it must not share a task with the others.
         let mut keeper = tokio::task::JoinSet::new();
-        keeper.spawn(keeper::run(self.clone()));
+        keeper.spawn(async move {
+            if !primary.0.config.has_server() {
+                primary.update(|view| view.listening = Some(Ok(())));
+                primary
+                    .clone()
+                    .pursue(pages::Keeper::new(primary, store))
+                    .await;
+            } else if let Ok(keeper) = keeper::Keeper::new(primary.clone()).await {
+                primary.pursue(keeper).await;
+            } else {
+                return tracing::error!("cannot listen on the loopback interface");
+            }
+            std::future::pending().await
+        });
+        let has_server = self.0.config.has_server();
         tokio::select! {
             _ = keeper.join_next() => {}
             () = self.follow_voter() => {}
             () = self.follow_peers() => {}
-            () = self.probe() => {}
-            () = self.relay() => {}
+            () = self.probe(), if has_server => {}
+            () = self.relay(), if has_server => {}
         }
+    }
+
+    /// Waits until it differs from `permitted` whether an app that writes the SQLite files may run here.
+    pub async fn app_permission_changes(&self, permitted: bool) {
+        let mut access = self.0.access.subscribe();
+        let _ = access
+            .wait_for(|access| access.serving.is_some() != permitted)
+            .await;
+    }
+
+    /// Notes whether such an app runs. Returns false, and notes nothing, if it may not start.
+    pub fn set_app_running(&self, runs: bool) -> bool {
+        self.update(|view| {
+            view.app_runs = runs && view.access().serving.is_some();
+            view.app_runs
+        })
+    }
+
+    /// Sets the SQLite files in the app's directories, each as a directory's name, a slash and a path.
+    pub fn set_sqlite_files(&self, names: Vec<String>) {
+        self.update(|view| view.found_files = names);
     }
 
     /// Updates what is known about the cluster. Only `others` and `accepting` matter.

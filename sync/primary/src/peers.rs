@@ -210,14 +210,14 @@ impl Primary {
         mut stream: Box<dyn Stream>,
     ) -> io::Result<()> {
         let current = self.0.access.borrow().term;
-        let local = {
+        let (engine, port) = {
             let view = self.view();
-            view.local.engine.clone().zip(view.local.port)
+            (view.local.engine.clone(), view.local.port)
         };
         let is_current = term
             .zip(current)
             .is_some_and(|(theirs, own)| theirs.same_term(&own));
-        let Some((engine, port)) = local.filter(|_| is_current) else {
+        let Some(port) = port.filter(|_| is_current) else {
             let refusal = Error::new(
                 Code::NoWriter,
                 "that node's server is not running, or the writer has changed",
@@ -229,11 +229,12 @@ impl Primary {
         }
         write(&mut stream, &Ok::<(), Error>(())).await?;
         let serving = async {
-            match purpose {
-                Purpose::Checksums(applied) => {
+            match (purpose, engine) {
+                (Purpose::Checksums(applied), _) => {
                     write(&mut stream, &self.checksums(&applied).await).await
                 }
-                Purpose::Snapshot => {
+                (_, None) => crate::pages::serve(self.0.store.clone(), stream).await,
+                (Purpose::Snapshot, Some(engine)) => {
                     let tool = engine.snapshot(port).ok_or(io::ErrorKind::NotFound)?;
                     let mut running = tool
                         .spawn(Stdio::null(), Stdio::piped())
@@ -250,7 +251,7 @@ impl Primary {
                         .map_err(io::Error::other)?;
                     sent
                 }
-                Purpose::Replicate if engine.needs_confirmation_filter() => {
+                (Purpose::Replicate, Some(engine)) if engine.needs_confirmation_filter() => {
                     relay::join_standby(
                         stream,
                         connect_local(port).await?,

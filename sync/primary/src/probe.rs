@@ -65,6 +65,7 @@ impl Primary {
                     && view.local.service == Service::Serving
                     && !is_excused
                 {
+                    view.local.is_silent = has_timed_out;
                     view.observed(observation.map(|observation| Sample {
                         stamp: stamp.clone(),
                         observation,

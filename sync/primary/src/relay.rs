@@ -1,4 +1,4 @@
-//! Leads every connection to the URL's address to the writer's server. It does not read the
+//! Leads every connection to the URL's address to the writer's server. It does not parse the
 //! clients' bytes, so TLS, authentication and all of the protocol are the server's own.
 
 use std::fs::{self, Permissions};
@@ -82,9 +82,13 @@ impl Primary {
     async fn listen(&self) -> Result<SelectAll<Accepted>> {
         let (url, mut listeners) = (self.0.config.endpoint(), SelectAll::new());
         let failed = |address: String, error: io::Error| {
-            Error::new(Code::Server, format!("cannot listen on {address}: {error}")).next(
-                "stop and disable the system's database service; the agent runs the server itself",
-            )
+            let next = match error.kind() {
+                io::ErrorKind::AddrInUse => {
+                    "stop and disable the system's database service; the agent runs the server itself"
+                }
+                _ => "correct [database] url or socket",
+            };
+            Error::new(Code::Server, format!("cannot listen on {address}: {error}")).next(next)
         };
         let both: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
         for address in url
@@ -222,6 +226,9 @@ impl Primary {
             loop {
                 let length = responses.read(&mut buffer).await?;
                 self.0.traffic.fetch_add(1, Relaxed);
+                if reports_cancelled_wait(&buffer[..length]) {
+                    return to_client.shutdown().await;
+                }
                 let may_respond = gate
                     .wait_for(|access| !access.holding || access.serving != serving)
                     .await;
@@ -300,6 +307,15 @@ pub(crate) async fn join_standby(
         outcome = forward(responses, to_standby) => outcome,
         outcome = filtering => outcome,
     }
+}
+
+/// PostgreSQL names this routine in the warning that precedes the success of a commit whose wait was
+/// cancelled. Where the bytes are readable, that closes the gap until the probe notices the wait.
+fn reports_cancelled_wait(response: &[u8]) -> bool {
+    const ROUTINE: &[u8] = b"\0RSyncRepWaitForLSN\0";
+    const TAIL_BYTES: usize = 128;
+    let tail = &response[response.len().saturating_sub(TAIL_BYTES)..];
+    tail.windows(ROUTINE.len()).any(|window| window == ROUTINE)
 }
 
 /// A packet has three bytes of length and one of sequence. Only a login's later packets may begin alike.

@@ -10,10 +10,10 @@ use crate::view::{Goal, Route, View};
 impl View {
     pub(crate) fn report(&self) -> Report {
         let names: BTreeSet<_> = self.expected().chain([&self.config.node]).collect();
-        let engine = if self.config.endpoint().is_postgres {
-            "postgres"
-        } else {
-            "mysql"
+        let engine = match self.config.url.endpoint() {
+            Some(url) if url.is_postgres => "postgres",
+            Some(_) => "mysql",
+            None => "sqlite",
         };
         Report {
             mode: Topology::Primary,
@@ -44,6 +44,16 @@ impl View {
                 Error::new(Code::Connection, "the database server does not respond").next(
                     "check the host's disks and load; the agent restarts a server that hangs",
                 ),
+            );
+        }
+        if local.is_saturated && self.own.leading {
+            let next = "every node's app uses the writer's server, so raise max_connections on all nodes, or shrink the apps' pools";
+            problems.push(
+                Error::new(
+                    Code::Advice,
+                    "the server has as many connections as it allows",
+                )
+                .next(next),
             );
         }
         if local.is_full {

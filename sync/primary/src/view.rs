@@ -16,6 +16,7 @@ use crate::Config;
 use crate::directory::Member;
 use crate::engine::{Contents, Engine, Observation};
 use crate::history::{Lineage, Log, Position};
+use crate::pages::Requests;
 
 /// What a node streams to its peers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -45,6 +46,11 @@ pub(crate) struct Status {
     pub(crate) sees_writer: bool,
     /// Its app can reach the writer's server.
     pub(crate) relaying: bool,
+    /// SQLite only: its proxy has requests at a draining writer, ...
+    pub(crate) busy: bool,
+    /// ... its last ticket, and on the writer the tickets that are durable.
+    pub(crate) ticket: u64,
+    pub(crate) acknowledged: BTreeMap<String, u64>,
     pub(crate) problems: Vec<Error>,
 }
 
@@ -111,6 +117,9 @@ pub(crate) struct Local {
     pub(crate) is_copying: bool,
     pub(crate) has_stopped: bool,
     pub(crate) is_full: bool,
+    pub(crate) is_saturated: bool,
+    /// The last look at it timed out.
+    pub(crate) is_silent: bool,
     pub(crate) oldest: Log,
     pub(crate) failure: Option<Error>,
     /// Why it does not follow its source, although it should.
@@ -171,6 +180,11 @@ pub(crate) struct View {
     pub(crate) held: Option<Position>,
     pub(crate) leaving: bool,
     pub(crate) stopping: bool,
+    pub(crate) requests: Requests,
+    /// The app or a job that the agent has launched for the writer still runs.
+    pub(crate) app_runs: bool,
+    /// The names of the SQLite files in the app's directories.
+    pub(crate) found_files: Vec<String>,
     /// Since the agent started, a writer has been open, ...
     has_routed: bool,
     /// ... and this node has been that writer or a current standby.
@@ -222,6 +236,9 @@ impl View {
             held: None,
             leaving: false,
             stopping: false,
+            requests: Requests::default(),
+            app_runs: false,
+            found_files: Vec::new(),
             has_routed: false,
             is_placed: false,
         }
@@ -265,10 +282,15 @@ impl View {
             .is_some_and(|(version, term)| version.same_term(&term))
         {
             (self.term, self.term_began, self.held) = (version, now, None);
+            self.requests.end_term();
         }
         self.own = self.describe();
         let reports = self.reports();
         self.election.step(now, &self.quorum, &reports);
+        if let Some(record) = &self.quorum.record {
+            self.requests
+                .acknowledge(|position| self.election.is_durable(record, &reports, Some(position)));
+        }
         self.own = self.describe();
         let Some(record) = self.record() else {
             return;
@@ -364,6 +386,23 @@ impl View {
     pub(crate) fn leader(&self, record: &Record) -> Option<&Status> {
         let writer = self.status(&record.writer.name);
         writer.filter(|writer| writer.leading && writer.is_in(record))
+    }
+
+    pub(crate) fn successor(&self) -> Option<&String> {
+        match &self.record()?.phase {
+            Phase::Draining { successor } => Some(&successor.name),
+            _ => None,
+        }
+    }
+
+    /// Whether a peer has every acknowledged write. A standby may lack what only another has confirmed.
+    pub(crate) fn has_all_acknowledged(&self, node: &str) -> bool {
+        let is_former = self
+            .record()
+            .is_some_and(|record| record.last_writer().name == node);
+        self.peers
+            .get(node)
+            .is_some_and(|peer| peer.leading || peer.intact && is_former)
     }
 
     /// Starts a new record with this node as the only holder of the data.
@@ -478,7 +517,7 @@ impl View {
             && local.promoted == self.term
             && self.term.is_some_and(|term| self.election.leads(&term));
         // A server that has had clients in an earlier term may still commit for them.
-        let is_settled = local.service == Service::Serving
+        let is_settled = (local.service == Service::Serving || local.engine.is_none())
             && local.promoted.is_none_or(|term| Some(term) == self.term);
         let intact = self.member().is_some_and(|member| member.intact);
         let route = self.route();
@@ -530,6 +569,9 @@ impl View {
             relaying: self.listening == Some(Ok(()))
                 && self.has_routed
                 && !matches!(route, Route::Refused(_)),
+            busy: self.requests.in_flight > 0 && self.successor().is_some(),
+            ticket: self.requests.ticket,
+            acknowledged: self.requests.acknowledged.clone(),
             problems: failure.into_iter().chain(self.local_problems()).collect(),
         }
     }

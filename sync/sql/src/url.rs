@@ -53,6 +53,11 @@ impl DatabaseUrl {
         })
     }
 
+    /// The path of a SQLite database.
+    pub fn sqlite_path(&self) -> Option<&str> {
+        (self.dialect == Dialect::Sqlite).then_some(&self.name)
+    }
+
     /// Reads the password from this file at every connection.
     pub fn with_password_file(self, password_file: Option<PathBuf>) -> Self {
         Self {

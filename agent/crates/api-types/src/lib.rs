@@ -19,6 +19,7 @@ pub mod events;
 pub mod files;
 pub mod finding;
 pub mod jobfirst;
+pub mod jobs;
 pub mod keys;
 pub mod links;
 pub mod logs;

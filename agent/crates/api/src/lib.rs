@@ -21,6 +21,7 @@ mod extract;
 pub mod files;
 mod guard;
 mod history;
+pub mod jobs;
 mod keys;
 mod limits;
 pub mod links;

@@ -114,7 +114,7 @@ impl Apps {
     /// Stops the app of this node, which is draining, once it is idle or `limit` has passed.
     pub async fn stop_local(&self, limit: Duration) {
         let app = self.supervisor.status();
-        if app.state == ProcessState::Running {
+        if app.state == ProcessState::Running && !self.supervisor.follows_writer() {
             self.await_idle(&app.node, limit).await;
         }
         self.supervisor.stop().await;
@@ -132,12 +132,20 @@ impl Apps {
     ) -> Result<AppProcess, RestartError> {
         let (member, before) = self.supervised(node).await?;
         let _restarting = self.restarting.try_lock().map_err(|_| RestartError::Busy)?;
-        let drained = self
-            .operations
-            .decide(node, Action::Drain, actor, force)
-            .await?
-            .changed;
-        self.await_idle(node, limit).await;
+        // Requests for an app that runs only on the writer wait for it, and a standby has none to restart.
+        let in_place = self.supervisor.follows_writer();
+        if in_place && before.state == ProcessState::Stopped {
+            return Ok(before);
+        }
+        let drained = !in_place
+            && self
+                .operations
+                .decide(node, Action::Drain, actor, force)
+                .await?
+                .changed;
+        if !in_place {
+            self.await_idle(node, limit).await;
+        }
         let launched = self
             .rpc
             .call::<AppProcess>(&member, LAUNCH, &limit, limit + STOP_MAX)
@@ -187,7 +195,9 @@ impl Apps {
         let app = app.map_err(|error| not_ready(error.to_string()))?;
         match app.state {
             ProcessState::Unsupervised => Err(RestartError::Unsupervised(node.to_owned())),
-            ProcessState::Stopped => Err(not_ready(format!("it is {}", member.state))),
+            ProcessState::Stopped if !self.supervisor.follows_writer() => {
+                Err(not_ready(format!("it is {}", member.state)))
+            }
             _ => Ok((member.clone(), app)),
         }
     }

@@ -9,10 +9,18 @@ use basic_agent_observe::logs;
 use basic_primary::{Launch, Launcher};
 use tokio::sync::watch;
 
-use crate::process::Process;
+use crate::process::{Options, Process};
 
 /// A server that takes longer to write its pages is killed, and recovers from its log.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+const FAILURES: [&str; 6] = [
+    "FATAL",
+    "PANIC",
+    "[ERROR]",
+    "for parameter",
+    "configuration parameter",
+    "setpriv",
+];
 const LAST_LINES: usize = 4;
 const LINE_CHARS_MAX: usize = 300;
 
@@ -26,10 +34,9 @@ async fn run(launch: Launch) -> (i32, String) {
     let on_line = move |line: &[u8]| {
         let text = String::from_utf8_lossy(line);
         // The other lines may quote statements and rows, which only administrators may see.
-        if ["FATAL", "PANIC", "[ERROR]", "setpriv", "basic-agent"]
-            .iter()
-            .any(|mark| text.contains(mark))
-        {
+        if text.contains("ready to accept") || text.contains("ready for connections") {
+            lines.send_modify(VecDeque::clear);
+        } else if FAILURES.iter().any(|mark| text.contains(mark)) {
             logs::append("database", line);
             lines.send_modify(|lines| {
                 if lines.len() == LAST_LINES {
@@ -45,13 +52,11 @@ async fn run(launch: Launch) -> (i32, String) {
         }
         let _ = io::stdout().write_all(&[line, b"\n"].concat());
     };
-    let spawned = Process::spawn_with(
-        &launch.words,
-        launch.variables,
-        launch.interrupt,
-        STOP_TIMEOUT,
-        on_line,
-    );
+    let options = Options {
+        interrupt: launch.interrupt,
+        ..Options::new(STOP_TIMEOUT)
+    };
+    let spawned = Process::spawn_with(&launch.words, launch.variables, options, on_line);
     let mut process = match spawned {
         Ok(process) => process,
         Err(error) => return (1, error.to_string()),

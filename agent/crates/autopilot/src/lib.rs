@@ -1,11 +1,14 @@
 //! What runs without an operator: the supervised app, scheduled backups and scaling advice.
 //!
 //! [`process`] knows nothing of the cluster. [`supervisor`] uses it to run this node's app, and [`apps`] drains and
-//! restarts the app of any node. [`database_server`] uses it too.
+//! restarts the app of any node. [`database_server`] and [`jobs`] use it too, and [`placement`] keeps the jobs
+//! and the app on the writer.
 
 pub mod apps;
 pub mod backups;
 pub mod database_server;
+pub mod jobs;
+pub mod placement;
 pub mod process;
 pub mod scaling;
 pub mod supervisor;

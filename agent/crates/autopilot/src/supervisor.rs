@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::future::pending;
 use std::io::{self, Write as _};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::{AppProcess, ProcessState};
@@ -22,7 +23,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
 
-use crate::process::Process;
+use crate::process::{Options, Process, User};
 
 const BACKOFF: RetryPolicy =
     RetryPolicy::unlimited(Duration::from_millis(250), Duration::from_secs(30));
@@ -51,6 +52,11 @@ pub struct Supervisor {
     /// The state to enter, `Starting` or `Stopped`, and a channel that signals when the old process
     /// has exited.
     requests: mpsc::Sender<(ProcessState, oneshot::Sender<()>)>,
+    user: OnceLock<User>,
+    /// Set if the app runs only on the writer.
+    lease: OnceLock<watch::Receiver<()>>,
+    /// Otherwise a request to start it is ignored.
+    may_run: AtomicBool,
 }
 
 impl Supervisor {
@@ -79,6 +85,9 @@ impl Supervisor {
             }),
             variables: watch::Sender::new(config.launch.environment.is_none().then(Vec::new)),
             requests,
+            user: OnceLock::new(),
+            lease: OnceLock::new(),
+            may_run: AtomicBool::new(true),
         });
         (Arc::clone(&this), async move {
             this.serve(queue).await;
@@ -86,9 +95,58 @@ impl Supervisor {
         })
     }
 
+    /// Sets the account of the app and the jobs. Call it before the start.
+    pub fn run_as(&self, user: Option<User>) {
+        user.map(|user| self.user.set(user));
+    }
+
+    /// From now on the app runs only between [`Supervisor::promote`] and [`Supervisor::stand_by`].
+    pub(crate) fn follow_writer(&self, lease: watch::Receiver<()>) {
+        self.may_run.store(false, SeqCst);
+        let _ = self.lease.set(lease);
+    }
+
+    pub(crate) fn follows_writer(&self) -> bool {
+        self.lease.get().is_some()
+    }
+
+    /// Launches the app, and returns once it is healthy or in a crash loop.
+    pub(crate) async fn promote(&self) {
+        self.may_run.store(true, SeqCst);
+        self.request(ProcessState::Starting).await;
+        let is_decided =
+            |app: &AppProcess| matches!(app.state, ProcessState::Running | ProcessState::CrashLoop);
+        let _ = self.status.subscribe().wait_for(is_decided).await;
+    }
+
+    /// Returns once the app is gone.
+    pub(crate) async fn stand_by(&self) {
+        self.may_run.store(false, SeqCst);
+        self.request(ProcessState::Starting).await;
+    }
+
+    pub(crate) fn options(&self) -> Options {
+        Options {
+            user: self.user.get().cloned(),
+            lease: self.lease.get().cloned(),
+            ..Options::new(self.config.stop_timeout)
+        }
+    }
+
+    /// Waits until the shared file with the environment exists.
+    pub(crate) async fn variables(&self) -> Variables {
+        let mut variables = self.variables.subscribe();
+        let known = variables.wait_for(Option::is_some).await;
+        known
+            .ok()
+            .and_then(|variables| variables.clone())
+            .unwrap_or_default()
+    }
+
     /// Launches the app, and waits a bounded time until it is healthy or has failed.
     pub async fn start(&self) {
-        if self.launch(STARTUP_WAIT).await.state == ProcessState::Starting {
+        if !self.follows_writer() && self.launch(STARTUP_WAIT).await.state == ProcessState::Starting
+        {
             warn!(url = %self.url, "the app is not healthy yet; check its port and [app] health");
         }
     }
@@ -140,14 +198,22 @@ impl Supervisor {
                 self.enter(ProcessState::Stopping, None);
                 process.stop().await;
             }
-            self.enter(state, None);
+            let may_run = self.may_run.load(SeqCst);
+            self.enter(
+                if may_run {
+                    state
+                } else {
+                    ProcessState::Stopped
+                },
+                None,
+            );
             let _ = done.send(());
             if state == ProcessState::Stopped {
                 return;
             }
             request = tokio::select! {
                 request = queue.recv() => request,
-                () = self.keep_running(&mut process) => queue.recv().await,
+                () = self.keep_running(&mut process), if may_run => queue.recv().await,
             };
         }
     }
@@ -204,10 +270,10 @@ impl Supervisor {
             let _ = io::stdout().write_all(&[line, b"\n"].concat());
         };
         let words = self.config.command.words();
-        let process = slot.insert(Process::spawn(
+        let process = slot.insert(Process::spawn_with(
             words,
             variables,
-            self.config.stop_timeout,
+            self.options(),
             on_line,
         )?);
         let pid = process.pid().await.map(Pid::as_raw_pid);
@@ -230,16 +296,14 @@ impl Supervisor {
     }
 
     async fn environment(&self) -> Variables {
-        let mut variables = self.variables.subscribe();
         if let Some(file) = &self.config.environment
-            && variables.borrow().is_none()
+            && self.variables.borrow().is_none()
         {
             let reason =
                 format!("the shared file {file} of [app] environment is missing or invalid");
             self.enter(ProcessState::Waiting, Some(reason));
         }
-        let _ = variables.wait_for(Option::is_some).await;
-        variables.borrow().clone().unwrap_or_default()
+        self.variables().await
     }
 
     /// Uses a new probe, because the node's own may still report on the previous process.

@@ -252,10 +252,11 @@ async fn await_ready(nodes: &[Node], serving: bool) -> Result<(), CliError> {
                 Err(error) if error.is_unreachable() => AppProcesses::default(),
                 response => response?.json()?,
             };
-            let mut ready = 0;
+            let (mut ready, mut standbys) = (0, 0);
             for app in apps.nodes {
                 match app.state {
                     ProcessState::Running if app.serving || !serving => ready += 1,
+                    ProcessState::Stopped if app.serving => standbys += 1,
                     ProcessState::Backoff | ProcessState::CrashLoop => {
                         return Err(
                             LaunchError::App(app.node, app.error.unwrap_or_default()).into()
@@ -264,7 +265,8 @@ async fn await_ready(nodes: &[Node], serving: bool) -> Result<(), CliError> {
                     _ => {}
                 }
             }
-            if ready >= nodes.len() {
+            // With `run_on = "writer"`, the other nodes' apps stay stopped.
+            if ready > 0 && ready + standbys >= nodes.len() {
                 break;
             }
             sleep(POLL_INTERVAL).await;

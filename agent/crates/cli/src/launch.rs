@@ -39,6 +39,8 @@ pub(super) struct Reap {
     stop_timeout_ms: u64,
     #[arg(long)]
     interrupt: bool,
+    #[arg(long)]
+    leased: bool,
     #[arg(last = true, required = true)]
     command: Vec<String>,
 }
@@ -47,13 +49,10 @@ impl Reap {
     pub(super) fn execute(self) -> Result<(), CliError> {
         let (program, arguments) = (&self.command[0], &self.command[1..]);
         let limit = Duration::from_millis(self.stop_timeout_ms);
-        match self.interrupt {
-            true => exit_with(
-                program,
-                reaper::run_interruptible(program, arguments, limit),
-            ),
-            false => exit_with(program, reaper::run(program, arguments, limit)),
-        }
+        exit_with(
+            program,
+            reaper::run_with(program, arguments, limit, self.interrupt, self.leased),
+        )
     }
 }
 

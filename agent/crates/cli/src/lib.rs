@@ -28,6 +28,7 @@ mod follow;
 mod history;
 mod init;
 mod istio;
+mod jobs;
 mod join;
 mod keys;
 mod launch;
@@ -151,6 +152,8 @@ enum Command {
     Leave(leave::Leave),
     /// Show the app process of every node.
     Apps(autopilot::Show),
+    /// List the jobs and their runs, or run one now.
+    Jobs(jobs::Jobs),
     /// Drain and restart supervised apps one node at a time, halting at the first failure.
     Restart(restart::Restart),
     /// Show the recommended node count and its reasons.
@@ -219,6 +222,7 @@ impl Cli {
             Command::Dev(dev) => block_on(dev.execute(output)),
             Command::Reap(reap) => reap.execute(),
             Command::Manpages(manpages) => manpages.execute(),
+            Command::Jobs(jobs) => jobs.execute(&environment, output),
             Command::Apps(show) => show.execute("/v1/apps", autopilot::apps, &environment, output),
             Command::Scaling(show) => {
                 show.execute("/v1/scaling", autopilot::scaling, &environment, output)

@@ -80,13 +80,22 @@ pub fn open(
 
 /// Sends the proxy's writes through the database, unless all nodes share it.
 pub async fn gate(proxy: Proxy, database: Option<&Database>, config: &Config) -> Proxy {
-    let Some(database) = database.filter(|_| config.database.topology == Topology::PerNode) else {
-        return proxy;
-    };
+    match write_gate(database, config).await {
+        Some(gate) => proxy.with_write_gate(gate),
+        None => proxy,
+    }
+}
+
+/// The gate that [`gate`] installs.
+pub async fn write_gate(
+    database: Option<&Database>,
+    config: &Config,
+) -> Option<Arc<dyn WriteGate>> {
+    let database = database.filter(|_| config.database.topology == Topology::PerNode)?;
     let known =
         |nodes: &Option<BTreeSet<String>>| nodes.as_ref().is_some_and(|nodes| !nodes.is_empty());
     let _ = timeout(FIRST_STATUS_TIMEOUT, database.serving().wait_for(known)).await;
-    proxy.with_write_gate(Arc::new(Gate(database.clone())))
+    Some(Arc::new(Gate(database.clone())))
 }
 
 async fn serve(database: &Database, mut incoming: mpsc::Receiver<Incoming>) {

@@ -9,6 +9,7 @@
 //! - `database`: members, streams and the proxy's write gate for database replication.
 //! - [`primary`]: the same for topology `primary`.
 //! - [`voting`]: members, streams and the file for the writer record.
+//! - [`writer`]: the writer of any topology, and the gate of an app that runs only there.
 //! - [`isolation`]: keeps a starting node from serving a database that may be empty or stale.
 //! - [`health`]: announces probe results as gossip metadata.
 //! - [`namesake`]: checks whether a joining node's id is in use.
@@ -40,6 +41,7 @@ pub mod tasks;
 mod translated;
 mod tunnel;
 pub mod voting;
+pub mod writer;
 
 pub use basic_agent_control::{clock, scrub};
 pub use encrypted::EncryptedAppError;

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_config::Config;
+use basic_agent_config::{ApplicationConfig, Config, RunOn, Topology};
 use basic_agent_control::rpc::Rpc;
 use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
-use basic_membership::Cluster;
+use basic_membership::{Cluster, Member};
 use basic_primary::{Launcher, Primary};
 use basic_sql::{Membership, Stream};
 use basic_writer::Voter;
@@ -18,29 +18,53 @@ use crate::{database, isolation};
 
 const METHOD: &str = "primary.1";
 
-/// The settings of the server; `None` unless the topology is `primary`.
+/// The settings of the server or the SQLite file; `None` unless the topology is `primary`.
 pub fn settings(config: &Config, node: &str) -> Option<basic_primary::Config> {
-    let (primary, sql) = (
-        config.database.primary()?,
-        database::settings(config, node)?,
-    );
-    let mut settings =
-        basic_primary::Config::new(node, sql.url, primary.data_dir.clone(), sql.directory)?;
-    settings.command = primary.command.words().to_vec();
-    (settings.socket, settings.log_max) = (primary.socket.clone(), primary.log_max);
+    let sql = database::settings(config, node)?;
+    let mut settings = basic_primary::Config::new(node, Some(sql.url), sql.directory);
+    let Some(server) = config.database.primary() else {
+        return config.database.replicates_pages().then_some(settings);
+    };
+    (settings.data_dir, settings.command) =
+        (server.data_dir.clone(), server.command.words().to_vec());
+    (settings.socket, settings.log_max) = (server.socket.clone(), server.log_max);
     Some(settings)
+}
+
+/// The same, or settings without a database if the app needs a writer that no database chooses.
+fn settings_for(
+    config: &Config,
+    application: &ApplicationConfig,
+    node: &str,
+) -> Option<basic_primary::Config> {
+    let is_per_node =
+        config.database.url.is_some() && config.database.topology == Topology::PerNode;
+    let is_bare = application.needs_writer() && !is_per_node && !config.node.is_witness();
+    let bare = || basic_primary::Config::new(node, None, config.node.data_dir.join("database"));
+    let mut settings = settings(config, node).or_else(|| is_bare.then(bare))?;
+    if replicates_sqlite_files(config, application) {
+        settings.directories.clone_from(&application.directories);
+    }
+    Some(settings)
+}
+
+/// Whether the SQLite files in the app's directories are replicated. They need the writer record for themselves.
+pub fn replicates_sqlite_files(config: &Config, application: &ApplicationConfig) -> bool {
+    let is_per_node =
+        config.database.url.is_some() && config.database.topology == Topology::PerNode;
+    application.run_on == RunOn::Writer && !is_per_node && config.database.primary().is_none()
 }
 
 /// Returns the handle, and the task to spawn once the other members have been discovered. `own` is
 /// this node's peer address.
 pub fn open(
     config: &Config,
-    cluster: &Cluster,
-    own: SocketAddr,
-    rpc: &Rpc,
+    application: &ApplicationConfig,
+    (cluster, own, rpc): (&Cluster, SocketAddr, &Rpc),
     voter: Voter,
     launcher: Launcher,
 ) -> Option<(Primary, impl Future<Output = ()> + Send + use<>)> {
+    let needs_app = application.run_on == RunOn::Writer;
     let caller = rpc.clone();
     let connect: basic_sql::Connect = Box::new(move |node, address| {
         let rpc = caller.clone();
@@ -50,7 +74,7 @@ pub fn open(
             Ok(Box::new(stream) as Box<dyn Stream>)
         })
     });
-    let settings = settings(config, cluster.identity().id.as_str())?;
+    let settings = settings_for(config, application, cluster.identity().id.as_str())?;
     let primary = Primary::new(settings, voter, connect, launcher);
     let seed = isolation::unmet_seed(config, cluster);
     primary.set_isolation(seed.as_ref().map(isolation::seed_is_silent));
@@ -72,7 +96,7 @@ pub fn open(
         let releasing = async {
             if let Some(seed) = seed {
                 isolation::await_seed(&seed, &cluster, own).await;
-                primary.set_membership(membership(&cluster));
+                primary.set_membership(membership(&cluster, needs_app));
                 primary.set_isolation(None);
             }
             std::future::pending().await
@@ -80,7 +104,7 @@ pub fn open(
         tokio::select! {
             // The members must be known before the node decides whether it is alone.
             biased;
-            () = follow_members(&primary, &cluster) => {}
+            () = follow_members(&primary, &cluster, needs_app) => {}
             () = releasing => {}
             () = serving => {}
             () = primary.run() => {}
@@ -94,10 +118,10 @@ pub fn gate(primary: Primary) -> Arc<dyn WriteGate> {
     Arc::new(Gate(primary))
 }
 
-async fn follow_members(primary: &Primary, cluster: &Cluster) {
+async fn follow_members(primary: &Primary, cluster: &Cluster, needs_app: bool) {
     let mut members = cluster.watch();
     loop {
-        primary.set_membership(membership(cluster));
+        primary.set_membership(membership(cluster, needs_app));
         tokio::select! {
             Ok(()) = members.changed() => {}
             // The roster has no signal.
@@ -106,13 +130,17 @@ async fn follow_members(primary: &Primary, cluster: &Cluster) {
     }
 }
 
-/// The app's health does not matter: every node's app uses the writer's server.
-fn membership(cluster: &Cluster) -> Membership {
+/// The health of the writer's app matters only if no other serves.
+fn membership(cluster: &Cluster, needs_app: bool) -> Membership {
     let members = cluster.members();
+    // An app that has not been checked yet has no reason.
+    let has_failed = |own: &Member| !own.metadata.app.healthy && own.metadata.app.reason.is_some();
     let own = members.iter().find(|member| member.is_self);
     Membership {
         others: database::others(cluster),
-        accepting: own.is_some_and(|own| !own.directive.drain && !own.directive.failed),
+        accepting: own.is_some_and(|own| {
+            !own.directive.drain && !own.directive.failed && !(needs_app && has_failed(own))
+        }),
         ..Membership::default()
     }
 }
@@ -127,7 +155,7 @@ impl WriteGate for Gate {
         Box::pin(async {
             match self.0.admit().await {
                 Ok(()) => Ok(Box::new(Admitted) as Box<dyn WritePermit>),
-                Err(error) => Err(format!("{error}; {}", error.next)),
+                Err(error) => Err(crate::writer::with_next(error)),
             }
         })
     }

@@ -13,8 +13,17 @@ use crate::settings;
 
 /// Probes the local app. The future passes changed settings on.
 pub fn app(
+    config: watch::Receiver<Arc<Config>>,
+    app: Target,
+) -> (ProbeHandle, impl Future<Output = ()>) {
+    app_while(config, app, None)
+}
+
+/// Like [`app`]. With `is_due`, the app counts as healthy while it is not meant to run.
+pub fn app_while(
     mut config: watch::Receiver<Arc<Config>>,
     app: Target,
+    is_due: Option<watch::Receiver<bool>>,
 ) -> (ProbeHandle, impl Future<Output = ()>) {
     let of = move |config: &Config| {
         (
@@ -23,7 +32,11 @@ pub fn app(
         )
     };
     let (sender, receiver) = watch::channel(of(&config.borrow_and_update()));
-    (Probe::following(receiver), async move {
+    let probe = match is_due {
+        Some(is_due) => Probe::following_while(receiver, is_due),
+        None => Probe::following(receiver),
+    };
+    (probe, async move {
         while config.changed().await.is_ok() {
             sender.send_replace(of(&config.borrow_and_update()));
         }

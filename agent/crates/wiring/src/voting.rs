@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use basic_agent_config::{Config, Topology};
+use basic_agent_config::{ApplicationConfig, Config, Topology};
 use basic_agent_control::rpc::Rpc;
 use basic_membership::replace::replace;
 use basic_membership::{Cluster, MemberState};
@@ -20,19 +20,20 @@ const METHOD: &str = "writer.messages";
 /// The low bits of a node's id are random, and the others are the time of its first start.
 const ID_RANDOM_BITS: u32 = 20;
 
-/// Returns this node's voter and the task that runs it, if it is a witness or has its own database.
+/// Returns this node's voter and the task that runs it, if it is a witness or its cluster has a writer.
 ///
 /// # Errors
 /// If the stored record cannot be read.
 pub fn open(
     config: &Config,
+    application: &ApplicationConfig,
     cluster: &Cluster,
     rpc: &Rpc,
 ) -> io::Result<Option<(Voter, impl Future<Output = ()> + Send + use<>)>> {
     let is_witness = config.node.is_witness();
     let database = &config.database;
     let is_per_node = database.url.is_some() && database.topology == Topology::PerNode;
-    if !is_witness && !is_per_node && database.primary().is_none() {
+    if !is_witness && !is_per_node && database.primary().is_none() && !application.needs_writer() {
         return Ok(None);
     }
     let path = config.node.data_dir.join(FILE_NAME);

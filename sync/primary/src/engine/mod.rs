@@ -76,6 +76,8 @@ pub(crate) struct Observation {
 pub(crate) struct Upkeep {
     /// A standby that is behind this cannot catch up.
     pub(crate) oldest: Log,
+    /// It accepts no more connections from apps.
+    pub(crate) is_saturated: bool,
     /// See [`Lineage::events`].
     pub(crate) events: BTreeMap<String, bool>,
 }

@@ -14,6 +14,7 @@ use crate::directory::{Directory, Member, Previous};
 use crate::engine::{Contents, Engine, Observation, Source};
 use crate::history::Lineage;
 use crate::peers::Purpose;
+use crate::pursuit::{Pursuer as _, different_data};
 use crate::server::Link;
 use crate::view::{Status, View};
 
@@ -75,7 +76,7 @@ impl Keeper {
                 Some(Contents::Nothing) => Previous::Redundant,
                 Some(Contents::Empty) => Previous::WithoutTables,
                 _ if replace || is_related => Previous::Unique,
-                _ => return Err(different_data(engine.directory(), source)),
+                _ => return Err(different_data(&engine.directory().path, source)),
             }
         };
         self.stop().await;
@@ -148,14 +149,14 @@ impl Keeper {
             primary
                 .until(|view| view.local.current().is_some_and(|seen| seen.streaming))
                 .await;
-            // Another standby may lack what only this one had confirmed.
-            let target = primary.found(|view| {
-                let (peer, former) = (view.peers.get(source)?, &view.record()?.last_writer().name);
-                peer.log
+            let target = |view: &View| {
+                view.peers
+                    .get(source)?
+                    .log
                     .clone()
-                    .filter(|_| peer.leading || peer.intact && former == source)
-            });
-            let target = target.await;
+                    .filter(|_| view.has_all_acknowledged(source))
+            };
+            let target = primary.found(target).await;
             primary
                 .until(|view| view.own.log.as_ref().is_some_and(|log| log.covers(&target)))
                 .await;
@@ -261,13 +262,4 @@ impl View {
         let too_old = || format!("{source} no longer has the log that it needs");
         seen.broken.clone().or_else(|| is_too_old.then(too_old))
     }
-}
-
-fn different_data(directory: &Directory, source: &str) -> Error {
-    let message = format!(
-        "{} has tables, but is not a copy of the cluster's database on {source}",
-        directory.path.display()
-    );
-    let next = "`basic-agent database adopt` on that node saves the directory and copies the cluster's; with --as-source its data becomes the cluster's";
-    Error::new(Code::DifferentRows, message).next(next)
 }

@@ -5,18 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use basic_sql::{Code, Error};
-use basic_writer::{Confirmation, Phase};
+use basic_sql::Error;
+use basic_writer::Confirmation;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info};
 
 use super::{Keeper, Server, delete, stage};
 use crate::Result;
-use crate::directory::{Member, Previous};
+use crate::directory::Previous;
 use crate::engine::{Contents, Engine};
 use crate::history::Lineage;
+use crate::pursuit::random;
 use crate::server::Link;
-use crate::view::{Adoption, Service, View};
+use crate::view::{Service, View};
 
 /// Clients that have been silent for this long are between requests. A handover waits for that, ...
 const QUIET: Duration = Duration::from_millis(120);
@@ -27,8 +28,6 @@ const TRANSACTIONS_MAX: Duration = Duration::from_secs(5);
 /// How long the server may take to stop writing, and the successor to receive the rest.
 const QUIESCE_MAX: Duration = Duration::from_secs(2);
 const WARNINGS_INTERVAL: Duration = Duration::from_secs(30);
-/// How long the founding of a record may take before it is tried again.
-const FOUNDING_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Keeper {
     pub(super) async fn found(&mut self, engine: Arc<dyn Engine>) -> Result<()> {
@@ -47,27 +46,9 @@ impl Keeper {
             return created.and(delete(target.parent()).await);
         }
         let server = self.start(engine, false).await?;
-        let lineage = Lineage {
-            cluster: random()?,
-            ..Lineage::default()
-        };
-        let mut member = Member::new(node.id, lineage);
-        (member.intact, member.led) = (true, true);
         let founding = async {
             self.primary.until(|view| view.local.sample.is_some()).await;
-            // The goal must stay the same until the new record has arrived.
-            let previous = self.primary.update(|view| {
-                view.adoption = Some(Adoption::AsSource);
-                view.found(Instant::now());
-                view.term
-            });
-            let is_founded = |view: &View| {
-                view.term != previous && view.record().is_some_and(|record| record.writer == node)
-            };
-            let late = |_| Error::new(Code::Server, "the writer record cannot be stored");
-            timeout(FOUNDING_TIMEOUT, self.primary.until(is_founded))
-                .await
-                .map_err(late)?;
+            let member = self.primary.found_record().await?;
             server.engine.directory().set_member(Some(&member))?;
             self.primary.update(|view| {
                 (view.local.member, view.local.failure, view.adoption) = (Some(member), None, None);
@@ -244,17 +225,4 @@ impl Keeper {
             }
         }
     }
-}
-
-impl View {
-    fn successor(&self) -> Option<&String> {
-        match &self.record()?.phase {
-            Phase::Draining { successor } => Some(&successor.name),
-            _ => None,
-        }
-    }
-}
-
-fn random() -> Result<u64> {
-    getrandom::u64().map_err(|error| Error::new(Code::Other, error.to_string()))
 }

@@ -1,7 +1,4 @@
-//! Brings the server to the view's goal, and starts over whenever the goal or the term changes.
-//!
-//! A pursuit owns its replication connections, so dropping it fences this node. Every step must
-//! therefore be safe to drop at any point.
+//! Brings the database server to the view's goal.
 
 mod follow;
 mod lead;
@@ -19,21 +16,18 @@ use tracing::{debug, info, warn};
 
 use crate::directory::{Directory, Member};
 use crate::engine::{self, Engine, Start};
+use crate::pursuit::Pursuer;
 use crate::server::{Link, Process};
 use crate::view::{Goal, Local, Service, View};
 use crate::{Primary, Result};
 
-const BACKOFF_MIN: Duration = Duration::from_millis(250);
-const BACKOFF_MAX: Duration = Duration::from_secs(15);
-/// A failure after this long is not part of a crash loop.
-const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// A server that does not respond for this long is restarted.
 pub(crate) const HANG_MAX: Duration = Duration::from_secs(30);
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Crash recovery can take long, so a slow start is reported, but not ended.
 const START_NOTICE: Duration = Duration::from_secs(20);
 
-struct Keeper {
+pub(crate) struct Keeper {
     primary: Primary,
     server: Option<Server>,
     /// A standby's server connects here. Its connections wait in the backlog while there is no source.
@@ -48,69 +42,22 @@ struct Server {
     as_standby: bool,
 }
 
-/// Ends only on a defect.
-pub(crate) async fn run(primary: Primary) {
-    let upstream = match listen().await {
-        Ok((upstream, _)) => Arc::new(upstream),
-        Err(error) => return tracing::error!(%error, "cannot listen on the loopback interface"),
-    };
-    let server = None;
-    let mut keeper = Keeper {
-        primary: primary.clone(),
-        server,
-        upstream,
-    };
-    let (mut backoff, mut failed_at) = (BACKOFF_MIN, Instant::now());
-    loop {
-        let (goal, term) = primary.update(|view| {
-            let term = view.term;
-            view.local.restamp(|stamp| stamp.fence = term);
-            (view.local.interruption, view.local.warnings) = (None, Vec::new());
-            (view.goal(), term)
-        });
-        debug!(?goal, "the database server has a new goal");
-        let outcome = tokio::select! {
-            biased;
-            () = primary.until(|view| view.goal() != goal || view.term != term && goal != Goal::Found) => Ok(()),
-            outcome = keeper.pursue(&goal) => outcome,
-        };
-        let Err(error) = outcome else {
-            continue;
-        };
-        keeper.fail(error).await;
-        let is_loop = std::mem::replace(&mut failed_at, Instant::now()).elapsed() < STABLE_AFTER;
-        backoff = if is_loop {
-            (2 * backoff).min(BACKOFF_MAX)
-        } else {
-            BACKOFF_MIN
-        };
-        let _ = timeout(
-            backoff,
-            primary.until(|view| view.stopping || view.adoption.is_some()),
-        )
-        .await;
-    }
-}
-
-impl Keeper {
+impl Pursuer for Keeper {
     async fn pursue(&mut self, goal: &Goal) -> Result<()> {
         // A server that has had clients is never trusted to have stopped committing for them.
         let is_spent = self.primary.view().local.promoted.is_some();
-        if is_spent
-            || *goal == Goal::Stop
-            || self
-                .server
-                .as_ref()
-                .is_some_and(|server| server.process.is_stopping())
-        {
+        let is_stopping = self
+            .server
+            .as_ref()
+            .is_some_and(|server| server.process.is_stopping());
+        if is_spent || is_stopping || *goal == Goal::Stop {
             self.stop().await;
         }
         if !matches!(goal, Goal::Follow { .. }) {
             self.primary.update(|view| view.local.is_copying = false);
         }
         if *goal == Goal::Stop {
-            self.primary.update(|view| view.local.has_stopped = true);
-            return pending().await;
+            return Ok(());
         }
         let engine = self.inspect().await?;
         match goal {
@@ -119,6 +66,44 @@ impl Keeper {
             Goal::Follow { source, replace } => self.follow(engine, source, *replace).await,
             Goal::Wait | Goal::Stop => self.wait(engine).await,
         }
+    }
+
+    /// The view changes first, which closes the clients' connections: a stopping server may report
+    /// success for commits that still wait for a standby.
+    async fn stop(&mut self) {
+        if self
+            .primary
+            .update(|view| std::mem::take(&mut view.local.is_silent))
+        {
+            let next = "check the host's disks and load; the agent restarts the server, and kills it if it does not stop";
+            self.primary
+                .fail(Error::new(Code::Server, "the database server did not respond").next(next));
+        }
+        self.primary.update(|view| {
+            let local = &mut view.local;
+            (local.port, local.sample, local.promoted) = (None, None, None);
+            (local.service, local.confirmers) = (Service::Serving, Confirmation::default());
+            local.restamp(|stamp| stamp.confirmation = Confirmation::NotRequired);
+        });
+        if let Some(server) = &self.server {
+            let is_running = !server.process.is_stopping();
+            match server.process.stop().await {
+                Ok(()) if is_running => info!("stopped the database server"),
+                outcome => debug!(?outcome, "the database server has ended"),
+            }
+        }
+        self.server = None;
+    }
+}
+
+impl Keeper {
+    pub(crate) async fn new(primary: Primary) -> Result<Self> {
+        let upstream = Arc::new(listen().await?.0);
+        Ok(Self {
+            primary,
+            server: None,
+            upstream,
+        })
     }
 
     async fn wait(&mut self, engine: Arc<dyn Engine>) -> Result<()> {
@@ -251,35 +236,6 @@ impl Keeper {
         }
     }
 
-    /// The view changes first, which closes the clients' connections: a stopping server may report
-    /// success for commits that still wait for a standby.
-    async fn stop(&mut self) {
-        self.primary.update(|view| {
-            let local = &mut view.local;
-            (local.port, local.sample, local.promoted) = (None, None, None);
-            (local.service, local.confirmers) = (Service::Serving, Confirmation::default());
-            local.restamp(|stamp| stamp.confirmation = Confirmation::NotRequired);
-        });
-        if let Some(server) = &self.server {
-            let is_running = !server.process.is_stopping();
-            match server.process.stop().await {
-                Ok(()) if is_running => info!("stopped the database server"),
-                outcome => debug!(?outcome, "the database server has ended"),
-            }
-        }
-        self.server = None;
-    }
-
-    async fn fail(&mut self, error: Error) {
-        self.primary.update(|view| {
-            if view.local.failure.as_ref() != Some(&error) {
-                warn!(%error, next = error.next, "this node's database is not available");
-            }
-            (view.local.failure, view.local.is_copying, view.adoption) = (Some(error), false, None);
-        });
-        self.stop().await;
-    }
-
     fn recover(&self) {
         self.primary.update(|view| view.local.failure = None);
     }
@@ -335,8 +291,13 @@ impl Keeper {
                 }
             };
             let has_new_events = self.primary.update(|view| {
-                let Local { oldest, member, .. } = &mut view.local;
-                *oldest = upkeep.oldest;
+                let Local {
+                    oldest,
+                    member,
+                    is_saturated,
+                    ..
+                } = &mut view.local;
+                (*oldest, *is_saturated) = (upkeep.oldest, upkeep.is_saturated);
                 view.own.leading
                     && member
                         .as_ref()

@@ -44,7 +44,7 @@ impl Database {
 
     /// Sets the tables that feed sinks. After [`Database::delegate`], only they are captured.
     pub fn set_sink_tables(&self, tables: BTreeSet<String>) {
-        if self.primary().is_some() {
+        if self.primary().is_some() && self.0.config.url.sqlite_path().is_none() {
             self.update(|view| view.sink_tables = Some(tables));
             self.wake_worker();
         }
@@ -81,7 +81,7 @@ impl Database {
         let Some(_) = self.primary() else {
             return Ok(());
         };
-        let message = "the command does not apply while the agent runs the database server";
+        let message = "the command does not apply to topology \"primary\"";
         let next = "`basic-agent database verify` compares the nodes, and `adopt` gives this node a new copy";
         Err(Error::new(Code::Invalid, message).next(next))
     }
@@ -115,7 +115,9 @@ impl Database {
     ) -> Result<Outcome> {
         let outcome = primary.restore(dump.into_file()?, delete_newer).await?;
         // The dump may hold an earlier state of the capture, which the sinks have passed.
-        self.on_worker(|worker| worker.remove_capture()).await?;
+        if self.0.config.url.sqlite_path().is_none() {
+            self.on_worker(|worker| worker.remove_capture()).await?;
+        }
         Ok(outcome)
     }
 }

@@ -3,11 +3,13 @@
 //! The command runs under a *reaper*: this binary again, as `basic-agent reap`. The reaper adopts the command's
 //! orphans, which the agent cannot do without stealing the exit status of its hooks. Its standard input is a socket.
 //! It writes the command's pid there, and stops the command when the socket closes, even if the caller was killed.
+//! A leased command is also killed when the caller stops writing to the socket, so it cannot outlast a frozen agent.
 
 pub mod reaper;
+mod user;
 
-use std::io::{self, PipeReader, Read as _};
-use std::os::fd::OwnedFd;
+use std::io::{self, PipeReader, Read as _, Write as _};
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, thread};
@@ -18,17 +20,43 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
+
+pub use user::User;
 
 /// How long the last output may take once the reaper has exited.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How a command is run.
+#[derive(Clone, Debug)]
+pub(crate) struct Options {
+    pub(crate) stop_timeout: Duration,
+    /// It is stopped with SIGINT instead of SIGTERM.
+    pub(crate) interrupt: bool,
+    pub(crate) user: Option<User>,
+    /// It is killed unless this keeps changing.
+    pub(crate) lease: Option<watch::Receiver<()>>,
+}
+
+impl Options {
+    pub(crate) fn new(stop_timeout: Duration) -> Self {
+        Self {
+            stop_timeout,
+            interrupt: false,
+            user: None,
+            lease: None,
+        }
+    }
+}
 
 /// A running command. Dropping it stops the command in the background.
 #[derive(Debug)]
 pub struct Process {
     reaper: Child,
     socket: UnixStream,
+    _renewing: JoinSet<()>,
     pid: Option<Pid>,
     /// Closes at the end of the output.
     output: mpsc::Receiver<()>,
@@ -44,17 +72,21 @@ impl Process {
         stop_timeout: Duration,
         on_line: impl FnMut(&[u8]) + Send + 'static,
     ) -> io::Result<Self> {
-        Self::spawn_with(words, variables, false, stop_timeout, on_line)
+        Self::spawn_with(words, variables, Options::new(stop_timeout), on_line)
     }
 
-    /// With `interrupt`, the command is stopped with SIGINT instead of SIGTERM.
     pub(crate) fn spawn_with(
         words: &[String],
         variables: Vec<(String, String)>,
-        interrupt: bool,
-        stop_timeout: Duration,
+        options: Options,
         on_line: impl FnMut(&[u8]) + Send + 'static,
     ) -> io::Result<Self> {
+        let Options {
+            stop_timeout,
+            interrupt,
+            user,
+            lease,
+        } = options;
         let (socket, theirs) = UnixStream::pair()?;
         let (reader, writer) = io::pipe()?;
         let (reading, output) = mpsc::channel(1);
@@ -71,10 +103,13 @@ impl Process {
             .arg0("basic-agent")
             .args(["reap", &stop_timeout.as_millis().to_string()])
             .args(interrupt.then_some("--interrupt"))
+            .args(lease.as_ref().map(|_| "--leased"))
             .arg("--")
+            .args(user.iter().flat_map(User::prefix))
             .args(words)
             .env_clear()
             .envs(inherited)
+            .envs(user.iter().flat_map(User::variables))
             .envs(variables)
             .stdin(OwnedFd::from(theirs.into_std()?))
             .stdout(writer.try_clone()?)
@@ -82,9 +117,18 @@ impl Process {
             // Ctrl-C must reach only the caller, which drains first.
             .process_group(0)
             .spawn()?;
+        let mut renewing = JoinSet::new();
+        if let Some(mut lease) = lease {
+            let mut socket =
+                std::os::unix::net::UnixStream::from(socket.as_fd().try_clone_to_owned()?);
+            renewing.spawn(async move {
+                while lease.changed().await.is_ok() && socket.write_all(&[reaper::RENEW]).is_ok() {}
+            });
+        }
         Ok(Self {
             reaper,
             socket,
+            _renewing: renewing,
             pid: None,
             output,
         })
@@ -124,7 +168,7 @@ impl Process {
 
     /// Like [`Process::stop`], and returns the exit code.
     pub(crate) async fn end(&mut self) -> i32 {
-        let _ = self.socket.shutdown().await;
+        let _ = self.socket.write_u8(reaper::STOP).await;
         self.wait().await
     }
 }

@@ -15,33 +15,32 @@ use rustix::process::{
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::sleep;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
 
 /// The exit code of a command that SIGKILL ended.
 pub(super) const KILLED: i32 = 128 + 9;
+/// How long a leased command may run after the last [`RENEW`].
+pub(crate) const LEASE: Duration = Duration::from_secs(3);
+/// What the caller writes to the socket.
+pub(super) const RENEW: u8 = 0;
+pub(super) const STOP: u8 = 1;
 /// How long to wait for a process that survives SIGKILL, such as one blocked on a disk.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The other end of [`super::Process`]. Returns the command's exit code.
 pub async fn run(program: &str, arguments: &[String], stop_timeout: Duration) -> io::Result<i32> {
-    run_until(program, arguments, Signal::TERM, stop_timeout).await
+    run_with(program, arguments, stop_timeout, false, false).await
 }
 
-/// Like [`run`], but stops the command with SIGINT.
-pub async fn run_interruptible(
+/// Like [`run`]. With `interrupt` the command is stopped with SIGINT, and if `is_leased` it is killed once its lease ends.
+pub async fn run_with(
     program: &str,
     arguments: &[String],
     stop_timeout: Duration,
-) -> io::Result<i32> {
-    run_until(program, arguments, Signal::INT, stop_timeout).await
-}
-
-async fn run_until(
-    program: &str,
-    arguments: &[String],
-    stop: Signal,
-    stop_timeout: Duration,
+    interrupt: bool,
+    is_leased: bool,
 ) -> io::Result<i32> {
     #[cfg(target_os = "linux")]
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
@@ -51,12 +50,39 @@ async fn run_until(
     let mut terminate = signal(SignalKind::terminate())?;
     let mut children = Children::spawn(Command::new(program).args(arguments))?;
     let _ = socket.write_i32(children.main.as_raw_pid()).await;
+    let stop = Notify::new();
+    let lease = async {
+        let term = if is_leased { LEASE } else { Duration::MAX };
+        let mut renewed = Instant::now();
+        while let Ok(Ok(byte)) =
+            timeout(term.saturating_sub(renewed.elapsed()), socket.read_u8()).await
+        {
+            match byte {
+                RENEW => renewed = Instant::now(),
+                _ => stop.notify_one(),
+            }
+        }
+        stop.notify_one();
+        sleep(term.saturating_sub(renewed.elapsed())).await;
+    };
+    let running = async {
+        tokio::select! {
+            _ = children.main_exit() => {}
+            () = stop.notified() => {}
+            _ = terminate.recv() => {}
+        }
+        children
+            .stop(
+                if interrupt { Signal::INT } else { Signal::TERM },
+                stop_timeout,
+            )
+            .await
+    };
     tokio::select! {
-        _ = children.main_exit() => {}
-        _ = socket.read_u8() => {}
-        _ = terminate.recv() => {}
+        code = running => return Ok(code),
+        () = lease => {}
     }
-    Ok(children.stop(stop, stop_timeout).await)
+    Ok(children.stop(Signal::KILL, KILL_TIMEOUT).await)
 }
 
 /// For PID 1: repeats this command line in a child, forwards signals to it and reaps orphans. Returns its exit code.
@@ -119,7 +145,7 @@ impl Children {
         }
     }
 
-    async fn stop(mut self, stop: Signal, timeout: Duration) -> i32 {
+    async fn stop(&mut self, stop: Signal, timeout: Duration) -> i32 {
         // Once the group is empty, its id may be reused.
         let mut group = Some(self.main);
         for (signal, limit) in [(stop, timeout), (Signal::KILL, KILL_TIMEOUT)] {

@@ -9,7 +9,8 @@ use basic_agent_api_types::Attribution;
 use basic_agent_api_types::database::{
     Adopt, ApplySchema, ConflictResolution, DatabaseStatus, ResolveConflict, SetWriter,
 };
-use basic_sql::{Conflict, Conflicts, LostValues, Outcome, Plan, Verification};
+use basic_agent_api_types::jobs::WriterStatus;
+use basic_sql::{Conflict, Conflicts, LostValues, Outcome, Plan, Topology, Verification};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
@@ -57,6 +58,9 @@ enum Action {
         /// Do not ask in a terminal, even if acknowledged writes may be lost.
         #[arg(long, requires = "node")]
         yes: bool,
+        /// Print nothing, and exit with 0 only if this node is the writer. For crontabs.
+        #[arg(long, conflicts_with = "node")]
+        check: bool,
     },
     /// List, show and resolve the rows withheld after concurrent writes.
     Conflicts {
@@ -204,15 +208,27 @@ impl Database {
             Action::Status => {
                 return self.print::<DatabaseStatus>(client.get(at(&[])).await?.json()?, output);
             }
-            Action::Writer { node: None, .. } => {
-                return self.print(Writer(client.get(at(&["writer"])).await?.json()?), output);
+            Action::Writer { check: true, .. } => {
+                let status: WriterStatus = client.get(Target::new("/v1/writer")).await?.json()?;
+                return status.is_writer.then_some(()).ok_or(CliError::Attention);
             }
-            Action::Writer {
-                node: Some(node),
-                yes,
-            } => {
-                if let Some(warning) = override_warning(&client.get(at(&["writer"])).await?.json()?)
+            Action::Writer { node, yes, .. } => {
+                let mut status: DatabaseStatus = client.get(at(&["writer"])).await?.json()?;
+                let mut target = at(&["writer"]);
+                // The app or the jobs may have a writer of their own. An older agent lacks the route.
+                if matches!(
+                    status.report.mode,
+                    Topology::NotConfigured | Topology::Shared
+                ) && let Ok(response) = client.get(Target::new("/v1/writer")).await
+                    && let Ok(WriterStatus { status: own, .. }) = response.json()
+                    && own.failover.fenced
                 {
+                    (status, target) = (own, Target::new("/v1/writer"));
+                }
+                let Some(node) = node else {
+                    return self.print(Writer(status), output);
+                };
+                if let Some(warning) = override_warning(&status) {
                     output.remark(warning);
                     if !yes && !confirms(output) {
                         return Err(CliError::Agent("the writer was not changed".into()));
@@ -220,7 +236,7 @@ impl Database {
                 }
                 let node = node.clone();
                 let body = json!(SetWriter { node, by, why }).to_string();
-                let response = client.put(at(&["writer"]), body.into()).await?;
+                let response = client.put(target, body.into()).await?;
                 return self.print(Writer(response.json()?), output);
             }
             Action::Conflicts {

@@ -318,7 +318,9 @@ impl Session for Connection {
                 status == "ENABLED",
             )
         };
+        let saturated = "SELECT COUNT(*) >= @@max_connections FROM information_schema.processlist WHERE host LIKE '%:%'";
         Ok(Upkeep {
+            is_saturated: self.column(saturated).await? == ["1"],
             events: events.map(state).collect(),
             ..Upkeep::default()
         })

@@ -32,6 +32,8 @@ const OBSERVE: &str = "SELECT NOT standby, \
 const OLDEST: &str = "SELECT ('x' || substr(name, 1, 8) || '00000000')::bit(64)::int8 \
     + ('x' || substr(name, 9))::bit(32)::int8 * pg_size_bytes(current_setting('wal_segment_size')) \
     FROM (SELECT min(substr(name, 9) COLLATE \"C\") AS name FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$') AS first";
+const SATURATED: &str = "SELECT count(*) >= current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int \
+    FROM pg_stat_get_activity(NULL) WHERE backend_type = 'client backend'";
 const TABLES: &str =
     "SELECT oid::regclass FROM pg_class WHERE relkind = 'r' AND oid >= 16384 AND relpersistence =";
 
@@ -183,6 +185,7 @@ impl Session for Connection {
         let oldest = self.column(OLDEST).await?.concat();
         Ok(Upkeep {
             oldest: Log::at(oldest.parse().unwrap_or(0)),
+            is_saturated: self.column(SATURATED).await? == ["t"],
             ..Upkeep::default()
         })
     }

@@ -1,0 +1,105 @@
+//! Jobs, and the writer on which they run.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::database::DatabaseStatus;
+
+/// The jobs in one node's settings.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct JobList {
+    /// In the order of their names.
+    pub jobs: Vec<Job>,
+}
+
+/// One job.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Job {
+    /// The name of its table.
+    pub name: String,
+    /// A cron expression. A worker has none.
+    pub schedule: Option<String>,
+    /// The zone of the schedule.
+    pub time_zone: String,
+    /// In RFC 3339 format, like the other times.
+    pub next_due: Option<String>,
+    /// The last 20 runs on any node, newest first.
+    pub runs: Vec<JobRun>,
+}
+
+/// One run of a job.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct JobRun {
+    /// Where it ran.
+    pub node: String,
+    /// The time of the schedule. A worker and a run on demand have none.
+    pub due: Option<String>,
+    /// When it started.
+    pub started: String,
+    /// When it ended, if that is known.
+    pub ended: Option<String>,
+    /// How it ended.
+    pub outcome: JobOutcome,
+    /// Its exit code, as a shell would report it.
+    pub exit_code: Option<i32>,
+    /// It outlasted the next due time, which was therefore left out.
+    pub was_overdue: bool,
+}
+
+/// How a run ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum JobOutcome {
+    /// It has not ended.
+    Running,
+    /// It exited with code 0.
+    Succeeded,
+    /// It exited with another code, or could not be started.
+    Failed,
+    /// It was stopped after its timeout.
+    TimedOut,
+    /// Its node stopped being the writer.
+    Interrupted,
+    /// An outcome of a newer version.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+/// A job was started on demand.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct JobStarted {
+    /// The writer.
+    pub node: String,
+}
+
+/// The writer, with any topology or none.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct WriterStatus {
+    /// Whether the responding node is the writer, and accepts writes.
+    pub is_writer: bool,
+    /// Without a replicated database, its nodes are those that can become the writer.
+    #[serde(flatten)]
+    pub status: DatabaseStatus,
+}
+
+impl WriterStatus {
+    /// The status as `node` reports it.
+    pub fn new(node: &str, status: DatabaseStatus) -> Self {
+        let own = status.report.nodes.iter().find(|own| own.node == node);
+        let refuses = |problem: &basic_sql::Error| problem.code == basic_sql::Code::NoWriter;
+        let accepts = own.is_some_and(|own| own.serving && !own.problems.iter().any(refuses));
+        let is_writer = accepts && status.report.writer.as_deref() == Some(node);
+        Self { is_writer, status }
+    }
+}

@@ -1,0 +1,289 @@
+//! Runs the jobs, and with `run_on = "writer"` the app, only while this node is the writer.
+//!
+//! Two nodes never run them together. Their processes are killed unless this agent keeps renewing
+//! a lease, and a new writer starts them only once every other node has said that it runs none, or
+//! has been silent for longer than a lease lasts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use basic_agent_api_types::autopilot::ProcessState;
+use basic_agent_control::rpc::Rpc;
+use basic_membership::{Cluster, Member, MemberState};
+use basic_primary::Primary;
+use basic_writer::{Phase, Quorum, Version, Voter};
+use futures_util::future::join_all;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::info;
+
+use crate::jobs::Jobs;
+use crate::process::reaper::LEASE;
+use crate::supervisor::Supervisor;
+
+const HAS_STOPPED: &str = "placement.has-stopped";
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
+/// A former writer renews its lease for up to a second after a new term has begun without it.
+const SILENCE_MIN: Duration = LEASE.saturating_add(Duration::from_secs(1));
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// After this long, a starting app's health checks count against the writer.
+const STARTUP_MAX: Duration = Duration::from_secs(120);
+
+/// What runs only on the writer.
+#[derive(Debug)]
+pub struct Placement {
+    cluster: Cluster,
+    rpc: Rpc,
+    quorum: watch::Receiver<Quorum>,
+    /// A term from before the agent started is over, even if the stored record says otherwise.
+    stale: Option<Version>,
+    /// With SQLite, the app must also stop before a handover.
+    pages: Option<Primary>,
+    /// `None` if the app runs on every node, or is not launched by the agent.
+    app: Option<Arc<Supervisor>>,
+    jobs: Arc<Jobs>,
+    lease: watch::Sender<()>,
+    /// The term for which processes may be running.
+    running: watch::Sender<Option<Version>>,
+    is_probed: watch::Sender<bool>,
+    started: CancellationToken,
+    stopped: CancellationToken,
+}
+
+impl Placement {
+    /// Also begins to serve other agents' calls. With `app_follows`, the app runs only on the writer too.
+    pub fn new(
+        cluster: Cluster,
+        rpc: Rpc,
+        voter: &Voter,
+        pages: Option<Primary>,
+        supervisor: &Arc<Supervisor>,
+        app_follows: bool,
+        jobs: Arc<Jobs>,
+    ) -> Arc<Self> {
+        let (quorum, lease) = (voter.quorum(), watch::Sender::new(()));
+        let stale = quorum.borrow().record.as_ref().map(|record| record.version);
+        let app = Some(supervisor.clone())
+            .filter(|app| app_follows && app.status().state != ProcessState::Unsupervised);
+        app.iter()
+            .for_each(|app| app.follow_writer(lease.subscribe()));
+        let this = Arc::new(Self {
+            is_probed: watch::Sender::new(app.is_none()),
+            running: watch::Sender::new(None),
+            started: CancellationToken::new(),
+            stopped: CancellationToken::new(),
+            cluster,
+            rpc,
+            quorum,
+            stale,
+            pages,
+            app,
+            jobs,
+            lease,
+        });
+        let asked = Arc::downgrade(&this);
+        this.rpc.handle(HAS_STOPPED, move |term: Version| {
+            std::future::ready(Ok(asked
+                .upgrade()
+                .is_some_and(|this| this.has_stopped(term))))
+        });
+        this
+    }
+
+    /// For a node on which nothing depends on the writer, so that a new one need not wait for it.
+    pub fn serve_none(rpc: &Rpc) {
+        rpc.handle(HAS_STOPPED, |_: Version| std::future::ready(Ok(true)));
+    }
+
+    /// Whether the app's health checks mean anything. A standby's app does not run, and is no fault.
+    pub fn is_probed(&self) -> watch::Receiver<bool> {
+        self.is_probed.subscribe()
+    }
+
+    /// Lets the processes start, once this node has caught up.
+    pub fn start(&self) {
+        self.started.cancel();
+    }
+
+    /// Stops them for good.
+    pub async fn stop(&self) {
+        self.stopped.cancel();
+        let _ = self.running.subscribe().wait_for(Option::is_none).await;
+    }
+
+    /// Never returns.
+    pub async fn run(self: Arc<Self>) {
+        let renewing = async {
+            loop {
+                let running = *self.running.borrow();
+                if running.is_some_and(|term| leads(&self.quorum.borrow(), &term)) {
+                    self.lease.send_replace(());
+                }
+                sleep(RENEWAL_INTERVAL).await;
+            }
+        };
+        let serving = async {
+            self.started.cancelled().await;
+            while let Some(term) = self.stopped.run_until_cancelled(self.next_term()).await {
+                self.serve(term).await;
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = renewing => {}
+            () = serving => {}
+        }
+    }
+
+    /// Waits until this node is the writer, and no other runs anything.
+    async fn next_term(&self) -> Version {
+        loop {
+            let current = |quorum: &Quorum| {
+                let version = quorum.record.as_ref()?.version;
+                let is_stale = self.stale.is_some_and(|stale| stale.same_term(&version));
+                (leads(quorum, &version) && !is_stale).then_some(version)
+            };
+            let mut quorum = self.quorum.clone();
+            let term = quorum
+                .wait_for(|quorum| current(quorum).is_some())
+                .await
+                .ok()
+                .and_then(|quorum| current(&quorum));
+            let Some(term) = term else {
+                return std::future::pending().await;
+            };
+            let cleared = async {
+                let members = self.cluster.members();
+                let others = members
+                    .iter()
+                    .filter(|member| !member.is_self && member.state != MemberState::Left);
+                // Gossip may have forgotten a node that is only cut off.
+                let is_complete = (self.cluster.roster().iter()).all(|entry| {
+                    members.find(&entry.id).is_some() || !entry.last_state.is_running()
+                });
+                let waits = join_all(others.map(|member| self.await_stopped(member, term)));
+                tokio::join!(
+                    waits,
+                    sleep(if is_complete {
+                        Duration::ZERO
+                    } else {
+                        SILENCE_MIN
+                    })
+                );
+                if let Some(pages) = &self.pages {
+                    pages.app_permission_changes(false).await;
+                }
+            };
+            tokio::select! {
+                () = cleared => return term,
+                () = self.ends(term) => {}
+            }
+        }
+    }
+
+    async fn await_stopped(&self, member: &Member, term: Version) {
+        let mut heard = Instant::now();
+        while heard.elapsed() < SILENCE_MIN {
+            match self
+                .rpc
+                .call(member, HAS_STOPPED, &term, CALL_TIMEOUT)
+                .await
+            {
+                Ok(true) => return,
+                Ok(false) => heard = Instant::now(),
+                Err(_) => {}
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// As long as the new writer asks, it waits, so the processes may take their time to stop.
+    fn has_stopped(&self, term: Version) -> bool {
+        let known = self
+            .quorum
+            .borrow()
+            .record
+            .as_ref()
+            .map(|record| record.version);
+        let is_informed = known.is_some_and(|known| known >= term);
+        let running = *self.running.borrow();
+        if running.is_some_and(|running| running < term) && is_informed {
+            self.lease.send_replace(());
+        }
+        is_informed && running.is_none_or(|running| running > term)
+    }
+
+    async fn ends(&self, term: Version) {
+        let _ = self
+            .quorum
+            .clone()
+            .wait_for(|quorum| !leads(quorum, &term))
+            .await;
+    }
+
+    /// Returns once the processes have run and are gone.
+    async fn serve(&self, term: Version) {
+        // From here on other nodes are told to wait, so the checks must come afterwards.
+        self.running.send_replace(Some(term));
+        let leads = leads(&self.quorum.borrow(), &term);
+        if leads
+            && self
+                .pages
+                .as_ref()
+                .is_none_or(|pages| pages.set_app_running(true))
+        {
+            info!(term = term.term, "starting what runs only on the writer");
+            let over = self.stopped.child_token();
+            let watching = async {
+                let refused = async {
+                    match &self.pages {
+                        Some(pages) => pages.app_permission_changes(true).await,
+                        None => std::future::pending().await,
+                    }
+                };
+                tokio::select! {
+                    () = self.ends(term) => {}
+                    () = refused => {}
+                    () = over.cancelled() => {}
+                }
+                over.cancel();
+            };
+            tokio::join!(
+                watching,
+                self.run_app(&over),
+                self.jobs.run(self.lease.subscribe(), &over)
+            );
+            info!("stopped what runs only on the writer");
+            self.pages
+                .as_ref()
+                .map(|pages| pages.set_app_running(false));
+        }
+        self.running.send_replace(None);
+    }
+
+    async fn run_app(&self, over: &CancellationToken) {
+        let Some(app) = &self.app else {
+            return;
+        };
+        let running = async {
+            let _ = timeout(STARTUP_MAX, app.promote()).await;
+            self.is_probed.send_replace(true);
+            std::future::pending::<()>().await;
+        };
+        over.run_until_cancelled(running).await;
+        self.is_probed.send_replace(false);
+        app.stand_by().await;
+    }
+}
+
+/// Whether this node is the writer that has opened in `term`, and reaches a majority.
+fn leads(quorum: &Quorum, term: &Version) -> bool {
+    quorum.has_majority()
+        && quorum.record.as_ref().is_some_and(|record| {
+            record.writer == quorum.node
+                && record.version.same_term(term)
+                && matches!(record.phase, Phase::Open | Phase::Draining { .. })
+        })
+}

@@ -1,0 +1,204 @@
+//! The writer, whichever part chooses it, and the proxy's gate for an app that runs only there.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basic_agent_api_types::database::DatabaseStatus;
+use basic_agent_api_types::finding::{Code, Finding, Severity};
+use basic_agent_api_types::jobs::WriterStatus;
+use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
+use basic_primary::{Permit, Primary};
+use basic_sql::{Database, Error, Primary as _, Topology};
+
+/// A new writer's app starts only once the old one has stopped, and may take long.
+const APP_START_MAX: Duration = Duration::from_secs(60);
+
+/// The writer of this node's cluster.
+#[derive(Clone, Debug)]
+pub struct Writer {
+    node: String,
+    database: Option<Database>,
+    /// It chooses a writer for the app and the jobs, where no replicated database does.
+    bare: Option<Primary>,
+}
+
+impl Writer {
+    /// `bare` has precedence.
+    pub fn new(node: &str, database: Option<Database>, bare: Option<Primary>) -> Self {
+        let node = node.to_owned();
+        Self {
+            node,
+            database,
+            bare,
+        }
+    }
+
+    /// Who the writer is.
+    pub fn status(&self) -> WriterStatus {
+        let mut report = self
+            .database
+            .as_ref()
+            .map(Database::report)
+            .unwrap_or_default();
+        let mut failover = self
+            .database
+            .as_ref()
+            .map(Database::failover)
+            .unwrap_or_default();
+        if let Some(bare) = &self.bare {
+            let own = bare.report();
+            (report.writer, report.nodes, failover) = (own.writer, own.nodes, bare.failover());
+        }
+        WriterStatus::new(&self.node, DatabaseStatus::new(report, failover))
+    }
+
+    /// Hands the role to `node`.
+    ///
+    /// # Errors
+    /// If that node cannot take it, or the cluster has no writer.
+    pub async fn appoint(&self, node: &str) -> Result<(), Error> {
+        match (&self.bare, &self.database) {
+            (Some(bare), _) => bare.set_writer(node).await,
+            (None, Some(database)) if database.report().mode != Topology::Shared => database.set_writer(node).await,
+            _ => Err(Error::new(basic_sql::Code::Invalid, "this cluster has no writer")
+                .next("it has one with a replicated database, with [jobs], or with [app] run_on = \"writer\"")),
+        }
+    }
+
+    /// Waits until there is a writer, unless the database does.
+    pub async fn started(&self) {
+        if let Some(bare) = &self.bare {
+            bare.started().await;
+        }
+    }
+
+    /// Gives up the roles of writer and standby, and waits as long as the others can take them.
+    pub async fn leave(&self) {
+        match (&self.bare, &self.database) {
+            (Some(bare), _) => bare.leave().await,
+            (None, Some(database)) => database.leave().await,
+            (None, None) => {}
+        }
+    }
+
+    /// Stops the database server, or closes the SQLite files.
+    pub async fn stop(&self) {
+        match (&self.bare, &self.database) {
+            (Some(bare), _) => bare.stop().await,
+            (None, Some(database)) => database.stop().await,
+            (None, None) => {}
+        }
+    }
+}
+
+/// A database reports its own problems.
+impl Monitored for Writer {
+    fn findings(&self) -> Vec<Finding> {
+        let nodes = self.bare.iter().flat_map(|bare| bare.report().nodes);
+        let problems = nodes.flat_map(|report| {
+            report
+                .problems
+                .into_iter()
+                .map(move |problem| (report.node.clone(), problem))
+        });
+        let finding = |(node, problem): (String, Error)| {
+            let severity = if problem.is_warning() {
+                Severity::Warning
+            } else {
+                Severity::Error
+            };
+            Finding::new(
+                severity,
+                Code::Database,
+                format!(
+                    "{node} needs attention as a writer or standby ({})",
+                    problem.code
+                ),
+            )
+            .about(node)
+            .cause(problem.message)
+            .evidence("`basic-agent database writer --json` has the writer record")
+            .next(problem.next)
+        };
+        problems.map(finding).collect()
+    }
+
+    fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
+        encoder.flag(
+            "is_writer",
+            "Whether this node is the writer, and accepts writes.",
+            self.status().is_writer,
+        )
+    }
+}
+
+/// Sends every request through `gate`, which must pin it to the writer.
+pub fn only_on_writer(gate: Arc<dyn WriteGate>) -> Arc<dyn WriteGate> {
+    Arc::new(OnlyOnWriter(gate))
+}
+
+/// Pins writes to the writer, and with SQLite holds their responses until a standby has them.
+pub fn pinning_gate(primary: Primary) -> Arc<dyn WriteGate> {
+    Arc::new(Pinning(primary))
+}
+
+#[derive(Debug)]
+struct OnlyOnWriter(Arc<dyn WriteGate>);
+
+#[derive(Debug)]
+struct Pinning(Primary);
+
+struct Pinned(EndpointId, Permit);
+
+impl WriteGate for OnlyOnWriter {
+    fn admit(&self) -> GateFuture<'_, Result<Box<dyn WritePermit>, String>> {
+        self.0.admit()
+    }
+
+    fn covers_reads(&self) -> bool {
+        true
+    }
+
+    fn failover_timeout(&self) -> Duration {
+        APP_START_MAX
+    }
+}
+
+impl WriteGate for Pinning {
+    fn admit(&self) -> GateFuture<'_, Result<Box<dyn WritePermit>, String>> {
+        Box::pin(async {
+            let permit = self.0.permit().await.map_err(with_next)?;
+            Ok(Box::new(Pinned(EndpointId::new(permit.writer()), permit)) as Box<dyn WritePermit>)
+        })
+    }
+}
+
+impl WritePermit for Pinned {
+    fn writer(&self) -> Option<&EndpointId> {
+        Some(&self.0)
+    }
+
+    fn replicated<'a>(&'a self, _: &'a EndpointId) -> GateFuture<'a, bool> {
+        Box::pin(async { self.1.acknowledged().await.is_ok() })
+    }
+
+    fn acknowledged<'a>(&'a self, _: &'a EndpointId) -> GateFuture<'a, Result<bool, String>> {
+        Box::pin(async {
+            self.1
+                .acknowledged()
+                .await
+                .map(|()| true)
+                .map_err(with_next)
+        })
+    }
+
+    fn is_fenced(&self) -> bool {
+        true
+    }
+}
+
+pub(super) fn with_next(error: Error) -> String {
+    format!("{error}; {}", error.next)
+}

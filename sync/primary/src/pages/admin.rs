@@ -1,0 +1,156 @@
+//! Verification, backup and restore of SQLite files. A backup is the database file itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Seek as _};
+use std::path::Path;
+use std::sync::Arc;
+
+use basic_sql::{Code, Error, Outcome, Plan};
+use rusqlite::backup::{Backup, StepResult};
+
+use super::source::{Snapshot, connect, value};
+use super::store::{MAIN, Store};
+use super::{blocking, keeper};
+use crate::engine::Contents;
+use crate::{Config, Primary, Result};
+
+/// Checks the URL's file, while the agent is stopped.
+pub(crate) async fn examine(config: &Config) -> Result<Plan> {
+    let (mut plan, path) = (
+        crate::admin::empty_plan(config, "SQLite"),
+        config.sqlite_file().unwrap_or_default(),
+    );
+    plan.tables = blocking(move || match keeper::contents(&path)? {
+        Contents::Nothing => Ok(Vec::new()),
+        _ => tables(&path),
+    })
+    .await?;
+    Ok(plan)
+}
+
+impl Primary {
+    /// A hash of each file.
+    pub(crate) async fn page_checksums(
+        &self,
+        store: Arc<Store>,
+    ) -> Result<BTreeMap<String, String>> {
+        blocking(move || {
+            let mut checksums = BTreeMap::new();
+            store.read(None, |name, _, snapshot| {
+                let mut hasher = blake3::Hasher::new();
+                write_pages(snapshot, &mut hasher)?;
+                let name = if name == MAIN { "the database" } else { name };
+                checksums.insert(name.to_owned(), hasher.finalize().to_string());
+                snapshot.is_valid()
+            })?;
+            Ok(checksums)
+        })
+        .await
+    }
+
+    pub(crate) async fn backup_pages(&self, store: Arc<Store>, file: &File) -> Result<()> {
+        let (state, mut file) = (self.view().own.state, file.try_clone()?);
+        if state != basic_sql::State::Ready {
+            return Err(Error::new(
+                Code::Busy,
+                format!("this node's database is {state}, so a backup would lack rows"),
+            )
+            .next("back up another node, or see `basic-agent database status`"));
+        }
+        blocking(move || {
+            let read = store.read(None, |name, _, snapshot| {
+                if name != MAIN {
+                    tracing::warn!(name, "the backup holds only the database of [database] url");
+                    return Ok(true);
+                }
+                file.set_len(0).and_then(|()| file.rewind())?;
+                write_pages(snapshot, &mut io::BufWriter::new(&file))?;
+                snapshot.is_valid()
+            });
+            read.map(drop)
+        })
+        .await
+    }
+
+    /// Replaces the writer's database in one transaction, which the standbys get like any other.
+    pub(crate) async fn restore_pages(
+        &self,
+        store: Arc<Store>,
+        mut backup: File,
+        delete_newer: bool,
+    ) -> Result<Outcome> {
+        let permit = self.permit().await?;
+        if permit.writer() != self.0.config.node {
+            return Err(Error::new(
+                Code::Invalid,
+                "only the writer can restore a SQLite database",
+            )
+            .next(format!("run the command on {}", permit.writer())));
+        }
+        let (path, directory) = (store.path(MAIN)?, self.0.config.directory.clone());
+        let target = path.clone();
+        let has_tables = !blocking(move || tables(&target)).await?.is_empty();
+        if has_tables && !delete_newer {
+            return Err(crate::dump::has_tables());
+        }
+        let saved = has_tables.then(|| {
+            directory.join(format!(
+                "before-restore-{}.sqlite",
+                crate::directory::timestamp()
+            ))
+        });
+        let before = saved.clone();
+        let restore = move || {
+            let staging = tempfile::tempdir_in(directory)?;
+            let staged = staging.path().join("backup");
+            backup
+                .rewind()
+                .and_then(|()| io::copy(&mut backup, &mut File::create(&staged)?))?;
+            let from = connect(&staged)?;
+            if backup.stream_position()? == 0
+                || !value::<String>(&from, "PRAGMA quick_check(1)")
+                    .is_ok_and(|verdict| verdict == "ok")
+            {
+                return Err(io::Error::other(
+                    "the backup's database is damaged, or of another topology or engine",
+                ));
+            }
+            let mut to = connect(&path)?;
+            if let Some(before) = before {
+                to.execute("VACUUM INTO ?1", [before.to_string_lossy()])
+                    .map_err(io::Error::other)?;
+            }
+            match Backup::new(&from, &mut to).and_then(|backup| backup.step(-1)) {
+                Ok(StepResult::Done) => tables(&path),
+                Ok(_) => Err(io::Error::other("the app keeps the database locked")),
+                Err(error) => Err(io::Error::other(error)),
+            }
+        };
+        let tables = blocking(restore)
+            .await
+            .map_err(|error| error.next("nothing was changed"))?;
+        permit.acknowledged().await?;
+        Ok(Outcome {
+            tables: BTreeSet::from_iter(tables),
+            saved,
+        })
+    }
+}
+
+fn write_pages(snapshot: &Snapshot<'_>, output: &mut impl io::Write) -> io::Result<()> {
+    let mut content = vec![0; snapshot.page_size];
+    for page in 1..=snapshot.pages {
+        snapshot.read(page, &mut content)?;
+        output.write_all(&content)?;
+    }
+    output.flush()
+}
+
+fn tables(path: &Path) -> io::Result<Vec<String>> {
+    let sql = "SELECT json_group_array(name) FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\'";
+    Ok(serde_json::from_str(&value::<String>(
+        &connect(path)?,
+        sql,
+    )?)?)
+}

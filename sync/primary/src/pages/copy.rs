@@ -1,0 +1,342 @@
+//! A standby's SQLite file. Pages are appended to its WAL under SQLite's exclusive lock, so the file
+//! is a whole database after any crash, and also for a program that looks at it.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, Read as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, fchown};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use rustix::fs::{FlockOperation, Mode, OFlags, fcntl_lock};
+use serde::{Deserialize, Serialize};
+use tempfile::NamedTempFile;
+
+use super::sibling;
+use super::source::{connect, value};
+use super::wal::Appender;
+
+/// The log is checkpointed at this length, as SQLite's own default does.
+const FRAMES_MAX: u32 = 1000;
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const LOCK_INTERVAL: Duration = Duration::from_millis(5);
+
+pub(super) type Hash = [u8; 16];
+
+/// Changes when anybody writes to a database: the inode, length and time of it and its log.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Fingerprint([Option<(u64, u64, i64, i64)>; 2]);
+
+pub(super) struct Copy {
+    path: PathBuf,
+    /// `None` while the database has no log.
+    appender: Option<Appender>,
+    /// As the agent left it.
+    fingerprint: Fingerprint,
+}
+
+/// One transaction on a [`Copy`]. Dropping it changes nothing.
+pub(super) struct Update<'a> {
+    copy: &'a mut Copy,
+    page_size: usize,
+    target: Target,
+}
+
+enum Target {
+    Log {
+        /// It holds the lock.
+        database: File,
+        log: Option<(File, Appender)>,
+        /// The last frame carries the commit, so each page waits for the next.
+        pending: Option<(u32, Vec<u8>)>,
+    },
+    /// There is no file with this page size to build on.
+    New(NamedTempFile),
+}
+
+pub(super) fn hash(page: &[u8]) -> Hash {
+    let whole = blake3::hash(page);
+    std::array::from_fn(|at| whole.as_bytes()[at])
+}
+
+impl Fingerprint {
+    pub(super) fn of(path: &Path) -> Self {
+        let path = resolved(path);
+        Self(["", "-wal"].map(|suffix| {
+            let file = sibling(&path, suffix)
+                .metadata()
+                .ok()
+                .filter(|file| file.len() > 0)?;
+            Some((file.ino(), file.len(), file.mtime(), file.mtime_nsec()))
+        }))
+    }
+
+    pub(super) fn inode(&self) -> Option<u64> {
+        self.0[0].map(|(inode, ..)| inode)
+    }
+}
+
+impl Copy {
+    pub(super) fn new(path: &Path) -> Self {
+        Self {
+            path: resolved(path),
+            appender: None,
+            fingerprint: Fingerprint::default(),
+        }
+    }
+
+    /// Whether another program may have changed it, so that only a comparison can update it.
+    pub(super) fn is_disturbed(&self) -> bool {
+        self.fingerprint != Fingerprint::of(&self.path)
+    }
+
+    /// Begins an update with the pages that have changed since the last.
+    pub(super) fn extend(&mut self, page_size: usize) -> io::Result<Update<'_>> {
+        if self
+            .appender
+            .is_some_and(|appender| appender.frames >= FRAMES_MAX)
+            && !self.is_disturbed()
+        {
+            self.checkpoint()?;
+        }
+        let database = self.lock()?;
+        if self.is_disturbed() {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
+        let target = Target::Log {
+            database,
+            log: None,
+            pending: None,
+        };
+        Ok(Update {
+            copy: self,
+            page_size,
+            target,
+        })
+    }
+
+    /// Begins an update with the pages that differ from the returned hashes.
+    pub(super) fn compare(
+        &mut self,
+        page_size: usize,
+        mode: u32,
+    ) -> io::Result<(Update<'_>, Vec<Hash>)> {
+        let exists = Fingerprint::of(&self.path).inode().is_some();
+        if !exists || self.checkpoint()? != Some(page_size) {
+            let directory = self.path.parent().unwrap_or(Path::new("."));
+            fs::create_dir_all(directory)?;
+            let file = tempfile::Builder::new()
+                .prefix(".basic-agent-")
+                .suffix("-journal")
+                .tempfile_in(directory)?;
+            inherit(
+                file.as_file(),
+                &self.path.metadata().or_else(|_| directory.metadata())?,
+                mode,
+            )?;
+            return Ok((
+                Update {
+                    copy: self,
+                    page_size,
+                    target: Target::New(file),
+                },
+                Vec::new(),
+            ));
+        }
+        let (database, mut hashes, mut page) = (self.lock()?, Vec::new(), vec![0; page_size]);
+        if self.is_disturbed() {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
+        let mut reader = io::BufReader::with_capacity(1 << 20, &database);
+        for _ in 0..database.metadata()?.len() / page_size as u64 {
+            reader.read_exact(&mut page)?;
+            hashes.push(hash(&page));
+        }
+        let target = Target::Log {
+            database,
+            log: None,
+            pending: None,
+        };
+        Ok((
+            Update {
+                copy: self,
+                page_size,
+                target,
+            },
+            hashes,
+        ))
+    }
+
+    /// Lets SQLite move the log into the file. Returns the page size, unless it is not a database.
+    fn checkpoint(&mut self) -> io::Result<Option<usize>> {
+        drop(self.lock()?);
+        let connection = connect(&self.path)?;
+        let Ok(is_busy) = value::<bool>(&connection, "PRAGMA wal_checkpoint(TRUNCATE)") else {
+            return Ok(None);
+        };
+        let page_size = value::<u32>(&connection, "PRAGMA page_size")? as usize;
+        drop(connection);
+        (self.appender, self.fingerprint) = (None, Fingerprint::of(&self.path));
+        match is_busy || self.fingerprint.0[1].is_some() {
+            true => Err(in_use()),
+            false => Ok(Some(page_size)),
+        }
+    }
+
+    /// Every connection to a database in WAL mode holds a shared lock, so this excludes them all.
+    fn lock(&self) -> io::Result<File> {
+        let (database, began) = (open(&self.path, OFlags::empty())?, Instant::now());
+        while fcntl_lock(&database, FlockOperation::NonBlockingLockExclusive).is_err() {
+            if began.elapsed() > LOCK_TIMEOUT {
+                return Err(in_use());
+            }
+            std::thread::sleep(LOCK_INTERVAL);
+        }
+        Ok(database)
+    }
+}
+
+impl Update<'_> {
+    pub(super) fn write(&mut self, page: u32, content: &[u8]) -> io::Result<()> {
+        match &mut self.target {
+            Target::New(file) => file
+                .as_file()
+                .write_all_at(content, u64::from(page - 1) * self.page_size as u64),
+            Target::Log { pending, .. } => match pending.replace((page, content.to_vec())) {
+                Some((page, content)) => self.append(page, &content, 0),
+                None => Ok(()),
+            },
+        }
+    }
+
+    /// Returns once the database, which has `size` pages now, is durable.
+    pub(super) fn commit(mut self, size: u32) -> io::Result<()> {
+        if let Target::Log { pending, .. } = &mut self.target
+            && let Some((page, content)) = pending.take()
+        {
+            self.append(page, &content, size)?;
+        }
+        let (copy, path) = (self.copy, |copy: &Copy, suffix| sibling(&copy.path, suffix));
+        let mut is_new_file = copy.appender.is_none();
+        let _lock = match self.target {
+            Target::Log { log: None, .. } => return Ok(()),
+            Target::Log {
+                log: Some((log, appender)),
+                database,
+                ..
+            } => {
+                log.sync_data()?;
+                copy.appender = Some(appender);
+                Some(database)
+            }
+            Target::New(file) => {
+                file.as_file()
+                    .set_len(u64::from(size) * self.page_size as u64)?;
+                file.as_file().sync_all()?;
+                let previous = copy.path.exists().then(|| copy.lock()).transpose()?;
+                for suffix in ["-wal", "-shm", "-journal"] {
+                    let _ = fs::remove_file(path(copy, suffix));
+                }
+                file.persist(&copy.path)?;
+                (copy.appender, is_new_file) = (None, true);
+                previous
+            }
+        };
+        if is_new_file {
+            File::open(copy.path.parent().unwrap_or(Path::new(".")))?.sync_all()?;
+        }
+        copy.fingerprint = Fingerprint::of(&copy.path);
+        Ok(())
+    }
+
+    /// Cuts its frames off again. The next update would take them for another program's.
+    pub(super) fn abort(self) -> io::Result<()> {
+        if let Target::Log {
+            log: Some((log, _)),
+            ..
+        } = &self.target
+        {
+            log.set_len(self.copy.fingerprint.0[1].map_or(0, |(_, length, ..)| length))?;
+            self.copy.fingerprint = Fingerprint::of(&self.copy.path);
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, page: u32, content: &[u8], size: u32) -> io::Result<()> {
+        let Target::Log { database, log, .. } = &mut self.target else {
+            return Ok(());
+        };
+        let (file, appender) = match log {
+            Some(log) => log,
+            None => {
+                let file = open(&sibling(&self.copy.path, "-wal"), OFlags::CREATE)?;
+                let appender = match self.copy.appender {
+                    Some(appender) => appender,
+                    None => {
+                        inherit(&file, &database.metadata()?, database.metadata()?.mode())?;
+                        Appender::begin(
+                            &file,
+                            self.page_size,
+                            getrandom::u64().map_err(io::Error::other)?,
+                        )?
+                    }
+                };
+                log.insert((file, appender))
+            }
+        };
+        appender.append(file, page, content, size)
+    }
+}
+
+/// Creates an empty database for the app, as the owner of its directory.
+pub(super) fn create(path: &Path) -> io::Result<()> {
+    let path = resolved(path);
+    if !path.exists() {
+        let directory = path.parent().unwrap_or(Path::new(".")).metadata()?;
+        inherit(&open(&path, OFlags::CREATE)?, &directory, 0o660)?;
+    }
+    Ok(())
+}
+
+/// Keeps a whole copy of a database beside it, if it has any content.
+pub(super) fn save(path: &Path) -> io::Result<Option<PathBuf>> {
+    let path = resolved(path);
+    if Fingerprint::of(&path).inode().is_none() {
+        return Ok(None);
+    }
+    let saved = sibling(
+        &path,
+        &format!("{}{}", super::SAVED, crate::directory::timestamp()),
+    );
+    for suffix in ["-journal", "-wal", ""] {
+        if let Ok(mut original) = open(&sibling(&path, suffix), OFlags::empty()) {
+            let mut copy = open(&sibling(&saved, suffix), OFlags::CREATE | OFlags::EXCL)?;
+            io::copy(&mut original, &mut copy)?;
+            copy.sync_all()?;
+        }
+    }
+    Ok(Some(saved))
+}
+
+fn resolved(path: &Path) -> PathBuf {
+    (path.canonicalize().or_else(|_| std::path::absolute(path))).unwrap_or_else(|_| path.to_owned())
+}
+
+fn open(path: &Path, flags: OFlags) -> io::Result<File> {
+    let flags = flags | OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?.into())
+}
+
+/// The app must be able to write what the agent creates.
+fn inherit(file: &File, owner: &fs::Metadata, mode: u32) -> io::Result<()> {
+    let user = rustix::process::geteuid().is_root().then(|| owner.uid());
+    // An agent that is not root can use only its own groups.
+    let _ = fchown(file, user, Some(owner.gid()));
+    file.set_permissions(Permissions::from_mode(mode & 0o666))
+}
+
+fn in_use() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::ResourceBusy,
+        "another program keeps it open on this standby",
+    )
+}

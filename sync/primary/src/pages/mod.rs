@@ -1,0 +1,87 @@
+//! SQLite, page by page. There is no server: the app runs on the writer alone, the agent reads the
+//! pages that it commits, and the proxies hold each response until a standby has them.
+//!
+//! A cluster without a database that needs a writer, for its app or its jobs, is the same with no files.
+//!
+//! - `wal`: the formats of the log and its index.
+//! - `source`, `copy`: one file on the writer, and on a standby.
+//! - `store`, `transfer`: all files of a node, and the protocol between two.
+//! - `keeper`: brings them to the view's goal.
+//! - `hold`: admits requests, and holds their responses.
+//! - `admin`: verification, backup and restore.
+
+mod admin;
+mod copy;
+mod hold;
+mod keeper;
+mod source;
+mod store;
+#[cfg(test)]
+mod tests;
+mod transfer;
+mod wal;
+
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use basic_sql::{Code, Error, Stream};
+
+pub(crate) use admin::examine;
+pub use hold::Permit;
+pub(crate) use hold::Requests;
+pub(crate) use keeper::{Keeper, forget};
+pub(crate) use store::Store;
+
+use crate::{Result, relay};
+
+/// Between a file's name and the time, in the name of its saved copy.
+const SAVED: &str = ".saved-";
+
+/// Sends pages to a standby until the connection ends.
+pub(crate) async fn serve(store: Arc<Store>, stream: Box<dyn Stream>) -> io::Result<()> {
+    bridged(stream, move |socket| transfer::send(&store, socket)).await
+}
+
+/// Runs blocking code on a connection. If this is dropped, the code finds the connection closed.
+async fn bridged(
+    stream: Box<dyn Stream>,
+    work: impl FnOnce(&UnixStream) -> io::Result<()> + Send + 'static,
+) -> io::Result<()> {
+    let (near, far) = UnixStream::pair()?;
+    near.set_nonblocking(true)?;
+    let near = tokio::net::UnixStream::from_std(near)?;
+    let working = tokio::task::spawn_blocking(move || work(&far));
+    let relayed = relay::join(stream, Box::new(near)).await;
+    working.await?.and(relayed)
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T> {
+    let outcome = tokio::task::spawn_blocking(work).await;
+    outcome
+        .unwrap_or_else(|error| Err(error.into()))
+        .map_err(failure)
+}
+
+fn failure(error: io::Error) -> Error {
+    let message = error.to_string();
+    match error.kind() {
+        io::ErrorKind::StorageFull => Error::new(Code::Full, message),
+        io::ErrorKind::ResourceBusy => Error::new(Code::Server, message)
+            .next("only the writer's app may open it; stop that program, and let the agent launch the app with [app] command"),
+        _ => Error::new(Code::Server, message),
+    }
+}
+
+fn sibling(path: &Path, suffix: &str) -> PathBuf {
+    let mut path = path.to_owned().into_os_string();
+    path.push(suffix);
+    path.into()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
