@@ -8,8 +8,14 @@ use std::collections::BTreeMap;
 
 use bincode::{Decode, Encode};
 
-use crate::value::{Key, Row, Value};
+use crate::codec;
+use crate::value::{Key, Row, Value, hash};
 use crate::vector::{Dot, Vector};
+
+/// How many inserts under one key get an origin of their own. Each origin stays in the record.
+pub(crate) const INSERT_ORIGINS_MAX: usize = 8;
+/// The id of a cell that belongs to no column. Its stamp postdates the row's claim to its keys.
+const POSTDATED: u32 = 0;
 
 /// When and where a change was made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -60,6 +66,7 @@ impl Instance {
     pub(crate) fn row(&self) -> Row {
         self.cells
             .iter()
+            .filter(|(column, _)| **column != POSTDATED)
             .map(|(column, (_, value))| (*column, value.clone()))
             .collect()
     }
@@ -79,6 +86,7 @@ impl Instance {
     pub(crate) fn claim(&self, columns: &[u32]) -> Stamp {
         let stamps = columns
             .iter()
+            .chain([&POSTDATED])
             .filter_map(|column| self.cells.get(column)?.0);
         stamps.max().unwrap_or(self.created)
     }
@@ -127,15 +135,7 @@ impl Record {
         };
         stamp.micros = stamp.micros.max(self.times().1.saturating_add(1));
         if self.visible().is_none() {
-            self.seen.insert(Dot {
-                origin: stamp.origin,
-                seq: stamp.micros,
-            });
-            self.instances.push(Instance {
-                created: stamp,
-                withheld: None,
-                cells: BTreeMap::new(),
-            });
+            self.create(stamp);
         }
         for instance in self.live() {
             for (column, value) in row {
@@ -150,6 +150,33 @@ impl Record {
         }
     }
 
+    /// Creates an empty instance whose identity depends only on the record and an outbox entry, so
+    /// that every copy of a database creates the same one. Other inserts get other origins, because
+    /// a later instance replaces the earlier ones of its origin.
+    pub(crate) fn insert(&mut self, installation: u64, micros: u64) {
+        let origin = if self.seen.dots().count() < INSERT_ORIGINS_MAX {
+            u64::from_be_bytes(hash(&codec::encode(&(installation, micros))))
+        } else {
+            installation
+        };
+        let micros = micros.max(self.times().1.saturating_add(1));
+        self.create(Stamp { micros, origin });
+    }
+
+    /// Marks every value of a new row as an update, which wins over the values that it was inserted with.
+    pub(crate) fn mark_updated(&mut self, mut stamp: Stamp) {
+        stamp.micros = stamp.micros.max(self.times().1.saturating_add(1));
+        let cells = self.live().flat_map(|instance| instance.cells.values_mut());
+        cells.for_each(|cell| cell.0 = Some(stamp));
+    }
+
+    /// Makes the row lose its keys to any row that claimed them before `stamp`.
+    pub(crate) fn postdate(&mut self, stamp: Stamp) {
+        for instance in self.live() {
+            instance.cells.insert(POSTDATED, (Some(stamp), Value::Null));
+        }
+    }
+
     pub(crate) fn withhold(&mut self, reason: Reason) {
         self.live()
             .for_each(|instance| instance.withheld = Some(reason));
@@ -161,13 +188,13 @@ impl Record {
         let has_news = |a: &Self, b: &Self| a.instances.iter().any(|one| !b.has_seen(one));
         let independent = has_news(self, other) && has_news(other, self);
         self.join(other);
-        let Some(oldest) = self
-            .visible()
-            .filter(|_| self.instances.len() > 1)
-            .map(Instance::row)
-        else {
+        if self.instances.len() < 2 {
+            return;
+        }
+        let Some(oldest) = self.live().min_by_key(|one| one.claim(&[])) else {
             return;
         };
+        let oldest = oldest.row();
         let differs = |one: &Instance| one.differences(&oldest).next().is_some();
         let competes = |one: &Instance| (independent || one.withheld.is_none()) && differs(one);
         if generated_key && self.instances.iter().any(competes) {
@@ -198,7 +225,8 @@ impl Record {
             .iter()
             .find(|one| one.created == own.created);
         let lost = own.cells.iter().filter(|(column, cell)| {
-            cell.0.is_some_and(&concurrent)
+            **column != POSTDATED
+                && cell.0.is_some_and(&concurrent)
                 && kept.is_none_or(|kept| kept.cells.get(column) != Some(cell))
         });
         lost.map(|(column, (_, value))| (*column, value.clone()))
@@ -241,6 +269,18 @@ impl Record {
         }
         self.instances.sort_by_key(|instance| instance.created);
         self.seen.join(&other.seen);
+    }
+
+    fn create(&mut self, created: Stamp) {
+        self.seen.insert(Dot {
+            origin: created.origin,
+            seq: created.micros,
+        });
+        self.instances.push(Instance {
+            created,
+            withheld: None,
+            cells: BTreeMap::new(),
+        });
     }
 
     fn has_seen(&self, instance: &Instance) -> bool {

@@ -104,10 +104,9 @@ impl Dialect {
                  SET LOCAL synchronous_commit = on"
             }
             // Peers rely on what this node reports as committed, whatever the server's default is.
-            (Self::Postgres, Mode::Capture) => {
+            (Self::Postgres, _) => {
                 "BEGIN ISOLATION LEVEL REPEATABLE READ; SET LOCAL synchronous_commit = on"
             }
-            (Self::Postgres, _) => "BEGIN ISOLATION LEVEL REPEATABLE READ",
             (Self::Sqlite, Mode::Read) => "BEGIN",
             (Self::Sqlite, _) => "BEGIN IMMEDIATE",
         }

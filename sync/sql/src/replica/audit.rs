@@ -155,7 +155,7 @@ impl Replica {
             }
         }
         let change = Change::at(now_micros());
-        self.capture_pairs(table, &pairs, &|_| change)
+        self.capture_pairs(table, &pairs, &|_| change.clone())
     }
 
     /// Continues a full comparison for about `budget`, and changes nothing. It works while paused.

@@ -2,7 +2,12 @@
 //!
 //! A drain reads the whole outbox and its rows in one snapshot, so it holds whole transactions.
 //! Outbox ids are not in commit order, so entries are deleted by id and never by range.
+//!
+//! An entry may be captured twice: a dump contains it, or a crash undoes a capture that peers
+//! already have. So the instances that a drain creates and removes do not depend on the connection,
+//! or on how the entries were divided into drains.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::Replica;
@@ -11,17 +16,32 @@ use super::shadow::{Shadow, Topic, project, reference_topic};
 use crate::codec;
 use crate::engine::{Dialect, Event, Mode};
 use crate::error::{Code, Error, Result};
-use crate::record::Record;
+use crate::record::{INSERT_ORIGINS_MAX, Record};
 use crate::schema::Table;
 use crate::spool::PAGE_ROWS;
 use crate::value::{Key, Value, parse_key};
 
+/// The memory in which a drain combines the entries of each key.
+const CHANGES_BYTES_MAX: usize = 16 << 20;
+/// The approximate size of a change, without its key.
+const CHANGE_BYTES: usize = 256;
+
 /// What the outbox says about a key.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub(super) struct Change {
+    /// The time of the latest entry.
     micros: u64,
     inserted: bool,
     deleted: bool,
+    /// Oldest first.
+    history: Vec<Presence>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Presence {
+    /// The key has had a row since this time, or longer.
+    Since(u64),
+    Deleted,
 }
 
 impl Change {
@@ -29,6 +49,23 @@ impl Change {
         Self {
             micros,
             ..Self::default()
+        }
+    }
+
+    /// Adds the key's next entry.
+    fn add(&mut self, event: u64, micros: u64) {
+        self.micros = micros.max(self.micros.saturating_add(1));
+        self.inserted |= event == Event::INSERT;
+        self.deleted |= event == Event::DELETE;
+        if event == Event::DELETE {
+            self.history.push(Presence::Deleted);
+        } else if !matches!(self.history.last(), Some(Presence::Since(_))) {
+            // Further inserts share one origin, so the last one stands for them all.
+            if self.history.len() > 2 * (INSERT_ORIGINS_MAX + 1) {
+                self.history.truncate(2 * (INSERT_ORIGINS_MAX + 1));
+                self.history.push(Presence::Deleted);
+            }
+            self.history.push(Presence::Since(micros));
         }
     }
 }
@@ -44,7 +81,6 @@ impl Replica {
 
     pub(super) fn drain(&mut self) -> Result<()> {
         let outbox = self.dialect.own("outbox");
-        // Newest first, so that a row is dated by its latest change.
         let (id, order) = if self.dialect == Dialect::Postgres {
             ("ctid::text", "micros")
         } else {
@@ -52,38 +88,62 @@ impl Replica {
         };
         let mut entries = self.spool();
         let sql =
-            format!("SELECT {id}, tbl, row_key, event, micros FROM {outbox} ORDER BY {order} DESC");
+            format!("SELECT {id}, tbl, row_key, event, micros FROM {outbox} ORDER BY {order}");
         self.db
             .stream(&sql, &[], &mut |entry| entries.push(&entry))?;
         self.drained += entries.count;
         let (mut entries, mut suspicious) = (entries.pages()?, false);
+        let (mut changes, mut bytes) = (BTreeMap::<u64, BTreeMap<Key, Change>>::new(), 0);
         while let Some(page) = entries.page::<Vec<Value>>()? {
-            for (table, entries) in self.by_table(
-                page.iter()
-                    .map(|entry| (entry[1].number(), entry))
-                    .collect(),
-            ) {
-                let mut changes = BTreeMap::new();
-                for entry in entries {
-                    let key = parse_key(entry[2].bytes())
-                        .ok_or_else(|| codec::corrupt().table(&table.label()))?;
-                    let change = changes.entry(key).or_insert(Change::at(entry[4].number()));
-                    change.inserted |= entry[3].number() == Event::INSERT;
-                    change.deleted |= entry[3].number() == Event::DELETE;
-                }
-                suspicious |= self.capture_keys(&table, &changes)?;
+            for entry in &page {
+                let Some(table) = self.tables.get(&entry[1].number()) else {
+                    continue;
+                };
+                let key = parse_key(entry[2].bytes())
+                    .ok_or_else(|| codec::corrupt().table(&table.label()))?;
+                let of_table = changes.entry(entry[1].number()).or_default();
+                let change = of_table.entry(key).or_insert_with(|| {
+                    bytes += CHANGE_BYTES + entry[2].bytes().len();
+                    Change::default()
+                });
+                change.add(entry[3].number(), entry[4].number());
             }
             self.db.execute(
                 &self
                     .dialect
                     .delete_entries(page.iter().map(|entry| entry[0].clone())),
             )?;
+            if bytes > CHANGES_BYTES_MAX {
+                suspicious |= self.capture_tables(std::mem::take(&mut changes))?;
+                bytes = 0;
+            }
         }
+        suspicious |= self.capture_tables(changes)?;
         if suspicious {
             self.check_fingerprint()
         } else {
             Ok(())
         }
+    }
+
+    fn capture_tables(&mut self, changes: BTreeMap<u64, BTreeMap<Key, Change>>) -> Result<bool> {
+        let mut tables = self.by_table(changes.into_iter().collect());
+        // A child whose key contains its parent's goes first. Otherwise the search for cascades
+        // would find its new rows before their own entries do.
+        tables.sort_by_key(|(table, _)| {
+            let mut references = table.foreign_keys.iter().flat_map(|key| &key.columns);
+            let inherits_key = references.any(|name| table.key.contains(name));
+            Reverse((table.key.len(), inherits_key))
+        });
+        let mut suspicious = false;
+        for (table, changes) in tables {
+            let mut changes = changes.into_iter().flatten().peekable();
+            while changes.peek().is_some() {
+                let page = changes.by_ref().take(PAGE_ROWS).collect();
+                suspicious |= self.capture_keys(&table, &page)?;
+            }
+        }
+        Ok(suspicious)
     }
 
     /// Returns whether a row has vanished without a DELETE, as after a TRUNCATE.
@@ -99,12 +159,12 @@ impl Replica {
             |this, keys| this.pairs(table, keys),
             |this, pairs| {
                 suspicious |= pairs.iter().any(|pair| {
-                    let change = changes[pair.key()];
+                    let change = &changes[pair.key()];
                     pair.shadow.record.visible().is_some()
                         && !change.deleted
                         && (change.inserted || pair.row.is_none())
                 });
-                this.capture_pairs(table, &pairs, &|key| changes[key])
+                this.capture_pairs(table, &pairs, &|key| changes[key].clone())
             },
         );
         captured
@@ -131,18 +191,7 @@ impl Replica {
                 }
                 continue;
             }
-            let mut record = old.clone();
-            // A row that was deleted and inserted again is a new row.
-            if change.deleted && !pair.agrees() {
-                record.write(None, self.stamp(change.micros));
-            }
-            let is_postdated = self.postdates_inserts && record.visible().is_none();
-            let micros = if is_postdated {
-                super::now_micros()
-            } else {
-                change.micros
-            };
-            record.write(pair.row.as_ref(), self.stamp(micros));
+            let record = self.replay(pair, &change);
             if record != *old {
                 writes.push((
                     old,
@@ -172,6 +221,36 @@ impl Replica {
             self.capture_linked(table, topic, super::now_micros())?;
         }
         self.capture_cascades(table, &written, change)
+    }
+
+    /// The record of a row once `change` has happened to it.
+    fn replay(&self, pair: &Pair, change: &Change) -> Record {
+        let (mut record, stamp) = (pair.shadow.record.clone(), self.stamp(change.micros));
+        // A peer's row has been applied since the local one was deleted.
+        if change.history.last() == Some(&Presence::Deleted) && pair.row.is_some() && pair.agrees()
+        {
+            return record;
+        }
+        let mut inserted = None;
+        for presence in &change.history {
+            match *presence {
+                Presence::Deleted => record.write(None, stamp),
+                Presence::Since(micros) if record.visible().is_none() => {
+                    record.insert(self.installation, micros);
+                    inserted = Some(micros);
+                }
+                Presence::Since(_) => {}
+            }
+        }
+        let is_new = inserted.is_some() || record.visible().is_none();
+        record.write(pair.row.as_ref(), stamp);
+        if inserted.is_some_and(|micros| micros < change.micros) {
+            record.mark_updated(stamp);
+        }
+        if is_new && self.postdates_inserts {
+            record.postdate(self.stamp(super::now_micros()));
+        }
+        record
     }
 
     /// Captures the children that MySQL's cascades changed along with these old and new parents.

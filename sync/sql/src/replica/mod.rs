@@ -59,6 +59,8 @@ pub(crate) struct Replica {
     config: Arc<Config>,
     /// New for each connection, so that a restored or cloned database never reuses a dot.
     pub(crate) origin: u64,
+    /// When the agent's tables were created. A dump or a clone keeps it.
+    installation: u64,
     pub(crate) head: Head,
     /// The head as stored, and a counter that reveals writes by anyone else.
     stored: (Head, u64),
@@ -176,6 +178,7 @@ impl Replica {
             dialect: config.url.dialect,
             config,
             origin: random >> 11,
+            installation: 0,
             head: Head::default(),
             stored: Default::default(),
             schema: Schema::new(),
@@ -236,7 +239,7 @@ impl Replica {
         (self.stored, self.schema) = Default::default();
         if self.db.is_installed()? {
             self.stored = Head::read(&mut *self.db, self.dialect)?;
-            self.schema = read_state(&mut *self.db, self.dialect, "schema")?.0;
+            (self.schema, self.installation) = read_state(&mut *self.db, self.dialect, "schema")?;
         }
         self.head = self.stored.0.clone();
         *lock(&self.recent) = Recent::default();

@@ -33,6 +33,7 @@ pub(super) struct Node {
     app: App,
 }
 
+pub(super) type Snapshot = Vec<(String, Vec<Vec<Value>>)>;
 pub(super) type App = Box<dyn FnMut(&str) -> Result<()>>;
 
 pub(crate) fn config(url: &str, directory: &Path) -> Config {
@@ -138,10 +139,9 @@ impl Server {
                 .batch(&format!("CREATE DATABASE {name}"))
                 .unwrap();
         }
-        let config = Arc::new(config(
-            &format!("{}/{name}", self.url),
-            self.directory.path(),
-        ));
+        let directory = self.directory.path().join(format!("{name}.agent"));
+        std::fs::create_dir(&directory).unwrap();
+        let config = Arc::new(config(&format!("{}/{name}", self.url), &directory));
         let (app, reader) = (app(&config), engine::connect(&config.url).unwrap());
         let mut node = Node {
             replica: Replica::open(config.clone()).unwrap(),
@@ -257,6 +257,37 @@ impl Node {
         self.replica
             .inspect()
             .and_then(|()| self.replica.capture().map(drop))
+    }
+
+    /// Saves the rows of the agent's tables and of `tables`, like a dump.
+    pub(super) fn snapshot(&mut self, tables: &[&str]) -> Snapshot {
+        let own =
+            ["outbox", "shadow", "links", "state"].map(|name| self.config.url.dialect.own(name));
+        let names = own
+            .into_iter()
+            .chain(tables.iter().map(|name| (*name).to_owned()));
+        let read = |name| {
+            let rows = self.reader.query(&format!("SELECT * FROM {name}"), &[]);
+            (name, rows.unwrap())
+        };
+        names.map(read).collect()
+    }
+
+    /// Puts those rows in place of the current ones while the agent is stopped.
+    pub(super) fn load(&mut self, snapshot: &Snapshot) {
+        let dialect = self.config.url.dialect;
+        self.reader
+            .batch(dialect.begin(engine::Mode::Apply))
+            .unwrap();
+        for (name, rows) in snapshot {
+            self.reader.batch(&format!("DELETE FROM {name}")).unwrap();
+            if !rows.is_empty() {
+                let mut insert = dialect.sql(format!("INSERT INTO {name} "));
+                self.reader.execute(insert.rows(rows)).unwrap();
+            }
+        }
+        self.reader.batch("COMMIT").unwrap();
+        self.restart();
     }
 
     pub(super) fn restart(&mut self) {

@@ -4,6 +4,7 @@
 //! With `MYSQLD` set, that MySQL server takes MariaDB's place.
 
 mod conflicts;
+mod copies;
 mod lab;
 mod lifecycle;
 mod model;
@@ -48,6 +49,9 @@ fn suite(dialect: Dialect) {
         lifecycle::collected_tombstones_block_an_outdated_replica,
         lifecycle::a_dropped_outbox_is_replaced,
         lifecycle::uninstall_leaves_the_schema_as_it_was,
+        copies::entries_in_a_dump_are_captured_once,
+        copies::a_capture_that_a_crash_undid_is_repeated,
+        copies::a_postdated_row_loses_its_keys,
         simulation::random_sql_with_partitions_converges,
     ];
     let (server, filter) = (

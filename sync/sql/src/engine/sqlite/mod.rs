@@ -93,9 +93,10 @@ impl Engine for Sqlite {
                 )
             })
         };
+        // The clock has milliseconds. The random part keeps apart the inserts of cloned databases.
         let log = |row, event| {
             format!(
-                "INSERT INTO _basic_agent_outbox (tbl, row_key, event, micros) SELECT {}, {}, {event}, CAST((julianday('now') - 2440587.5) * 86400000000 AS INTEGER)",
+                "INSERT INTO _basic_agent_outbox (tbl, row_key, event, micros) SELECT {}, {}, {event}, CAST((julianday('now') - 2440587.5) * 86400000000 AS INTEGER) - abs(random() % 900)",
                 table.id(),
                 key(row)
             )
