@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::error::{Code, Error};
 use crate::value::{Key, hash};
 use crate::vector::Dot;
 
@@ -137,10 +138,14 @@ pub(crate) struct Catalog {
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(crate) struct Local {
     pub(crate) table: Table,
-    /// Changes when the table is truncated or rewritten.
+    /// Changes when rows may have changed without a trigger, as by a TRUNCATE or a rewrite.
     pub(crate) storage: String,
     /// The agent's and the application's triggers: name and CREATE statement.
+    /// On PostgreSQL, the agent's have their firing mode instead.
     pub(crate) triggers: Vec<(String, String)>,
+    /// What is not replicated exactly, although the rows are replicated.
+    #[serde(skip)]
+    pub(crate) gaps: Vec<Error>,
 }
 
 pub(crate) fn table_id(label: &str) -> u64 {
@@ -184,6 +189,27 @@ impl Catalog {
         );
         self.tables.insert(local.table.label(), local);
     }
+
+    /// Cascades that fire no trigger are found through the parent's changes, so it must be replicated.
+    pub(crate) fn note_unseen_cascades(&mut self) {
+        let replicated = self
+            .tables
+            .iter()
+            .filter(|(_, local)| local.table.skip.is_none());
+        let replicated: BTreeSet<_> = replicated.map(|(label, _)| label.clone()).collect();
+        for local in self.tables.values_mut() {
+            let is_unseen = |key: &&ForeignKey| key.silent && !replicated.contains(&key.parent);
+            if let Some(key) = local.table.foreign_keys.iter().find(is_unseen) {
+                local.add_gap(
+                    &format!(
+                        "cascades from {} are not captured, because that table is not replicated",
+                        key.parent
+                    ),
+                    "replicate both tables or exclude both, or remove the foreign key's action",
+                );
+            }
+        }
+    }
 }
 
 impl Local {
@@ -191,6 +217,14 @@ impl Local {
         self.triggers
             .iter()
             .filter(|(name, _)| !name.starts_with(PREFIX))
+    }
+
+    pub(crate) fn add_gap(&mut self, cause: &str, next: &str) {
+        let error = Error::new(
+            Code::Unsupported,
+            format!("not replicated exactly: {cause}"),
+        );
+        self.gaps.push(error.table(&self.table.label()).next(next));
     }
 
     pub(crate) fn is_captured(&self) -> bool {
@@ -310,6 +344,17 @@ impl Table {
             .iter()
             .find(|part| part.kind != PartKind::Index && !next.has_part(part));
         lost.map(|part| format!("constraint {} was dropped or renamed", part.name))
+    }
+
+    /// The column whose enum type has lost a label in `next`. Renaming one changes rows without a trigger.
+    pub(crate) fn relabelled(&self, next: &Self) -> Option<&Column> {
+        self.columns.iter().find(|old| {
+            let new = next.column(&old.name).and_then(|new| new.labels.as_ref());
+            old.labels.as_ref().zip(new).is_some_and(|(old, new)| {
+                let mut labels = new.2.iter();
+                !old.2.iter().all(|label| labels.any(|other| other == label))
+            })
+        })
     }
 
     /// Adds what a concurrent change has added. With `prefer_other`, its defaults win too.

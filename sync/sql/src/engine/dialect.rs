@@ -101,7 +101,7 @@ impl Dialect {
             (Self::Mysql, _) => "START TRANSACTION WITH CONSISTENT SNAPSHOT",
             (Self::Postgres, Mode::Apply) => {
                 "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL session_replication_role = replica; \
-                 SET LOCAL synchronous_commit = on"
+                 SET LOCAL basic_agent.applying = 'on'; SET LOCAL synchronous_commit = on"
             }
             // Peers rely on what this node reports as committed, whatever the server's default is.
             (Self::Postgres, _) => {

@@ -70,6 +70,10 @@ pub(crate) trait Engine: Send {
     fn install(&self) -> Vec<String>;
     /// Creates the capture triggers.
     fn triggers(&self, table: &Table) -> Vec<String>;
+    /// Completes the capture of a table that has its triggers, after a change to the table. Idempotent.
+    fn complete_capture(&self, _local: &Local) -> Vec<String> {
+        Vec::new()
+    }
     /// Creates the types that a table needs. Idempotent, and run outside a transaction.
     fn prerequisites(&self, _table: &Table) -> Vec<String> {
         Vec::new()

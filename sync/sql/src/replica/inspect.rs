@@ -79,7 +79,14 @@ impl Replica {
                 .err()
                 .filter(|_| !self.config.shared),
         };
-        self.catalog.tables.iter().filter_map(problem).collect()
+        let replicated = self
+            .catalog
+            .tables
+            .values()
+            .filter(|local| local.table.skip.is_none());
+        let gaps = replicated.flat_map(|local| local.gaps.iter().cloned());
+        let problems = self.catalog.tables.iter().filter_map(problem);
+        problems.chain(gaps).collect()
     }
 
     /// The local tables that can be replicated.
@@ -110,6 +117,7 @@ impl Replica {
         {
             local.table.skip = Some(EXCLUDED.to_owned());
         }
+        catalog.note_unseen_cascades();
         (self.catalog, self.fingerprint, self.inspected) = (catalog, fingerprint, false);
         self.check_fingerprint()
             .inspect_err(|_| self.fingerprint.clear())
@@ -159,6 +167,10 @@ impl Replica {
                 .or_else(|| new.skip.clone())
                 .or_else(|| redefined.map(|name| format!("the definition of {name} changed")))
                 .or_else(|| {
+                    let name = &old.relabelled(new)?.name;
+                    Some(format!("an enum label of column {name} was renamed"))
+                })
+                .or_else(|| {
                     (!local.is_captured() && !copied)
                         .then(|| "its capture triggers were lost".to_owned())
                 })
@@ -203,10 +215,14 @@ impl Replica {
                 continue;
             }
             let continued = continued.filter(|_| new.replicated().is_some());
-            if let Some(local) = local.filter(|local| continued.is_none() || !local.is_captured()) {
-                self.ddl(&self.trigger_statements(local))
-                    .map_err(|error| error.table(&label))?;
-            }
+            let statements = match local {
+                Some(local) if continued.is_some() && local.is_captured() => {
+                    self.db.complete_capture(local)
+                }
+                Some(local) => self.trigger_statements(local),
+                None => Vec::new(),
+            };
+            self.ddl(&statements).map_err(|error| error.table(&label))?;
             changes.push((label, old.unwrap_or_default(), new, continued));
         }
         if !changes.is_empty() || !self.head.drifted.is_empty() {
@@ -219,6 +235,14 @@ impl Replica {
             };
             if locals.len() != self.catalog.tables.len() || !locals.iter().all(same) {
                 return Err(Error::new(Code::Busy, "the schema is changing"));
+            }
+            // Creating triggers changes the storage. These tables are about to be read in full anyway.
+            for (label, old, new, continued) in &mut changes {
+                if let Some(local) = self.catalog.tables.get(label)
+                    && (continued.is_none() || old.storage != new.storage)
+                {
+                    new.storage.clone_from(&local.storage);
+                }
             }
             self.transaction(Mode::Capture, |this| this.record_changes(changes))?;
             // The next inspection confirms that nothing else changed while the triggers were created.

@@ -10,6 +10,7 @@ mod lifecycle;
 mod model;
 mod schemas;
 mod simulation;
+mod unseen;
 mod values;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -52,6 +53,9 @@ fn suite(dialect: Dialect) {
         copies::entries_in_a_dump_are_captured_once,
         copies::a_capture_that_a_crash_undid_is_repeated,
         copies::a_postdated_row_loses_its_keys,
+        unseen::the_replica_role_is_captured,
+        unseen::statements_that_bypass_triggers_pause,
+        unseen::a_cascade_from_an_excluded_table_is_captured_or_named,
         simulation::random_sql_with_partitions_converges,
     ];
     let (server, filter) = (

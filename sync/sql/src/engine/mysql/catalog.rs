@@ -53,11 +53,12 @@ pub(super) fn read(db: &mut Mysql) -> Result<Catalog> {
             triggers.push((trigger, sql));
         }
         let columns = db.query(COLUMNS, &[name.as_str().into()])?;
-        let storage = storage.get(&name).cloned().unwrap_or_default();
+        let storage = storage.get(&folded(&name)).cloned().unwrap_or_default();
         catalog.insert(Local {
             table: table(name, &definition, &columns),
             storage,
             triggers,
+            ..Local::default()
         });
     }
     let routines = db.query(ROUTINES, &[])?;
@@ -114,24 +115,59 @@ fn definitions(db: &mut Mysql) -> Result<BTreeMap<String, Option<String>>> {
     Ok(found)
 }
 
-/// InnoDB's table ids. Without the PROCESS privilege, only the background scan notices a TRUNCATE.
+/// InnoDB's ids of each table and its partitions, by [`folded`] name. Without the PROCESS privilege,
+/// only the background scan notices a TRUNCATE.
 fn storage(db: &mut Mysql) -> Result<BTreeMap<String, String>> {
     let sql = format!(
-        "SELECT SUBSTRING_INDEX(name, '/', -1), table_id FROM information_schema.{} \
-        WHERE SUBSTRING_INDEX(name, '/', 1) = REPLACE(DATABASE(), '-', '@002d')",
+        "SELECT name, table_id, DATABASE() FROM information_schema.{} \
+        WHERE name LIKE CONCAT(REGEXP_REPLACE(DATABASE(), '[^A-Za-z0-9_]', '%'), '/%') ORDER BY 2",
         if db.mariadb {
             "innodb_sys_tables"
         } else {
             "innodb_tables"
         }
     );
-    match db.query(&sql, &[]) {
-        Err(error) if error.code == Code::Privilege => Ok(BTreeMap::new()),
-        rows => Ok(rows?
-            .iter()
-            .map(|row| (row[0].text(), row[1].text()))
-            .collect()),
+    let rows = match db.query(&sql, &[]) {
+        Err(error) if error.code == Code::Privilege => Vec::new(),
+        rows => rows?,
+    };
+    let mut found = BTreeMap::<_, String>::new();
+    for row in rows {
+        let path = row[0].text();
+        // The partition follows a `#`.
+        let mut names = path
+            .split(['/', '#'])
+            .map(|name| folded(&from_file_name(name)));
+        if names.next() == Some(folded(&row[2].text())) {
+            let ids = found.entry(names.next().unwrap_or_default()).or_default();
+            ids.extend([if ids.is_empty() { "" } else { "," }, &row[1].text()]);
+        }
     }
+    Ok(found)
+}
+
+/// InnoDB writes other characters as `@` and four hex digits, and some letters as `@` and a code of
+/// two characters. Those letters become U+FFFD.
+fn from_file_name(mut rest: &str) -> String {
+    let mut name = String::new();
+    while let Some((plain, code)) = rest.split_once('@') {
+        let number = code
+            .get(..4)
+            .and_then(|hex| u32::from_str_radix(hex, 16).ok());
+        name.push_str(plain);
+        name.push(
+            number
+                .and_then(char::from_u32)
+                .unwrap_or(char::REPLACEMENT_CHARACTER),
+        );
+        rest = code.get(number.map_or(2, |_| 4)..).unwrap_or_default();
+    }
+    name + rest
+}
+
+/// A name without the characters that [`from_file_name`] may lose.
+fn folded(name: &str) -> String {
+    name.replace(|c| matches!(c, '\u{80}'..'\u{3000}' | '\u{ff00}'..), "?")
 }
 
 fn table(name: String, definition: &str, columns: &[Vec<Value>]) -> Table {

@@ -1,9 +1,15 @@
 -- One JSON document per table, in the shape of schema::Local. $1 is the id stride.
 SELECT json_build_object(
-  'storage', c.relfilenode::text,
+  -- A rewrite, a trigger that was disabled for a while, a column that was replaced, or the labels under a domain.
+  'storage', concat_ws('/', c.relfilenode,
+    (SELECT sum(xmin::text::int8) FROM pg_trigger WHERE tgrelid = c.oid AND tgname ~ '^_basic_agent'),
+    (SELECT count(*) FROM pg_attribute WHERE attrelid = c.oid AND attisdropped),
+    columns.base_labels),
   'triggers', ARRAY(
-    SELECT json_build_array(tgname, pg_get_triggerdef(oid)) FROM pg_trigger
-    WHERE tgrelid = c.oid AND NOT tgisinternal AND tgenabled <> 'D' ORDER BY tgname),
+    SELECT json_build_array(tgname, CASE WHEN tgname ~ '^_basic_agent' THEN tgenabled::text ELSE pg_get_triggerdef(oid) END)
+    FROM pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal
+      AND (tgenabled IN ('O', 'A') OR tgenabled = 'R' AND tgname !~ '^_basic_agent' OR tgname ~ '^_basic_agent.*_replica$')
+    ORDER BY tgname),
   'table', json_build_object(
     'namespace', nullif(n.nspname, 'public'),
     'name', c.relname,
@@ -77,6 +83,7 @@ CROSS JOIN LATERAL (
         (SELECT nspname FROM pg_namespace WHERE oid = e.typnamespace), e.typname,
         ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = e.oid ORDER BY enumsortorder)) END
     ) ORDER BY attnum) AS list,
+    sum((SELECT sum(xmin::text::int8) FROM pg_enum WHERE enumtypid = b.oid AND e.typtype = 'd')) AS base_labels,
     min(format('column %s has the unsupported type %s', attname, format_type(atttypid, atttypmod))) FILTER (
       WHERE b.typtype NOT IN ('e', 'r', 'm') AND b.typname <> ALL ('{
         bool, int2, int4, int8, float4, float8, numeric, money, text, varchar, bpchar, char, name, bytea, uuid,

@@ -9,7 +9,7 @@ use tokio_postgres::{Client, Statement};
 
 use super::{Blocking, Dialect, Engine, Event, Phase, Sink, joined};
 use crate::error::{Code, Error, Result};
-use crate::schema::{Catalog, Column, Kind, Table};
+use crate::schema::{Catalog, Column, Kind, Local, Table};
 use crate::url::DatabaseUrl;
 use crate::value::Value;
 
@@ -157,7 +157,7 @@ impl Engine for Postgres {
         } else {
             String::new()
         };
-        let function = format!("_basic_agent.capture_{:012x}()", table.id());
+        let function = capture_function(table);
         let mut statements = vec![
             format!("DROP FUNCTION IF EXISTS {function} CASCADE"),
             format!(
@@ -171,7 +171,20 @@ impl Engine for Postgres {
                 SQL.table(table)
             )
         }));
+        statements.extend(replica_trigger(table));
         vec![statements.join(";\n")]
+    }
+
+    fn complete_capture(&self, local: &Local) -> Vec<String> {
+        let (name, [create, enable]) = (
+            local.table.trigger("replica"),
+            replica_trigger(&local.table),
+        );
+        match local.triggers.iter().find(|(own, _)| *own == name) {
+            None => vec![format!("{create}; {enable}")],
+            Some((_, mode)) if mode != "R" => vec![enable],
+            Some(_) => Vec::new(),
+        }
     }
 
     fn prerequisites(&self, table: &Table) -> Vec<String> {
@@ -255,4 +268,21 @@ impl Postgres {
             .map(Value::text)
             .collect())
     }
+}
+
+fn capture_function(table: &Table) -> String {
+    format!("_basic_agent.capture_{:012x}()", table.id())
+}
+
+/// Creates and enables the trigger for other sessions with `session_replication_role = replica`.
+fn replica_trigger(table: &Table) -> [String; 2] {
+    let (name, function) = (table.trigger("replica"), capture_function(table));
+    let table = SQL.table(table);
+    [
+        format!(
+            "CREATE TRIGGER {name} AFTER insert OR update OR delete ON {table} FOR EACH ROW \
+            WHEN (current_setting('basic_agent.applying', true) IS DISTINCT FROM 'on') EXECUTE FUNCTION {function}"
+        ),
+        format!("ALTER TABLE {table} ENABLE REPLICA TRIGGER {name}"),
+    ]
 }

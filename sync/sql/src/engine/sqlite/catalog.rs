@@ -39,6 +39,7 @@ pub(super) fn read(db: &mut Sqlite) -> Result<Catalog> {
             table,
             triggers,
             storage: row[3].text(),
+            ..Local::default()
         });
     }
     Ok(catalog)
