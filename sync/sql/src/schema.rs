@@ -5,11 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Code, Error};
-use crate::value::{Key, hash};
+use crate::value::{Key, Value, hash};
 use crate::vector::Dot;
 
 /// Starts the name of everything that the agent creates in a database.
 pub(crate) const PREFIX: &str = "_basic_agent";
+
+/// No legacy character set has it, so an agent that does not know it fails to store the value.
+pub(crate) const BYTES_FOLLOW: char = '\u{ffff}';
 
 /// The replicated schema, by table label.
 pub(crate) type Schema = BTreeMap<String, Entry>;
@@ -49,6 +52,18 @@ pub(crate) struct Table {
     pub(crate) extensions: Vec<String>,
     /// Why the rows are not replicated.
     pub(crate) skip: Option<String>,
+    pub(crate) wording: Wording,
+}
+
+/// SQLite: the CREATE statements of a table and its indexes as they were written, which migration
+/// tools parse. Tables that differ only in this are equal.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Wording(pub(crate) Vec<String>);
+
+impl PartialEq for Wording {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -162,6 +177,29 @@ impl Epoch {
 impl Entry {
     pub(crate) fn replicated(&self) -> Option<&Table> {
         self.table.as_ref().filter(|table| table.skip.is_none())
+    }
+}
+
+impl Column {
+    /// MySQL: the character set and collation, if some of its bytes may not survive a trip through
+    /// Unicode. Such a value is read as its text, [`BYTES_FOLLOW`] and its bytes in hex.
+    pub(crate) fn legacy_charset(&self) -> Option<(&str, &str)> {
+        let (_, collation) = self.data_type.rsplit_once(" COLLATE ")?;
+        let (charset, _) = collation.split_once('_')?;
+        let is_exact =
+            charset.starts_with("utf") || ["latin1", "ucs2", "gb18030"].contains(&charset);
+        (self.kind == Kind::Text && !is_exact).then_some((charset, collation))
+    }
+
+    /// The text and the hex digits of such a value.
+    pub(crate) fn split_legacy<'v>(&self, value: &'v Value) -> Option<(&'v str, &'v str)> {
+        self.legacy_charset()?;
+        str::from_utf8(value.bytes()).ok()?.split_once(BYTES_FOLLOW)
+    }
+
+    /// PostgreSQL accepts a value for it in an INSERT, but not in an UPDATE.
+    pub(crate) fn is_always_identity(&self) -> bool {
+        self.definition.ends_with("ALWAYS AS IDENTITY")
     }
 }
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::schema::{Column, Kind, PREFIX, Table};
+use crate::schema::{BYTES_FOLLOW, Column, Kind, PREFIX, Table};
 use crate::value::{Key, Value};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,6 +133,13 @@ impl Dialect {
     /// The expression that reads a column of `row` exactly.
     pub(crate) fn read(self, row: &str, column: &Column) -> String {
         let name = format!("{row}.{}", self.quote(&column.name));
+        if let Some((charset, _)) = column.legacy_charset() {
+            let text = format!("CONVERT({name} USING utf8mb4)");
+            return format!(
+                "IF(HEX(CONVERT({text} USING {charset})) = HEX({name}), {text}, CONCAT({text}, _utf8mb4 x'{}', HEX({name})))",
+                hex::encode(BYTES_FOLLOW.to_string())
+            );
+        }
         match (self, column.kind) {
             (Self::Postgres, Kind::Text) => format!("{name}::text"),
             (_, Kind::Printed | Kind::Timestamp | Kind::Decimal | Kind::Json) => {
@@ -228,7 +235,18 @@ impl Sql {
                 .push(" AS ")
                 .push(decimal)
                 .push(")"),
-            _ => self.bind(value.clone()),
+            _ => self.value(column, value),
+        }
+    }
+
+    /// Binds a value that was read by [`Dialect::read`].
+    pub(crate) fn value(&mut self, column: &Column, value: &Value) -> &mut Self {
+        match column.legacy_charset().zip(column.split_legacy(value)) {
+            Some(((charset, collation), (_, hex))) => self
+                .push("CONVERT(UNHEX(")
+                .bind(hex)
+                .push(&format!(") USING {charset}) COLLATE {collation}")),
+            None => self.bind(value.clone()),
         }
     }
 

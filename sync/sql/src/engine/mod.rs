@@ -74,7 +74,7 @@ pub(crate) trait Engine: Send {
     fn complete_capture(&self, _local: &Local) -> Vec<String> {
         Vec::new()
     }
-    /// Creates the types that a table needs. Idempotent, and run outside a transaction.
+    /// Prepares what a table needs, such as its types. Idempotent, and run outside a transaction.
     fn prerequisites(&self, _table: &Table) -> Vec<String> {
         Vec::new()
     }

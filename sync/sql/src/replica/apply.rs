@@ -10,7 +10,7 @@ use crate::engine::Mode;
 use crate::error::{Code, Error, Result};
 use crate::record::Record;
 use crate::schema::{Table, table_id};
-use crate::value::{Key, Value};
+use crate::value::{Key, Row, Value};
 use crate::vector::Dot;
 
 impl Replica {
@@ -230,10 +230,14 @@ impl Replica {
                 (Some(_), None) => deletes.push(pair.key()),
                 (None, Some(wanted)) => inserts.push((number, wanted.row())),
                 (Some(row), Some(wanted)) if !shadow.record.matches(Some(row)) => {
-                    updates.push((
-                        number,
-                        row.clone().into_iter().chain(wanted.row()).collect(),
-                    ));
+                    let new: Row = row.clone().into_iter().chain(wanted.row()).collect();
+                    let mut fixed = table.stored().filter(|column| column.is_always_identity());
+                    if fixed.any(|column| row.get(&column.id) != new.get(&column.id)) {
+                        deletes.push(pair.key());
+                        inserts.push((number, new));
+                    } else {
+                        updates.push((number, new));
+                    }
                 }
                 _ => {}
             }
@@ -258,7 +262,7 @@ impl Replica {
         for column in table.stored().filter(|column| column.auto) {
             let new = edits
                 .iter()
-                .filter(|(pair, _)| pair.row.is_none())
+                .filter(|(pair, _)| pair.row.is_none() || !table.key.contains(&column.name))
                 .map(|(_, shadow)| &shadow.record);
             let ids = new.filter_map(|record| {
                 match table.key.iter().position(|name| *name == column.name) {

@@ -10,7 +10,7 @@ use super::rows::Pair;
 use super::{Replica, now_micros};
 use crate::engine::{Dialect, Mode};
 use crate::error::{Code, Error, Result};
-use crate::schema::{Table, table_id};
+use crate::schema::{Kind, Table, table_id};
 use crate::spool::PAGE_ROWS;
 use crate::value::Key;
 
@@ -147,10 +147,13 @@ impl Replica {
                     return Err(drift(&table.label()));
                 }
             }
-            // What still differs is only printed differently.
+            // JSON that still differs is only printed differently.
             for pair in pairs.iter_mut().filter(|pair| !pair.agrees()) {
                 if let Some((row, instance)) = pair.row.as_mut().zip(pair.shadow.record.visible()) {
-                    row.extend(instance.row());
+                    let json = table.stored().filter(|column| column.kind == Kind::Json);
+                    row.extend(json.filter_map(|column| {
+                        Some((column.id, instance.value(column.id)?.clone()))
+                    }));
                 }
             }
         }

@@ -138,7 +138,9 @@ fn field(column: &Column, value: &Value) -> (String, Json) {
         Value::Text(text) if is(&["boolean", "json", "jsonb"]) => {
             serde_json::from_slice(text).unwrap_or_else(|_| value.json())
         }
-        _ => value.json(),
+        _ => column
+            .split_legacy(value)
+            .map_or_else(|| value.json(), |(text, _)| text.into()),
     };
     (column.name.clone(), json)
 }

@@ -211,7 +211,11 @@ impl Replica {
             {
                 new.epoch = new.epoch.next(now_micros());
             }
-            if old.as_ref() == Some(&new) {
+            let wording = |entry: &Entry| entry.table.as_ref().map(|table| table.wording.0.clone());
+            if old
+                .as_ref()
+                .is_some_and(|old| *old == new && wording(old) == wording(&new))
+            {
                 continue;
             }
             let continued = continued.filter(|_| new.replicated().is_some());

@@ -12,7 +12,7 @@ use super::{Replica, grouped};
 use crate::engine::{Dialect, Mode, Sql, joined};
 use crate::error::{Code, Error, Result};
 use crate::record::Record;
-use crate::schema::{Kind, Table};
+use crate::schema::{Column, Kind, Table};
 use crate::spool::PAGE_BYTES;
 use crate::value::{Key, Row, Value};
 use crate::vector::Dot;
@@ -56,8 +56,12 @@ impl Pair {
             .filter_map(|id| table.stored().find(|column| column.id == id));
         let names: Vec<_> = differing
             .filter(|column| {
-                column.kind != Kind::Json
-                    || digitless(row.get(&column.id)) != digitless(instance.value(column.id))
+                let (own, recorded) = (row.get(&column.id), instance.value(column.id));
+                // Older agents recorded only the text of a value in a legacy character set.
+                match own.and_then(|own| column.split_legacy(own)) {
+                    Some((text, _)) => recorded != Some(&text.into()),
+                    None => column.kind != Kind::Json || digitless(own) != digitless(recorded),
+                }
             })
             .map(|column| column.name.clone())
             .collect();
@@ -79,6 +83,13 @@ pub(super) fn chunks(rows: &[Vec<Value>]) -> Vec<Range<usize>> {
     }
     chunks.extend((start < rows.len()).then_some(start..rows.len()));
     chunks
+}
+
+fn key_of(table: &Table, row: &Row) -> Key {
+    let columns = table.key_columns().into_iter();
+    columns
+        .filter_map(|column| row.get(&column.id).cloned())
+        .collect()
 }
 
 pub(super) fn row_json(table: &Table, row: &Row) -> serde_json::Value {
@@ -226,11 +237,14 @@ impl Replica {
                     Dialect::Postgres => format!("INSERT {target} OVERRIDING SYSTEM VALUE "),
                     Dialect::Sqlite => format!("INSERT OR ABORT {target} "),
                 });
-                sql.rows(&values[chunk.clone()]);
+                for (index, row) in values[chunk.clone()].iter().enumerate() {
+                    sql.push(if index == 0 { "VALUES " } else { "," });
+                    sql.list(columns.iter().zip(row), ",", |sql, (column, value)| {
+                        sql.value(column, value)
+                    });
+                }
                 if exist {
-                    let assignable = columns
-                        .iter()
-                        .filter(|column| !column.definition.ends_with("ALWAYS AS IDENTITY"));
+                    let assignable = columns.iter().filter(|column| !column.is_always_identity());
                     let names: Vec<_> = assignable
                         .map(|column| dialect.quote(&column.name))
                         .collect();
@@ -273,6 +287,9 @@ impl Replica {
             )?;
             result = self.db.execute(sql);
             self.db.batch("SET sql_mode = @strict")?;
+            if result.is_ok() {
+                self.check_stored(table, rows)?;
+            }
         }
         let violation = match result.and_then(|_| self.check_deferrable(table, rows)) {
             Err(error) if error.code != Code::Constraint => return Err(error),
@@ -288,19 +305,31 @@ impl Replica {
         Ok(violation)
     }
 
+    /// Fails if the database has altered a value instead of refusing it.
+    fn check_stored(&mut self, table: &Table, rows: &[(usize, Row)]) -> Result<()> {
+        for (_, row) in rows {
+            let key = key_of(table, row);
+            let stored = self
+                .rows(table, std::slice::from_ref(&key))?
+                .remove(&key)
+                .unwrap_or_default();
+            let is_altered = |column: &&Column| {
+                let wanted = row.get(&column.id).filter(|_| column.kind != Kind::Json);
+                wanted.is_some() && wanted != stored.get(&column.id)
+            };
+            if let Some(column) = table.stored().find(is_altered) {
+                let message = format!("column {} cannot store a peer's value", column.name);
+                return Err(Error::new(Code::SchemaConflict, message));
+            }
+        }
+        Ok(())
+    }
+
     /// PostgreSQL's replica role does not enforce deferrable unique keys.
     fn check_deferrable(&mut self, table: &Table, rows: &[(usize, Row)]) -> Result<()> {
         for unique in table.uniques.iter().filter(|unique| unique.deferrable) {
             let columns = table.key_columns();
-            let keys: Vec<Key> = rows
-                .iter()
-                .map(|(_, row)| {
-                    columns
-                        .iter()
-                        .filter_map(|column| row.get(&column.id).cloned())
-                        .collect()
-                })
-                .collect();
+            let keys: Vec<_> = rows.iter().map(|(_, row)| key_of(table, row)).collect();
             let equal = joined(&unique.terms, " AND ", |name| {
                 format!("o.{name} = t.{name}")
             });

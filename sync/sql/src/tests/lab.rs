@@ -81,6 +81,7 @@ impl Server {
             .local_addr()
             .unwrap();
         let log = server.directory.path().join("log");
+        let keys = server.directory.path().join("keys");
         let mut command = Command::new(concat!(
             env!("CARGO_MANIFEST_DIR"),
             "/../../scripts/database-server"
@@ -89,6 +90,11 @@ impl Server {
             .arg(engine)
             .arg(server.directory.path())
             .args([&address.port().to_string(), option]);
+        if server.is_mariadb() {
+            std::fs::write(&keys, format!("1;{0}\n2;{0}\n", "ab".repeat(32))).unwrap();
+            command.arg("--plugin-load-add=file_key_management");
+            command.arg(format!("--file-key-management-filename={}", keys.display()));
+        }
         server.process = Some(
             command
                 .stdout(Stdio::null())

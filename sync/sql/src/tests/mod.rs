@@ -5,6 +5,7 @@
 
 mod conflicts;
 mod copies;
+mod definitions;
 mod lab;
 mod lifecycle;
 mod model;
@@ -56,6 +57,10 @@ fn suite(dialect: Dialect) {
         unseen::the_replica_role_is_captured,
         unseen::statements_that_bypass_triggers_pause,
         unseen::a_cascade_from_an_excluded_table_is_captured_or_named,
+        definitions::unprintable_labels_and_defaults_are_copied,
+        definitions::encryption_covers_copies_and_the_shadow,
+        definitions::an_identity_outside_the_key_is_updated,
+        definitions::create_statements_keep_their_wording,
         simulation::random_sql_with_partitions_converges,
     ];
     let (server, filter) = (

@@ -23,6 +23,12 @@ const MYSQL: &[[&str; 3]] = &[
     ["varchar(30)", r"'梁😀''\\\0 '", "'Bób '"],
     ["varchar(9) character set latin1", "'é€'", "'ÿ'"],
     ["varchar(9) character set gbk", "'梁鑫'", "'a'"],
+    [
+        "varchar(9) character set cp1251 collate cp1251_bin",
+        "x'd098'",
+        "x'd03f'",
+    ],
+    ["varchar(9) character set cp932", "x'ed40'", "x'8790'"],
     ["binary(4)", "0x00ff", "0xc328"],
     ["varbinary(9)", "''", "0xfffe00"],
     ["date", "'0000-00-00'", "'9999-12-31'"],

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Mysql, SQL};
+use super::{Mysql, SQL, literals};
 use crate::engine::{Engine, joined};
 use crate::error::{Code, Error, Result};
 use crate::fragment::{self, Class, Token};
@@ -54,13 +54,17 @@ pub(super) fn read(db: &mut Mysql) -> Result<Catalog> {
         }
         let columns = db.query(COLUMNS, &[name.as_str().into()])?;
         let storage = storage.get(&folded(&name)).cloned().unwrap_or_default();
-        catalog.insert(Local {
+        let mut local = Local {
             table: table(name, &definition, &columns),
             storage,
             triggers,
             ..Local::default()
-        });
+        };
+        literals::restore(db, &mut local)?;
+        catalog.insert(local);
     }
+    db.is_encrypted =
+        db.is_installed()? && encryption(&show_create(db, "_basic_agent_shadow")?).is_some();
     let routines = db.query(ROUTINES, &[])?;
     catalog.objects.extend(
         routines
@@ -82,9 +86,39 @@ pub(super) fn options(text: &str) -> String {
             && option[1].depth == 0
             && matches!(option[2].class, Class::Word | Class::String)
     });
-    joined(copied, " ", |option| {
-        format!("{}={}", option[0].text, option[2].text)
-    })
+    let copied = copied.map(|option| format!("{}={}", option[0].text, option[2].text));
+    joined(copied.chain(encryption(text)), " ", String::from)
+}
+
+/// The table options that encrypt a table, if it has them.
+pub(super) fn encryption(text: &str) -> Option<String> {
+    let tokens = fragment::tokens(SQL, text);
+    let value = |name: &str| {
+        let is_named = |option: &&[Token<'_>]| {
+            option[0]
+                .name()
+                .is_some_and(|own| own.eq_ignore_ascii_case(name))
+                && option[1].is("=")
+        };
+        Some(
+            tokens.windows(3).find(is_named)?[2]
+                .text
+                .trim_matches('\'')
+                .to_ascii_uppercase(),
+        )
+    };
+    if value("encryption").is_some_and(|value| value == "Y") {
+        return Some("ENCRYPTION='Y'".to_owned());
+    }
+    value("encrypted").filter(|value| value == "YES")?;
+    let key = value("encryption_key_id").and_then(|id| id.parse::<u32>().ok());
+    let key = key.map(|id| format!(" ENCRYPTION_KEY_ID={id}"));
+    Some(format!("ENCRYPTED=YES{}", key.unwrap_or_default()))
+}
+
+pub(super) fn show_create(db: &mut Mysql, table: &str) -> Result<String> {
+    let sql = format!("SHOW CREATE TABLE {}", SQL.quote(table));
+    Ok(db.query(&sql, &[])?.concat()[1].text())
 }
 
 /// The CREATE statement of each table, without its id counter. A view has none.
@@ -95,10 +129,7 @@ fn definitions(db: &mut Mysql) -> Result<BTreeMap<String, Option<String>>> {
         if row[1].text() == "VIEW" {
             found.insert(name, None);
         } else if !name.starts_with(PREFIX) {
-            let mut text = db
-                .query(&format!("SHOW CREATE TABLE {}", SQL.quote(&name)), &[])?
-                .concat()[1]
-                .text();
+            let mut text = show_create(db, &name)?;
             if let Some(end) = text.rfind("\n) ENGINE=")
                 && let Some((before, after)) = text[end..].split_once(" AUTO_INCREMENT=")
             {

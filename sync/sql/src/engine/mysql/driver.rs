@@ -42,6 +42,7 @@ impl Mysql {
             conn,
             runtime,
             mariadb: false,
+            is_encrypted: false,
             grants: Vec::new(),
             stride: None,
             ddl: (0, Instant::now()),

@@ -2,6 +2,7 @@
 
 mod catalog;
 mod driver;
+mod literals;
 
 use std::time::{Duration, Instant};
 
@@ -20,6 +21,8 @@ pub(super) struct Mysql {
     conn: Conn,
     runtime: Blocking,
     mariadb: bool,
+    /// Whether the agent's tables are encrypted, as of the last catalog.
+    is_encrypted: bool,
     grants: Vec<String>,
     /// The offset that this connection has found or set, and the last connection id before it was set.
     stride: Option<(u32, u64)>,
@@ -95,9 +98,16 @@ impl Engine for Mysql {
                 joined(table.key_columns(), ", ", |column| key_part(row, column))
             )
         };
+        // In strict mode, MariaDB would fail the application's write for a byte that is no character.
+        let is_legacy = |column: &&Column| column.legacy_charset().is_some();
+        let verb = if table.key_columns().iter().any(is_legacy) {
+            "INSERT IGNORE"
+        } else {
+            "INSERT"
+        };
         let log = |row, event| {
             format!(
-                "INSERT INTO _basic_agent_outbox (tbl, row_key, event, micros) VALUES ({}, {}, {event}, TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)));",
+                "{verb} INTO _basic_agent_outbox (tbl, row_key, event, micros) VALUES ({}, {}, {event}, TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)));",
                 table.id(),
                 key(row)
             )
@@ -116,9 +126,25 @@ impl Engine for Mysql {
                 SQL.table(table)
             )
         };
-        [("insert", insert), ("update", update), ("delete", delete)]
-            .map(create)
-            .into()
+        let triggers = [("insert", insert), ("update", update), ("delete", delete)].map(create);
+        self.prerequisites(table)
+            .into_iter()
+            .chain(triggers)
+            .collect()
+    }
+
+    fn complete_capture(&self, local: &Local) -> Vec<String> {
+        self.prerequisites(&local.table)
+    }
+
+    /// The agent's tables hold the keys and values of an encrypted table too.
+    fn prerequisites(&self, table: &Table) -> Vec<String> {
+        let options = catalog::encryption(&table.options).filter(|_| !self.is_encrypted);
+        let encrypt = |options| {
+            ["outbox", "links", "shadow"]
+                .map(|name| format!("ALTER TABLE {} {options}", SQL.own(name)))
+        };
+        options.into_iter().flat_map(encrypt).collect()
     }
 
     fn create(&self, table: &Table) -> Vec<String> {
@@ -148,7 +174,12 @@ impl Engine for Mysql {
                 Phase::Constrain
             };
             match from.column(&column.name) {
-                None if column.nullable || column.computed || column.default.is_some() => {
+                // Only the definition has the exact labels of an enum.
+                None if column.nullable
+                    || column.computed
+                    || column.default.is_some()
+                    || column.kind == Kind::Enum =>
+                {
                     clauses.push(format!("ADD COLUMN {name} {definition} {position}"));
                 }
                 None => clauses.push(format!(
@@ -173,6 +204,11 @@ impl Engine for Mysql {
             if phase == Phase::of(part) {
                 clauses.push(format!("ADD {}", part.definition));
             }
+        }
+        // A peer never decrypts a table: its agent may be one that does not know these options.
+        let encryption = catalog::encryption(&to.options);
+        if phase == Phase::Expand && encryption != catalog::encryption(&from.options) {
+            clauses.extend(encryption);
         }
         let statement = format!("ALTER TABLE {} {}", SQL.table(to), clauses.join(", "));
         Some(if clauses.is_empty() {
@@ -236,10 +272,7 @@ impl Engine for Mysql {
 
     fn last_id(&mut self, table: &Table, _: &Column) -> Result<u64> {
         // `information_schema` caches the counter.
-        let create = self
-            .query(&format!("SHOW CREATE TABLE {}", SQL.table(table)), &[])?
-            .concat()[1]
-            .text();
+        let create = catalog::show_create(self, &table.name)?;
         let next = create
             .split_once("\n) ENGINE=InnoDB AUTO_INCREMENT=")
             .and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());

@@ -25,6 +25,7 @@ pub(super) fn read(db: &mut Sqlite) -> Result<Catalog> {
             "virtual" => table.skip = Some("virtual tables are not supported".to_owned()),
             _ => {
                 columns(db, &mut table, &fragment::uncommented(SQL, &row[2].text()))?;
+                table.wording.0.push(row[2].text());
                 indexes(db, &mut table)?;
                 foreign_keys(db, &mut table)?;
             }
@@ -113,6 +114,7 @@ fn indexes(db: &mut Sqlite, table: &mut Table) -> Result<()> {
             PartKind::Index
         };
         if !terms.is_empty() {
+            table.wording.0.push(row[2].text());
             let definition = format!("({}) {rest}", terms.join(", ")).trim().to_owned();
             table.parts.push(Part {
                 name: row[0].text(),

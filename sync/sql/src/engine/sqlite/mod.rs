@@ -10,6 +10,7 @@ use rusqlite::Connection;
 
 use super::{Dialect, Engine, Event, Phase, Sink, joined};
 use crate::error::{Code, Error, Result};
+use crate::fragment::{self, Class, Token};
 use crate::schema::{Catalog, Column, Part, PartKind, Table};
 use crate::value::Value;
 
@@ -138,7 +139,7 @@ impl Engine for Sqlite {
             items.join(", "),
             catalog::options(&table.options)
         );
-        [create]
+        [as_written(&table.wording.0, create)]
             .into_iter()
             .chain(indexes.into_iter().map(|part| index(table, part)))
             .collect()
@@ -146,6 +147,13 @@ impl Engine for Sqlite {
 
     fn alter(&self, from: &Table, to: &Table, phase: Phase) -> Option<Vec<String>> {
         let mut statements = Vec::new();
+        let create = to
+            .wording
+            .0
+            .first()
+            .map(|sql| fragment::uncommented(SQL, sql))
+            .unwrap_or_default();
+        let written_columns = fragment::list(SQL, &create).0;
         for (position, column) in to.columns.iter().enumerate() {
             match from.columns.get(position) {
                 Some(old) if declare(old) == declare(column) => {}
@@ -154,7 +162,7 @@ impl Engine for Sqlite {
                     statements.push(format!(
                         "ALTER TABLE {} ADD COLUMN {}",
                         SQL.table(to),
-                        declare(column)
+                        as_written(&written_columns, declare(column))
                     ));
                 }
                 _ => return None,
@@ -215,7 +223,7 @@ impl Engine for Sqlite {
 
 /// Without AUTOINCREMENT, the next id is always the largest one plus one.
 fn has_counter(column: &Column) -> bool {
-    crate::fragment::tokens(SQL, &column.definition)
+    fragment::tokens(SQL, &column.definition)
         .iter()
         .any(|token| token.is("autoincrement"))
 }
@@ -230,10 +238,41 @@ fn index(table: &Table, part: &Part) -> String {
     } else {
         ""
     };
-    format!(
+    let create = format!(
         "CREATE {unique}INDEX {} ON {} {}",
         SQL.quote(&part.name),
         SQL.table(table),
         part.definition
-    )
+    );
+    as_written(&table.wording.0, create)
+}
+
+/// The original that differs from `built` only in quoting, case, spacing and comments, or else
+/// `built`. So a peer's text can do no more than its validated fragments.
+fn as_written(originals: &[impl AsRef<str>], built: String) -> String {
+    let significant = |text| {
+        let mut tokens = fragment::tokens(SQL, text);
+        tokens.retain(|token| token.class != Class::Comment);
+        tokens
+    };
+    let is_same = |(own, other): (&Token<'_>, &Token<'_>)| match own.class {
+        // SQLite also accepts a name in single quotes.
+        Class::Identifier if other.class == Class::String => {
+            own.name() == Some(other.text.replace('\'', ""))
+        }
+        Class::Identifier => own
+            .name()
+            .zip(other.name())
+            .is_some_and(|(own, other)| own.eq_ignore_ascii_case(&other)),
+        Class::Word => own.is(other.text),
+        _ => own.text == other.text,
+    };
+    let wanted = significant(&built);
+    let original = originals.iter().map(AsRef::as_ref).find(|text| {
+        let tokens = significant(text);
+        !text.contains('\0')
+            && tokens.len() == wanted.len()
+            && wanted.iter().zip(&tokens).all(is_same)
+    });
+    original.map_or_else(|| built.clone(), str::to_owned)
 }
