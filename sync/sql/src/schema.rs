@@ -87,6 +87,40 @@ pub(crate) struct Column {
     pub(crate) labels: Option<(String, String, Vec<String>)>,
     /// The sequence's own increment, on which an application that allocates blocks of ids relies.
     pub(crate) increment: Option<i64>,
+    /// The sequence's other options, unless they are the defaults.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) sequence_options: Option<SequenceOptions>,
+}
+
+/// A sequence that the application calls by itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Sequence {
+    pub(crate) namespace: Option<String>,
+    pub(crate) name: String,
+    pub(crate) increment: i64,
+    pub(crate) options: SequenceOptions,
+    /// As in [`Table`].
+    pub(crate) owner: Option<String>,
+    pub(crate) grants: BTreeSet<(String, String)>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct SequenceOptions {
+    /// The size of its integer type.
+    pub(crate) bytes: u8,
+    pub(crate) min: i64,
+    pub(crate) max: i64,
+    pub(crate) start: i64,
+    pub(crate) cache: i64,
+    pub(crate) cycle: bool,
+}
+
+/// Where a counter stands: at `value`, or just after it if that is `used`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Reading {
+    pub(crate) value: i64,
+    pub(crate) used: bool,
 }
 
 /// How a column is read and written without loss.
@@ -146,8 +180,10 @@ pub(crate) struct ForeignKey {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Catalog {
     pub(crate) tables: BTreeMap<String, Local>,
-    /// Views, routines, triggers and sequences, which are not replicated.
+    /// Views, routines and triggers, which are not replicated, and the sequences of no column.
     pub(crate) objects: BTreeSet<String>,
+    /// By label. `None` is one that follows its column, is excluded, or cannot be replicated.
+    pub(crate) sequences: BTreeMap<String, Option<Sequence>>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -167,6 +203,13 @@ pub(crate) fn table_id(label: &str) -> u64 {
     u64::from_be_bytes(hash(label.as_bytes())) >> 16
 }
 
+fn label(namespace: Option<&str>, name: &str) -> String {
+    namespace.map_or_else(
+        || name.to_owned(),
+        |namespace| format!("{namespace}.{name}"),
+    )
+}
+
 impl Epoch {
     /// Of two concurrent successors, the earlier wins.
     pub(crate) fn next(self, micros: u64) -> Self {
@@ -177,6 +220,17 @@ impl Epoch {
 impl Entry {
     pub(crate) fn replicated(&self) -> Option<&Table> {
         self.table.as_ref().filter(|table| table.skip.is_none())
+    }
+}
+
+impl Sequence {
+    pub(crate) fn label(&self) -> String {
+        label(self.namespace.as_deref(), &self.name)
+    }
+
+    /// Whether both generate the same numbers.
+    pub(crate) fn counts_like(&self, other: &Self) -> bool {
+        (self.increment, self.options) == (other.increment, other.options)
     }
 }
 
@@ -278,10 +332,7 @@ impl Local {
 impl Table {
     /// The name that users see and exclude.
     pub(crate) fn label(&self) -> String {
-        match &self.namespace {
-            Some(namespace) => format!("{namespace}.{}", self.name),
-            None => self.name.clone(),
-        }
+        label(self.namespace.as_deref(), &self.name)
     }
 
     pub(crate) fn id(&self) -> u64 {

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use bincode::{Decode, Encode};
 use serde_json::json;
 
+use crate::error::{Code, Error, Result};
+
 /// The values of a row's key columns.
 pub(crate) type Key = Vec<Value>;
 /// A row's values by column id.
@@ -52,6 +54,11 @@ impl Value {
             Self::Int(number) => u64::try_from(*number).unwrap_or(0),
             _ => self.text().parse().unwrap_or(0),
         }
+    }
+
+    pub(crate) fn signed(&self) -> Result<i64> {
+        let invalid = |_| Error::new(Code::Other, "a counter is not a signed 64-bit integer");
+        self.text().parse().map_err(invalid)
     }
 
     /// The form shown to administrators and saved to files.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::schema::{BYTES_FOLLOW, Column, Kind, PREFIX, Table};
+use crate::schema::{BYTES_FOLLOW, Column, Kind, PREFIX, Sequence, Table};
 use crate::value::{Key, Value};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +79,19 @@ impl Dialect {
         joined(table.namespace.iter().chain([&table.name]), ".", |name| {
             self.quote(name)
         })
+    }
+
+    pub(crate) fn sequence(self, sequence: &Sequence) -> String {
+        let names = sequence.namespace.iter().chain([&sequence.name]);
+        joined(names, ".", |name| self.quote(name))
+    }
+
+    /// The numbers that an application can store outside its tables.
+    pub(crate) fn pragmas(self) -> &'static [&'static str] {
+        match self {
+            Self::Sqlite => &["user_version", "application_id"],
+            _ => &[],
+        }
     }
 
     /// One of the agent's own tables.

@@ -12,7 +12,7 @@ use tokio::runtime::Runtime;
 pub(crate) use dialect::{Dialect, Event, Mode, Sql, joined};
 
 use crate::error::{Code, Error, Result};
-use crate::schema::{Catalog, Column, Local, Part, PartKind, Table};
+use crate::schema::{Catalog, Column, Local, Part, PartKind, Reading, Sequence, Table};
 use crate::url::DatabaseUrl;
 use crate::value::Value;
 
@@ -103,6 +103,19 @@ pub(crate) trait Engine: Send {
     /// The value of the column's counter, or zero.
     fn last_id(&mut self, table: &Table, column: &Column) -> Result<u64>;
 
+    /// Creates a sequence if it is missing, and gives it its options. It continues at `restart`, if given.
+    fn define_sequence(&self, _sequence: &Sequence, _restart: Option<i64>) -> Vec<String> {
+        Vec::new()
+    }
+    /// The position of each sequence, beyond any values that a cache holds.
+    fn read_sequences(&mut self, _sequences: &[&Sequence]) -> Result<Vec<Reading>> {
+        Ok(Vec::new())
+    }
+    /// Moves a sequence to a position, unless it is there or beyond it.
+    fn advance_sequence(&mut self, _sequence: &Sequence, _to: Reading) -> Result<()> {
+        Ok(())
+    }
+
     /// Collects a result. Fails with [`Code::TooLarge`] if the caller should ask for fewer rows.
     fn query(&mut self, sql: &str, params: &[Value]) -> Result<Vec<Vec<Value>>> {
         let (mut rows, mut size) = (Vec::new(), 0);
@@ -177,6 +190,29 @@ impl Drop for Blocking {
             runtime.shutdown_background();
         }
     }
+}
+
+/// Reads the integer `columns` of each sequence in one statement. Each row starts with its index.
+fn select_sequences(
+    db: &mut dyn Engine,
+    dialect: Dialect,
+    columns: &str,
+    sequences: &[&Sequence],
+) -> Result<Vec<Vec<i64>>> {
+    let selects = joined(
+        sequences.iter().enumerate(),
+        " UNION ALL ",
+        |(index, sequence)| {
+            format!(
+                "SELECT {index}, {columns} FROM {}",
+                dialect.sequence(sequence)
+            )
+        },
+    );
+    let rows = db.query(&format!("{selects} ORDER BY 1"), &[])?;
+    rows.iter()
+        .map(|row| row.iter().map(Value::signed).collect())
+        .collect()
 }
 
 /// Adds the GRANT statements to an error about privileges.

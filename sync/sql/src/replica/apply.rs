@@ -59,6 +59,7 @@ impl Replica {
 
     pub(super) fn merge_delta(&mut self, delta: &mut Delta, merge: Merge) -> Result<()> {
         let theirs = delta.header.head.clone();
+        self.follow_sequences(&theirs.counters)?;
         let mut steps = self.plan_migration(&delta.header)?;
         self.prepare_migration(&steps)?;
         self.transaction(Mode::Apply, |this| {
@@ -98,6 +99,7 @@ impl Replica {
             }
             this.settle(&mut work)?;
             this.constrain(&steps)?;
+            this.merge_counters(&theirs.counters, merge)?;
             Journal::new(&this.config).append(merging.lost, merge.loss())?;
             this.head.migrating = None;
             this.head.term = this.term_after(merge, &theirs);

@@ -42,6 +42,8 @@ struct Cursor {
 #[derive(Default)]
 pub(super) struct Scan {
     turn: usize,
+    /// The turn among the id counters.
+    pub(super) id_turn: usize,
     cursors: BTreeMap<u64, Cursor>,
 }
 

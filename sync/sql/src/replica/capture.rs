@@ -119,6 +119,7 @@ impl Replica {
             }
         }
         suspicious |= self.capture_tables(changes)?;
+        self.capture_counters()?;
         if suspicious {
             self.check_fingerprint()
         } else {

@@ -117,6 +117,9 @@ impl Replica {
         {
             local.table.skip = Some(EXCLUDED.to_owned());
         }
+        for (label, sequence) in &mut catalog.sequences {
+            sequence.take_if(|_| self.excludes(label));
+        }
         catalog.note_unseen_cascades();
         (self.catalog, self.fingerprint, self.inspected) = (catalog, fingerprint, false);
         self.check_fingerprint()

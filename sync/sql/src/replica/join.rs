@@ -35,6 +35,7 @@ impl Replica {
                 priority,
                 populated: (!rows.is_empty()).then_some(now),
             });
+            this.capture_counters()?;
             Ok(Outcome {
                 tables: this.replicable().map(Table::label).collect(),
                 saved: None,

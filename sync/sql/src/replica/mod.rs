@@ -8,6 +8,7 @@ mod audit;
 mod capture;
 mod changes;
 mod conflicts;
+mod counters;
 mod delta;
 mod inspect;
 mod install;
@@ -115,6 +116,7 @@ pub(crate) struct Head {
     /// The vector of a delta whose schema change MySQL has committed in part.
     pub(crate) migrating: Option<Vector>,
     drifted: BTreeSet<String>,
+    counters: counters::Counters,
 }
 
 /// Identifies a history. Databases of different lineages never merge: the lower rank must rejoin.

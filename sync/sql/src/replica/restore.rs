@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::conflicts::OnConflict;
 use super::migrate::{Rows, Step};
 use super::shadow::STAGED;
-use super::{Delta, Outcome, Replica, now_micros};
+use super::{Delta, Merge, Outcome, Replica, now_micros};
 use crate::engine::Mode;
 use crate::error::{Code, Error, Result};
 use crate::schema::{Entry, Table, table_id};
@@ -39,6 +39,14 @@ impl Replica {
                 ));
             }
         }
+        self.capture()?;
+        let counters = backup
+            .header
+            .head
+            .counters
+            .clone()
+            .without_resets(&self.head.counters);
+        self.follow_sequences(&counters)?;
         self.create_tables(&tables)?;
         self.create_node_local_tables(&backup.header);
         self.inspect()?;
@@ -46,6 +54,8 @@ impl Replica {
             let (mut work, stamp) = (this.work(OnConflict::Withhold), this.stamp(now_micros()));
             let emptied = if delete_newer { &tables[..] } else { &[] };
             this.drain()?;
+            this.merge_counters(&counters, Merge::Converge)?;
+            this.dot();
             for table in emptied {
                 this.delete_rows(table, None)?;
                 this.stage_table(table.id())?;

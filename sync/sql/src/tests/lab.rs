@@ -330,6 +330,7 @@ impl Node {
                         &c.default,
                         c.auto,
                         c.increment,
+                        c.sequence_options,
                         &c.labels
                     )
                 )

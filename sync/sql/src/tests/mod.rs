@@ -5,6 +5,7 @@
 
 mod conflicts;
 mod copies;
+mod counters;
 mod definitions;
 mod lab;
 mod lifecycle;
@@ -61,6 +62,9 @@ fn suite(dialect: Dialect) {
         definitions::encryption_covers_copies_and_the_shadow,
         definitions::an_identity_outside_the_key_is_updated,
         definitions::create_statements_keep_their_wording,
+        counters::pragmas_follow,
+        counters::sequences_follow,
+        counters::id_counters_follow_their_options_and_jumps,
         simulation::random_sql_with_partitions_converges,
     ];
     let (server, filter) = (

@@ -15,6 +15,8 @@ use crate::replica::Merge;
 /// How long SQLite's writer postpones its work for a request in flight.
 const YIELD_MAX: Duration = Duration::from_secs(2);
 const SCAN_BUDGET: Duration = Duration::from_millis(5);
+/// A node that takes no writes ignores smaller jumps of an id counter, as MySQL follows them with DDL.
+const ID_TOLERANCE: u64 = 10_000;
 
 impl Worker {
     pub(super) fn replicate(&mut self) -> Result<Option<Event>> {
@@ -214,6 +216,9 @@ impl Worker {
         if !taking_over {
             return Ok(());
         }
+        if let Err(error) = self.replica()?.follow_ids(0) {
+            warn!(%error, "could not advance the id counters to the former writer's");
+        }
         if after_failure
             && self.ids != Ids::default()
             && let Err(error) = self.replica()?.skip_ids(offset.unwrap_or(1))
@@ -244,11 +249,21 @@ impl Worker {
         let others = others
             .map(|node| Some(view.peers.get(node)?.vector.clone()))
             .collect();
-        let link = view.link.clone();
+        let (link, is_writer) = (view.link.clone(), view.own.open);
+        let tolerance = if view.config.writes_anywhere {
+            0
+        } else {
+            ID_TOLERANCE
+        };
         drop(view);
         let replica = self.replica()?;
         replica.scan(SCAN_BUDGET)?;
         replica.avoid_withheld_ids()?;
+        if is_writer {
+            replica.capture_ids(SCAN_BUDGET)?;
+        } else {
+            replica.follow_ids(tolerance)?;
+        }
         replica.collect_garbage(others, link.as_ref().map(|link| link.released.vector()))
     }
 }

@@ -7,7 +7,8 @@ use crate::engine::{Engine, joined};
 use crate::error::{Code, Error, Result};
 use crate::fragment::{self, Class, Token};
 use crate::schema::{
-    Catalog, Column, ForeignKey, Kind, Local, PREFIX, Part, PartKind, Table, Unique,
+    Catalog, Column, ForeignKey, Kind, Local, PREFIX, Part, PartKind, Sequence, SequenceOptions,
+    Table, Unique,
 };
 use crate::value::Value;
 
@@ -41,6 +42,13 @@ pub(super) fn read(db: &mut Mysql) -> Result<Catalog> {
             catalog.objects.insert(format!("view {name}"));
             continue;
         };
+        if definition.starts_with("CREATE SEQUENCE") {
+            catalog.objects.insert(format!("sequence {name}"));
+            catalog
+                .sequences
+                .insert(name.clone(), sequence(name, &definition));
+            continue;
+        }
         let mut triggers = Vec::new();
         for row in all_triggers.iter().filter(|row| row[0].text() == name) {
             let (trigger, mut sql) = (row[1].text(), String::new());
@@ -121,13 +129,16 @@ pub(super) fn show_create(db: &mut Mysql, table: &str) -> Result<String> {
     Ok(db.query(&sql, &[])?.concat()[1].text())
 }
 
-/// The CREATE statement of each table, without its id counter. A view has none.
+/// The CREATE statement of each table and sequence, without its id counter. A view has none.
 fn definitions(db: &mut Mysql) -> Result<BTreeMap<String, Option<String>>> {
     let mut found = BTreeMap::new();
     for row in db.query("SHOW FULL TABLES", &[])? {
         let name = row[0].text();
         if row[1].text() == "VIEW" {
             found.insert(name, None);
+        } else if row[1].text() == "SEQUENCE" {
+            let create = db.query(&format!("SHOW CREATE SEQUENCE {}", SQL.quote(&name)), &[])?;
+            found.insert(name, Some(create.concat()[1].text()));
         } else if !name.starts_with(PREFIX) {
             let mut text = show_create(db, &name)?;
             if let Some(end) = text.rfind("\n) ENGINE=")
@@ -199,6 +210,33 @@ fn from_file_name(mut rest: &str) -> String {
 /// A name without the characters that [`from_file_name`] may lose.
 fn folded(name: &str) -> String {
     name.replace(|c| matches!(c, '\u{80}'..'\u{3000}' | '\u{ff00}'..), "?")
+}
+
+/// `None` if its numbers exceed 64 bits, or follow the server's id stride.
+fn sequence(name: String, definition: &str) -> Option<Sequence> {
+    let options = &definition[definition.find(&SQL.quote(&name))? + SQL.quote(&name).len()..];
+    let number = |option: &str| {
+        options
+            .split_once(option)?
+            .1
+            .split(' ')
+            .next()?
+            .parse()
+            .ok()
+    };
+    Some(Sequence {
+        increment: number(" increment by ").filter(|increment| *increment != 0)?,
+        options: SequenceOptions {
+            bytes: 8,
+            min: number(" minvalue ")?,
+            max: number(" maxvalue ")?,
+            start: number(" start with ")?,
+            cache: number(" cache ").unwrap_or(0),
+            cycle: options.contains(" cycle"),
+        },
+        name,
+        ..Sequence::default()
+    })
 }
 
 fn table(name: String, definition: &str, columns: &[Vec<Value>]) -> Table {

@@ -10,7 +10,9 @@ use mysql_async::Conn;
 
 use super::{Blocking, Dialect, Engine, Event, Phase, Sink, joined};
 use crate::error::Result;
-use crate::schema::{Catalog, Column, Kind, Local, PartKind, Table};
+use crate::schema::{
+    Catalog, Column, Kind, Local, PartKind, Reading, Sequence, SequenceOptions, Table,
+};
 use crate::value::Value;
 
 const SQL: Dialect = Dialect::Mysql;
@@ -277,6 +279,53 @@ impl Engine for Mysql {
             .split_once("\n) ENGINE=InnoDB AUTO_INCREMENT=")
             .and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
         Ok(next.unwrap_or(1_u64) - 1)
+    }
+
+    fn define_sequence(&self, sequence: &Sequence, restart: Option<i64>) -> Vec<String> {
+        let SequenceOptions {
+            min,
+            max,
+            start,
+            cache,
+            cycle,
+            ..
+        } = sequence.options;
+        let (name, cycle) = (
+            SQL.sequence(sequence),
+            if cycle { "CYCLE" } else { "NOCYCLE" },
+        );
+        let options = format!(
+            "INCREMENT BY {} MINVALUE {min} MAXVALUE {max} START WITH {start} CACHE {cache} {cycle}",
+            sequence.increment
+        );
+        let restart = restart
+            .map(|value| format!(" RESTART WITH {value}"))
+            .unwrap_or_default();
+        vec![
+            format!("CREATE SEQUENCE IF NOT EXISTS {name} {options}"),
+            format!("ALTER SEQUENCE {name} {options}{restart}"),
+        ]
+    }
+
+    fn read_sequences(&mut self, sequences: &[&Sequence]) -> Result<Vec<Reading>> {
+        let columns = "next_not_cached_value, LEAST(GREATEST(next_not_cached_value, minimum_value), maximum_value)";
+        let rows = super::select_sequences(self, SQL, columns, sequences)?;
+        let reading = |row: &Vec<i64>| Reading {
+            value: row[2],
+            used: row[1] != row[2],
+        };
+        Ok(rows.iter().map(reading).collect())
+    }
+
+    fn advance_sequence(
+        &mut self,
+        sequence: &Sequence,
+        Reading { value, used }: Reading,
+    ) -> Result<()> {
+        self.batch(&format!(
+            "DO SETVAL({}, {value}, {used})",
+            SQL.sequence(sequence)
+        ))
     }
 }
 

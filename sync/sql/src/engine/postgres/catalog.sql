@@ -79,6 +79,11 @@ CROSS JOIN LATERAL (
       'auto', sequence.name IS NOT NULL,
       'sequence', sequence.name,
       'increment', (SELECT seqincrement FROM pg_sequence WHERE seqrelid = sequence.oid AND seqincrement NOT IN (1, $1::int8)),
+      'sequence_options', (
+        SELECT json_build_object(
+          'bytes', typlen, 'min', seqmin, 'max', seqmax, 'start', seqstart, 'cache', seqcache, 'cycle', seqcycle)
+        FROM pg_sequence JOIN pg_type ON pg_type.oid = seqtypid WHERE seqrelid = sequence.oid
+          AND (seqmin, seqmax, seqstart, seqcache, seqcycle) <> (1, ~(-1::int8 << (8 * typlen - 1)), 1, 1, false)),
       'labels', CASE WHEN e.typtype = 'e' THEN json_build_array(
         (SELECT nspname FROM pg_namespace WHERE oid = e.typnamespace), e.typname,
         ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = e.oid ORDER BY enumsortorder)) END

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::SQL;
 use crate::engine::{Phase, joined};
-use crate::schema::{Column, Kind, Part, PartKind, Table};
+use crate::schema::{Column, Kind, Part, PartKind, Sequence, SequenceOptions, Table};
 
 type Roles = BTreeSet<String>;
 
@@ -41,7 +41,7 @@ pub(super) fn sequence(column: &Column) -> Option<String> {
 }
 
 pub(super) fn prerequisites(table: &Table, roles: &Roles) -> Vec<String> {
-    let owner = owner(table, roles);
+    let owner = owner(table.owner.as_ref(), roles);
     let schema = |name: &str| {
         format!(
             "CREATE SCHEMA IF NOT EXISTS {} AUTHORIZATION {owner}",
@@ -87,7 +87,7 @@ pub(super) fn create(table: &Table, roles: &Roles) -> Vec<String> {
             if column.nullable { "" } else { " NOT NULL" }
         )
     });
-    let owner = owner(table, roles);
+    let owner = owner(table.owner.as_ref(), roles);
     let mut statements = vec![format!(
         "CREATE TABLE {name} ({columns}); ALTER TABLE {name} OWNER TO {owner}"
     )];
@@ -139,10 +139,16 @@ pub(super) fn alter(from: &Table, to: &Table, phase: Phase, roles: &Roles) -> Op
                 sequence(old).map(|name| format!("ALTER SEQUENCE {name} INCREMENT BY {increment}")),
             );
         }
+        // The defaults are never restored, because an older agent reports no options.
+        if let Some((old, options)) = old.zip(column.sequence_options)
+            && old.sequence_options != column.sequence_options
+        {
+            statements.extend(sequence(old).map(|name| set_sequence_options(&name, options)));
+        }
         if phase == Phase::Expand
             && old.and_then(|old| old.default.as_ref()) != column.default.as_ref()
         {
-            statements.push(set_default(to, column, &owner(from, roles)));
+            statements.push(set_default(to, column, &owner(from.owner.as_ref(), roles)));
         }
     }
     if phase == Phase::Constrain {
@@ -186,8 +192,77 @@ pub(super) fn alter(from: &Table, to: &Table, phase: Phase, roles: &Roles) -> Op
     Some(statements)
 }
 
-fn owner(table: &Table, roles: &Roles) -> String {
-    let known = table.owner.as_ref().filter(|owner| roles.contains(*owner));
+pub(super) fn define_sequence(sequence: &Sequence, restart: Option<i64>, roles: &Roles) -> String {
+    let (name, owner) = (
+        SQL.sequence(sequence),
+        owner(sequence.owner.as_ref(), roles),
+    );
+    let namespace = sequence.namespace.as_deref().map(|name| SQL.quote(name));
+    let mut statements = Vec::from_iter(
+        namespace
+            .iter()
+            .map(|name| format!("CREATE SCHEMA IF NOT EXISTS {name} AUTHORIZATION {owner}")),
+    );
+    let create = format!(
+        "BEGIN CREATE SEQUENCE {name}; ALTER SEQUENCE {name} OWNER TO {owner}; EXCEPTION WHEN duplicate_table THEN NULL; END"
+    );
+    let restart = restart
+        .map(|value| format!(" RESTART WITH {value}"))
+        .unwrap_or_default();
+    statements.extend([
+        format!("DO {}", literal(&create)),
+        format!(
+            "{} INCREMENT BY {}{restart}",
+            alter_sequence(&name, sequence.options),
+            sequence.increment
+        ),
+    ]);
+    for (role, privilege) in &sequence.grants {
+        if roles.contains(role) && ["USAGE", "SELECT", "UPDATE"].contains(&privilege.as_str()) {
+            let role = SQL.quote(role);
+            statements.push(format!("GRANT {privilege} ON SEQUENCE {name} TO {role}"));
+            statements.extend(
+                namespace
+                    .iter()
+                    .map(|name| format!("GRANT USAGE ON SCHEMA {name} TO {role}")),
+            );
+        }
+    }
+    statements.join("; ")
+}
+
+fn alter_sequence(name: &str, options: SequenceOptions) -> String {
+    let SequenceOptions {
+        bytes,
+        min,
+        max,
+        start,
+        cache,
+        cycle,
+    } = options;
+    let cycle = if cycle { "CYCLE" } else { "NO CYCLE" };
+    format!(
+        "ALTER SEQUENCE {name} AS int{bytes} MINVALUE {min} MAXVALUE {max} START WITH {start} CACHE {cache} {cycle}"
+    )
+}
+
+/// Alters a column's sequence, and restarts it if it is unused or would be out of range.
+fn set_sequence_options(name: &str, options: SequenceOptions) -> String {
+    let (
+        alter,
+        SequenceOptions {
+            min, max, start, ..
+        },
+    ) = (alter_sequence(name, options), options);
+    let block = format!(
+        "BEGIN IF (SELECT last_value NOT BETWEEN {min} AND {max} OR last_value < {start} AND NOT is_called FROM {name}) \
+        THEN {alter} RESTART; ELSE {alter}; END IF; END"
+    );
+    format!("DO {}", literal(&block))
+}
+
+fn owner(wanted: Option<&String>, roles: &Roles) -> String {
+    let known = wanted.filter(|owner| roles.contains(*owner));
     known.map_or_else(|| "CURRENT_USER".to_owned(), |owner| SQL.quote(owner))
 }
 

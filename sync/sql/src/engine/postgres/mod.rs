@@ -9,7 +9,7 @@ use tokio_postgres::{Client, Statement};
 
 use super::{Blocking, Dialect, Engine, Event, Phase, Sink, joined};
 use crate::error::{Code, Error, Result};
-use crate::schema::{Catalog, Column, Kind, Local, Table};
+use crate::schema::{Catalog, Column, Kind, Local, Reading, Sequence, Table};
 use crate::url::DatabaseUrl;
 use crate::value::Value;
 
@@ -32,7 +32,7 @@ const FINGERPRINT: &str = "WITH own AS (SELECT oid, xmin FROM pg_class WHERE oid
     (SELECT sum(i.xmin::text::int8 + indisvalid::int) FROM pg_index i JOIN own ON own.oid = indexrelid), \
     (SELECT sum(c.xmin::text::int8) FROM pg_constraint c JOIN own ON own.oid = conrelid), \
     (SELECT sum(xmin::text::int8) FROM pg_trigger), (SELECT sum(xmin::text::int8) FROM pg_enum), \
-    (SELECT sum(seqincrement) FROM pg_sequence), (SELECT count(*) FROM pg_proc WHERE oid >= 16384))";
+    (SELECT sum(xmin::text::int8) FROM pg_sequence), (SELECT count(*) FROM pg_proc WHERE oid >= 16384))";
 const OBJECTS: &str = "SELECT label FROM (\
     SELECT oid, relnamespace, CASE relkind WHEN 'S' THEN 'sequence ' ELSE 'view ' END || oid::regclass::text \
     FROM pg_class WHERE oid >= 16384 AND relkind IN ('v', 'm', 'S') AND relpersistence <> 't' \
@@ -92,7 +92,24 @@ impl Engine for Postgres {
             include_str!("catalog.sql"),
             &[u64::from(crate::ID_STRIDE).into()],
         )? {
-            catalog.insert(serde_json::from_slice(row[0].bytes())?);
+            let mut local: Local = serde_json::from_slice(row[0].bytes())?;
+            let goes_down = |column: &&Column| {
+                column.increment.is_some_and(i64::is_negative)
+                    || column.sequence_options.is_some_and(|options| options.cycle)
+            };
+            if let Some(column) = local.table.columns.iter().find(goes_down) {
+                local.add_gap(
+                    &format!("the sequence of column {} descends or cycles, and other nodes follow it only upwards", column.name),
+                    "set the sequence with setval() on a node before it becomes the writer",
+                );
+            }
+            catalog.insert(local);
+        }
+        for row in self.query(include_str!("sequences.sql"), &[])? {
+            let sequence: Sequence = serde_json::from_slice(row[0].bytes())?;
+            catalog
+                .sequences
+                .insert(sequence.label(), (row[1].number() == 1).then_some(sequence));
         }
         catalog.objects.extend(self.texts(OBJECTS, &[])?);
         self.roles = self
@@ -235,12 +252,13 @@ impl Engine for Postgres {
         let Some(name) = ddl::sequence(column) else {
             return Ok(None);
         };
-        // setval() could undo a concurrent nextval(), so it is used for long jumps only.
+        // setval() could undo a concurrent nextval(), so it is used only for long jumps, and where
+        // nextval() would count within this session's cache.
         let sql = format!(
-            "SELECT count(CASE WHEN steps > 1000 THEN setval(seqrelid::regclass, last_value + steps * seqincrement) ELSE nextval(seqrelid::regclass) END) \
+            "SELECT count(CASE WHEN steps > 1000 OR seqcache > 1 THEN setval(seqrelid::regclass, last_value + steps * seqincrement) ELSE nextval(seqrelid::regclass) END) \
             FROM {name}, pg_sequence, LATERAL (SELECT ($1 - last_value) / seqincrement AS steps) s, \
-            generate_series(1, CASE WHEN steps > 1000 THEN 1 ELSE steps + (NOT is_called)::int END) \
-            WHERE seqrelid = {}::regclass AND seqincrement > 0 AND $1 BETWEEN last_value AND seqmax - 1000 * seqincrement",
+            generate_series(1, CASE WHEN steps > 1000 OR seqcache > 1 THEN 1 ELSE steps + (NOT is_called)::int END) \
+            WHERE seqrelid = {}::regclass AND seqincrement > 0 AND $1 BETWEEN last_value AND seqmax",
             ddl::literal(&name)
         );
         self.query(&sql, &[id.into()]).map(|_| None)
@@ -256,6 +274,34 @@ impl Engine for Postgres {
                 &[],
             )?
             .number())
+    }
+
+    fn define_sequence(&self, sequence: &Sequence, restart: Option<i64>) -> Vec<String> {
+        vec![ddl::define_sequence(sequence, restart, &self.roles)]
+    }
+
+    fn read_sequences(&mut self, sequences: &[&Sequence]) -> Result<Vec<Reading>> {
+        let rows = super::select_sequences(self, SQL, "last_value, is_called::int", sequences)?;
+        let reading = |row: &Vec<i64>| Reading {
+            value: row[1],
+            used: row[2] == 1,
+        };
+        Ok(rows.iter().map(reading).collect())
+    }
+
+    fn advance_sequence(
+        &mut self,
+        sequence: &Sequence,
+        Reading { value, used }: Reading,
+    ) -> Result<()> {
+        let (name, before) = (
+            SQL.sequence(sequence),
+            if sequence.increment < 0 { ">" } else { "<" },
+        );
+        self.batch(&format!(
+            "SELECT setval({}, {value}, {used}) FROM {name} WHERE last_value {before} {value} OR last_value = {value} AND NOT is_called",
+            ddl::literal(&name)
+        ))
     }
 }
 
