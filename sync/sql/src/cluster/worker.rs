@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::Receiver;
 use std::time::Instant;
 
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::bootstrap::Course;
 use super::lifecycle::{Event, Failure, GRACE, Size, Stage, pauses};
@@ -82,6 +82,7 @@ impl Worker {
             self.step(has_run_job);
             std::thread::park_timeout(self.schedule.poll_interval(self.now()));
         }
+        self.save_progress(true);
     }
 
     /// Runs one round, unless the last one failed too recently.
@@ -99,6 +100,7 @@ impl Worker {
             Err(error) => self.advance(Event::Failed { error, began }),
         }
         self.publish();
+        self.save_progress(false);
     }
 
     pub(super) fn run_job<T>(&mut self, job: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
@@ -200,6 +202,16 @@ impl Worker {
 
     fn now(&self) -> Instant {
         self.database.now()
+    }
+
+    /// Replication goes on without the file, as it does after the loss of the data directory.
+    fn save_progress(&mut self, force: bool) {
+        let now = self.now();
+        if let Some(session) = &mut self.session
+            && let Err(error) = session.replica.save_progress(now, force)
+        {
+            debug!(%error, "could not record the database's progress");
+        }
     }
 
     fn session(&mut self) -> Result<&mut Session> {

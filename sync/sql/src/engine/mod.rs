@@ -56,6 +56,10 @@ pub(crate) trait Engine: Send {
     fn lock(&mut self) -> Result<bool>;
     /// Whether all four of the agent's tables exist.
     fn is_installed(&mut self) -> Result<bool>;
+    /// Survives a crash, but not the loading of a dump. `None` if a crash never loses a commit.
+    fn incarnation(&mut self) -> Result<Option<String>> {
+        Ok(None)
+    }
     /// Changes whenever the catalog does, and is cheaper to read. Fails on a read-only database.
     fn fingerprint(&mut self) -> Result<String>;
     /// A quick test for a recent change to a table, where even the fingerprint is slow.

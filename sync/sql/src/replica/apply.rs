@@ -39,6 +39,7 @@ impl Replica {
                 "the database has missed deletions that are no longer recorded",
             ));
         }
+        self.check_not_restored(theirs)?;
         if own.migrating.is_some() {
             self.read_catalog()?;
         } else if !self.inspected || !delta.header.schema.is_empty() {

@@ -114,6 +114,7 @@ impl Replica {
     /// Replaces any earlier installation with empty tables.
     pub(super) fn install(&mut self) -> Result<()> {
         self.remove()?;
+        self.progress = Default::default();
         self.ddl(&self.db.install())?;
         let rows = ["head", "schema"]
             .map(|name| vec![name.into(), now_micros().into(), Value::blob(b"{}")]);

@@ -49,7 +49,15 @@ impl Replica {
         self.read_catalog()?;
         let tables = self.foreign_tables(&mut delta)?;
         if !adopt {
-            refuse(&tables)?;
+            refuse(&tables).map_err(|refusal| {
+                match self.check_not_restored(&delta.header.head) {
+                    Err(cause) => Error {
+                        message: format!("{cause}; {refusal}"),
+                        ..refusal
+                    },
+                    Ok(()) => refusal,
+                }
+            })?;
         }
         let saved = self.save_tables(&tables, true)?;
         self.install()?;

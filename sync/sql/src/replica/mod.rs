@@ -16,6 +16,7 @@ mod join;
 mod merge;
 mod migrate;
 mod overwritten;
+mod progress;
 mod recent;
 mod resolve;
 mod restore;
@@ -80,6 +81,7 @@ pub(crate) struct Replica {
     /// If set, every other table is excluded.
     pub(crate) only: Option<BTreeSet<String>>,
     scan: audit::Scan,
+    progress: progress::Progress,
     /// By table, the highest id that arrived already withheld or deleted.
     uninserted: BTreeMap<u64, u64>,
     /// Outbox entries deleted since the last VACUUM.
@@ -191,6 +193,7 @@ impl Replica {
             mode: None,
             dot: None,
             scan: audit::Scan::default(),
+            progress: Default::default(),
             uninserted: BTreeMap::new(),
             drained: 0,
             written: Default::default(),
@@ -200,6 +203,7 @@ impl Replica {
             conflict_count: None,
         };
         replica.reload()?;
+        replica.load_progress()?;
         Ok(replica)
     }
 

@@ -1,6 +1,11 @@
 //! Databases that come from a dump, or that a crash has set back.
 
-use super::lab::{Node, Server, converge};
+use std::time::{Duration, Instant};
+
+use super::lab::{Node, Server, converge, pull};
+use crate::Code;
+use crate::engine::Dialect;
+use crate::vector::Vector;
 
 const ORDERS: &str = "CREATE TABLE orders (id AUTO, state TEXT)";
 
@@ -40,6 +45,13 @@ pub(super) fn a_capture_that_a_crash_undid_is_repeated(server: &Server) {
     nodes[0].sql("INSERT INTO orders VALUES (4, 'lost')");
     converge(&mut nodes);
     nodes[1].sql("UPDATE orders SET state = 'done' WHERE id = 1");
+    // SQLite loses no commit of the agent's, so there this stands for a lost data directory too.
+    if server.dialect != Dialect::Sqlite {
+        nodes[0]
+            .replica
+            .save_progress(Instant::now(), true)
+            .unwrap();
+    }
     nodes[0].load(&flushed);
     nodes[0].replica.postdates_inserts = true;
     nodes[0].sql("UPDATE orders SET state = 'late' WHERE id = 2; DELETE FROM orders WHERE id = 3; INSERT INTO orders VALUES (4, 'other')");
@@ -54,4 +66,31 @@ pub(super) fn a_postdated_row_loses_its_keys(server: &Server) {
     nodes[0].replica.postdates_inserts = true;
     converge(&mut nodes);
     assert_eq!(nodes[2].query("SELECT id, n FROM t ORDER BY 1"), "1,5 3,2");
+}
+
+pub(super) fn a_restore_is_not_undone(server: &Server) {
+    let mut nodes = server.cluster(&format!("{ORDERS}; INSERT INTO orders VALUES (1, 'new')"));
+    let dump = nodes[0].snapshot(&["orders"]);
+    nodes[0].sql("DELETE FROM orders");
+    converge(&mut nodes);
+    let now = Instant::now();
+    for time in [now, now + Duration::from_secs(60)] {
+        nodes[0].replica.save_progress(time, false).unwrap();
+    }
+    nodes[0].load(&dump);
+    // The refusal outlives the agent.
+    nodes[0].replica.save_progress(now, true).unwrap();
+    nodes[0].restart();
+    assert_eq!(
+        pull(&mut nodes, 0, 1).unwrap_err().code,
+        Code::DifferentRows
+    );
+    let copy = nodes[1].delta(&Vector::default());
+    let refusal = nodes[0].replica.join(copy, false).unwrap_err();
+    assert!(refusal.message.contains("restored"), "{refusal}");
+    nodes[0].replica.found(1).unwrap();
+    let copy = nodes[0].delta(&Vector::default());
+    nodes[1].replica.join(copy, true).unwrap();
+    nodes[1].sql("UPDATE orders SET state = 'back'");
+    assert_orders(&mut nodes[..2], "1,back");
 }

@@ -65,6 +65,7 @@ fn suite(dialect: Dialect) {
         counters::pragmas_follow,
         counters::sequences_follow,
         counters::id_counters_follow_their_options_and_jumps,
+        copies::a_restore_is_not_undone,
         simulation::random_sql_with_partitions_converges,
     ];
     let (server, filter) = (

@@ -56,6 +56,12 @@ impl Engine for Mysql {
             >= 4)
     }
 
+    fn incarnation(&mut self) -> Result<Option<String>> {
+        let sql = "SELECT CAST(create_time AS CHAR) FROM information_schema.tables \
+            WHERE table_schema = DATABASE() AND table_name = '_basic_agent_state'";
+        Ok(Some(self.scalar(sql, &[])?.text()))
+    }
+
     fn fingerprint(&mut self) -> Result<String> {
         catalog::fingerprint(self)
     }

@@ -77,6 +77,11 @@ impl Engine for Postgres {
             >= 4)
     }
 
+    fn incarnation(&mut self) -> Result<Option<String>> {
+        let sql = "SELECT '_basic_agent.state'::regclass::oid::text";
+        Ok(self.scalar(sql, &[])?.optional())
+    }
+
     fn fingerprint(&mut self) -> Result<String> {
         match self.query(FINGERPRINT, &[])?.concat().as_slice() {
             [read_only, fingerprint] if read_only.text() == "off" => Ok(fingerprint.text()),
