@@ -50,6 +50,10 @@ impl Phase {
 pub(crate) trait Engine: Send {
     /// Runs statements that have no parameters.
     fn batch(&mut self, sql: &str) -> Result<()>;
+    /// Runs DDL without queueing for a lock, where that could deadlock the application.
+    fn batch_yielding(&mut self, sql: &str) -> Result<()> {
+        self.batch(sql)
+    }
     /// Runs one statement, passes its rows to `sink`, and returns the number of rows it changed.
     fn stream(&mut self, sql: &str, params: &[Value], sink: Sink<'_>) -> Result<u64>;
     /// Takes a lock that only one connection to this database can hold, until it closes.

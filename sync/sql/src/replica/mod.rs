@@ -26,8 +26,9 @@ mod upkeep;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +55,8 @@ use crate::{Config, lock};
 
 /// The version of the agent's tables and of deltas.
 const FORMAT: u32 = 1;
+/// How long DDL yields to the application before it queues for its lock. A busy table is never free.
+const DDL_YIELD_MAX: Duration = Duration::from_secs(20);
 
 pub(crate) struct Replica {
     db: Box<dyn Engine>,
@@ -82,6 +85,8 @@ pub(crate) struct Replica {
     pub(crate) only: Option<BTreeSet<String>>,
     scan: audit::Scan,
     progress: progress::Progress,
+    /// From the first to the last of the recent times that DDL found a table locked.
+    ddl_blocked: Option<Range<Instant>>,
     /// By table, the highest id that arrived already withheld or deleted.
     uninserted: BTreeMap<u64, u64>,
     /// Outbox entries deleted since the last VACUUM.
@@ -194,6 +199,7 @@ impl Replica {
             dot: None,
             scan: audit::Scan::default(),
             progress: Default::default(),
+            ddl_blocked: None,
             uninserted: BTreeMap::new(),
             drained: 0,
             written: Default::default(),
@@ -380,9 +386,18 @@ impl Replica {
             .filter(|_| self.mode.is_none());
         let mut installer = url.map(engine::connect).transpose()?;
         let db = installer.as_mut().unwrap_or(&mut self.db);
-        statements
-            .iter()
-            .try_for_each(|statement| db.batch(statement))
+        self.ddl_blocked
+            .take_if(|blocked| blocked.end.elapsed() > DDL_YIELD_MAX);
+        let since = self.ddl_blocked.as_ref().map(|blocked| blocked.start);
+        let yields = since.is_none_or(|since| since.elapsed() < DDL_YIELD_MAX);
+        let result = statements.iter().try_for_each(|statement| match yields {
+            true => db.batch_yielding(statement),
+            false => db.batch(statement),
+        });
+        if result.as_ref().is_err_and(|error| error.code == Code::Busy) {
+            self.ddl_blocked = Some(since.unwrap_or_else(Instant::now)..Instant::now());
+        }
+        result
     }
 
     /// The dot of the open transaction.

@@ -10,6 +10,7 @@ mod definitions;
 mod lab;
 mod lifecycle;
 mod model;
+mod neighbours;
 mod schemas;
 mod simulation;
 mod unseen;
@@ -66,6 +67,7 @@ fn suite(dialect: Dialect) {
         counters::sequences_follow,
         counters::id_counters_follow_their_options_and_jumps,
         copies::a_restore_is_not_undone,
+        neighbours::installing_triggers_causes_no_deadlock,
         simulation::random_sql_with_partitions_converges,
     ];
     let (server, filter) = (

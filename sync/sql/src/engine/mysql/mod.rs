@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use mysql_async::Conn;
 
 use super::{Blocking, Dialect, Engine, Event, Phase, Sink, joined};
-use crate::error::Result;
+use crate::error::{Code, Result};
 use crate::schema::{
     Catalog, Column, Kind, Local, PartKind, Reading, Sequence, SequenceOptions, Table,
 };
@@ -35,6 +35,25 @@ pub(super) struct Mysql {
 impl Engine for Mysql {
     fn batch(&mut self, sql: &str) -> Result<()> {
         self.stream(sql, &[], &mut |_| Ok(())).map(drop)
+    }
+
+    /// A transaction that has read a table and then writes it loses a deadlock to DDL that waits for
+    /// the table. MySQL cannot decline to wait, and an ALTER would have to repeat its work.
+    fn batch_yielding(&mut self, sql: &str) -> Result<()> {
+        if !self.mariadb || !(sql.starts_with("CREATE TRIGGER") || sql.starts_with("DROP TRIGGER"))
+        {
+            return self.batch(sql);
+        }
+        self.batch("SET @lock_wait = @@lock_wait_timeout, lock_wait_timeout = 0")?;
+        let deadline = Instant::now() + Duration::from_secs(1);
+        let mut result = self.batch(sql);
+        while result.as_ref().is_err_and(|error| error.code == Code::Busy)
+            && Instant::now() < deadline
+        {
+            std::thread::sleep(Duration::from_millis(1));
+            result = self.batch(sql);
+        }
+        self.batch("SET lock_wait_timeout = @lock_wait").and(result)
     }
 
     fn stream(&mut self, sql: &str, params: &[Value], sink: Sink<'_>) -> Result<u64> {
