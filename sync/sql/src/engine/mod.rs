@@ -223,6 +223,25 @@ fn select_sequences(
         .collect()
 }
 
+/// Fails if a version such as `10.1.48-MariaDB` is older than `oldest`.
+pub(crate) fn check_version(product: &str, version: &str, oldest: [u32; 2]) -> Result<()> {
+    let numbers = version
+        .split(|c: char| !c.is_ascii_digit())
+        .map_while(|part| part.parse().ok());
+    let numbers: Vec<u32> = numbers.chain([0]).take(2).collect();
+    if numbers.len() == 2 && numbers[..] < oldest[..] {
+        let error = Error::new(
+            Code::Unsupported,
+            format!("{product} {version} is not supported"),
+        );
+        return Err(error.next(format!(
+            "upgrade the server to {}.{} or later",
+            oldest[0], oldest[1]
+        )));
+    }
+    Ok(())
+}
+
 /// Adds the GRANT statements to an error about privileges.
 fn with_grants(error: Error, grants: &[String]) -> Error {
     match error.code {

@@ -68,6 +68,7 @@ fn suite(dialect: Dialect) {
         counters::id_counters_follow_their_options_and_jumps,
         copies::a_restore_is_not_undone,
         neighbours::installing_triggers_causes_no_deadlock,
+        neighbours::server_limits_do_not_apply_to_the_agent,
         simulation::random_sql_with_partitions_converges,
     ];
     let (server, filter) = (

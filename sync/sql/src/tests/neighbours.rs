@@ -23,3 +23,41 @@ pub(super) fn installing_triggers_causes_no_deadlock(server: &Server) {
     });
     node.capture().unwrap();
 }
+
+pub(super) fn server_limits_do_not_apply_to_the_agent(server: &Server) {
+    if server.dialect != Dialect::Mysql {
+        return;
+    }
+    let mut node = server.node(TABLE);
+    let time = if server.is_mariadb() {
+        "max_statement_time"
+    } else {
+        "max_execution_time"
+    };
+    node.sql(&format!(
+        "SET GLOBAL sql_select_limit = 1, GLOBAL {time} = 9"
+    ));
+    let db = crate::engine::connect(&node.config.url);
+    node.sql(&format!(
+        "SET GLOBAL sql_select_limit = DEFAULT, GLOBAL {time} = DEFAULT"
+    ));
+    let rows = db
+        .unwrap()
+        .query(&format!("SELECT @@{time} = 0 FROM t"), &[])
+        .unwrap();
+    assert_eq!(rows, [[1.into()], [1.into()]]);
+}
+
+#[test]
+fn an_old_server_is_named() {
+    let check = |version| crate::engine::check_version("MariaDB", version, [10, 3]);
+    assert_eq!(
+        check("10.1.48-MariaDB").unwrap_err().message,
+        "MariaDB 10.1.48-MariaDB is not supported"
+    );
+    assert!(
+        ["10.3.0", "10.11.6-MariaDB", "18beta1", "unknown"]
+            .into_iter()
+            .all(|version| check(version).is_ok())
+    );
+}

@@ -6,7 +6,7 @@ use mysql_async::prelude::{Protocol, Queryable};
 use mysql_async::{Conn, OptsBuilder, QueryResult, SslOpts, Value as Wire};
 
 use super::{Mysql, SQL};
-use crate::engine::{Blocking, Engine, KEEPALIVE, Sink, with_grants};
+use crate::engine::{Blocking, Engine, KEEPALIVE, Sink, check_version, with_grants};
 use crate::error::{Code, Error, Result};
 use crate::url::DatabaseUrl;
 use crate::value::Value;
@@ -15,7 +15,11 @@ use crate::value::Value;
 const SESSION: &str = "SET NAMES utf8mb4; SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ; \
     SET @basic_agent_applying = 1, time_zone = '+00:00', foreign_key_checks = 0, autocommit = 1, \
     sql_mode = 'STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', sql_safe_updates = 0, \
-    sql_quote_show_create = 1, lock_wait_timeout = 1, innodb_lock_wait_timeout = 2";
+    sql_quote_show_create = 1, lock_wait_timeout = 1, innodb_lock_wait_timeout = 2, \
+    sql_select_limit = 18446744073709551615, sql_big_selects = 1, sql_auto_is_null = 0, completion_type = 0, \
+    wait_timeout = 28800";
+const MARIADB_TIMEOUTS: &str = "SET max_statement_time = 0, idle_transaction_timeout = 0, \
+    idle_readonly_transaction_timeout = 0, idle_write_transaction_timeout = 0";
 const BINARY_CHARSET: u16 = 63;
 
 impl Mysql {
@@ -47,11 +51,16 @@ impl Mysql {
             stride: None,
             ddl: (0, Instant::now()),
         };
+        let version = db.scalar("SELECT VERSION() LIMIT 1", &[])?.text();
+        db.mariadb = version.contains("MariaDB");
+        if db.mariadb {
+            check_version("MariaDB", &version, [10, 3])?;
+            db.batch(MARIADB_TIMEOUTS)?;
+        } else {
+            check_version("MySQL", &version, [8, 0])?;
+            db.batch("SET max_execution_time = 0")?;
+        }
         db.batch(SESSION)?;
-        db.mariadb = db
-            .scalar("SELECT VERSION()", &[])?
-            .text()
-            .contains("MariaDB");
         db.grants = grants(
             url,
             &db.scalar("SELECT SUBSTRING_INDEX(CURRENT_USER(), '@', -1)", &[])?

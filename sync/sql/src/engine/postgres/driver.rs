@@ -9,6 +9,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::types::{Format, FromSql, IsNull, ToSql, Type, to_sql_checked};
+use tokio_postgres::{Client, SimpleQueryMessage};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::{FORMATS, Postgres, SQL};
@@ -21,7 +22,8 @@ use crate::value::Value;
 /// Sequential scans are off because statistics lag behind a table that one transaction fills.
 const SESSION: &str = "SET search_path = public; SET standard_conforming_strings = on; SET lock_timeout = '500ms'; \
     SET statement_timeout = 0; SET idle_in_transaction_session_timeout = 0; SET row_security = off; \
-    SET enable_seqscan = off; SET jit = off; SET client_min_messages = error";
+    SET enable_seqscan = off; SET jit = off; SET client_min_messages = error; \
+    SELECT set_config(name, '0', false) FROM pg_settings WHERE name IN ('idle_session_timeout', 'transaction_timeout')";
 /// The statement cache is emptied when its SQL text exceeds this size.
 const CACHE_BYTES_MAX: usize = 256 << 10;
 
@@ -45,13 +47,21 @@ impl Postgres {
             SslMode::Disable
         });
         let runtime = Blocking::new()?;
-        let client = runtime.connect(async {
-            let (client, connection) = config.connect(tls(url)?).await?;
-            tokio::spawn(connection);
-            Ok(client)
-        });
+        let connect = || {
+            runtime.connect(async {
+                let (client, connection) = config.connect(tls(url)?).await?;
+                tokio::spawn(connection);
+                Ok(client)
+            })
+        };
+        let client = connect();
         let (roles, owners) = Default::default();
         let client = client.map_err(|error| with_grants(error, &grants(url, &owners)))?;
+        runtime.run(check_version(&client))?;
+        // A server that has no second connection to spare is given the benefit of the doubt.
+        if let Ok(other) = connect() {
+            runtime.run(check_own_session(&client, &other))?;
+        }
         let mut db = Self {
             client,
             statements: HashMap::new(),
@@ -84,6 +94,46 @@ impl Postgres {
             Ok(rows.rows_affected().unwrap_or(0))
         })
     }
+}
+
+/// The first value of a statement that leaves nothing behind in the session.
+async fn simple_value(client: &Client, sql: &str) -> Result<String> {
+    let value = |message: &SimpleQueryMessage| match message {
+        SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
+        _ => None,
+    };
+    Ok(client
+        .simple_query(sql)
+        .await?
+        .iter()
+        .find_map(value)
+        .unwrap_or_default())
+}
+
+async fn check_version(client: &Client) -> Result<()> {
+    let version = simple_value(client, "SHOW server_version").await?;
+    crate::engine::check_version("PostgreSQL", &version, [12, 0])
+}
+
+/// A pooler that shares sessions would hand the agent's settings and locks to the application.
+/// It gives two idle clients the same backend, or one client changing backends.
+async fn check_own_session(client: &Client, other: &Client) -> Result<()> {
+    let sql = "SELECT pg_backend_pid()";
+    let own = simple_value(client, sql).await?;
+    for _ in 0..3 {
+        if simple_value(other, sql).await.is_ok_and(|pid| pid == own)
+            || simple_value(client, sql).await? != own
+        {
+            let error = Error::new(
+                Code::Unsupported,
+                "a connection pooler shares its sessions between clients",
+            );
+            return Err(
+                error.next("set [database] url to the server itself, or to a pool in session mode")
+            );
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn grants(url: &DatabaseUrl, owners: &BTreeSet<String>) -> Vec<String> {
