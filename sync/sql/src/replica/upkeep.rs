@@ -77,7 +77,20 @@ impl Replica {
                 "restart the application, and put auto_increment_increment={ID_STRIDE} and auto_increment_offset={offset} in this server's my.cnf"
             ))
         });
-        Ok((true, stale))
+        Ok((true, stale.or_else(|| self.small_key())))
+    }
+
+    /// Names a generated column that the stride fills within a few thousand rows.
+    fn small_key(&self) -> Option<Error> {
+        self.tables.values().find_map(|table| {
+            let column = table.stored().find(|column| column.auto && is_small(column))?;
+            let message = format!(
+                "column {} is a {}, and ids advance in steps of {ID_STRIDE}, so they will soon run out",
+                column.name, column.data_type
+            );
+            let error = Error::new(Code::Ids, message).table(&table.label());
+            Some(error.next("widen the column, or set [database] id_stride = false on all nodes"))
+        })
     }
 
     pub(super) fn remove_stride(&mut self) -> Result<()> {
@@ -119,11 +132,7 @@ impl Replica {
 
     /// Jumps over the ids that a failed writer may have used for commits that have not arrived.
     pub(crate) fn skip_ids(&mut self, offset: u32) -> Result<()> {
-        let is_wide = |column: &Column| {
-            !["tiny", "small"]
-                .iter()
-                .any(|size| column.data_type.starts_with(size))
-        };
+        let is_wide = |column: &Column| !is_small(column);
         for table in self
             .tables
             .clone()
@@ -179,4 +188,10 @@ impl Replica {
             Ok(())
         })
     }
+}
+
+fn is_small(column: &Column) -> bool {
+    ["tiny", "small"]
+        .iter()
+        .any(|size| column.data_type.starts_with(size))
 }

@@ -69,6 +69,7 @@ fn suite(dialect: Dialect) {
         copies::a_restore_is_not_undone,
         neighbours::installing_triggers_causes_no_deadlock,
         neighbours::server_limits_do_not_apply_to_the_agent,
+        neighbours::a_key_that_the_stride_fills_is_named,
         simulation::random_sql_with_partitions_converges,
     ];
     let (server, filter) = (

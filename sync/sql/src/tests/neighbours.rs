@@ -61,3 +61,15 @@ fn an_old_server_is_named() {
             .all(|version| check(version).is_ok())
     );
 }
+
+pub(super) fn a_key_that_the_stride_fills_is_named(server: &Server) {
+    if server.dialect == Dialect::Sqlite {
+        return;
+    }
+    let key = server.pick("TINYINT AUTO_INCREMENT", "SMALLSERIAL", "");
+    let mut node = server.node(&format!("CREATE TABLE colour (id {key} PRIMARY KEY)"));
+    node.replica.found(0).unwrap();
+    let (_, problem) = node.replica.keep_ids_apart(Some(1)).unwrap();
+    node.replica.uninstall().unwrap();
+    assert_eq!(problem.unwrap().table.unwrap(), "colour");
+}
