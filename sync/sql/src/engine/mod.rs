@@ -66,6 +66,10 @@ pub(crate) trait Engine: Send {
     }
     /// Changes whenever the catalog does, and is cheaper to read. Fails on a read-only database.
     fn fingerprint(&mut self) -> Result<String>;
+    /// Whether no table can have been rebuilt between two fingerprints, even if its storage has moved.
+    fn rules_out_rebuild(&self, _before: &str, _after: &str) -> bool {
+        false
+    }
     /// A quick test for a recent change to a table, where even the fingerprint is slow.
     fn may_have_run_ddl(&mut self) -> Result<bool> {
         Ok(true)

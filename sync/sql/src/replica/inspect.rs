@@ -121,9 +121,36 @@ impl Replica {
             sequence.take_if(|_| self.excludes(label));
         }
         catalog.note_unseen_cascades();
+        let rows_are_intact =
+            self.inspected && self.db.rules_out_rebuild(&self.fingerprint, &fingerprint);
         (self.catalog, self.fingerprint, self.inspected) = (catalog, fingerprint, false);
         self.check_fingerprint()
-            .inspect_err(|_| self.fingerprint.clear())
+            .inspect_err(|_| self.fingerprint.clear())?;
+        if rows_are_intact {
+            self.accept_storage()?;
+        }
+        Ok(())
+    }
+
+    /// Spares the tables that have only moved a comparison, which would block SQLite's writers.
+    fn accept_storage(&mut self) -> Result<()> {
+        let mut has_moved = false;
+        for (label, entry) in &mut self.schema {
+            if let Some(local) = self
+                .catalog
+                .tables
+                .get(label)
+                .filter(|local| local.storage != entry.storage)
+            {
+                entry.storage.clone_from(&local.storage);
+                has_moved = true;
+            }
+        }
+        if has_moved {
+            self.save_schema()
+        } else {
+            Ok(())
+        }
     }
 
     pub(super) fn check_fingerprint(&mut self) -> Result<()> {

@@ -70,6 +70,7 @@ fn suite(dialect: Dialect) {
         neighbours::installing_triggers_causes_no_deadlock,
         neighbours::server_limits_do_not_apply_to_the_agent,
         neighbours::a_key_that_the_stride_fills_is_named,
+        neighbours::vacuum_causes_no_comparison,
         simulation::random_sql_with_partitions_converges,
     ];
     let (server, filter) = (

@@ -73,3 +73,20 @@ pub(super) fn a_key_that_the_stride_fills_is_named(server: &Server) {
     node.replica.uninstall().unwrap();
     assert_eq!(problem.unwrap().table.unwrap(), "colour");
 }
+
+pub(super) fn vacuum_causes_no_comparison(server: &Server) {
+    if server.dialect != Dialect::Sqlite {
+        return;
+    }
+    let mut node = server.node(&format!(
+        "CREATE TABLE gap (n INT); {TABLE}; DROP TABLE gap"
+    ));
+    node.replica.found(0).unwrap();
+    node.capture().unwrap();
+    // A comparison would find this.
+    node.tamper("UPDATE t SET n = 5");
+    node.sql("VACUUM");
+    node.capture().unwrap();
+    node.restart();
+    node.capture().unwrap();
+}

@@ -65,6 +65,13 @@ impl Engine for Sqlite {
         Ok(self.scalar("PRAGMA schema_version", &[])?.text())
     }
 
+    /// VACUUM counts as one change to the schema, and copying a table takes several.
+    fn rules_out_rebuild(&self, before: &str, after: &str) -> bool {
+        before
+            .parse::<i64>()
+            .is_ok_and(|version| after.parse() == Ok(version + 1))
+    }
+
     fn catalog(&mut self) -> Result<Catalog> {
         catalog::read(self)
     }
