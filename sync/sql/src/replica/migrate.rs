@@ -9,7 +9,7 @@ use super::apply::exclusions_differ;
 use super::conflicts::Work;
 use super::delta::Header;
 use super::shadow::STAGED;
-use crate::engine::{Mode, Phase};
+use crate::engine::{Dialect, Mode, Phase};
 use crate::error::{Code, Error, Result};
 use crate::fragment;
 use crate::schema::{Entry, Epoch, PREFIX, Table, table_id};
@@ -184,6 +184,20 @@ impl Replica {
             self.tables.insert(table.id(), Arc::new(table));
         }
         self.read_catalog()?;
+        // A new column resends every row, and until a commit PostgreSQL's lock would block all reads.
+        let is_widened = |step: &Step| {
+            let old = before.get(&step.label).zip(step.target.as_ref());
+            old.is_some_and(|(old, new)| old.table.columns.len() < new.columns.len())
+        };
+        if self.dialect == Dialect::Postgres
+            && self.head.lineage.is_some()
+            && self.head.migrating.is_some()
+            && steps.iter().all(|step| step.rows == Rows::Keep)
+            && steps.iter().any(is_widened)
+        {
+            self.commit()?;
+            self.begin(Mode::Apply)?;
+        }
         for step in steps.iter() {
             let id = table_id(&step.label);
             match (step.rows, &step.target) {

@@ -120,7 +120,7 @@ pub(crate) struct Head {
     schema_dots: Vector,
     epochs: BTreeMap<String, Epoch>,
     skipped: BTreeSet<String>,
-    /// The vector of a delta whose schema change MySQL has committed in part.
+    /// The vector of a delta whose schema change has been committed in part.
     pub(crate) migrating: Option<Vector>,
     drifted: BTreeSet<String>,
     counters: counters::Counters,

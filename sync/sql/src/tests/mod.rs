@@ -71,6 +71,7 @@ fn suite(dialect: Dialect) {
         neighbours::server_limits_do_not_apply_to_the_agent,
         neighbours::a_key_that_the_stride_fills_is_named,
         neighbours::vacuum_causes_no_comparison,
+        neighbours::a_new_column_is_committed_before_its_rows,
         simulation::random_sql_with_partitions_converges,
     ];
     let (server, filter) = (

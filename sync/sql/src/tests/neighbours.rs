@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::lab::{Server, app, converge};
+use super::lab::{Server, app, converge, pull};
+use crate::Code;
 use crate::engine::Dialect;
 
 const TABLE: &str = "CREATE TABLE t (id AUTO, n INT); INSERT INTO t (n) VALUES (1), (2)";
@@ -89,4 +90,21 @@ pub(super) fn vacuum_causes_no_comparison(server: &Server) {
     node.capture().unwrap();
     node.restart();
     node.capture().unwrap();
+}
+
+pub(super) fn a_new_column_is_committed_before_its_rows(server: &Server) {
+    if server.dialect != Dialect::Postgres {
+        return;
+    }
+    let mut nodes = server.cluster(TABLE);
+    nodes[0].sql("ALTER TABLE t ADD m INT; UPDATE t SET m = n");
+    nodes[0].capture().unwrap();
+    let mut blocker = app(&nodes[1].config);
+    blocker("BEGIN; SELECT FROM _basic_agent.shadow FOR UPDATE").unwrap();
+    assert_eq!(pull(&mut nodes, 1, 0).unwrap_err().code, Code::Busy);
+    assert_eq!(nodes[1].query("SELECT COUNT(m) FROM t"), "0");
+    blocker("COMMIT").unwrap();
+    nodes[1].restart();
+    pull(&mut nodes, 1, 0).unwrap();
+    converge(&mut nodes);
 }
