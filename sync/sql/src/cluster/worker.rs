@@ -229,6 +229,7 @@ impl Worker {
             *lock(&self.database.0.recent) = Default::default();
             replica.recent = self.database.0.recent.clone();
         }
+        replica.upgrade_installation();
         self.schedule.upkeep.due = self.now();
         Ok(self.session.insert(Session {
             replica,

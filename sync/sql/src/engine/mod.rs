@@ -80,6 +80,10 @@ pub(crate) trait Engine: Send {
     fn grants(&self) -> Vec<String>;
     /// Creates the agent's tables.
     fn install(&self) -> Vec<String>;
+    /// Adapts the agent's tables to the database's other users. Idempotent.
+    fn complete_install(&self) -> Vec<String> {
+        Vec::new()
+    }
     /// Creates the capture triggers.
     fn triggers(&self, table: &Table) -> Vec<String>;
     /// Completes the capture of a table that has its triggers, after a change to the table. Idempotent.

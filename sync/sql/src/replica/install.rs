@@ -115,7 +115,7 @@ impl Replica {
     pub(super) fn install(&mut self) -> Result<()> {
         self.remove()?;
         self.progress = Default::default();
-        self.ddl(&self.db.install())?;
+        self.ddl(&[self.db.install(), self.db.complete_install()].concat())?;
         let rows = ["head", "schema"]
             .map(|name| vec![name.into(), now_micros().into(), Value::blob(b"{}")]);
         self.db.execute(

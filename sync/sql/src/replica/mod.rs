@@ -226,6 +226,17 @@ impl Replica {
         self.transaction(Mode::Apply, |_| Ok(()))
     }
 
+    /// Updates the tables of an older agent. Most databases work without it, so the next connection may retry.
+    pub(crate) fn upgrade_installation(&mut self) {
+        if self.head.lineage.is_some() {
+            for statement in self.db.complete_install() {
+                if let Err(error) = self.db.batch(&statement) {
+                    tracing::warn!(%error, "could not update the agent's tables");
+                }
+            }
+        }
+    }
+
     /// Whether the outbox has entries. Fails if the database is no longer the one that was opened.
     pub(crate) fn has_changes(&mut self) -> Result<bool> {
         let (outbox, state) = (self.dialect.own("outbox"), self.dialect.own("state"));

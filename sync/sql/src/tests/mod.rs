@@ -72,6 +72,7 @@ fn suite(dialect: Dialect) {
         neighbours::a_key_that_the_stride_fills_is_named,
         neighbours::vacuum_causes_no_comparison,
         neighbours::a_new_column_is_committed_before_its_rows,
+        neighbours::dumps_and_publications_work,
         simulation::random_sql_with_partitions_converges,
     ];
     let (server, filter) = (

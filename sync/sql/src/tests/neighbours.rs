@@ -108,3 +108,18 @@ pub(super) fn a_new_column_is_committed_before_its_rows(server: &Server) {
     pull(&mut nodes, 1, 0).unwrap();
     converge(&mut nodes);
 }
+
+pub(super) fn dumps_and_publications_work(server: &Server) {
+    if server.dialect != Dialect::Postgres {
+        return;
+    }
+    let mut node = server.node(TABLE);
+    node.replica.found(0).unwrap();
+    node.sql(&format!(
+        "CREATE ROLE shop; ALTER DATABASE {} OWNER TO shop",
+        node.config.url.name
+    ));
+    node.replica.upgrade_installation();
+    node.sql("CREATE PUBLICATION feed FOR ALL TABLES; DELETE FROM t; SET ROLE shop; SELECT FROM _basic_agent.shadow");
+    node.capture().unwrap();
+}

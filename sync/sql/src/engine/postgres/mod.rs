@@ -149,6 +149,17 @@ impl Engine for Postgres {
         )]
     }
 
+    /// The owner's `pg_dump` reads every table, and a publication of all tables forbids deleting from
+    /// one without a replica identity.
+    fn complete_install(&self) -> Vec<String> {
+        let block = "DECLARE owner name := (SELECT pg_get_userbyid(datdba) FROM pg_database WHERE datname = current_database()); BEGIN \
+            IF NOT has_table_privilege(owner, '_basic_agent.state', 'SELECT') THEN \
+            EXECUTE format('GRANT USAGE ON SCHEMA _basic_agent TO %1$I; GRANT SELECT ON ALL TABLES IN SCHEMA _basic_agent TO %1$I', owner); END IF; \
+            IF (SELECT relreplident <> 'f' FROM pg_class WHERE oid = '_basic_agent.outbox'::regclass) THEN \
+            ALTER TABLE _basic_agent.outbox REPLICA IDENTITY FULL; END IF; END";
+        vec![format!("DO {}", ddl::literal(block))]
+    }
+
     fn triggers(&self, table: &Table) -> Vec<String> {
         let columns = table.key_columns();
         let key = |row| {
