@@ -116,7 +116,13 @@ impl Replica {
                 .max_by_key(|lineage| lineage.rank());
             Ok(())
         })?;
-        self.create_node_local_tables(&delta.header);
+        match self.follow_node_local_tables(&delta.header) {
+            Err(error) if error.code == Code::Connection => return Err(error),
+            Err(error) => {
+                tracing::warn!(%error, "could not drop an unreplicated table that a peer has dropped")
+            }
+            Ok(()) => {}
+        }
         Ok(())
     }
 

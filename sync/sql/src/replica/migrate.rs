@@ -368,6 +368,62 @@ impl Replica {
         })
     }
 
+    /// Creates and drops unreplicated tables like a peer. They are recorded under the peer's dot,
+    /// because a change of this node's own would bring a dropped table back to the peer.
+    pub(super) fn follow_node_local_tables(&mut self, header: &Header) -> Result<()> {
+        let missing: Vec<_> = header
+            .schema
+            .keys()
+            .filter(|label| self.local(label).is_none())
+            .collect();
+        self.create_node_local_tables(header);
+        let mut followed: Vec<_> = missing
+            .into_iter()
+            .filter(|label| self.local(label).is_some())
+            .collect();
+        for (label, theirs) in &header.schema {
+            let is_seen = self
+                .schema
+                .get(label)
+                .is_some_and(|own| header.head.vector.contains(own.dot));
+            if let Some(table) = self
+                .local(label)
+                .filter(|table| table.skip.is_some())
+                .cloned()
+                && theirs.table.is_none()
+                && is_seen
+                && !self.excludes(label)
+                && self.count_rows(&table)? == 0
+            {
+                self.ddl(&[format!("DROP TABLE {}", self.dialect.table(&table))])?;
+                followed.push(label);
+            }
+        }
+        if followed.is_empty() {
+            return Ok(());
+        }
+        self.read_catalog()?;
+        self.transaction(Mode::Capture, |this| {
+            for label in followed {
+                let local = this.catalog.tables.get(label).cloned();
+                if local
+                    .as_ref()
+                    .is_none_or(|local| local.table.skip.is_some())
+                {
+                    let (table, storage) = local.map(|local| (local.table, local.storage)).unzip();
+                    let entry = Entry {
+                        table,
+                        storage: storage.unwrap_or_default(),
+                        epoch: this.head.epoch(label),
+                        ..header.schema[label].clone()
+                    };
+                    this.schema.insert(label.clone(), entry);
+                }
+            }
+            this.save_schema()
+        })
+    }
+
     /// The application needs its unreplicated tables on every node. A failure must not stop replication.
     pub(super) fn create_node_local_tables(&mut self, header: &Header) {
         for table in header

@@ -73,6 +73,7 @@ fn suite(dialect: Dialect) {
         neighbours::vacuum_causes_no_comparison,
         neighbours::a_new_column_is_committed_before_its_rows,
         neighbours::dumps_and_publications_work,
+        neighbours::a_dropped_scratch_table_stays_dropped,
         simulation::random_sql_with_partitions_converges,
     ];
     let (server, filter) = (

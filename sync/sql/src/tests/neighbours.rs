@@ -123,3 +123,16 @@ pub(super) fn dumps_and_publications_work(server: &Server) {
     node.sql("CREATE PUBLICATION feed FOR ALL TABLES; DELETE FROM t; SET ROLE shop; SELECT FROM _basic_agent.shadow");
     node.capture().unwrap();
 }
+
+pub(super) fn a_dropped_scratch_table_stays_dropped(server: &Server) {
+    let mut nodes = server.cluster("");
+    nodes[0].sql("CREATE TABLE scratch (n INT); CREATE TABLE used (n INT)");
+    converge(&mut nodes);
+    nodes[2].sql("INSERT INTO used VALUES (1)");
+    nodes[0].sql("DROP TABLE scratch; DROP TABLE used");
+    converge(&mut nodes);
+    assert_eq!(
+        nodes.map(|node| node.replica.catalog.tables.len()),
+        [0, 0, 1]
+    );
+}
