@@ -118,6 +118,8 @@ pub(super) struct Status {
     /// Its views, routines and triggers: their number and a hash of their names.
     pub(super) objects: (usize, u64),
     pub(super) problems: Vec<Error>,
+    /// It can apply the bytes of a value in a legacy character set. Agents of older versions cannot.
+    pub(super) knows_legacy_bytes: bool,
 }
 
 /// A node returns to rotation in two steps, so that it cannot chase a moving target forever:

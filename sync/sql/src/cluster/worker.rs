@@ -451,6 +451,7 @@ impl Worker {
             conflicts: status.conflicts,
             objects: status.objects,
             problems: problems.clone(),
+            knows_legacy_bytes: true,
             ..own.clone()
         };
         let changed = {

@@ -103,6 +103,7 @@ impl Replica {
             this.merge_counters(&theirs.counters, merge)?;
             Journal::new(&this.config).append(merging.lost, merge.loss())?;
             this.head.migrating = None;
+            this.head.keeps_legacy_bytes |= theirs.keeps_legacy_bytes;
             this.head.term = this.term_after(merge, &theirs);
             this.head.merged_term = this.head.merged_term.max(delta.newest_term());
             this.head.vector.join(&theirs.vector);

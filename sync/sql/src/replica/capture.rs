@@ -192,7 +192,7 @@ impl Replica {
                 }
                 continue;
             }
-            let record = self.replay(pair, &change);
+            let record = self.replay(table, pair, &change);
             if record != *old {
                 writes.push((
                     old,
@@ -225,7 +225,7 @@ impl Replica {
     }
 
     /// The record of a row once `change` has happened to it.
-    fn replay(&self, pair: &Pair, change: &Change) -> Record {
+    fn replay(&self, table: &Table, pair: &Pair, change: &Change) -> Record {
         let (mut record, stamp) = (pair.shadow.record.clone(), self.stamp(change.micros));
         // A peer's row has been applied since the local one was deleted.
         if change.history.last() == Some(&Presence::Deleted) && pair.row.is_some() && pair.agrees()
@@ -244,7 +244,22 @@ impl Replica {
             }
         }
         let is_new = inserted.is_some() || record.visible().is_none();
-        record.write(pair.row.as_ref(), stamp);
+        let mut row = pair.row.clone();
+        if let Some(row) = row.as_mut().filter(|_| !self.head.keeps_legacy_bytes) {
+            // The scan adds the bytes once all agents have been upgraded.
+            for column in table
+                .stored()
+                .filter(|column| !table.key.contains(&column.name))
+            {
+                if let Some((text, _)) = row
+                    .get(&column.id)
+                    .and_then(|value| column.split_legacy(value))
+                {
+                    row.insert(column.id, text.into());
+                }
+            }
+        }
+        record.write(row.as_ref(), stamp);
         if inserted.is_some_and(|micros| micros < change.micros) {
             record.mark_updated(stamp);
         }

@@ -124,6 +124,8 @@ pub(crate) struct Head {
     pub(crate) migrating: Option<Vector>,
     drifted: BTreeSet<String>,
     counters: counters::Counters,
+    /// No agent of the cluster is too old for the bytes of a value in a legacy character set.
+    keeps_legacy_bytes: bool,
 }
 
 /// Identifies a history. Databases of different lineages never merge: the lower rank must rejoin.
@@ -254,6 +256,17 @@ impl Replica {
     pub(crate) fn begin_term(&mut self, term: u64) -> Result<()> {
         self.transaction(Mode::Apply, |this| {
             this.head.term = term;
+            Ok(())
+        })
+    }
+
+    /// Declares that every agent can apply the bytes of a value in a legacy character set.
+    pub(crate) fn keep_legacy_bytes(&mut self) -> Result<()> {
+        if self.head.keeps_legacy_bytes || self.dialect != Dialect::Mysql {
+            return Ok(());
+        }
+        self.transaction(Mode::Capture, |this| {
+            this.head.keeps_legacy_bytes = true;
             Ok(())
         })
     }

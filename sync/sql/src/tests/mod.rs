@@ -74,6 +74,7 @@ fn suite(dialect: Dialect) {
         neighbours::a_new_column_is_committed_before_its_rows,
         neighbours::dumps_and_publications_work,
         neighbours::a_dropped_scratch_table_stays_dropped,
+        values::legacy_bytes_wait_for_older_agents,
         simulation::random_sql_with_partitions_converges,
     ];
     let (server, filter) = (

@@ -234,3 +234,26 @@ pub(super) fn an_open_transaction_is_neither_seen_nor_lost(server: &Server) {
     converge(&mut nodes);
     assert_eq!(nodes[1].query("SELECT MIN(id) FROM t"), "1");
 }
+
+pub(super) fn legacy_bytes_wait_for_older_agents(server: &Server) {
+    if server.dialect != Dialect::Mysql {
+        return;
+    }
+    let mut nodes = server.cluster("CREATE TABLE t (id AUTO, v VARCHAR(9) CHARACTER SET cp1251)");
+    nodes[0].sql(
+        "UPDATE _basic_agent_state SET content = REPLACE(content, 'keeps_legacy_bytes', 'unknown')",
+    );
+    nodes[0].restart();
+    nodes[0].sql("INSERT INTO t VALUES (1, x'd098')");
+    for expected in ["D03F", "D098"] {
+        nodes[0].capture().unwrap();
+        nodes[0]
+            .replica
+            .scan(std::time::Duration::from_secs(60))
+            .unwrap();
+        super::lab::pull(&mut nodes, 1, 0).unwrap();
+        assert_eq!(nodes[1].query("SELECT HEX(v) FROM t"), expected);
+        nodes[0].replica.keep_legacy_bytes().unwrap();
+    }
+    converge(&mut nodes);
+}

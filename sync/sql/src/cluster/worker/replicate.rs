@@ -249,6 +249,11 @@ impl Worker {
         let others = others
             .map(|node| Some(view.peers.get(node)?.vector.clone()))
             .collect();
+        let is_upgraded = view.membership.others.keys().all(|node| {
+            view.peers
+                .get(node)
+                .is_some_and(|peer| peer.knows_legacy_bytes)
+        });
         let (link, is_writer) = (view.link.clone(), view.own.open);
         let tolerance = if view.config.writes_anywhere {
             0
@@ -257,6 +262,9 @@ impl Worker {
         };
         drop(view);
         let replica = self.replica()?;
+        if is_upgraded {
+            replica.keep_legacy_bytes()?;
+        }
         replica.scan(SCAN_BUDGET)?;
         replica.avoid_withheld_ids()?;
         if is_writer {
