@@ -59,7 +59,7 @@ impl Replica {
     }
 
     pub(super) fn merge_delta(&mut self, delta: &mut Delta, merge: Merge) -> Result<()> {
-        let theirs = delta.header.head.clone();
+        let (theirs, is_joining) = (delta.header.head.clone(), self.head.lineage.is_none());
         self.follow_sequences(&theirs.counters)?;
         let mut steps = self.plan_migration(&delta.header)?;
         self.prepare_migration(&steps)?;
@@ -117,10 +117,10 @@ impl Replica {
                 .max_by_key(|lineage| lineage.rank());
             Ok(())
         })?;
-        match self.follow_node_local_tables(&delta.header) {
+        match self.follow_node_local_tables(&delta.header, is_joining) {
             Err(error) if error.code == Code::Connection => return Err(error),
             Err(error) => {
-                tracing::warn!(%error, "could not drop an unreplicated table that a peer has dropped")
+                tracing::warn!(%error, "could not drop an unreplicated table that a peer has dropped");
             }
             Ok(()) => {}
         }

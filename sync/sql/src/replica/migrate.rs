@@ -3,6 +3,7 @@
 //! Every step starts from the catalog, so a migration that MySQL committed in part can be repeated.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use super::Replica;
 use super::apply::exclusions_differ;
@@ -14,6 +15,9 @@ use crate::error::{Code, Error, Result};
 use crate::fragment;
 use crate::schema::{Entry, Epoch, PREFIX, Table, table_id};
 use crate::vector::Dot;
+
+/// An older copy of an unreplicated table is never dropped, because the peer may be being wiped.
+const SCRATCH_AGE_MAX: Duration = Duration::from_secs(3600);
 
 /// The change to one table.
 pub(super) struct Step {
@@ -370,7 +374,11 @@ impl Replica {
 
     /// Creates and drops unreplicated tables like a peer. They are recorded under the peer's dot,
     /// because a change of this node's own would bring a dropped table back to the peer.
-    pub(super) fn follow_node_local_tables(&mut self, header: &Header) -> Result<()> {
+    pub(super) fn follow_node_local_tables(
+        &mut self,
+        header: &Header,
+        is_joining: bool,
+    ) -> Result<()> {
         let missing: Vec<_> = header
             .schema
             .keys()
@@ -381,6 +389,15 @@ impl Replica {
             .into_iter()
             .filter(|label| self.local(label).is_some())
             .collect();
+        self.scratch
+            .retain(|_, created| created.elapsed() < SCRATCH_AGE_MAX);
+        if !is_joining {
+            self.scratch.extend(
+                followed
+                    .iter()
+                    .map(|label| ((*label).clone(), Instant::now())),
+            );
+        }
         for (label, theirs) in &header.schema {
             let is_seen = self
                 .schema
@@ -392,6 +409,7 @@ impl Replica {
                 .cloned()
                 && theirs.table.is_none()
                 && is_seen
+                && self.scratch.contains_key(label)
                 && !self.excludes(label)
                 && self.count_rows(&table)? == 0
             {

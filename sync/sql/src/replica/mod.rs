@@ -85,6 +85,8 @@ pub(crate) struct Replica {
     pub(crate) only: Option<BTreeSet<String>>,
     scan: audit::Scan,
     progress: progress::Progress,
+    /// When this connection copied each of a peer's new unreplicated tables.
+    scratch: BTreeMap<String, Instant>,
     /// From the first to the last of the recent times that DDL found a table locked.
     ddl_blocked: Option<Range<Instant>>,
     /// By table, the highest id that arrived already withheld or deleted.
@@ -202,6 +204,7 @@ impl Replica {
             scan: audit::Scan::default(),
             progress: Default::default(),
             ddl_blocked: None,
+            scratch: BTreeMap::new(),
             uninserted: BTreeMap::new(),
             drained: 0,
             written: Default::default(),
