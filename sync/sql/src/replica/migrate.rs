@@ -196,6 +196,7 @@ impl Replica {
         if self.dialect == Dialect::Postgres
             && self.head.lineage.is_some()
             && self.head.migrating.is_some()
+            && !work.fails_on_collision
             && steps.iter().all(|step| step.rows == Rows::Keep)
             && steps.iter().any(is_widened)
         {
