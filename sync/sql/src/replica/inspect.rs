@@ -9,7 +9,7 @@ use super::audit::{Audit, Trust, drift};
 use super::{Outcome, Replica, now_micros};
 use crate::engine::{Dialect, Mode};
 use crate::error::{Code, Error, Result};
-use crate::schema::{Entry, Local, Table, table_id};
+use crate::schema::{Catalog, Entry, Local, Table, table_id};
 
 const EXCLUDED: &str = "it is excluded";
 
@@ -121,28 +121,26 @@ impl Replica {
             sequence.take_if(|_| self.excludes(label));
         }
         catalog.note_unseen_cascades();
-        let rows_are_intact =
-            self.inspected && self.db.rules_out_rebuild(&self.fingerprint, &fingerprint);
-        (self.catalog, self.fingerprint, self.inspected) = (catalog, fingerprint, false);
+        let rows_are_intact = self.db.rules_out_rebuild(&self.fingerprint, &fingerprint);
+        let before = std::mem::replace(&mut self.catalog, catalog);
+        (self.fingerprint, self.inspected) = (fingerprint, false);
         self.check_fingerprint()
             .inspect_err(|_| self.fingerprint.clear())?;
         if rows_are_intact {
-            self.accept_storage()?;
+            self.accept_storage(&before)?;
         }
         Ok(())
     }
 
     /// Spares the tables that have only moved a comparison, which would block SQLite's writers.
-    fn accept_storage(&mut self) -> Result<()> {
+    fn accept_storage(&mut self, before: &Catalog) -> Result<()> {
         let mut has_moved = false;
         for (label, entry) in &mut self.schema {
-            if let Some(local) = self
-                .catalog
-                .tables
-                .get(label)
-                .filter(|local| local.storage != entry.storage)
+            if let Some((old, new)) = before.tables.get(label).zip(self.catalog.tables.get(label))
+                && old.storage == entry.storage
+                && new.storage != entry.storage
             {
-                entry.storage.clone_from(&local.storage);
+                entry.storage.clone_from(&new.storage);
                 has_moved = true;
             }
         }
