@@ -13,6 +13,7 @@ mod report;
 mod schedule;
 #[cfg(test)]
 mod simulation;
+mod stray;
 mod table_reader;
 #[cfg(test)]
 mod tests;

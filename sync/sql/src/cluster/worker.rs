@@ -12,6 +12,7 @@ use tracing::{debug, info, warn};
 
 use super::bootstrap::Course;
 use super::lifecycle::{Event, Failure, GRACE, Size, Stage, pauses};
+use super::stray::StrayWrites;
 use super::schedule::Schedule;
 use super::view::State;
 use super::{Database, lock};
@@ -36,7 +37,8 @@ pub(super) struct Worker {
     /// Why the last delta of each peer failed.
     pull_failures: BTreeMap<String, Failure>,
     ids: Ids,
-    pub(super) journal: Journal,
+strays: StrayWrites,
+pub(super) journal: Journal,
     schedule: Schedule,
     started: Instant,
     /// The view's `sink_tables`, as of the session.
@@ -69,7 +71,8 @@ impl Worker {
             session: None,
             pull_failures: BTreeMap::new(),
             ids: Ids::default(),
-            schedule: Schedule::new(now),
+strays: StrayWrites::default(),
+schedule: Schedule::new(now),
             started: now,
             sink_tables: None,
         }
@@ -417,6 +420,7 @@ impl Worker {
             .collect();
         problems.extend(self.database.view().vote_problem());
         problems.extend(self.ids.problem.clone());
+problems.extend(self.strays.problem(now));
         problems.extend(self.journal.problems());
         if let Some(Session { replica, size }) = &mut self.session {
             let head = &replica.head;

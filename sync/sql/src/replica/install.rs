@@ -50,6 +50,7 @@ pub fn plan(config: Arc<Config>, running: bool) -> Result<Plan> {
     replica.read_catalog()?;
     let tables: Vec<_> = replica.replicable().cloned().collect();
     let (mut statements, mut problems) = (replica.db.install(), replica.problems());
+    statements.extend(replica.db.complete_install());
     statements.extend(tables.iter().flat_map(|table| replica.db.triggers(table)));
     if !shared {
         let step = if replica.config.id_stride {

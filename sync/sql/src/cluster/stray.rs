@@ -1,0 +1,58 @@
+//! Notices an app that keeps changing rows on a node other than the writer. No IO.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use crate::error::{Code, Error};
+
+/// Changes that are closer together count as one, such as a migration or a late request.
+const BURST: Duration = Duration::from_secs(10);
+/// A table is reported from this many bursts on, ...
+const BURSTS_MIN: u32 = 3;
+/// ... until it has been left alone for this long.
+const MEMORY: Duration = Duration::from_secs(3600);
+
+/// By table, the number of bursts and the start of the last.
+#[derive(Default)]
+pub(super) struct StrayWrites(BTreeMap<String, (u32, Instant)>);
+
+impl StrayWrites {
+    pub(super) fn note(&mut self, tables: BTreeSet<String>, now: Instant) {
+        self.0.retain(|_, (_, last)| now < *last + MEMORY);
+        for table in tables {
+            let (bursts, last) = self.0.entry(table).or_insert((1, now));
+            if now >= *last + BURST {
+                (*bursts, *last) = (bursts.saturating_add(1), now);
+            }
+        }
+    }
+
+    pub(super) fn problem(&self, now: Instant) -> Option<Error> {
+        let is_reported = |(bursts, last): &(u32, Instant)| *bursts >= BURSTS_MIN && now < *last + MEMORY;
+        let tables = self.0.iter().filter(|(_, seen)| is_reported(seen));
+        let tables = Vec::from_iter(tables.map(|(table, _)| table.as_str()).take(20)).join(", ");
+        let message = format!("it is not the writer, but its app keeps changing {tables}, so work may run twice and updates may be lost");
+        let next = "move background work to [jobs], mark a GET that writes with [routes] access = \"write\", or set [app] run_on = \"writer\" or [database] topology = \"primary\"; add a table that is meant to be local to [database] exclude";
+        (!tables.is_empty()).then(|| Error::new(Code::Advice, message).next(next))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_table_that_keeps_changing_is_reported_and_only_for_a_while() {
+        let (mut strays, start) = (StrayWrites::default(), Instant::now());
+        for second in 0..9 {
+            strays.note(["migrated".to_owned()].into(), start + Duration::from_secs(second));
+        }
+        for minute in 0..3 {
+            assert_eq!(strays.problem(start), None);
+            strays.note(["queue".to_owned()].into(), start + Duration::from_secs(60 * minute));
+        }
+        let problem = strays.problem(start + BURST).unwrap();
+        assert!(problem.message.contains("keeps changing queue,"), "{problem}");
+        assert_eq!(strays.problem(start + 2 * MEMORY), None);
+    }
+}
