@@ -241,10 +241,10 @@ impl Engine for Mysql {
                 "--relay-log=basic-agent-relay",
                 "--relay-log-index=basic-agent-relay.index",
                 "--sync-binlog=1",
-                "--sync-relay-log=1",
                 "--innodb-flush-log-at-trx-commit=1",
             ]);
         // Semi-synchronous replication must never time out, and must wait before a commit is visible.
+        // The relay log is not synced: a restart discards it, and a standby that synced each event could never catch up.
         let options: &[&str] = match self.is_mariadb {
             true => &[
                 "--binlog-format=ROW",

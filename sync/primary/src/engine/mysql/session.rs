@@ -206,13 +206,14 @@ impl Session for Connection {
             self.engine.directory.remove(COPY_POSITION)?;
         }
         // Otherwise a standby at an earlier position would take this log for complete.
-        if self
-            .column("SELECT @@gtid_binlog_state = '' AND @@gtid_slave_pos <> ''")
-            .await?
-            == ["1"]
-        {
-            self.rows("SET GLOBAL gtid_binlog_state = @@gtid_slave_pos")
-                .await?;
+        let unlogged = "SELECT @@gtid_slave_pos FROM DUAL WHERE @@gtid_binlog_state = '' AND @@gtid_slave_pos <> ''";
+        for position in self.column(unlogged).await? {
+            // The server deadlocks if the value is a variable.
+            self.rows(&format!(
+                "SET GLOBAL gtid_binlog_state = {}",
+                literal(&position)
+            ))
+            .await?;
         }
         Ok(())
     }
