@@ -1,12 +1,28 @@
-//! The interface through which database replication routes writes and holds their responses.
+//! The interfaces through which replication routes writes and holds responses.
 
 use std::fmt::Debug;
 use std::pin::Pin;
+use std::time::Instant;
 
 use crate::endpoint::EndpointId;
 
 /// A future returned by a gate or a permit. It is polled on a proxy worker and may be dropped at any time.
 pub type GateFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// Holds the response to any request, whether or not there is a [`WriteGate`].
+pub trait ResponseGate: Debug + Send + Sync {
+    /// The bounded wait for the head of a response, or `None` to release it at once. The request was sent to
+    /// `served_by` at `sent` or later. A [`WritePermit`] is asked afterwards.
+    ///
+    /// On `false` the response gets the header `Basic-Replication: pending`. An error becomes the `detail` of a 503
+    /// response with the code `outcome-unknown`.
+    fn hold<'a>(
+        &'a self,
+        served_by: &'a EndpointId,
+        sent: Instant,
+        is_write: bool,
+    ) -> Option<GateFuture<'a, Result<bool, String>>>;
+}
 
 /// Decides when and where a write may run. See [`crate::Access`] for which requests are writes.
 pub trait WriteGate: Debug + Send + Sync {

@@ -59,7 +59,7 @@ pub use config::{Config, EjectionConfig, OutlierConfig, OverloadConfig};
 pub use config::{PoolConfig, ProxyConfig, RetryConfig, StallConfig, Timeouts};
 pub use endpoint::{Admission, Endpoint, EndpointId, Refusal};
 pub use error::{BindError, StartError};
-pub use gate::{GateFuture, WriteGate, WritePermit};
+pub use gate::{GateFuture, ResponseGate, WriteGate, WritePermit};
 pub use health::EjectionReason;
 pub use preference::{Preference, UnknownPreference};
 pub use proxy::{AffinityKeys, Drained, Proxy, Reconfigure, RunningProxy};

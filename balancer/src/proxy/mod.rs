@@ -67,7 +67,7 @@ use self::client_connections::ClientConnections;
 use crate::balancer::Balancer;
 use crate::config::{ProxyConfig, Timeouts};
 use crate::error::{BindError, StartError};
-use crate::gate::WriteGate;
+use crate::gate::{ResponseGate, WriteGate};
 use crate::metrics::{ProxyMetrics, RouteCounters};
 use crate::routes::Routes;
 use crate::spans::RequestTracer;
@@ -98,6 +98,7 @@ pub struct Proxy {
     balancer: Balancer,
     config: ProxyConfig,
     gate: Option<Arc<dyn WriteGate>>,
+    response_gate: Option<Arc<dyn ResponseGate>>,
     tracer: Option<Arc<dyn RequestTracer>>,
 }
 
@@ -120,6 +121,7 @@ impl Proxy {
             balancer,
             config,
             gate: None,
+            response_gate: None,
             tracer: None,
         })
     }
@@ -128,6 +130,13 @@ impl Proxy {
     #[must_use]
     pub fn with_tracer(mut self, tracer: Option<Arc<dyn RequestTracer>>) -> Self {
         self.tracer = tracer;
+        self
+    }
+
+    /// Passes every response through `gate`, if there is one.
+    #[must_use]
+    pub fn with_response_gate(mut self, gate: Option<Arc<dyn ResponseGate>>) -> Self {
+        self.response_gate = gate;
         self
     }
 
@@ -195,6 +204,7 @@ impl Proxy {
                 lifecycle: observer.clone(),
                 log: log.clone(),
                 gate: self.gate.clone(),
+                response_gate: self.response_gate.clone(),
                 tracer: self.tracer.clone(),
                 routes: routes.clone(),
                 timeouts: Arc::clone(&running.timeouts),

@@ -143,8 +143,8 @@ impl ResponseRelay<'_> {
                     buffer.consume(length);
                 }
                 Step::Switched(mut length) => {
-                    if let Some(write) = self.write {
-                        length += self.hold(write, &mut buffer).await?;
+                    if self.may_hold() {
+                        length += self.hold(&mut buffer).await?;
                     }
                     self.write(client, &buffer.bytes()[..length]).await?;
                     buffer.consume(length);
@@ -152,8 +152,8 @@ impl ResponseRelay<'_> {
                 }
             }
         };
-        if let Some(write) = self.write {
-            self.hold(write, &mut buffer).await?;
+        if self.may_hold() {
+            self.hold(&mut buffer).await?;
         }
         self.progress.is_answered.set(true);
         self.write(client, buffer.bytes()).await?;
@@ -167,11 +167,20 @@ impl ResponseRelay<'_> {
         })
     }
 
-    /// Holds the head at the front of `buffer` until the write is replicated. Returns the number of bytes added to it.
-    async fn hold(&self, write: &Write<'_>, buffer: &mut Buffer) -> Result<usize, RelayError> {
+    fn may_hold(&self) -> bool {
+        self.write.is_some() || self.worker.response_gate.is_some()
+    }
+
+    /// Holds the head at the front of `buffer` until its changes are replicated. Returns the number of bytes added to it.
+    async fn hold(&self, buffer: &mut Buffer) -> Result<usize, RelayError> {
         const PENDING: &[u8] = b"Basic-Replication: pending\r\n";
+        let (id, gate) = (self.picked.id(), self.worker.response_gate.as_deref());
+        let held = gate.and_then(|gate| gate.hold(id, self.began, self.terms.options.is_write()));
+        if held.is_none() && self.write.is_none() {
+            return Ok(0);
+        }
         let began = SystemTime::now();
-        let replicated = write.replicated(self.picked.id()).await;
+        let replicated = super::writes::replicated(self.timers, held, self.write, id).await;
         self.account.held.replace(Some(began..SystemTime::now()));
         if replicated.map_err(RelayError::Client)? {
             return Ok(0);

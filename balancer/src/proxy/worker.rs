@@ -37,7 +37,7 @@ use super::timeouts::{LOOK, Sweep};
 use super::trace::Randoms;
 use crate::balancer::{Balancer, Outcome, Picked};
 use crate::config::{ProxyConfig, Timeouts};
-use crate::gate::WriteGate;
+use crate::gate::{ResponseGate, WriteGate};
 use crate::http1::{Field, HeadRefusal, Request};
 use crate::metrics::ProxyMetrics;
 use crate::retry::RetryBudget;
@@ -58,6 +58,7 @@ pub(super) struct Context {
     /// Read again whenever `lifecycle` signals.
     pub(super) timeouts: Arc<ArcSwap<Timeouts>>,
     pub(super) gate: Option<Arc<dyn WriteGate>>,
+    pub(super) response_gate: Option<Arc<dyn ResponseGate>>,
     pub(super) tracer: Option<Arc<dyn RequestTracer>>,
     /// One for each connection that may be open.
     pub(super) permits: Arc<Semaphore>,
@@ -85,6 +86,7 @@ pub(super) struct Worker {
     pub(super) hop: Hop,
     pub(super) guide: Guide,
     pub(super) gate: Option<Arc<dyn WriteGate>>,
+    pub(super) response_gate: Option<Arc<dyn ResponseGate>>,
     pub(super) tracer: Option<Arc<dyn RequestTracer>>,
     /// A copy of the current timeouts, so that reading them needs no synchronization.
     timeouts: Cell<Timeouts>,
@@ -99,6 +101,7 @@ impl Worker {
         Self {
             balancer: context.balancer.clone(),
             gate: context.gate.clone(),
+            response_gate: context.response_gate.clone(),
             tracer: context.tracer.clone(),
             metrics: Arc::clone(&context.metrics),
             sweep: Rc::new(Sweep::new()),

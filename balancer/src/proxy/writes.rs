@@ -9,10 +9,28 @@ use super::problem::Failure;
 use super::recipient::Recipient;
 use super::timeouts::{Lane, Timers};
 use crate::endpoint::EndpointId;
-use crate::gate::{WriteGate, WritePermit};
+use crate::gate::{GateFuture, WriteGate, WritePermit};
 
 /// Delay between two attempts of a pinned write.
 const BACKOFF: Duration = Duration::from_millis(50);
+
+/// Waits for the [`crate::ResponseGate`], and then for the write's permit. Returns whether replication finished.
+pub(super) async fn replicated(
+    timers: &Timers,
+    held: Option<GateFuture<'_, Result<bool, String>>>,
+    write: Option<&Write<'_>>,
+    served_by: &EndpointId,
+) -> Result<bool, Failure> {
+    let mut is_replicated = true;
+    if let Some(held) = held {
+        let released = timers.within(Lane::Response, Duration::MAX, held).await?;
+        is_replicated = released.map_err(Failure::Unacknowledged)?;
+    }
+    if let Some(write) = write {
+        is_replicated &= write.replicated(served_by).await?;
+    }
+    Ok(is_replicated)
+}
 
 /// One write, across all of its attempts.
 pub(super) struct Write<'a> {
@@ -83,7 +101,7 @@ impl<'a> Write<'a> {
     }
 
     /// Waits for replication and releases the permit. Returns whether replication finished.
-    pub(super) async fn replicated(&self, served_by: &EndpointId) -> Result<bool, Failure> {
+    async fn replicated(&self, served_by: &EndpointId) -> Result<bool, Failure> {
         let Some(permit) = self.permit.take() else {
             return Ok(false);
         };

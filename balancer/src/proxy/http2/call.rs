@@ -29,6 +29,7 @@ use crate::proxy::recipient::Recipient;
 use crate::proxy::request::Terms;
 use crate::proxy::request_options::RequestOptions;
 use crate::proxy::timeouts::{Interrupt, Lane, Timers};
+use crate::proxy::writes;
 use crate::retry::{self, Failed};
 
 /// The header that carries the client's timeout.
@@ -112,8 +113,10 @@ impl Asker for &Call<'_> {
             .map_err(|unfit| failed(FailureKind::Malformed, true, reused, unfit.to_string()))?;
         let (now, status) = (Instant::now(), parts.status.as_u16());
         worker.record_answer(now, picked, attempt.began, &self.options, status);
-        if let Some(write) = attempt.write {
-            let replicated = write.replicated(picked.id()).await;
+        let (id, gate) = (picked.id(), worker.response_gate.as_deref());
+        let held = gate.and_then(|gate| gate.hold(id, attempt.began, self.options.is_write()));
+        if held.is_some() || attempt.write.is_some() {
+            let replicated = writes::replicated(&self.timers, held, attempt.write, id).await;
             if !replicated.map_err(AttemptError::Client)? {
                 head.headers_mut()
                     .insert("basic-replication", HeaderValue::from_static("pending"));
