@@ -27,6 +27,8 @@ pub(super) const CONTENT_MAX: usize = 4 * 1024 * 1024;
 pub(super) const BODY_MAX: usize = CONTENT_MAX + 64 * 1024;
 /// Starts the zstd skippable frame that wraps a chunk of the attachment. Its length follows.
 pub(super) const ATTACHMENT: [u8; 4] = 0x184D_2A50_u32.to_le_bytes();
+/// The same for a chunk of the replicated directories.
+pub(super) const FILES: [u8; 4] = 0x184D_2A51_u32.to_le_bytes();
 pub(super) type Checksum = [u8; CHECKSUM_BYTES];
 
 /// What a frame holds.
@@ -176,6 +178,20 @@ impl Frame {
     /// Whether this frame carries a chunk of the attachment.
     pub fn is_attachment(&self) -> bool {
         self.packed.starts_with(&ATTACHMENT)
+    }
+
+    /// The chunk of the backup's files that this frame carries, if any.
+    ///
+    /// # Errors
+    /// [`BackupError::Content`].
+    pub fn files(&self) -> Result<Option<Vec<u8>>, BackupError> {
+        let chunk = self.packed.get(8..).filter(|_| self.has_files());
+        chunk.map(|chunk| self.unpack(chunk)).transpose()
+    }
+
+    /// Whether this frame carries a chunk of the files.
+    pub fn has_files(&self) -> bool {
+        self.packed.starts_with(&FILES)
     }
 
     /// The decompressed content.

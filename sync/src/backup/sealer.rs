@@ -3,8 +3,8 @@
 use bytes::{Bytes, BytesMut};
 
 use super::frame::{
-    ATTACHMENT, CHECKSUM_BYTES, Chain, HEAD_BYTES, HEADER_BYTES, Kind, MAGIC, PREFIX_AT,
-    PREFIX_BYTES, VERSION, frame_head,
+    CHECKSUM_BYTES, Chain, HEAD_BYTES, HEADER_BYTES, Kind, MAGIC, PREFIX_AT, PREFIX_BYTES, VERSION,
+    frame_head,
 };
 use super::key::CHECK_BYTES;
 use super::{BackupError, BackupKey};
@@ -74,13 +74,17 @@ impl Sealer {
         Ok(bytes.freeze())
     }
 
-    /// Encodes a chunk of the attachment as the next frame.
-    pub(super) fn attachment(&mut self, chunk: &[u8]) -> Result<Bytes, BackupError> {
+    /// Encodes a chunk of the attachment that `magic` marks as the next frame.
+    pub(super) fn attachment(
+        &mut self,
+        magic: [u8; 4],
+        chunk: &[u8],
+    ) -> Result<Bytes, BackupError> {
         let packed = zstd::bulk::compress(chunk, LEVEL).map_err(|_| BackupError::TooLong)?;
         let length = u32::try_from(packed.len()).map_err(|_| BackupError::TooLong)?;
         self.frame(
             Kind::Writes,
-            &[&ATTACHMENT[..], &length.to_le_bytes(), &packed].concat(),
+            &[&magic[..], &length.to_le_bytes(), &packed].concat(),
         )
     }
 

@@ -154,6 +154,22 @@ impl Backup {
     /// # Errors
     /// If the attachment cannot be read.
     pub fn attach(&mut self, attachment: &mut impl Read) -> io::Result<Option<Bytes>> {
+        self.attach_as(super::frame::ATTACHMENT, attachment)
+    }
+
+    /// Like [`Backup::attach`], for the files of the replicated directories.
+    ///
+    /// # Errors
+    /// If the files cannot be read.
+    pub fn attach_files(&mut self, files: &mut impl Read) -> io::Result<Option<Bytes>> {
+        self.attach_as(super::frame::FILES, files)
+    }
+
+    fn attach_as(
+        &mut self,
+        magic: [u8; 4],
+        attachment: &mut impl Read,
+    ) -> io::Result<Option<Bytes>> {
         let mut chunk = Vec::new();
         if attachment
             .take(CONTENT_BYTES as u64)
@@ -162,8 +178,11 @@ impl Backup {
         {
             return Ok(None);
         }
-        self.ready
-            .push_back(self.sealer.attachment(&chunk).map_err(io::Error::other)?);
+        self.ready.push_back(
+            self.sealer
+                .attachment(magic, &chunk)
+                .map_err(io::Error::other)?,
+        );
         Ok(self.ready.pop_front())
     }
 
