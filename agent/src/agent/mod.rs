@@ -23,6 +23,7 @@ use basic_agent_autopilot::systemd;
 use basic_agent_rollout::files::Files;
 use basic_balancer::RunningProxy;
 use basic_balancer::probe::ProbeHandle;
+use basic_directories::Directories;
 use basic_membership::{AnnouncedState, Cluster};
 use basic_sql::Database;
 use basic_sync::net::Handle;
@@ -140,6 +141,7 @@ struct Agent {
     replica: Handle,
     records: Records,
     database: Option<Database>,
+    directories: Option<Directories>,
     voter: Option<Voter>,
     roles: writer::Roles,
     files: Files,
@@ -161,6 +163,7 @@ impl Agent {
         let cluster = self.cluster.clone();
         let replica = self.replica.clone();
         let database = self.database.clone();
+        let directories = self.directories.clone();
         let files = self.files.clone();
         let supervisor = self.apps.supervisor().clone();
         let (began, roles) = (self.began, self.roles.clone());
@@ -168,6 +171,9 @@ impl Agent {
             announce(&cluster, AnnouncedState::CatchingUp).await;
             readiness::caught_up(&cluster, &replica).await;
             files.activate().await;
+            if let Some(directories) = directories {
+                directories.catch_up().await;
+            }
             if let Some(database) = database {
                 database.started().await;
             }
@@ -225,6 +231,9 @@ impl Agent {
         self.apps
             .stop_local(limit.saturating_sub(drain_began.elapsed()))
             .await;
+        if let Some(directories) = &self.directories {
+            directories.flush().await;
+        }
         if let Some(database) = &self.database {
             database.flush().await;
         }

@@ -89,6 +89,8 @@ impl Agent {
             series: Series::new(cluster.clone(), core.rpc.clone()),
             audit,
             database: database.as_ref(),
+            directories: traffic.directories.as_ref(),
+            transfers: &parts.transfers,
             settings: current,
             reloader: &reloader,
             splits: &traffic.splits,
@@ -99,6 +101,9 @@ impl Agent {
         };
         let features = features::start(&context, &mut tasks).await?;
         let state = Api::with_features(parts, monitor, features);
+        if let Some(directories) = &traffic.directories {
+            state.include(directories.clone());
+        }
         let requests_cut = Arc::clone(state.requests_cut());
         let serving = api::serve_with(opened.api, opened.api_listeners, state, closed);
         tasks.spawn(API_TASK, serving);
@@ -111,6 +116,7 @@ impl Agent {
             replica: core.replica,
             records: core.records,
             database,
+            directories: traffic.directories,
             voter: traffic.voter,
             roles: traffic.roles,
             files,

@@ -9,9 +9,10 @@ use basic_agent_links::Links;
 use basic_agent_observe::traces::Traces;
 use basic_agent_peer::link::{LinkKeys, LinkStream};
 use basic_agent_rollout::splits::{self, Splits};
-
+use basic_agent_wiring::directories;
 use basic_balancer::probe::{Probe, ProbeHandle};
 use basic_balancer::{Balancer, Proxy, RunningProxy, Target};
+use basic_directories::Directories;
 use basic_sql::Database;
 use basic_writer::Voter;
 use tokio::sync::{mpsc, watch};
@@ -44,6 +45,7 @@ pub(super) struct Traffic {
     pub(super) clock: ClockGuard,
     pub(super) scrub: Scrub,
     pub(super) database: Option<Database>,
+    pub(super) directories: Option<Directories>,
     pub(super) voter: Option<Voter>,
     pub(super) roles: Roles,
     pub(super) supervisor: Arc<Supervisor>,
@@ -116,6 +118,14 @@ impl Traffic {
             )
         };
         let (database, replicating) = database.map(open).unzip();
+        let directories = directories::settings(config, application)
+            .map(|settings| directories::open(&settings, cluster, &core.rpc))
+            .transpose()
+            .map_err(RunError::feature("directories"))?
+            .map(|(directories, replicating)| {
+                tasks.spawn("directories", replicating);
+                directories
+            });
         let (supervisor, supervising) = Supervisor::new(
             settings.clone(),
             cluster.identity().id.as_str(),
@@ -130,6 +140,9 @@ impl Traffic {
             &supervisor,
             tasks,
         )?;
+        if let Some((placement, directories)) = roles.placement.as_ref().zip(directories.clone()) {
+            placement.include(directories);
+        }
         let is_probed = roles
             .placement
             .as_ref()
@@ -203,12 +216,15 @@ impl Traffic {
             Some(gate) => proxy.with_write_gate(gate),
             None => proxy,
         };
+        let gate = |directories| directories::gate(directories, cluster, voter.is_some());
+        let proxy = proxy.with_response_gate(directories.clone().map(gate));
         let proxy = proxy.run()?;
         Ok(Self {
             core,
             clock,
             scrub,
             database,
+            directories,
             voter,
             roles,
             supervisor,

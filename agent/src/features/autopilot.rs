@@ -32,6 +32,9 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
         context.database.cloned(),
     );
     if let Some(backups) = &backups {
+        if let Some(directories) = context.directories {
+            backups.include(directories.clone());
+        }
         tasks.spawn(
             "scheduled backups",
             backups.clone().run(core.cluster.clone()),

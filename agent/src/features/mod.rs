@@ -1,6 +1,7 @@
 //! Starts the features that build on the core, one module each, and collects what they add to the API.
 
 mod autopilot;
+mod directories;
 mod files;
 mod links;
 pub(crate) mod observe;
@@ -19,8 +20,9 @@ use basic_agent_rollout::files::Files;
 use basic_agent_rollout::splits::Splits;
 use basic_balancer::Balancer;
 use basic_balancer::metrics::ProxyMetrics;
+use basic_directories::Directories;
 use basic_sql::Database;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use crate::agent::core::Core;
 use crate::agent::writer::Roles;
@@ -48,6 +50,9 @@ pub(crate) struct Context<'a> {
     pub(crate) traces: Option<Arc<Traces>>,
     pub(crate) audit: &'a AuditLog,
     pub(crate) database: Option<&'a Database>,
+    pub(crate) directories: Option<&'a Directories>,
+    /// The permits for backups and restores.
+    pub(crate) transfers: &'a Arc<Semaphore>,
     pub(crate) balancer: &'a Balancer,
     pub(crate) proxy_metrics: &'a Arc<ProxyMetrics>,
     pub(crate) files: &'a Files,
@@ -65,6 +70,7 @@ pub(crate) async fn start(context: &Context<'_>, tasks: &mut Tasks) -> Result<Fe
     splits::start(context, tasks, &mut features);
     observe::start(context, tasks, &mut features)?;
     autopilot::start(context, tasks, &mut features);
+    directories::start(context, &mut features);
     files::start(context, tasks, &mut features).await?;
     Ok(features)
 }

@@ -16,6 +16,7 @@ use basic_agent_control::maintenance::{BadUpload, Maintenance, RestoreError};
 use basic_agent_control::operations::AuditLog;
 use basic_agent_control::records::{System, Table};
 use basic_agent_rollout::files;
+use basic_directories::Directories;
 use basic_membership::Cluster;
 use basic_sync::backup::{About, Backup, BackupFailed};
 use basic_sync::model::Collection;
@@ -56,11 +57,13 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
 /// Streams a consistent backup.
 #[utoipa::path(get, path = "/v1/backup", params(BackupQuery),
     responses((status = 200, content_type = BACKUP_TYPE, body = String)))]
+#[allow(clippy::too_many_arguments, reason = "each is an extractor")]
 async fn backup(
     State(store): State<Arc<Documents>>,
     State(cluster): State<Cluster>,
     State(database): State<Option<basic_sql::Database>>,
     State(transfers): State<Arc<Semaphore>>,
+    State(directories): State<Option<Directories>>,
     Params(query): Params<BackupQuery>,
     caller: Caller,
     admin: Result<Admin, Problem>,
@@ -69,6 +72,13 @@ async fn backup(
     let mut rows = None;
     if database.is_some() && query.collections.is_none() {
         rows = Some(admin?.database.backup().await?);
+    }
+    let mut files = None;
+    if let Some(directories) = directories.filter(|_| query.collections.is_none()) {
+        caller.require_verified_admin("backing up the app's files")?;
+        let unavailable =
+            |error: io::Error| Problem::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string());
+        files = Some(directories.archive().map_err(unavailable)?);
     }
     let about = About {
         cluster: store.cluster.clone(),
@@ -94,7 +104,11 @@ async fn backup(
             "attachment; filename=\"basic-agent.backup\"",
         ),
     ];
-    Ok((headers, Body::from_stream(pieces(backup, rows, permit))).into_response())
+    Ok((
+        headers,
+        Body::from_stream(pieces(backup, rows, files, permit)),
+    )
+        .into_response())
 }
 
 fn collections(caller: &Caller, text: &str) -> Result<BTreeSet<Collection>, Problem> {
@@ -124,25 +138,29 @@ pub(super) fn transfer(transfers: &Arc<Semaphore>) -> Result<OwnedSemaphorePermi
 fn pieces(
     backup: Backup,
     rows: Option<impl io::Read + Send + 'static>,
+    files: Option<Box<dyn io::Read + Send>>,
     permit: OwnedSemaphorePermit,
 ) -> impl Stream<Item = Result<Bytes, io::Error>> {
-    stream::unfold(Some((backup, rows, permit)), |state| async {
-        let (mut backup, mut rows, permit) = state?;
+    stream::unfold(Some((backup, (rows, files), permit)), |state| async {
+        let (mut backup, (mut rows, mut files), permit) = state?;
         let read = tokio::task::spawn_blocking(move || {
-            let bytes = match rows.as_mut().map(|rows| backup.attach(rows)) {
+            let bytes = match (rows.as_mut().map(|rows| backup.attach(rows)))
+                .filter(|attached| !matches!(attached, Ok(None)))
+                .or_else(|| files.as_mut().map(|files| backup.attach_files(files)))
+            {
                 None | Some(Ok(None)) => backup
                     .next_bytes(millis(SystemTime::now()))
                     .map_err(broken_off),
-                Some(attached) => attached,
+                Some(attached) => attached.inspect_err(|error| error!(%error, "backup aborted")),
             };
-            (bytes, backup, rows)
+            (bytes, backup, (rows, files))
         });
-        let (bytes, backup, rows) = match read.await {
+        let (bytes, backup, attached) = match read.await {
             Ok(read) => read,
             Err(panicked) => return Some((Err(io::Error::other(panicked)), None)),
         };
         match bytes {
-            Ok(Some(bytes)) => Some((Ok(bytes), Some((backup, rows, permit)))),
+            Ok(Some(bytes)) => Some((Ok(bytes), Some((backup, attached, permit)))),
             Ok(None) => {
                 info!(writes = backup.totals().writes, "backup completed");
                 None

@@ -14,6 +14,7 @@ mod conditions;
 mod dashboard;
 mod data;
 mod database;
+pub mod directories;
 pub mod discovery;
 mod events;
 mod exported;
@@ -139,6 +140,7 @@ struct Shared {
     monitor: Monitor,
     documents: Arc<state::Documents>,
     features: Features,
+    directories: std::sync::OnceLock<basic_directories::Directories>,
 }
 
 /// What features add to the API.
@@ -189,7 +191,13 @@ impl Api {
             monitor,
             documents,
             features,
+            directories: std::sync::OnceLock::new(),
         }))
+    }
+
+    /// Adds the replicated directories to the backups.
+    pub fn include(&self, directories: basic_directories::Directories) {
+        self.0.directories.get_or_init(|| directories);
     }
 
     /// Set when the shutdown timeout has cut off requests.

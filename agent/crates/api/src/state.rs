@@ -14,6 +14,7 @@ use basic_agent_delivery::sync_tasks::SyncTasks;
 use basic_agent_observe::events::Journal;
 use basic_agent_observe::monitor::{Monitor, Sources};
 use basic_balancer::Balancer;
+use basic_directories::Directories;
 use basic_membership::Cluster;
 use basic_sql::Database;
 use basic_sync::net::Handle;
@@ -58,6 +59,7 @@ substates! { api:
     Monitor = api.0.monitor.clone();
     Operations = api.operations.clone();
     Option<Database> = api.database().cloned();
+    Option<Directories> = api.0.directories.get().cloned();
     Option<Sinks> = api.0.features.sinks.clone();
     Registry = api.registry.clone();
     Shutdown = Self { stop: api.stop.clone(), timeout: api.0.monitor.sources().settings.borrow().shutdown_timeout() };

@@ -9,7 +9,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use basic_agent_api_types::autopilot::{BackupFile, BackupSchedule};
@@ -18,6 +18,7 @@ use basic_agent_api_types::millis;
 use basic_agent_config::{BackupConfig, Config, read_backup_key};
 use basic_agent_control::monitor::{Encoder, Monitored};
 use basic_agent_http::retry::RetryPolicy;
+use basic_directories::Directories;
 use basic_membership::replace::replace;
 use basic_membership::{AnnouncedState, Cluster};
 use basic_sql::{Database, Position};
@@ -45,6 +46,7 @@ pub struct Backups {
     about: About,
     replica: Handle,
     database: Option<Database>,
+    directories: OnceLock<Directories>,
     status: watch::Sender<BackupSchedule>,
 }
 
@@ -77,8 +79,14 @@ impl Backups {
             },
             replica,
             database,
+            directories: OnceLock::new(),
             status: watch::Sender::default(),
         }))
+    }
+
+    /// Adds the replicated directories to the backups.
+    pub fn include(&self, directories: Directories) {
+        self.directories.get_or_init(|| directories);
     }
 
     /// The files and the outcome as of the latest attempt.
@@ -192,7 +200,15 @@ impl Backups {
         file.write_all(&sealer.header())?;
         // Reading the stream verifies it, and splits it into frames to encrypt.
         let mut reader = Reader::new(None);
-        while let Some(bytes) = match rows.as_mut().map(|rows| backup.attach(rows)) {
+        let mut files = self
+            .directories
+            .get()
+            .map(Directories::archive)
+            .transpose()?;
+        while let Some(bytes) = match (rows.as_mut().map(|rows| backup.attach(rows)))
+            .filter(|attached| !matches!(attached, Ok(None)))
+            .or_else(|| files.as_mut().map(|files| backup.attach_files(files)))
+        {
             None | Some(Ok(None)) => backup
                 .next_bytes(millis(SystemTime::now()))
                 .map_err(io::Error::other)?,

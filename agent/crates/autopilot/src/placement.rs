@@ -4,11 +4,12 @@
 //! a lease, and a new writer starts them only once every other node has said that it runs none, or
 //! has been silent for longer than a lease lasts.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use basic_agent_api_types::autopilot::ProcessState;
 use basic_agent_control::rpc::Rpc;
+use basic_directories::Directories;
 use basic_membership::{Cluster, Member, MemberState};
 use basic_primary::Primary;
 use basic_writer::{Phase, Quorum, Version, Voter};
@@ -16,7 +17,7 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::jobs::Jobs;
 use crate::process::reaper::LEASE;
@@ -28,6 +29,8 @@ const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
 const SILENCE_MIN: Duration = LEASE.saturating_add(Duration::from_secs(1));
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a new writer may take to fetch files that only another standby has.
+const FILES_WAIT: Duration = Duration::from_secs(30);
 /// After this long, a starting app's health checks count against the writer.
 const STARTUP_MAX: Duration = Duration::from_secs(120);
 
@@ -44,6 +47,7 @@ pub struct Placement {
     /// `None` if the app runs on every node, or is not launched by the agent.
     app: Option<Arc<Supervisor>>,
     jobs: Arc<Jobs>,
+    directories: OnceLock<Directories>,
     lease: watch::Sender<()>,
     /// The term for which processes may be running.
     running: watch::Sender<Option<Version>>,
@@ -71,6 +75,7 @@ impl Placement {
             .for_each(|app| app.follow_writer(lease.subscribe()));
         let this = Arc::new(Self {
             is_probed: watch::Sender::new(app.is_none()),
+            directories: OnceLock::new(),
             running: watch::Sender::new(None),
             started: CancellationToken::new(),
             stopped: CancellationToken::new(),
@@ -100,6 +105,11 @@ impl Placement {
     /// Whether the app's health checks mean anything. A standby's app does not run, and is no fault.
     pub fn is_probed(&self) -> watch::Receiver<bool> {
         self.is_probed.subscribe()
+    }
+
+    /// Makes a new writer catch up with the other nodes' files before it starts anything.
+    pub fn include(&self, directories: Directories) {
+        self.directories.get_or_init(|| directories);
     }
 
     /// Lets the processes start, once this node has caught up.
@@ -172,6 +182,11 @@ impl Placement {
                         SILENCE_MIN
                     })
                 );
+                if let Some(directories) = self.directories.get()
+                    && timeout(FILES_WAIT, directories.catch_up()).await.is_err()
+                {
+                    warn!("taking over before the directories have caught up");
+                }
                 if let Some(pages) = &self.pages {
                     pages.app_permission_changes(false).await;
                 }

@@ -18,6 +18,7 @@ mod data;
 mod database;
 mod dev;
 mod diagnose;
+mod directories;
 pub mod doctor;
 mod error;
 mod events;
@@ -130,11 +131,13 @@ enum Command {
     ///
     /// `repair`, `adopt` and `uninstall` act on the node you contact.
     Database(database::Database),
+    /// Inspect and repair the app's replicated directories.
+    Directories(directories::Directories),
     /// Read, write and watch the documents that are replicated to every node.
     Data(data::Data),
     /// Show replication lag, and verify or repair the replicas.
     Sync(sync::Sync),
-    /// Write a point-in-time backup of all documents and database rows, without downtime.
+    /// Write a point-in-time backup of all documents, database rows and directories, without downtime.
     Backup(backup::Backup),
     /// Restore a backup into a running or new cluster.
     ///
@@ -242,6 +245,7 @@ impl Cli {
             }
             Command::Config(command) => command.execute(environment, output),
             Command::Database(database) => database.execute(environment, output),
+            Command::Directories(command) => block_on(command.execute(&environment, output)),
             Command::Doctor(doctor) => doctor.execute(environment, output),
             Command::Completions(completions) => completions.execute(output),
             Command::Status(status) => {

@@ -8,6 +8,7 @@
 //! - [`clock`]: refuses writes while this node's clock is ahead.
 //! - `database`: members, streams and the proxy's write gate for database replication.
 //! - [`primary`]: the same for topology `primary`.
+//! - [`directories`]: members, streams, the proxy's response gate and the commands for replicated directories.
 //! - [`voting`]: members, streams and the file for the writer record.
 //! - [`writer`]: the writer of any topology, and the gate of an app that runs only there.
 //! - [`isolation`]: keeps a starting node from serving a database that may be empty or stale.
@@ -21,6 +22,7 @@
 mod batching;
 mod behind;
 pub mod database;
+pub mod directories;
 mod encrypted;
 pub mod error;
 pub mod health;

@@ -48,6 +48,7 @@ const CLUSTER_READS: &[&str] = &[
     "backups",
     "database",
     "database/writer",
+    "directories",
     "discovery/prometheus",
     "events",
     "findings",

@@ -8,6 +8,7 @@
 
 mod command;
 mod destination;
+mod directories;
 mod error;
 mod files;
 mod key;

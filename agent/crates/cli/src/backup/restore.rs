@@ -23,7 +23,7 @@ use super::super::operate::user;
 use super::super::output::Output;
 use super::source::Source;
 use super::survey::Survey;
-use super::{key, rollback};
+use super::{directories, key, rollback};
 use basic_agent_api_types::BACKUP_TYPE;
 use basic_agent_config::Printable;
 
@@ -42,7 +42,7 @@ pub(crate) struct Restore {
     /// Merge: restore missing data without overwriting newer data (the default).
     #[arg(long, conflicts_with = "as_new")]
     merge: bool,
-    /// Roll back: overwrite every document and database row with its version in the backup. Data deleted since the
+    /// Roll back: overwrite every document, database row and file with its version in the backup. Data deleted since the
     /// backup is restored; data created since is kept.
     #[arg(long)]
     as_new: bool,
@@ -70,16 +70,23 @@ impl Restore {
         output: &mut Output,
     ) -> Result<(), CliError> {
         let key = self.key_file.as_deref().map(key::read).transpose()?;
-        let source = Source::open(&self.file, key.as_ref())?;
+        let open = || Source::open(&self.file, key.as_ref());
+        let source = open()?;
+        let words = Attribution {
+            by: self.by.clone().or_else(user),
+            why: self.why.clone(),
+        };
         if self.as_new {
             let (json, delete_newer) = (self.format.json, self.delete_newer);
-            let words = Attribution {
-                by: self.by.or_else(user),
-                why: self.why,
-            };
-            let again = Source::open(&self.file, key.as_ref())?;
-            return rollback::execute([source, again], delete_newer, &words, client, json, output)
-                .await;
+            return rollback::execute(
+                [source, open()?, open()?],
+                delete_newer,
+                &words,
+                client,
+                json,
+                output,
+            )
+            .await;
         }
         let checked = source.survey(key.is_some(), |_, source| {
             output.progress("checked", source.position(), Some(source.length()));
@@ -92,7 +99,10 @@ impl Restore {
         }
         let sent = self.send(key.as_ref(), client, output).await;
         output.end_progress();
-        self.print(&sent?, &survey, output)
+        self.print(&sent?, &survey, output)?;
+        let has_all_files = !survey.directories
+            || directories::restore(open()?, false, &words, client, output).await?;
+        has_all_files.then_some(()).ok_or(CliError::Attention)
     }
 
     /// Decrypts the file and uploads it.
@@ -176,7 +186,7 @@ impl Restore {
                 Printable::plain(&survey.manifest.cluster)
             ));
         }
-        if taken_in == 0 && superseded == 0 {
+        if taken_in == 0 && superseded == 0 && !survey.directories {
             output.remark(
                 "nothing was changed; --as-new overwrites the current data with the backup",
             );

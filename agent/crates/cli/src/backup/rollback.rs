@@ -62,9 +62,9 @@ struct Rollback {
     done: Done,
 }
 
-/// Reads the file, then writes what differs. Database rows are sent from a second reading.
+/// Reads the file, then writes what differs. Directories and database rows are each sent from another reading.
 pub(super) async fn execute(
-    [source, again]: [Source; 2],
+    [source, files, again]: [Source; 3],
     delete_newer: bool,
     words: &Attribution,
     client: &Client,
@@ -93,6 +93,12 @@ pub(super) async fn execute(
         ..
     } = survey.manifest;
     let mut done = Done::default();
+    // First, so that no restored row refers to a file that is still missing.
+    let has_all_files = !survey.directories
+        || super::directories::restore(files, true, words, client, output).await?;
+    if survey.directories && delete_newer {
+        output.remark("--delete-newer does not delete files in directories");
+    }
     if survey.database {
         done.tables = Some(
             super::rows::restore(again, delete_newer, words, client)
@@ -151,7 +157,8 @@ pub(super) async fn execute(
         ));
     }
     outcome?;
-    rollback.done.print(json, output)
+    rollback.done.print(json, output)?;
+    has_all_files.then_some(()).ok_or(CliError::Attention)
 }
 
 impl Rollback {

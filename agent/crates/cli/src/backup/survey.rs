@@ -27,6 +27,8 @@ pub(super) struct Survey {
     pub(super) encrypted: bool,
     /// It holds the rows of a database.
     pub(super) database: bool,
+    /// It holds the files of replicated directories.
+    pub(super) directories: bool,
     collections: BTreeMap<String, u64>,
 }
 
@@ -43,6 +45,7 @@ impl Survey {
     pub(super) fn note(&mut self, piece: &Piece) {
         self.frames += 1;
         self.database |= piece.frame.is_attachment();
+        self.directories |= piece.frame.has_files();
         match &piece.item {
             Item::Manifest(manifest) => self.manifest = manifest.clone(),
             Item::End(totals) => self.totals = *totals,
@@ -68,10 +71,11 @@ impl Survey {
             writes, deletions, ..
         } = self.totals;
         let seal = if self.encrypted { ", encrypted" } else { "" };
-        let rows = if self.database {
-            " and the database"
-        } else {
-            ""
+        let rows = match (self.database, self.directories) {
+            (true, true) => ", the database and the directories",
+            (true, false) => " and the database",
+            (false, true) => " and the directories",
+            (false, false) => "",
         };
         format!(
             "{}: {writes} writes ({deletions} deletions){rows} of cluster {} as of {}, read from {}; {}{seal}",
@@ -101,6 +105,7 @@ impl Survey {
             "passes": self.totals.passes,
             "encrypted": self.encrypted,
             "database": self.database,
+            "directories": self.directories,
             "collections": self.collections,
         })
         .to_string()

@@ -1,0 +1,150 @@
+//! Connects the replicated directories to membership, the peer port and the proxy.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use basic_agent_config::{ApplicationConfig, Config};
+use basic_agent_control::rpc::Rpc;
+use basic_balancer::{EndpointId, GateFuture, ResponseGate};
+use basic_directories::{Connect, Directories, Member, Outcome, Stream};
+use basic_membership::{AnnouncedState, Cluster};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use tracing::error;
+
+use crate::database;
+
+pub mod operate;
+
+const METHOD: &str = "directories.1";
+
+/// The settings; `None` on a node without directories.
+pub fn settings(config: &Config, app: &ApplicationConfig) -> Option<basic_directories::Config> {
+    if app.directories.is_empty() || config.node.is_witness() {
+        return None;
+    }
+    let state_dir = config.node.data_dir.join("directories");
+    let mut settings = basic_directories::Config::new(app.directories.clone(), state_dir);
+    settings.ignore.clone_from(&app.ignore);
+    let url = database::settings(config, "").map(|database| database.url.to_string());
+    settings.database = url.and_then(|url| url.strip_prefix("sqlite:").map(Into::into));
+    Some(settings)
+}
+
+/// Returns the handle and its task.
+///
+/// # Errors
+/// The directories overlap, or their indexes cannot be opened.
+pub fn open(
+    settings: &basic_directories::Config,
+    cluster: &Cluster,
+    rpc: &Rpc,
+) -> io::Result<(Directories, impl Future<Output = ()> + Send + use<>)> {
+    let caller = rpc.clone();
+    let connect: Connect = Box::new(move |node, address| {
+        let rpc = caller.clone();
+        Box::pin(async move {
+            let stream = rpc.open(&node, address, METHOD).await?;
+            stream.allow_unread_data()?;
+            Ok(Box::new(stream) as Box<dyn Stream>)
+        })
+    });
+    let directories = Directories::open(settings, connect)?;
+    let (handle, cluster, mut incoming) =
+        (directories.clone(), cluster.clone(), rpc.accept(METHOD));
+    let task = async move {
+        let serving = async {
+            let mut connections = JoinSet::new();
+            while let Some(opened) = incoming.recv().await {
+                while connections.try_join_next().is_some() {}
+                if opened.stream.allow_unread_data().is_ok() {
+                    let (peer, stream) = (opened.peer.into_string(), Box::new(opened.stream));
+                    connections.spawn(directories.clone().serve(peer, stream));
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = follow_members(&directories, &cluster) => {}
+            () = serving => {}
+            Err(error) = directories.run() => error!(%error, "cannot replicate the directories"),
+        }
+    };
+    Ok((handle, task))
+}
+
+/// Holds responses until their files are replicated. With `needs_copy`, a node that is cut off from all others does
+/// not acknowledge a write that changed files.
+pub fn gate(
+    directories: Directories,
+    cluster: &Cluster,
+    needs_copy: bool,
+) -> Arc<dyn ResponseGate> {
+    Arc::new(Gate {
+        directories,
+        own: EndpointId::new(cluster.identity().id.as_str()),
+        needs_copy,
+    })
+}
+
+async fn follow_members(directories: &Directories, cluster: &Cluster) {
+    let mut changes = cluster.watch();
+    loop {
+        let current = changes.borrow_and_update().clone();
+        let members = database::others(cluster).into_iter().map(|(node, known)| {
+            let mut member = Member::new(known.address);
+            (member.is_live, member.has_left) = (known.live, known.left);
+            member.is_serving = current.iter().any(|current| {
+                current.id.as_str() == node && current.metadata.announced == AnnouncedState::Active
+            });
+            (node, member)
+        });
+        directories.set_members(members.collect());
+        tokio::select! {
+            Ok(()) = changes.changed() => {}
+            // The roster has no signal.
+            () = sleep(Duration::from_secs(1)) => {}
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Gate {
+    directories: Directories,
+    own: EndpointId,
+    needs_copy: bool,
+}
+
+impl ResponseGate for Gate {
+    fn hold<'a>(
+        &'a self,
+        served_by: &'a EndpointId,
+        sent: Instant,
+        is_write: bool,
+    ) -> Option<GateFuture<'a, Result<bool, String>>> {
+        let (directories, is_own) = (&self.directories, *served_by == self.own);
+        if is_own && directories.is_untouched(sent, is_write) {
+            return None;
+        }
+        Some(Box::pin(async move {
+            let outcome = match is_own {
+                true => directories.hold_here(sent, is_write).await,
+                false => {
+                    directories
+                        .hold_on(served_by.as_str(), sent, is_write)
+                        .await
+                }
+            };
+            match outcome {
+                Outcome::Isolated if is_write && self.needs_copy => Err(format!(
+                    "{served_by} could not copy the request's files to another node; they may be lost"
+                )),
+                Outcome::Unknown if is_write => Err(format!(
+                    "{served_by} was lost, or its directory wiped, before the request's files were replicated"
+                )),
+                outcome => Ok(outcome == Outcome::Replicated),
+            }
+        }))
+    }
+}

@@ -1,0 +1,157 @@
+//! Applies one peer's feed of a directory.
+//!
+//! An entry that cannot be stored does not stop the others. The stored cursor stays before it, and the session ends
+//! after a while, so that the next one tries it again.
+
+use std::io;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use crate::codec;
+use crate::entry::Key;
+use crate::index::Cursor;
+use crate::report::ProblemKind;
+use crate::source::HEARTBEAT;
+use crate::transfer::{self, Basis, DELTA_MIN, Received};
+use crate::tree::Tree;
+use crate::wire::{Applied, Blocking, Offer, Want};
+
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+/// How long the source may be silent within a transfer. It may be reading a large file that needs no bytes sent.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Reserves paths, so that two sessions do not fetch the same content.
+struct Claim<'a> {
+    tree: &'a Tree,
+    keys: Vec<Key>,
+}
+
+pub(crate) fn follow(tree: &Tree, peer: &str, feed: u64, link: &mut Blocking) -> io::Result<()> {
+    let stored = tree.index().summary.cursors.get(peer).copied();
+    let stored = stored.filter(|cursor| cursor.feed == feed);
+    codec::write(link, &stored.unwrap_or_default().position)?;
+    let mut failed: Option<Instant> = None;
+    loop {
+        link.timeout = 3 * HEARTBEAT;
+        let offer: Offer = codec::read(link)?;
+        link.timeout = TRANSFER_TIMEOUT;
+        tree.pace()?;
+        let applied = apply(tree, link, &offer)?;
+        if applied.has_failed {
+            failed.get_or_insert_with(Instant::now);
+        }
+        codec::write(link, &applied)?;
+        io::Write::flush(link)?;
+        match failed {
+            // Only near the end of the feed, or a long one would never be finished.
+            Some(failed) if failed.elapsed() > RETRY_AFTER && offer.entries.len() < 16 => {
+                return Ok(());
+            }
+            Some(_) => {}
+            None => {
+                let mut index = tree.index();
+                // A rewind must not be undone.
+                link.check()?;
+                let position = offer.end;
+                let cursors = &mut index.summary.cursors;
+                cursors.insert(peer.to_owned(), Cursor { feed, position });
+            }
+        }
+    }
+}
+
+fn apply(tree: &Tree, link: &mut Blocking, offer: &Offer) -> io::Result<Applied> {
+    let is_needed = |number: &usize| {
+        let (key, entry) = &offer.entries[*number];
+        // Installing it reports the error.
+        tree.needs_content(key, entry).unwrap_or(false)
+    };
+    let mut needed: Vec<_> = (0..offer.entries.len()).filter(is_needed).collect();
+    let keys = needed.iter().map(|number| offer.entries[*number].0.clone());
+    let _claim = Claim::new(tree, keys.collect(), link)?;
+    needed.retain(is_needed);
+
+    let mut bases = Vec::new();
+    let wants = needed.iter().map(|&number| {
+        let (key, entry) = &offer.entries[number];
+        let old = (entry.content.size() >= DELTA_MIN).then(|| tree.open_copy(key));
+        let mut basis = old.and_then(|file| file.and_then(Basis::read).ok());
+        let ids = basis.as_mut().map(|basis| std::mem::take(&mut basis.ids));
+        bases.push((number, basis));
+        Want {
+            number,
+            basis: ids.unwrap_or_default(),
+        }
+    });
+    codec::write(link, &wants.collect::<Vec<_>>())?;
+
+    let mut applied = Applied::default();
+    let mut bases = bases.into_iter().peekable();
+    for (number, (key, entry)) in offer.entries.iter().enumerate() {
+        link.check()?;
+        let mut staged = Ok(None);
+        if let Some((_, basis)) = bases.next_if(|wanted| wanted.0 == number) {
+            let (received, bytes) = transfer::receive(link, tree.stage(), basis.as_ref())?;
+            tree.received_bytes.fetch_add(bytes, Relaxed);
+            staged = match received {
+                Received::Whole(file) if file.content() == entry.content => Ok(Some(*file)),
+                Received::Unwritable(error) => Err(error),
+                Received::Whole(_) | Received::Aborted => {
+                    applied.stale.push(number);
+                    continue;
+                }
+            };
+        }
+        let error = (staged.and_then(|staged| tree.install(key, entry, staged))).err();
+        applied.has_failed |= error.is_some();
+        let (full, other): (Vec<_>, _) = error.iter().partition(|error| {
+            use io::ErrorKind::{QuotaExceeded, StorageFull};
+            matches!(error.kind(), StorageFull | QuotaExceeded)
+        });
+        tree.report(ProblemKind::Full, key, full.first());
+        tree.report(ProblemKind::Unwritable, key, other.first());
+    }
+    Ok(applied)
+}
+
+impl Tree {
+    /// Opens a file to copy from it, unless it is a database.
+    pub(crate) fn open_copy(&self, key: &[u8]) -> io::Result<std::fs::File> {
+        let place = self.root.existing(key)?;
+        let stat = place.stat()?.filter(|stat| stat.kind().is_file());
+        if stat.is_none() || self.databases.covers(&self.root, key, stat)? {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        place.file()
+    }
+}
+
+impl<'a> Claim<'a> {
+    fn new(tree: &'a Tree, keys: Vec<Key>, link: &Blocking) -> io::Result<Self> {
+        let mut changes = tree.fetching.subscribe();
+        let mut is_claimed = false;
+        while !is_claimed {
+            tree.fetching.send_if_modified(|fetching| {
+                is_claimed = !keys.iter().any(|key| fetching.contains(key));
+                if is_claimed {
+                    fetching.extend(keys.iter().cloned());
+                }
+                false
+            });
+            if !is_claimed {
+                link.wait(HEARTBEAT, changes.changed())?;
+            }
+        }
+        Ok(Self { tree, keys })
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.tree.fetching.send_modify(|fetching| {
+            for key in &self.keys {
+                fetching.remove(key);
+            }
+        });
+    }
+}

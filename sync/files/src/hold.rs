@@ -1,0 +1,203 @@
+//! Waits until the other nodes have this node's changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use bincode::{Decode, Encode};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use crate::Members;
+use crate::report::ProblemKind;
+use crate::tree::Tree;
+
+/// A change that is this much older than a request cannot be the request's, even if the question was delayed.
+pub(crate) const MARGIN: Duration = Duration::from_secs(2);
+/// How long the response to a write is held. A node that takes longer is not waited for until it has caught up.
+const WRITE_HOLD_MAX: Duration = Duration::from_secs(20);
+/// Most reads change nothing, and must not wait long behind a large upload.
+const READ_HOLD_MAX: Duration = Duration::from_secs(5);
+/// How long a follower may take to connect again.
+const RECONNECT_WAIT: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_millis(100);
+
+/// Where the changes of a request are when its response is released. A greater value is a worse outcome.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[non_exhaustive]
+pub enum Outcome {
+    /// On every serving node, or there were none.
+    Replicated,
+    /// Some node does not have them yet.
+    Pending,
+    /// Only on the node that made them, which has lost at least two others and has none left.
+    Isolated,
+    /// The node that made them can no longer be asked, or its directory was wiped meanwhile.
+    Unknown,
+}
+
+#[derive(Default)]
+pub(crate) struct Progress {
+    /// The position and time of this node's last own change.
+    pub(crate) own_change: Option<(u64, Instant)>,
+    /// When the directory was last found wiped.
+    pub(crate) wiped: Option<Instant>,
+    pub(crate) followers: BTreeMap<String, Follower>,
+    /// The nodes that do not replicate this directory.
+    pub(crate) lacking: BTreeSet<String>,
+}
+
+/// A peer that reads this node's feed.
+#[derive(Default)]
+pub(crate) struct Follower {
+    pub(crate) session: u64,
+    pub(crate) applied: u64,
+    /// It has caught up, so responses wait for it.
+    pub(crate) is_awaited: bool,
+    /// When it last could not store something.
+    pub(crate) failed: Option<Instant>,
+    /// When its session ended.
+    pub(crate) lost: Option<Instant>,
+}
+
+impl Follower {
+    pub(crate) fn is_expected(&self) -> bool {
+        self.is_awaited && self.lost.is_none_or(|lost| lost.elapsed() < RECONNECT_WAIT)
+    }
+}
+
+impl Tree {
+    /// Whether a request that was sent at `sent` has certainly changed nothing.
+    pub(crate) fn is_untouched(&self, sent: Instant, is_write: bool) -> bool {
+        self.watcher.is_quiet_since(earliest(sent))
+            && !(is_write && self.is_unwatched.load(Relaxed))
+    }
+
+    pub(crate) async fn hold(
+        &self,
+        sent: Instant,
+        is_write: bool,
+        members: &watch::Receiver<Members>,
+    ) -> Outcome {
+        if self.is_untouched(sent, is_write) {
+            return Outcome::Replicated;
+        }
+        let mut target = None;
+        let waiting = async {
+            if !self.settle(is_write.then_some(sent)).await {
+                return Outcome::Pending;
+            }
+            let own = self.progress.borrow().own_change;
+            let Some((position, _)) = own.filter(|own| own.1 >= earliest(sent)) else {
+                return Outcome::Replicated;
+            };
+            target = Some(position);
+            let mut progress = self.progress.subscribe();
+            loop {
+                let outcome =
+                    (progress.borrow_and_update()).judge(position, sent, &members.borrow());
+                if let Some(outcome) = outcome {
+                    return outcome;
+                }
+                let _ = timeout(POLL, progress.changed()).await;
+            }
+        };
+        let outcome = timeout(limit(is_write), waiting).await;
+        if let Some(position) = target.filter(|_| is_write && outcome.is_err()) {
+            self.progress.send_modify(|progress| {
+                for (node, follower) in &mut progress.followers {
+                    if follower.applied < position && std::mem::take(&mut follower.is_awaited) {
+                        let directory = &self.name;
+                        warn!(directory, node, "responses no longer wait for a slow node");
+                    }
+                }
+            });
+        }
+        if self.progress.borrow().wiped >= Some(sent) {
+            return Outcome::Unknown;
+        }
+        let outcome = outcome.unwrap_or(Outcome::Pending);
+        let may_miss_files = self.is_unwatched.load(Relaxed)
+            || self.has_problem_since(ProblemKind::Unreadable, sent);
+        match is_write && may_miss_files {
+            true => outcome.max(Outcome::Pending),
+            false => outcome,
+        }
+    }
+
+    /// Waits until every change so far is in the index. Returns `false` while the directory is being scanned anew.
+    pub(crate) async fn settle(&self, write_sent: Option<Instant>) -> bool {
+        let ticket = self.watcher.demand(write_sent);
+        let mut finished = self.watcher.finished.subscribe();
+        while self.is_scanned() {
+            let waiting = finished.wait_for(|finished| *finished >= ticket);
+            if timeout(POLL, waiting).await.is_ok() {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Waits until responses are held for `peer`, and it has applied everything up to then.
+    pub(crate) async fn await_follower(&self, peer: &str) {
+        while !self.settle(None).await {
+            sleep(POLL).await;
+        }
+        let mut progress = self.progress.subscribe();
+        let mut target = None;
+        let has_all = |progress: &Progress| {
+            let follower = progress.followers.get(peer);
+            follower.is_some_and(|it| {
+                it.is_awaited
+                    && it.lost.is_none()
+                    && it.applied >= *target.get_or_insert_with(|| *self.head.borrow())
+            })
+        };
+        let _ = progress.wait_for(has_all).await;
+    }
+}
+
+impl Progress {
+    /// `None` while a follower is still expected to reach `position`.
+    fn judge(&self, position: u64, sent: Instant, members: &Members) -> Option<Outcome> {
+        let (mut copies, mut lost, mut is_pending, mut is_under_way) = (0, 0, false, false);
+        for (node, member) in members.iter().filter(|(_, member)| !member.has_left) {
+            let follower = self.followers.get(node);
+            let has_failed = follower.is_some_and(|it| it.failed.is_some_and(|at| at >= sent));
+            match follower {
+                Some(it) if it.applied >= position && !has_failed => {
+                    copies += 1;
+                    continue;
+                }
+                Some(it) if member.is_live && it.applied < position && it.is_expected() => {
+                    return None;
+                }
+                Some(it) if member.is_live && it.lost.is_none() && !has_failed => {
+                    is_under_way = true;
+                }
+                _ if self.lacking.contains(node) => {}
+                _ => lost += 1,
+            }
+            is_pending |= member.is_live && member.is_serving;
+        }
+        Some(match copies {
+            0 if lost >= 2 && !is_under_way => Outcome::Isolated,
+            0 if lost > 0 || is_under_way => Outcome::Pending,
+            _ if is_pending => Outcome::Pending,
+            _ => Outcome::Replicated,
+        })
+    }
+}
+
+pub(crate) fn limit(is_write: bool) -> Duration {
+    if is_write {
+        WRITE_HOLD_MAX
+    } else {
+        READ_HOLD_MAX
+    }
+}
+
+fn earliest(sent: Instant) -> Instant {
+    sent.checked_sub(MARGIN).unwrap_or(sent)
+}

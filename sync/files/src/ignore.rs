@@ -1,0 +1,49 @@
+//! The paths that are not replicated because of their names.
+
+use wildmatch::WildMatch;
+
+use crate::entry::parents;
+
+/// Starts the name of a file that is still being received.
+pub(crate) const STAGING_PREFIX: &str = ".basic-agent-incoming-";
+
+#[derive(Clone)]
+pub(crate) struct Ignore(Vec<Pattern>);
+
+#[derive(Clone)]
+struct Pattern {
+    glob: WildMatch,
+    /// It ends with `/`.
+    needs_directory: bool,
+    /// It has another `/`, and so matches the whole path instead of a name.
+    is_anchored: bool,
+}
+
+impl Ignore {
+    pub(crate) fn new(patterns: &[String]) -> Self {
+        let patterns = patterns.iter().map(|text| Pattern {
+            glob: WildMatch::new(text.trim_matches('/')),
+            needs_directory: text.ends_with('/'),
+            is_anchored: text.trim_end_matches('/').contains('/'),
+        });
+        Self(patterns.collect())
+    }
+
+    /// Whether the path or a directory above it is ignored.
+    pub(crate) fn covers(&self, key: &[u8], is_directory: bool) -> bool {
+        key.starts_with(STAGING_PREFIX.as_bytes())
+            || key == b"lost+found"
+            || self.0.iter().any(|pattern| {
+                pattern.matches(key, is_directory)
+                    || parents(key).any(|parent| pattern.matches(parent, true))
+            })
+    }
+}
+
+impl Pattern {
+    fn matches(&self, key: &[u8], is_directory: bool) -> bool {
+        let path = String::from_utf8_lossy(key);
+        let name = path.rsplit('/').next().filter(|_| !self.is_anchored);
+        (is_directory || !self.needs_directory) && self.glob.matches(name.unwrap_or(&path))
+    }
+}

@@ -1,0 +1,319 @@
+//! Applies a version that did not come from the directory itself: a peer's, or a restored one.
+//!
+//! Content is staged under a hidden name and renamed into place. Nothing is replaced before it is in the index, so a
+//! local change that the scanner has not reached yet competes like any other version.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::fd::{AsFd, OwnedFd};
+
+use rustix::fs::{self, AtFlags, Mode, OFlags, RenameFlags, Timespec, Timestamps};
+use rustix::io::Errno;
+use tracing::{debug, info};
+
+use crate::entry::{Content, Entry, display, parents};
+use crate::ignore::STAGING_PREFIX;
+use crate::index::{Index, Record};
+use crate::root::{Place, Stat};
+use crate::scan::Reason;
+use crate::tree::Tree;
+
+/// How often a path that keeps changing is recorded before its replacement is postponed.
+const ATTEMPTS: usize = 3;
+
+/// A file or link under a hidden name. It is removed when dropped.
+pub(crate) struct Staged {
+    root: OwnedFd,
+    name: String,
+    file: Option<File>,
+    hasher: blake3::Hasher,
+}
+
+impl Tree {
+    pub(crate) fn stage(&self) -> io::Result<Staged> {
+        let mut staged = self.reserve()?;
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let file = fs::openat(&staged.root, &staged.name, flags, Mode::RUSR | Mode::WUSR)?;
+        staged.file = Some(file.into());
+        Ok(staged)
+    }
+
+    /// Whether `entry` would replace this node's version, and needs content that the path does not have.
+    pub(crate) fn needs_content(&self, key: &[u8], entry: &Entry) -> io::Result<bool> {
+        if !matches!(entry.content, Content::File { .. }) || self.ignores(key, entry) {
+            return Ok(false);
+        }
+        let record = self.index().get(key)?;
+        if (record.as_ref()).is_some_and(|record| !entry.wins_over(&record.entry)) {
+            return Ok(false);
+        }
+        let stat = self.root.stat_of(key)?;
+        let has_it = record.is_some_and(|it| it.entry.content == entry.content && it.stat == stat);
+        Ok(!has_it && !self.databases.covers(&self.root, key, stat)?)
+    }
+
+    /// Makes the path match `entry`, unless this node's version wins. `staged` has the verified content of a file.
+    pub(crate) fn install(
+        &self,
+        key: &[u8],
+        entry: &Entry,
+        staged: Option<Staged>,
+    ) -> io::Result<()> {
+        if self.ignores(key, entry) {
+            return Ok(());
+        }
+        for _ in 0..ATTEMPTS {
+            let mut index = self.index();
+            let record = index.get(key)?;
+            if (record.as_ref()).is_some_and(|record| !entry.wins_over(&record.entry)) {
+                return Ok(());
+            }
+            if !self.is_scanned() {
+                return Err(io::Error::other("the directory is being scanned"));
+            }
+            let stat = self.root.stat_of(key)?;
+            if self.databases.covers(&self.root, key, stat)? {
+                return Ok(());
+            }
+            let recorded = record.as_ref().and_then(|record| record.stat);
+            if stat.is_some() && stat != recorded {
+                drop(index);
+                self.examine(key, Reason::Replace)?;
+                continue;
+            }
+            return self.replace(
+                &mut index,
+                key,
+                entry,
+                record.filter(|_| stat.is_some()),
+                staged,
+            );
+        }
+        Err(io::Error::other(
+            "the path keeps changing here, or is a socket, a FIFO or a device",
+        ))
+    }
+
+    /// `existing` is the current record of what is at the path.
+    fn replace(
+        &self,
+        index: &mut Index,
+        key: &[u8],
+        entry: &Entry,
+        existing: Option<Record>,
+        staged: Option<Staged>,
+    ) -> io::Result<()> {
+        let is_deletion = entry.content == Content::Deleted;
+        let place = match self.root.place(key)? {
+            Some(place) => place,
+            None if is_deletion => return self.publish(index, key, entry.clone(), None),
+            None => self.make_parents(index, key)?,
+        };
+        let is_same = (existing.as_ref()).is_some_and(|it| it.entry.content == entry.content);
+        let staged = match &entry.content {
+            Content::File { .. } if is_same => {
+                self.set_attributes(place.file()?, entry)?;
+                None
+            }
+            Content::File { .. } => {
+                let staged = staged.ok_or_else(|| io::Error::other("the file has just changed"))?;
+                self.set_attributes(staged.file()?, entry)?;
+                Some(staged)
+            }
+            Content::Link(target) => Some(self.stage_link(target, entry)?),
+            Content::Directory | Content::Deleted => None,
+        };
+        let mut flags = RenameFlags::NOREPLACE;
+        match existing {
+            Some(_) if is_same => flags = RenameFlags::empty(),
+            Some(old) if old.entry.content == Content::Directory => {
+                match fs::unlinkat(&place.parent, place.name, AtFlags::REMOVEDIR) {
+                    // Something in it is newer or not replicated, so the directory wins after all.
+                    Err(Errno::NOTEMPTY | Errno::EXIST) => {
+                        let stamp = self.stamp(entry.stamp.time.saturating_add(1));
+                        let revived = old.entry.clone().succeeding(Some(&old.entry), stamp);
+                        return self.publish(index, key, revived, old.stat);
+                    }
+                    removed => removed?,
+                }
+            }
+            Some(old) => {
+                self.keep(key, &place, &old, !entry.descends_from(&old.entry))?;
+                flags = RenameFlags::empty();
+                if staged.is_none() {
+                    fs::unlinkat(&place.parent, place.name, AtFlags::empty())?;
+                }
+            }
+            None => {}
+        }
+        if let Some(staged) = staged {
+            staged.rename(&place, flags)?;
+        } else if entry.content == Content::Directory {
+            if !is_same {
+                fs::mkdirat(&place.parent, place.name, Mode::RWXU)?;
+            }
+            self.set_attributes(place.directory()?, entry)?;
+        }
+        let stat = if is_deletion { None } else { place.stat()? };
+        // If the app has changed the file already, the scanner must not take it for this version.
+        let stat = stat.map(|stat| match entry.content {
+            Content::File { size, .. } if stat.size != size => Stat { size, ..stat },
+            _ => stat,
+        });
+        self.publish(index, key, entry.clone(), stat)
+    }
+
+    /// Creates the missing directories above `key`, as versions that lose to any real change of them.
+    fn make_parents<'a>(&self, index: &mut Index, key: &'a [u8]) -> io::Result<Place<'a>> {
+        let mut above = self.root.stat();
+        for parent in parents(key) {
+            let place = self.root.existing(parent)?;
+            match place.stat()? {
+                Some(stat) if stat.kind().is_dir() => {
+                    above = stat;
+                    continue;
+                }
+                Some(stat) if self.databases.covers(&self.root, parent, Some(stat))? => {
+                    return Err(Errno::NOTDIR.into());
+                }
+                Some(stat) => {
+                    self.conflicts.keep(parent, &place, &stat)?;
+                    fs::unlinkat(&place.parent, place.name, AtFlags::empty())?;
+                }
+                None => {}
+            }
+            let previous = index.get(parent)?.map(|record| record.entry);
+            let inherited = Entry {
+                content: Content::Directory,
+                mode: above.permissions(),
+                owner: self.owners.of(&above, &self.root.stat()),
+                ..Entry::default()
+            };
+            let time = previous
+                .as_ref()
+                .map_or(0, |it| it.stamp.time.saturating_add(1));
+            let known = previous.filter(|entry| entry.content == Content::Directory);
+            let entry = known
+                .unwrap_or(inherited)
+                .succeeding(None, self.stamp(time));
+            fs::mkdirat(&place.parent, place.name, Mode::RWXU)?;
+            self.set_attributes(place.directory()?, &entry)?;
+            self.publish(index, parent, entry, place.stat()?)?;
+        }
+        self.root.existing(key)
+    }
+
+    /// A full trash must not stop replication, but the loser of a conflict may be the only copy.
+    fn keep(
+        &self,
+        key: &[u8],
+        place: &Place<'_>,
+        old: &Record,
+        is_conflict: bool,
+    ) -> io::Result<()> {
+        let (directory, stat) = (&self.name, old.stat.unwrap_or_default());
+        let path = display(key);
+        if is_conflict {
+            info!(directory, path, "keeping the loser of a conflict");
+            return self.conflicts.keep(key, place, &stat);
+        }
+        if let Err(error) = self.trash.keep(key, place, &stat) {
+            debug!(directory, path, %error, "cannot use the trash");
+        }
+        Ok(())
+    }
+
+    fn set_attributes(&self, file: impl AsFd, entry: &Entry) -> io::Result<()> {
+        if let Some((user, group)) = self.owners.ids(entry.owner.as_ref(), &self.root.stat()) {
+            fs::fchown(&file, Some(user), Some(group))?;
+        }
+        if entry.content == Content::Directory {
+            return Ok(fs::fchmod(file, Mode::from_raw_mode(entry.mode & 0o3777))?);
+        }
+        fs::fchmod(&file, Mode::from_raw_mode(entry.mode & 0o777))?;
+        Ok(fs::futimens(file, &times(entry))?)
+    }
+
+    fn stage_link(&self, target: &[u8], entry: &Entry) -> io::Result<Staged> {
+        let staged = self.reserve()?;
+        let (root, name, flags) = (&staged.root, &staged.name, AtFlags::SYMLINK_NOFOLLOW);
+        fs::symlinkat(target, root, name)?;
+        if let Some((user, group)) = self.owners.ids(entry.owner.as_ref(), &self.root.stat()) {
+            fs::chownat(root, name, Some(user), Some(group), flags)?;
+        }
+        fs::utimensat(root, name, &times(entry), flags)?;
+        Ok(staged)
+    }
+
+    fn reserve(&self) -> io::Result<Staged> {
+        let random = getrandom::u64().map_err(io::Error::other)?;
+        Ok(Staged {
+            root: self.root.open()?,
+            name: format!("{STAGING_PREFIX}{random:016x}"),
+            file: None,
+            hasher: blake3::Hasher::new(),
+        })
+    }
+}
+
+impl Staged {
+    /// What has been written.
+    pub(crate) fn content(&self) -> Content {
+        Content::File {
+            size: self.hasher.count(),
+            hash: self.hasher.finalize().into(),
+        }
+    }
+
+    fn file(&self) -> io::Result<&File> {
+        self.file.as_ref().ok_or_else(|| Errno::BADF.into())
+    }
+
+    fn rename(mut self, place: &Place<'_>, flags: RenameFlags) -> io::Result<()> {
+        // Closed first, because a program cannot be run while it is open for writing.
+        self.file = None;
+        match fs::renameat_with(&self.root, &self.name, &place.parent, place.name, flags) {
+            // The file system does not support the flag.
+            Err(Errno::INVAL) => fs::renameat(&self.root, &self.name, &place.parent, place.name)?,
+            Err(Errno::XDEV) => {
+                return Err(io::Error::other(
+                    "it is on another file system than its directory; list that mount point separately",
+                ));
+            }
+            renamed => renamed?,
+        }
+        self.name.clear();
+        Ok(())
+    }
+}
+
+impl Write for Staged {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.file()?.write(bytes)?;
+        self.hasher.update(&bytes[..written]);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Drop for Staged {
+    fn drop(&mut self) {
+        if !self.name.is_empty() {
+            let _ = fs::unlinkat(&self.root, &self.name, AtFlags::empty());
+        }
+    }
+}
+
+fn times(entry: &Entry) -> Timestamps {
+    let time = Timespec {
+        tv_sec: entry.modified.div_euclid(1_000_000_000),
+        tv_nsec: entry.modified.rem_euclid(1_000_000_000),
+    };
+    Timestamps {
+        last_access: time,
+        last_modification: time,
+    }
+}

@@ -1,0 +1,322 @@
+//! Replicates an application's directories between nodes. Knows nothing of gossip, TLS or HTTP.
+//!
+//! Each node keeps an index of every directory, and offers its changes as a feed that all other nodes follow. A version
+//! from a peer enters the node's own feed too, so any node can supply any other. Of concurrent versions the last wins.
+//!
+//! - `entry`, `index`: the versions of a path, and their storage.
+//! - `watcher`, `scanner`, `scan`, `upkeep`: find this node's changes, and tell deletions from a wipe.
+//! - `source`, `follower`, `transfer`, `install`: move versions between nodes and apply them.
+//! - `peers`, `calls`, `wire`, `codec`: connections and messages.
+//! - `hold`, `catch_up`: the waits of a response, and of a starting node.
+//! - `root`, `ignore`, `databases`, `owners`: safe access to paths, and which of them are left alone.
+//! - `kept`, `versions`, `verify`, `archive`, `report`: the trash, conflicts and the operator's commands.
+
+mod archive;
+mod calls;
+mod catch_up;
+mod codec;
+mod databases;
+mod entry;
+mod follower;
+mod hold;
+mod ignore;
+mod index;
+mod install;
+mod kept;
+mod owners;
+mod peers;
+mod report;
+mod root;
+mod scan;
+mod scanner;
+mod source;
+#[cfg(test)]
+mod tests;
+mod transfer;
+mod tree;
+mod upkeep;
+mod verify;
+mod versions;
+mod watcher;
+mod wire;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use std::{fmt, io};
+
+use futures_util::future::{BoxFuture, join_all, try_join_all};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+pub use archive::FilesRestored;
+pub use databases::DatabasePaths;
+pub use hold::Outcome;
+pub use report::{DirectoryProblem, DirectoryReport, DirectoryStatus, NodeReport, ProblemKind};
+pub use verify::DirectoryCheck;
+pub use versions::{Kept, KeptFile};
+
+use calls::Question;
+use peers::{Link, Links};
+use tree::Tree;
+
+/// How long a response waits for a connection to the node that made it.
+const LINK_WAIT: Duration = Duration::from_secs(3);
+
+/// An authenticated connection between two nodes.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// Opens a connection that the named node passes to [`Directories::serve`].
+pub type Connect = Box<
+    dyn Fn(String, SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> + Send + Sync,
+>;
+
+/// The other nodes that may have directories, by name.
+pub type Members = BTreeMap<String, Member>;
+
+/// Another node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Member {
+    /// Where [`Connect`] reaches it.
+    pub address: SocketAddr,
+    /// Its agent runs, as far as this node knows.
+    pub is_live: bool,
+    /// It has finished starting, so a response is marked as pending if the node lacks its files.
+    pub is_serving: bool,
+    /// It was stopped gracefully, so its absence is no sign of a partition.
+    pub has_left: bool,
+}
+
+impl Member {
+    /// A node that is live and serving.
+    pub fn new(address: SocketAddr) -> Self {
+        Self {
+            address,
+            is_live: true,
+            is_serving: true,
+            has_left: false,
+        }
+    }
+}
+
+/// What to replicate.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Config {
+    /// The directories, by the names that match them between nodes.
+    pub directories: BTreeMap<String, PathBuf>,
+    /// Holds each directory's index, trash and conflicts.
+    pub state_dir: PathBuf,
+    /// Patterns of paths to leave alone. A final `/` matches only directories, and another `/` the whole path.
+    pub ignore: Vec<String>,
+    /// A SQLite file that is never opened, and is not listed by [`Directories::databases`].
+    pub database: Option<PathBuf>,
+    /// Whether other SQLite files are reported as not replicated. Default: true.
+    pub warns_of_databases: bool,
+    /// The size of each directory's trash in bytes. Default: 1 GiB.
+    pub trash_max: u64,
+}
+
+impl Config {
+    /// The defaults.
+    pub fn new(directories: BTreeMap<String, PathBuf>, state_dir: PathBuf) -> Self {
+        Self {
+            directories,
+            state_dir,
+            ignore: Vec::new(),
+            database: None,
+            warns_of_databases: true,
+            trash_max: 1 << 30,
+        }
+    }
+
+    fn check(&self) -> io::Result<()> {
+        let paths = self.directories.values().chain([&self.state_dir]);
+        let paths: Vec<_> = paths.map(|path| resolve(path)).collect();
+        for (number, a) in paths.iter().enumerate() {
+            if let Some(b) = (paths[..number].iter()).find(|b| a.starts_with(b) || b.starts_with(a))
+            {
+                let (a, b) = (a.display(), b.display());
+                return Err(io::Error::other(format!(
+                    "{a} and {b} overlap; a replicated directory must not contain another or the agent's data"
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// This node's replicated directories. Clones share them.
+#[derive(Clone)]
+pub struct Directories(Arc<Shared>);
+
+struct Shared {
+    trees: Vec<Arc<Tree>>,
+    connect: Connect,
+    members: watch::Sender<Members>,
+    links: watch::Sender<Links>,
+    databases: watch::Sender<DatabasePaths>,
+    warns_of_databases: bool,
+    stop: CancellationToken,
+}
+
+impl Directories {
+    /// Opens the indexes. Nothing is scanned or replicated before [`Directories::run`].
+    ///
+    /// # Errors
+    /// The directories overlap, or an index or inotify cannot be opened.
+    pub fn open(config: &Config, connect: Connect) -> io::Result<Self> {
+        config.check()?;
+        let (databases, stop) = (watch::Sender::default(), CancellationToken::new());
+        let trees = config.directories.iter().map(|(name, path)| {
+            let tree = Tree::open(name, path, config, databases.clone(), stop.clone());
+            let context = |error| io::Error::other(format!("{}: {error}", path.display()));
+            tree.map(Arc::new).map_err(context)
+        });
+        Ok(Self(Arc::new(Shared {
+            trees: trees.collect::<io::Result<_>>()?,
+            connect,
+            members: watch::Sender::default(),
+            links: watch::Sender::default(),
+            databases,
+            warns_of_databases: config.warns_of_databases,
+            stop,
+        })))
+    }
+
+    /// Replicates until the future is dropped. It cannot be run again.
+    ///
+    /// # Errors
+    /// A thread cannot be started or has panicked, or inotify cannot be polled.
+    pub async fn run(&self) -> io::Result<()> {
+        let _stop = self.0.stop.clone().drop_guard();
+        let trees = self.0.trees.iter().map(|tree| async move {
+            let (scanned, (alive, ended)) = (tree.clone(), tokio::sync::oneshot::channel::<()>());
+            let thread = std::thread::Builder::new().name("directory-scan".to_owned());
+            thread.spawn(move || {
+                scanner::run(&scanned);
+                drop(alive);
+            })?;
+            tokio::select! {
+                failed = tree.watcher.run() => failed,
+                _ = ended => Err(io::Error::other("the scanner has stopped")),
+                () = upkeep::run(tree.clone(), self.0.members.subscribe()) => Ok(()),
+                () = self.watch_refills(tree) => Ok(()),
+            }
+        });
+        tokio::select! {
+            failed = try_join_all(trees) => failed.map(drop),
+            () = self.connect_members() => Ok(()),
+        }
+    }
+
+    /// Tells which other nodes there are.
+    pub fn set_members(&self, members: Members) {
+        (self.0.members).send_if_modified(|old| std::mem::replace(old, members.clone()) != members);
+    }
+
+    /// The SQLite databases in the directories. They and their `-wal`, `-shm` and `-journal` files are left alone.
+    pub fn databases(&self) -> watch::Receiver<DatabasePaths> {
+        self.0.databases.subscribe()
+    }
+
+    /// Whether a request that this node's app received after `sent` has certainly changed no file. Takes no lock.
+    pub fn is_untouched(&self, sent: Instant, is_write: bool) -> bool {
+        (self.0.trees.iter()).all(|tree| tree.is_untouched(sent, is_write))
+    }
+
+    /// Waits, for a bounded time, until the other nodes have the files that this node's app has closed since `sent`.
+    pub async fn hold_here(&self, sent: Instant, is_write: bool) -> Outcome {
+        if self.is_untouched(sent, is_write) {
+            return Outcome::Replicated;
+        }
+        let (trees, members) = (self.0.trees.iter(), self.0.members.subscribe());
+        let outcomes = join_all(trees.map(|tree| tree.hold(sent, is_write, &members))).await;
+        outcomes.into_iter().max().unwrap_or(Outcome::Replicated)
+    }
+
+    /// Like [`Directories::hold_here`], for the app of another node. A server that is no member has no directories.
+    pub async fn hold_on(&self, node: &str, sent: Instant, is_write: bool) -> Outcome {
+        if !self.0.members.borrow().contains_key(node) {
+            return Outcome::Replicated;
+        }
+        let asking = async {
+            loop {
+                let asked = Instant::now();
+                let age = asked.saturating_duration_since(sent);
+                match self.call(node, Question::Hold { age, is_write }).await {
+                    // If the question was delayed, the node has misjudged when the request began.
+                    Some(Outcome::Replicated) if asked.elapsed() > hold::MARGIN => {}
+                    Some(outcome) => return outcome,
+                    None if !is_write => return Outcome::Pending,
+                    None => {
+                        let mut links = self.0.links.subscribe();
+                        let settled = links.wait_for(|links| match links.get(node) {
+                            Some(Link::Up(queue)) => !queue.is_closed(),
+                            link => matches!(link, Some(Link::Unsupported)),
+                        });
+                        match timeout(LINK_WAIT, settled).await {
+                            Ok(Ok(links)) if matches!(links[node], Link::Up(_)) => {}
+                            Ok(_) => return Outcome::Pending,
+                            Err(_) => return Outcome::Unknown,
+                        }
+                    }
+                }
+            }
+        };
+        let limit = hold::limit(is_write) + 2 * LINK_WAIT;
+        timeout(limit, asking).await.unwrap_or(Outcome::Unknown)
+    }
+
+    /// Before a graceful stop: hands this node's last changes to the others, and saves the indexes.
+    pub async fn flush(&self) {
+        let _ = timeout(LINK_WAIT, self.hold_here(Instant::now(), false)).await;
+        for tree in &self.0.trees {
+            let tree = tree.clone();
+            // Without a checkpoint, the next start reads the recent files again.
+            let _ = timeout(
+                LINK_WAIT,
+                tokio::task::spawn_blocking(move || tree.checkpoint()),
+            )
+            .await;
+        }
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.0.trees.iter().map(|tree| tree.name.clone()).collect()
+    }
+}
+
+impl fmt::Debug for Directories {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Directories").field(&self.names()).finish()
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Makes a path absolute, and resolves the symbolic links in the part of it that exists.
+fn resolve(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let resolved = path.ancestors().find_map(|above| {
+        let rest = path.strip_prefix(above).ok()?;
+        Some(
+            above
+                .canonicalize()
+                .ok()?
+                .components()
+                .chain(rest.components())
+                .collect(),
+        )
+    });
+    resolved.unwrap_or(path)
+}

@@ -1,0 +1,218 @@
+//! The connections to the other nodes: one for calls, and one for each directory's feed, in each direction.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{sleep, timeout};
+use tracing::debug;
+
+use crate::calls::{self, CALLS_MAX, Call, Question};
+use crate::hold::Outcome;
+use crate::tree::Tree;
+use crate::wire::{Blocking, Hello};
+use crate::{Directories, Stream, codec, follower, source};
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+
+pub(crate) type Links = BTreeMap<String, Link>;
+
+/// The connection for calls to a live member.
+#[derive(Clone)]
+pub(crate) enum Link {
+    Up(mpsc::Sender<Call>),
+    /// Its agent runs, but has no directories or is too old.
+    Unsupported,
+    Down(String),
+}
+
+impl Directories {
+    /// Serves a connection that `peer` has opened.
+    pub async fn serve(self, peer: String, mut stream: Box<dyn Stream>) {
+        let serving = async {
+            match timeout(HANDSHAKE_TIMEOUT, codec::receive(&mut stream)).await?? {
+                Hello::Calls => {
+                    codec::send(&mut stream, &self.names()).await?;
+                    calls::serve(&self, &peer, stream).await
+                }
+                Hello::Feed(name) => {
+                    let Some(tree) = self.0.trees.iter().find(|tree| tree.name == name) else {
+                        return codec::send(&mut stream, &None::<u64>).await;
+                    };
+                    let session = timeout(HANDSHAKE_TIMEOUT, tree.session()).await?;
+                    let (tree, peer) = (tree.clone(), peer.clone());
+                    Blocking::run(stream, session, move |link| {
+                        source::serve(&tree, &peer, link)
+                    })
+                    .await
+                }
+            }
+        };
+        let mut members = self.0.members.subscribe();
+        let failing = async {
+            // Gossip may hear of a member after its first connection.
+            for is_live in [true, false] {
+                let state =
+                    |members: &crate::Members| members.get(&peer).is_some_and(|it| it.is_live);
+                let _ = members.wait_for(|members| state(members) == is_live).await;
+            }
+        };
+        tokio::select! {
+            ended = serving => debug!(peer, ?ended, "a directory connection of a peer ended"),
+            () = failing => {}
+        }
+    }
+
+    /// Asks a node. `None` if there is no connection, or it fails.
+    pub(crate) async fn call(&self, node: &str, question: Question) -> Option<Outcome> {
+        let Link::Up(queue) = self.0.links.borrow().get(node)?.clone() else {
+            return None;
+        };
+        let (reply, response) = oneshot::channel();
+        queue.send((question, reply)).await.ok()?;
+        response.await.ok()
+    }
+
+    /// Keeps connections to the live members.
+    pub(crate) async fn connect_members(&self) {
+        let mut members = self.0.members.subscribe();
+        let mut tasks = JoinSet::new();
+        let mut running: HashMap<(String, SocketAddr), AbortHandle> = HashMap::new();
+        loop {
+            let current = members.borrow_and_update().clone();
+            running.retain(|(node, address), task| {
+                let stays =
+                    (current.get(node)).is_some_and(|it| it.is_live && it.address == *address);
+                if !stays {
+                    task.abort();
+                    self.0.links.send_modify(|links| drop(links.remove(node)));
+                }
+                stays
+            });
+            while tasks.try_join_next().is_some() {}
+            for (node, member) in current.into_iter().filter(|(_, member)| member.is_live) {
+                let (this, address) = (self.clone(), member.address);
+                running.entry((node.clone(), address)).or_insert_with(|| {
+                    tasks.spawn(async move {
+                        let trees = this.0.trees.iter();
+                        let feeds = trees.map(|tree| this.keep_following(tree, &node, address));
+                        tokio::join!(this.keep_calling(&node, address), join_all(feeds));
+                    })
+                });
+            }
+            let _ = members.changed().await;
+        }
+    }
+
+    async fn keep_calling(&self, node: &str, address: SocketAddr) {
+        let set =
+            |link| (self.0.links).send_modify(|links| drop(links.insert(node.to_owned(), link)));
+        let note_names = |names: &[String]| {
+            for tree in &self.0.trees {
+                tree.progress
+                    .send_modify(|progress| match names.contains(&tree.name) {
+                        true => drop(progress.lacking.remove(node)),
+                        false => drop(progress.lacking.insert(node.to_owned())),
+                    });
+            }
+        };
+        let mut backoff = Backoff::default();
+        loop {
+            let calling = async {
+                let mut stream = self.open_stream(node, address, &Hello::Calls).await?;
+                let names = timeout(
+                    HANDSHAKE_TIMEOUT,
+                    codec::receive::<Vec<String>>(&mut stream),
+                );
+                let names = names.await?;
+                // An agent that does not know this protocol closes the connection, but so does one that is just
+                // starting or stopping.
+                if names.is_err() && backoff.is_long() {
+                    note_names(&[]);
+                    return Ok(Link::Unsupported);
+                }
+                note_names(&names?);
+                let (sender, queue) = mpsc::channel(CALLS_MAX);
+                set(Link::Up(sender));
+                calls::make(stream, queue).await?;
+                Err(io::Error::other("the node does not respond"))
+            };
+            let ended: io::Result<Link> = calling.await;
+            set(ended.unwrap_or_else(|error| Link::Down(error.to_string())));
+            backoff.wait().await;
+        }
+    }
+
+    async fn keep_following(&self, tree: &Arc<Tree>, node: &str, address: SocketAddr) {
+        let mut backoff = Backoff::default();
+        loop {
+            let following = async {
+                let mut progress = tree.progress.subscribe();
+                drop(progress.wait_for(|it| !it.lacking.contains(node)).await);
+                let session = tree.session().await;
+                let hello = Hello::Feed(tree.name.clone());
+                let mut stream = self.open_stream(node, address, &hello).await?;
+                let feed = timeout(
+                    2 * HANDSHAKE_TIMEOUT,
+                    codec::receive::<Option<u64>>(&mut stream),
+                );
+                let feed = feed.await??.ok_or(io::ErrorKind::NotFound)?;
+                let (tree, node) = (tree.clone(), node.to_owned());
+                Blocking::run(stream, session, move |link| {
+                    follower::follow(&tree, &node, feed, link)
+                })
+                .await
+            };
+            if let Err(error) = following.await {
+                debug!(node, directory = tree.name, %error, "a directory's feed ended");
+            }
+            backoff.wait().await;
+        }
+    }
+
+    async fn open_stream(
+        &self,
+        node: &str,
+        address: SocketAddr,
+        hello: &Hello,
+    ) -> io::Result<Box<dyn Stream>> {
+        let connecting = (self.0.connect)(node.to_owned(), address);
+        let mut stream = timeout(HANDSHAKE_TIMEOUT, connecting).await??;
+        codec::send(&mut stream, hello).await?;
+        Ok(stream)
+    }
+}
+
+/// Doubles while attempts fail at once.
+#[derive(Default)]
+struct Backoff {
+    delay: Duration,
+    attempted: Option<Instant>,
+}
+
+impl Backoff {
+    fn is_long(&self) -> bool {
+        self.delay == BACKOFF_MAX
+    }
+
+    async fn wait(&mut self) {
+        let has_lasted = self
+            .attempted
+            .is_some_and(|at| at.elapsed() > 2 * BACKOFF_MAX);
+        let doubled = if has_lasted {
+            Duration::ZERO
+        } else {
+            2 * self.delay
+        };
+        self.delay = doubled.clamp(BACKOFF_MIN, BACKOFF_MAX);
+        sleep(self.delay).await;
+        self.attempted = Some(Instant::now());
+    }
+}

@@ -1,0 +1,236 @@
+//! What a node reports about its directories.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::entry::{display, now};
+use crate::peers::Link;
+use crate::tree::Tree;
+use crate::{Directories, DirectoryCheck, KeptFile, lock};
+
+/// Paths that are listed for each kind of problem.
+const EXAMPLES_MAX: usize = 10;
+/// In nanoseconds.
+const DAY: u64 = 24 * 3600 * 1_000_000_000;
+
+/// The result of a command on every node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct DirectoryReport {
+    /// In the order of their ids.
+    pub nodes: Vec<NodeReport>,
+    /// After a verification: whether all nodes were read, and have the same files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub equal: Option<bool>,
+}
+
+/// One node's result. A command fills in only its own field.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[schema(as = DirectoryNode)]
+#[non_exhaustive]
+pub struct NodeReport {
+    /// The node's id.
+    pub node: String,
+    /// Why the command failed there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// Its directories.
+    pub directories: Vec<DirectoryStatus>,
+    /// The results of reading them.
+    pub checks: Vec<DirectoryCheck>,
+    /// Its kept versions, newest first.
+    pub versions: Vec<KeptFile>,
+    /// How many of those were restored or discarded.
+    pub changed: u64,
+}
+
+/// One replicated directory on one node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct DirectoryStatus {
+    /// The name by which the nodes match it.
+    pub name: String,
+    /// Its path on this node.
+    pub path: String,
+    /// `scanning`, `refilling` or `current`.
+    pub state: String,
+    /// Files and symbolic links.
+    pub files: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// The nodes that have caught up with this one, and for which its responses wait.
+    pub followers: Vec<String>,
+    /// Kept losers of conflicts.
+    pub conflicts: u64,
+    /// Those of the last 24 hours.
+    pub recent_conflicts: u64,
+    /// Versions in the trash.
+    pub trash_files: u64,
+    /// Their size.
+    pub trash_bytes: u64,
+    /// File content sent since the agent started.
+    pub sent_bytes: u64,
+    /// File content received since the agent started.
+    pub received_bytes: u64,
+    /// What is not replicated, and why.
+    pub problems: Vec<DirectoryProblem>,
+}
+
+/// The paths of a directory that have one kind of problem.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct DirectoryProblem {
+    /// What is wrong.
+    pub kind: ProblemKind,
+    /// How many paths or nodes are affected, counted up to 1,000.
+    pub count: usize,
+    /// Some of them, each as `PATH: CAUSE` or `NODE: CAUSE`.
+    pub examples: Vec<String>,
+}
+
+/// Why something is not replicated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schema(as = DirectoryProblemKind)]
+#[non_exhaustive]
+pub enum ProblemKind {
+    /// The directory cannot be scanned.
+    Unavailable,
+    /// The index cannot be saved.
+    Index,
+    /// There is no space for a peer's file.
+    Full,
+    /// A peer's change cannot be applied.
+    Unwritable,
+    /// A path cannot be read.
+    Unreadable,
+    /// A directory has no inotify watch.
+    Unwatched,
+    /// A path is a socket, a FIFO or a device.
+    Special,
+    /// A file is a SQLite database.
+    Database,
+    /// A serving node does not replicate the directory.
+    Peer,
+    /// A kind that only a newer agent knows.
+    #[serde(other)]
+    Unknown,
+}
+
+impl ProblemKind {
+    /// What is wrong, as a clause.
+    pub fn summary(self) -> &'static str {
+        match self {
+            Self::Unavailable => "the directory cannot be scanned",
+            Self::Index => "the index cannot be saved",
+            Self::Full => "there is no space for other nodes' files",
+            Self::Unwritable => "other nodes' changes cannot be applied",
+            Self::Unreadable => "unreadable paths are not replicated",
+            Self::Unwatched => "changes are found late, and responses do not wait for them",
+            Self::Special => "special files are not replicated",
+            Self::Database => "SQLite databases are not replicated",
+            Self::Peer => "files are not replicated to every node",
+            Self::Unknown => "there is an unknown problem",
+        }
+    }
+
+    /// What the operator can do.
+    pub fn advice(self) -> &'static str {
+        match self {
+            Self::Index | Self::Full => "free up space; the agent retries automatically",
+            Self::Unavailable | Self::Unwritable | Self::Unreadable | Self::Unknown => {
+                "give the agent's user access, or add the path to [app] ignore; the agent retries automatically"
+            }
+            Self::Unwatched => "raise fs.inotify.max_user_watches with sysctl",
+            Self::Special => "add the path to [app] ignore",
+            Self::Database => "set [app] run_on = \"writer\", or add the path to [app] ignore",
+            Self::Peer => "give every node the same [app] directories, and check the peer port",
+        }
+    }
+}
+
+impl Directories {
+    /// The state of this node's directories.
+    pub fn status(&self) -> Vec<DirectoryStatus> {
+        self.0
+            .trees
+            .iter()
+            .map(|tree| self.status_of(tree))
+            .collect()
+    }
+
+    fn status_of(&self, tree: &Tree) -> DirectoryStatus {
+        let (files, bytes) = *tree.totals.borrow();
+        let (trash_files, trash_bytes) = tree.trash.totals();
+        let state = match (tree.is_scanned(), *tree.is_refilling.borrow()) {
+            (_, true) => "refilling",
+            (false, _) => "scanning",
+            (true, false) => "current",
+        };
+        let followers = {
+            let progress = tree.progress.borrow();
+            let current = progress.followers.iter().filter(|(_, it)| it.is_expected());
+            current.map(|(node, _)| node.clone()).collect()
+        };
+        DirectoryStatus {
+            name: tree.name.clone(),
+            path: tree.root.path.display().to_string(),
+            state: state.to_owned(),
+            files,
+            bytes,
+            followers,
+            conflicts: tree.conflicts.totals().0,
+            recent_conflicts: tree.conflicts.count_since(now().saturating_sub(DAY)),
+            trash_files,
+            trash_bytes,
+            sent_bytes: tree.sent_bytes.load(Relaxed),
+            received_bytes: tree.received_bytes.load(Relaxed),
+            problems: self.problems_of(tree),
+        }
+    }
+
+    fn problems_of(&self, tree: &Tree) -> Vec<DirectoryProblem> {
+        let line = |key: &[u8], cause: &str| {
+            format!("{}/{}: {cause}", tree.root.path.display(), display(key))
+        };
+        let mut found: Vec<(ProblemKind, Vec<String>)> = Vec::new();
+        for (kind, paths) in lock(&tree.problems).iter() {
+            found.push((
+                *kind,
+                paths.iter().map(|(key, it)| line(key, &it.cause)).collect(),
+            ));
+        }
+        if self.0.warns_of_databases {
+            let keys = tree.databases.found();
+            let lines = keys
+                .iter()
+                .map(|key| line(key, "a copy of the file would be corrupt"));
+            found.push((ProblemKind::Database, lines.collect()));
+        }
+        let (members, links) = (
+            self.0.members.borrow().clone(),
+            self.0.links.borrow().clone(),
+        );
+        let serving = members.iter().filter(|(_, it)| it.is_live && it.is_serving);
+        let peers = serving.filter_map(|(node, _)| match links.get(node)? {
+            _ if tree.progress.borrow().lacking.contains(node) => {
+                Some(format!("{node}: it has no directory named {}", tree.name))
+            }
+            Link::Down(cause) => Some(format!("{node}: {cause}")),
+            Link::Up(_) | Link::Unsupported => None,
+        });
+        found.push((ProblemKind::Peer, peers.collect()));
+        let found = found.into_iter().filter(|(_, lines)| !lines.is_empty());
+        let problems = found.map(|(kind, lines)| DirectoryProblem {
+            kind,
+            count: lines.len(),
+            examples: lines.into_iter().take(EXAMPLES_MAX).collect(),
+        });
+        problems.collect()
+    }
+}

@@ -1,0 +1,237 @@
+//! Compares paths with their records, and records the differences as this node's changes.
+
+use std::io::{self, Read as _};
+use std::sync::atomic::Ordering::Relaxed;
+
+use rustix::fs::{AtFlags, Dir, FileType};
+use rustix::io::Errno;
+
+use crate::entry::{Content, Entry, Key, join, now};
+use crate::ignore::STAGING_PREFIX;
+use crate::index::Record;
+use crate::report::ProblemKind;
+use crate::root::{Place, Stat};
+use crate::tree::Tree;
+
+/// Why a path is examined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reason {
+    /// It may have changed while the agent was down, or be a stale or torn copy. Its version is dated just before its
+    /// modification time, so that it loses to the version that it is a copy of.
+    Start,
+    /// It may have changed.
+    Event,
+    /// Its content was written.
+    Write,
+    /// A peer's version is about to replace it, so it is recorded even while it is open.
+    Replace,
+    /// Its content may be corrupt.
+    Doubt,
+}
+
+impl Tree {
+    /// Brings the record of an existing path up to date. Returns the path's state; deletions are left to the caller.
+    pub(crate) fn examine(&self, key: &[u8], reason: Reason) -> io::Result<Option<Stat>> {
+        let place = self.root.place(key)?;
+        let stat = place.as_ref().map_or(Ok(None), Place::stat)?;
+        let record = self.index().get(key)?;
+        let is_same = (record.as_ref()).is_some_and(|record| stat.is_some() && record.stat == stat);
+        let is_owed = record.as_ref().is_some_and(|record| record.is_owed);
+        if is_same && !is_owed && !matches!(reason, Reason::Write | Reason::Doubt) {
+            return Ok(stat);
+        }
+        let is_directory = stat.is_some_and(|stat| stat.kind().is_dir());
+        if self.ignore.covers(key, is_directory) {
+            return Ok(stat);
+        }
+        if self.databases.covers(&self.root, key, stat)? {
+            if record.is_some() {
+                self.index().set(key, None)?;
+            }
+            return Ok(stat);
+        }
+        let is_special = stat.is_some_and(|stat| {
+            !is_directory && !stat.kind().is_file() && !stat.kind().is_symlink()
+        });
+        let cause = is_special.then_some("it is a socket, a FIFO or a device");
+        self.report(ProblemKind::Special, key, cause);
+        let Some((place, stat)) = place.zip(stat) else {
+            return Ok(None);
+        };
+        // A write sets both times. If they differ, the app has gone on to set the file's attributes.
+        let is_postponed = || {
+            reason != Reason::Replace && stat.modified == stat.changed && self.watcher.is_open(key)
+        };
+        let content = match stat.kind() {
+            FileType::Directory => Content::Directory,
+            FileType::Symlink => Content::Link(place.link_target()?),
+            FileType::RegularFile if is_postponed() => return Ok(Some(stat)),
+            FileType::RegularFile => read_content(&place, stat.size)?,
+            _ => return Ok(Some(stat)),
+        };
+        let previous = record.as_ref().map(|record| &record.entry);
+        if !is_directory && previous.is_some_and(|entry| entry.content == Content::Directory) {
+            self.bury_below(key, now())?;
+        }
+
+        let mut index = self.index();
+        let current = self.root.stat_of(key)?;
+        // A file that has only grown since it became overdue is copied up to the length that was read.
+        let has_grown = current.is_some_and(|now| now.inode == stat.inode && now.size > stat.size);
+        let is_stable = current == Some(stat) && !is_postponed();
+        if !(is_stable || has_grown && reason == Reason::Write) {
+            self.watcher.note_open(key);
+            return Ok(current);
+        }
+        if index.get(key)? != record {
+            self.watcher.touch(key, false);
+            return Ok(current);
+        }
+        let visible = |stat: Stat| (stat.mode, stat.user, stat.group, stat.modified);
+        if let Some(mut record) = record.clone()
+            && record.entry.content == content
+            && record.stat.map(visible) == Some(visible(stat))
+        {
+            if is_owed {
+                self.publish(&mut index, key, record.entry, Some(stat))?;
+            } else if !is_same {
+                record.stat = Some(stat);
+                index.set(key, Some(record))?;
+            }
+            return Ok(current);
+        }
+        let entry = Entry {
+            content,
+            mode: stat.permissions(),
+            modified: stat.modified,
+            owner: self.owners.of(&stat, &self.root.stat()),
+            ..Entry::default()
+        };
+        if is_same && reason != Reason::Write {
+            // Nothing wrote it, so it is corrupt. As the oldest possible version it loses to any peer's.
+            if reason == Reason::Doubt && !self.watcher.has_write(key) {
+                let entry = entry.succeeding(None, self.stamp(0));
+                self.publish(&mut index, key, entry, Some(stat))?;
+                self.rewind(&mut index);
+            }
+            return Ok(current);
+        }
+        let time = match reason {
+            Reason::Start => u64::try_from(stat.modified.min(stat.changed) - 1).unwrap_or(0),
+            _ => u64::MAX,
+        };
+        let entry = entry.succeeding(previous, self.stamp(time.clamp(1, now().max(1))));
+        self.publish(&mut index, key, entry, Some(stat))?;
+        self.note_own_change(&index);
+        Ok(current)
+    }
+
+    /// Like [`Tree::examine`], and reports a failure as the path's problem. Returns whether the path is missing.
+    pub(crate) fn examine_or_report(&self, key: &[u8], reason: Reason) -> bool {
+        let found = match self.examine(key, reason) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            found => found,
+        };
+        // Only listing a directory shows whether it is readable.
+        if !matches!(found, Ok(Some(stat)) if stat.kind().is_dir()) {
+            self.report(ProblemKind::Unreadable, key, found.as_ref().err());
+        }
+        matches!(found, Ok(None))
+    }
+
+    /// Watches the directory `top` and those below it, and visits everything in them, each after its parent.
+    pub(crate) fn walk(&self, top: &[u8], mut visit: impl FnMut(&[u8], Stat)) -> io::Result<()> {
+        let mut directories = vec![top.to_vec()];
+        while let Some(key) = directories.pop() {
+            let listed = self.list(&key, &mut |child, stat| {
+                visit(&child, stat);
+                if stat.kind().is_dir() {
+                    directories.push(child);
+                }
+            });
+            self.pace()?;
+            let error = match listed {
+                Err(error) if key.is_empty() => return Err(error),
+                listed => listed.err().filter(|error| {
+                    use io::ErrorKind::{NotADirectory, NotFound};
+                    !matches!(error.kind(), NotFound | NotADirectory)
+                }),
+            };
+            self.report(ProblemKind::Unreadable, &key, error);
+        }
+        Ok(())
+    }
+
+    /// Removes what a crash left of incoming files. No session may be running.
+    pub(crate) fn remove_staged(&self) -> io::Result<()> {
+        let root = self.root.open()?;
+        for item in Dir::read_from(&root)? {
+            let item = item?;
+            if (item.file_name().to_bytes()).starts_with(STAGING_PREFIX.as_bytes()) {
+                let _ = rustix::fs::unlinkat(&root, item.file_name(), AtFlags::empty());
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the record is of a path that no longer exists. A path that cannot be read is not missing.
+    pub(crate) fn is_missing(&self, key: &[u8], record: &Record) -> bool {
+        record.entry.content != Content::Deleted && matches!(self.root.stat_of(key), Ok(None))
+    }
+
+    /// Records the deletion of a path if it is missing.
+    pub(crate) fn bury(&self, key: &[u8], time: u64) -> io::Result<()> {
+        let mut index = self.index();
+        if let Some(record) = index.get(key)?
+            && self.is_missing(key, &record)
+        {
+            let entry = Entry::default().succeeding(Some(&record.entry), self.stamp(time));
+            self.publish(&mut index, key, entry, None)?;
+            self.note_own_change(&index);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn bury_below(&self, key: &[u8], time: u64) -> io::Result<()> {
+        self.each_below(key, |key, _| self.bury(key, time))
+    }
+
+    fn list(&self, key: &[u8], visit: &mut dyn FnMut(Key, Stat)) -> io::Result<()> {
+        let directory = self.root.directory(key)?;
+        let cause = self.watcher.add(key, &directory).err().map(|error| {
+            self.is_unwatched.store(true, Relaxed);
+            match error {
+                Errno::NOSPC => "fs.inotify.max_user_watches is exhausted".to_owned(),
+                other => other.to_string(),
+            }
+        });
+        self.report(ProblemKind::Unwatched, key, cause);
+        for item in Dir::read_from(&directory)? {
+            let item = item?;
+            let name = item.file_name().to_bytes();
+            if matches!(name, b"." | b"..") {
+                continue;
+            }
+            let stat = match rustix::fs::statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW) {
+                Err(Errno::NOENT) => continue,
+                stat => Stat::from(stat?),
+            };
+            let child = join(key, name);
+            if !self.ignore.covers(&child, stat.kind().is_dir()) {
+                self.pace()?;
+                visit(child, stat);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Hashes at most `size` bytes of a file.
+pub(crate) fn read_content(place: &Place<'_>, size: u64) -> io::Result<Content> {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update_reader(place.file()?.take(size))?;
+    Ok(Content::File {
+        size: hasher.count(),
+        hash: hasher.finalize().into(),
+    })
+}

@@ -1,0 +1,334 @@
+use std::ffi::OsStr;
+use std::fs::{self, File, Permissions};
+use std::io::{Read as _, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, chown, symlink};
+use std::time::Instant;
+
+use super::{Cluster, until, write};
+use crate::entry::{Content, Entry, now};
+use crate::{Config, Directories, Kept, Outcome, ProblemKind};
+
+fn has_problem(cluster: &Cluster, node: usize, kind: ProblemKind, path: &str) -> bool {
+    let problems = cluster.node(node).status().remove(0).problems;
+    let mut examples = problems
+        .iter()
+        .filter(|it| it.kind == kind)
+        .flat_map(|it| &it.examples);
+    examples.any(|line| line.contains(path))
+}
+
+async fn filled(files: usize) -> Cluster {
+    let cluster = Cluster::start(2).await;
+    let fill = |root: &std::path::Path| {
+        (0..files)
+            .try_for_each(|number| write(&root.join(format!("{}/{number}", number % 3)), "content"))
+    };
+    assert_eq!(cluster.request(0, fill).await, Outcome::Replicated);
+    assert!(cluster.is_equal());
+    cluster
+}
+
+#[tokio::test]
+async fn every_kind_of_path_is_everywhere_when_its_response_is_released() {
+    let cluster = Cluster::start(3).await;
+    let sent = Instant::now();
+    let root = cluster.root(0);
+    write(&root.join("objects/ab/tmp"), "object").unwrap();
+    fs::set_permissions(root.join("objects/ab/tmp"), Permissions::from_mode(0o444)).unwrap();
+    fs::hard_link(root.join("objects/ab/tmp"), root.join("objects/ab/cd")).unwrap();
+    fs::remove_file(root.join("objects/ab/tmp")).unwrap();
+    fs::create_dir_all(root.join("refs/empty")).unwrap();
+    write(&root.join(OsStr::from_bytes(b"odd\n\xff")), "").unwrap();
+    symlink("/etc", root.join("outside")).unwrap();
+    assert_eq!(
+        cluster.node(1).hold_on("0", sent, false).await,
+        Outcome::Replicated
+    );
+    assert!(cluster.is_equal());
+    let modified = |node| {
+        fs::metadata(cluster.root(node).join("objects/ab/cd"))
+            .unwrap()
+            .modified()
+            .unwrap()
+    };
+    assert_eq!(modified(0), modified(2));
+
+    cluster
+        .request(1, |root| {
+            fs::rename(root.join("objects"), root.join("moved"))
+        })
+        .await;
+    cluster.upload(1, "moved/ab/new", "new").await;
+    assert!(cluster.is_equal());
+    assert_eq!(cluster.read(0, "moved/ab/cd").unwrap(), "object");
+}
+
+#[tokio::test]
+async fn an_open_file_waits_until_it_is_closed() {
+    let cluster = Cluster::start(2).await;
+    let mut file = File::create(cluster.root(0).join("growing")).unwrap();
+    file.write_all(b"half").unwrap();
+    cluster.upload(0, "other", "other").await;
+    assert_eq!(cluster.read(1, "growing"), None);
+    cluster
+        .request(0, move |_| file.write_all(b" and half"))
+        .await;
+    assert_eq!(cluster.read(1, "growing").unwrap(), "half and half");
+}
+
+#[tokio::test]
+async fn a_file_whose_time_is_set_after_closing_does_not_count_as_open() {
+    let cluster = Cluster::start(2).await;
+    let dated = cluster.request(0, |root| {
+        write(&root.join("dated"), "content")?;
+        File::open(root.join("dated"))?.set_modified(std::time::UNIX_EPOCH)
+    });
+    assert_eq!(dated.await, Outcome::Replicated);
+    assert_eq!(
+        fs::metadata(cluster.root(1).join("dated")).unwrap().mtime(),
+        0
+    );
+}
+
+#[tokio::test]
+async fn an_edit_sends_only_its_chunks() {
+    let cluster = Cluster::start(2).await;
+    let mut content = vec![0; 8 << 20];
+    blake3::Hasher::new().finalize_xof().fill(&mut content);
+    cluster.upload(0, "large", &content).await;
+    let before = cluster.node(0).status()[0].sent_bytes;
+    content.splice(3_000_000..3_000_000, *b"inserted");
+    cluster.upload(0, "large", &content).await;
+    assert!(cluster.is_equal());
+    assert!(cluster.node(0).status()[0].sent_bytes - before < 600_000);
+}
+
+#[tokio::test]
+async fn the_loser_of_a_conflict_is_kept_and_can_be_restored() {
+    let cluster = Cluster::start(3).await;
+    cluster.upload(0, "page", "first").await;
+    cluster.isolate(&[0]);
+    assert_eq!(
+        cluster.upload(0, "page", "earlier").await,
+        Outcome::Isolated
+    );
+    assert_eq!(
+        cluster.upload(1, "page", "later").await,
+        Outcome::Replicated
+    );
+    cluster.isolate(&[]);
+    until("the trees are equal", || cluster.is_equal()).await;
+    assert_eq!(cluster.read(0, "page").unwrap(), "later");
+    assert_eq!(cluster.kept(Kept::Conflicts), ["earlier".to_owned()].into());
+    assert_eq!(cluster.kept(Kept::Trash), ["first".to_owned()].into());
+
+    let id = cluster.node(0).kept(Kept::Conflicts, "")[0]
+        .id
+        .parse()
+        .unwrap();
+    assert_eq!(
+        cluster.node(0).restore_kept(Kept::Conflicts, id).unwrap(),
+        1
+    );
+    until("it is restored", || {
+        cluster.read(2, "page").unwrap() == "earlier"
+    })
+    .await;
+    assert!(cluster.kept(Kept::Conflicts).is_empty());
+}
+
+#[tokio::test]
+async fn the_trash_is_bounded() {
+    let cluster = Cluster::start(2).await;
+    for version in 0..8 {
+        cluster.upload(0, "file", vec![version; 1 << 20]).await;
+    }
+    assert_eq!(cluster.node(1).status()[0].trash_bytes, 4 << 20);
+}
+
+#[tokio::test]
+async fn a_wiped_or_removed_directory_is_refilled() {
+    let mut cluster = filled(12).await;
+    let (root, expected) = (cluster.root(1), cluster.listing(0).unwrap());
+    let wipe = || (0..3).for_each(|name| fs::remove_dir_all(root.join(name.to_string())).unwrap());
+    wipe();
+    until("the wipe is undone", || cluster.is_equal()).await;
+    wipe();
+    assert_eq!(cluster.upload(1, "concurrent", "").await, Outcome::Unknown);
+    until("the wipe during an upload is undone", || cluster.is_equal()).await;
+    fs::remove_dir_all(&root).unwrap();
+    until("the removal is undone", || cluster.is_equal()).await;
+    cluster.stop(1).await;
+    wipe();
+    cluster.launch(1).await;
+    assert!(cluster.is_equal());
+    assert_eq!(cluster.listing(0).unwrap().len(), expected.len() + 1);
+    assert!(cluster.kept(Kept::Trash).is_empty() && cluster.kept(Kept::Conflicts).is_empty());
+}
+
+#[tokio::test]
+async fn a_request_may_delete_everything() {
+    let cluster = filled(12).await;
+    let clear = |root: &std::path::Path| {
+        (0..3).try_for_each(|name| fs::remove_dir_all(root.join(name.to_string())))
+    };
+    assert_eq!(cluster.request(1, clear).await, Outcome::Replicated);
+    assert!(cluster.listing(0).unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn changes_while_the_agent_was_down_follow() {
+    let mut cluster = filled(6).await;
+    cluster.stop(1).await;
+    fs::remove_file(cluster.root(1).join("0/0")).unwrap();
+    write(&cluster.root(1).join("1/1"), "offline").unwrap();
+    cluster.upload(0, "2/2", "online").await;
+    cluster.launch(1).await;
+    assert!(cluster.is_equal());
+    let read = |path| cluster.read(0, path).unwrap_or_default();
+    assert_eq!(["0/0", "1/1", "2/2"].map(read), ["", "offline", "online"]);
+}
+
+#[tokio::test]
+async fn databases_special_files_and_ignored_paths_stay_where_they_are() {
+    let cluster = Cluster::start(2).await;
+    let outcome = cluster.request(0, |root| {
+        write(&root.join("app.db"), "SQLite format 3\0pages")?;
+        write(&root.join("app.db-wal"), "frames")?;
+        write(&root.join("a.tmp"), "")?;
+        write(&root.join("cache/a"), "")?;
+        Ok(rustix::fs::mkfifoat(
+            rustix::fs::CWD,
+            root.join("fifo"),
+            rustix::fs::Mode::RWXU,
+        )?)
+    });
+    assert_eq!(outcome.await, Outcome::Replicated);
+    assert!(cluster.listing(1).unwrap().is_empty());
+    assert!(has_problem(&cluster, 0, ProblemKind::Special, "fifo"));
+    assert!(has_problem(&cluster, 0, ProblemKind::Database, "app.db"));
+    let databases = cluster.node(0).databases();
+    assert_eq!(
+        *databases.borrow(),
+        [("uploads".to_owned(), "app.db".into())].into()
+    );
+
+    cluster.upload(1, "app.db", "text").await;
+    cluster
+        .request(1, |root| fs::remove_file(root.join("app.db")))
+        .await;
+    assert!(cluster.read(0, "app.db").unwrap().starts_with("SQLite"));
+    fs::remove_file(cluster.root(0).join("app.db")).unwrap();
+    until("it is forgotten", || databases.borrow().is_empty()).await;
+}
+
+#[tokio::test]
+async fn a_peers_path_stays_inside_the_directory() {
+    let cluster = Cluster::start(1).await;
+    let outside = cluster.home.path().join("outside");
+    fs::create_dir(&outside).unwrap();
+    cluster
+        .request(0, |root| symlink(&outside, root.join("link")))
+        .await;
+    let tree = cluster.node(0).0.trees[0].clone();
+    let entry = Entry {
+        content: Content::Directory,
+        stamp: tree.stamp(now()),
+        ..Entry::default()
+    };
+    let absolute = outside.join("new");
+    for key in [
+        b"../../outside/new",
+        absolute.as_os_str().as_bytes(),
+        b"",
+        b"a/../..",
+    ] {
+        assert!(tree.install(key, &entry, None).is_err());
+    }
+    tree.install(b"link/new", &entry, None).unwrap();
+    assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn files_belong_to_the_directorys_owner_unless_they_have_their_own() {
+    if !rustix::process::geteuid().is_root() {
+        return;
+    }
+    let cluster = Cluster::start(2).await;
+    chown(cluster.root(1), Some(4001), Some(4001)).unwrap();
+    cluster.upload(0, "new/plain", "").await;
+    cluster.upload(0, "own", "").await;
+    cluster
+        .request(0, |root| chown(root.join("own"), Some(4002), None))
+        .await;
+    let owner = |path| fs::metadata(cluster.root(1).join(path)).unwrap().uid();
+    assert_eq!(["new", "new/plain", "own"].map(owner), [4001, 4001, 4002]);
+}
+
+#[tokio::test]
+async fn repair_replaces_a_file_that_changed_without_a_write() {
+    let cluster = filled(3).await;
+    let (node, tree) = (cluster.node(0), cluster.node(0).0.trees[0].clone());
+    {
+        // Corruption leaves neither an event nor a new time.
+        let mut index = tree.index();
+        let elsewhere = cluster.home.path().join("link");
+        fs::hard_link(cluster.root(0).join("0/0"), &elsewhere).unwrap();
+        let file = File::options().write(true).open(elsewhere).unwrap();
+        file.write_all_at(b"X", 0).unwrap();
+        let mut record = index.get(b"0/0").unwrap().unwrap();
+        record.stat = tree.root.stat_of(b"0/0").unwrap();
+        index.set(b"0/0", Some(record)).unwrap();
+    }
+    assert_eq!(node.verify(false).await.unwrap()[0].corrupt, ["0/0"]);
+    let repaired = node.verify(true).await.unwrap().remove(0);
+    assert!(repaired.corrupt.is_empty());
+    assert_eq!(
+        repaired.digest,
+        cluster.node(1).verify(false).await.unwrap()[0].digest
+    );
+    assert_eq!(cluster.read(0, "0/0").unwrap(), "content");
+}
+
+#[tokio::test]
+async fn an_archive_fills_a_new_cluster_and_overwrites_only_on_request() {
+    let source = filled(6).await;
+    let mut archive = Vec::new();
+    source
+        .node(0)
+        .archive()
+        .unwrap()
+        .read_to_end(&mut archive)
+        .unwrap();
+    let target = Cluster::start(2).await;
+    target.upload(0, "0/0", "newer").await;
+    let merged = target.node(0).restore(&archive[..], false).unwrap();
+    assert_eq!(
+        (merged.restored, merged.superseded, merged.failed),
+        (5, 1, 0)
+    );
+    assert_eq!(
+        target.node(0).restore(&archive[..], true).unwrap().restored,
+        1
+    );
+    until("it is replicated", || {
+        target.listing(1).ok() == source.listing(0).ok()
+    })
+    .await;
+    assert!(
+        target
+            .node(0)
+            .restore(&archive[..archive.len() - 1], true)
+            .is_err()
+    );
+}
+
+#[test]
+fn nested_directories_are_refused() {
+    let home = tempfile::tempdir().unwrap();
+    let paths = ["a", "a/b"].map(|path| (path.replace('/', "-"), home.path().join(path)));
+    let config = Config::new(paths.into(), home.path().join("state"));
+    let error = Directories::open(&config, Box::new(|_, _| unreachable!())).unwrap_err();
+    assert!(error.to_string().contains("overlap"), "{error}");
+}

@@ -1,0 +1,140 @@
+//! Moves one file's content. Chunks that the receiver's older version has are sent as references.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::unix::fs::FileExt as _;
+
+use bincode::{Decode, Encode};
+use fastcdc::v2020::StreamCDC;
+
+use crate::codec;
+use crate::install::Staged;
+
+/// Smaller files are always sent whole.
+pub(crate) const DELTA_MIN: u64 = 256 << 10;
+const CHUNK_MIN: usize = 16 << 10;
+const CHUNK_AVERAGE: usize = 64 << 10;
+const CHUNK_MAX: usize = 256 << 10;
+const CHUNKS_MAX: usize = 1 << 20;
+
+/// Identifies a chunk. The hash of the whole file is verified afterwards.
+pub(crate) type ChunkId = u128;
+
+#[derive(Encode, Decode)]
+enum Piece {
+    Data(Vec<u8>),
+    /// The chunk of the basis with this number.
+    Chunk(u32),
+    End,
+    /// The file could not be read to its end.
+    Abort,
+}
+
+/// An older version on the receiver.
+pub(crate) struct Basis {
+    file: File,
+    pub(crate) ids: Vec<ChunkId>,
+    /// The offset and length of each chunk.
+    extents: Vec<(u64, usize)>,
+}
+
+/// What the receiver has after a transfer that the connection survived.
+pub(crate) enum Received {
+    Whole(Box<Staged>),
+    Aborted,
+    Unwritable(io::Error),
+}
+
+impl Basis {
+    pub(crate) fn read(file: File) -> io::Result<Self> {
+        let (mut ids, mut extents) = (Vec::new(), Vec::new());
+        for chunk in chunks(&file).take(CHUNKS_MAX) {
+            let chunk = chunk?;
+            ids.push(id(&chunk.data));
+            extents.push((chunk.offset, chunk.length));
+        }
+        Ok(Self { file, ids, extents })
+    }
+
+    fn chunk(&self, number: u32) -> io::Result<Vec<u8>> {
+        let extent = self.extents.get(number as usize);
+        let (offset, length) = extent.ok_or_else(codec::corrupt)?;
+        let mut bytes = vec![0; *length];
+        self.file.read_exact_at(&mut bytes, *offset)?;
+        Ok(bytes)
+    }
+}
+
+/// Returns the bytes of content that were sent. The outer error is that of `to`, the inner one that of `content`.
+pub(crate) fn send(
+    to: &mut impl Write,
+    content: io::Result<impl Read>,
+    basis: &[ChunkId],
+) -> io::Result<io::Result<u64>> {
+    let known: HashMap<_, _> = basis.iter().copied().zip(0..).collect();
+    let pieces: Box<dyn Iterator<Item = io::Result<Piece>>> = match content {
+        Err(error) => Box::new(std::iter::once(Err(error))),
+        Ok(mut content) if basis.is_empty() => Box::new(std::iter::from_fn(move || {
+            let mut bytes = Vec::with_capacity(CHUNK_MAX);
+            let read = (content.by_ref().take(CHUNK_MAX as u64)).read_to_end(&mut bytes);
+            read.map(|length| (length > 0).then_some(Piece::Data(bytes)))
+                .transpose()
+        })),
+        Ok(content) => Box::new(chunks(content).map(|chunk| {
+            let data = chunk?.data;
+            let number = known.get(&id(&data));
+            Ok(number.map_or(Piece::Data(data), |number| Piece::Chunk(*number)))
+        })),
+    };
+    let mut sent = 0;
+    for piece in pieces {
+        match piece {
+            Ok(piece) => {
+                if let Piece::Data(bytes) = &piece {
+                    sent += bytes.len() as u64;
+                }
+                codec::write(to, &piece)?;
+            }
+            Err(error) => return codec::write(to, &Piece::Abort).map(|()| Err(error)),
+        }
+    }
+    codec::write(to, &Piece::End).map(|()| Ok(sent))
+}
+
+/// Reads a transfer to its end, even if it cannot be stored. Also returns the bytes of content that arrived.
+pub(crate) fn receive(
+    from: &mut impl Read,
+    mut staged: io::Result<Staged>,
+    basis: Option<&Basis>,
+) -> io::Result<(Received, u64)> {
+    let mut arrived = 0;
+    loop {
+        let bytes = match codec::read(from)? {
+            Piece::Data(bytes) => {
+                arrived += bytes.len() as u64;
+                Ok(bytes)
+            }
+            Piece::Chunk(number) => basis.ok_or_else(codec::corrupt)?.chunk(number),
+            Piece::Abort => return Ok((Received::Aborted, arrived)),
+            Piece::End => {
+                let whole = staged.map(|staged| Received::Whole(Box::new(staged)));
+                return Ok((whole.unwrap_or_else(Received::Unwritable), arrived));
+            }
+        };
+        if let Ok(file) = &mut staged
+            && let Err(error) = bytes.and_then(|bytes| file.write_all(&bytes))
+        {
+            staged = Err(error);
+        }
+    }
+}
+
+fn chunks<R: Read>(content: R) -> StreamCDC<R> {
+    StreamCDC::new(content, CHUNK_MIN, CHUNK_AVERAGE, CHUNK_MAX)
+}
+
+fn id(chunk: &[u8]) -> ChunkId {
+    let hash = blake3::hash(chunk);
+    u128::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
+}

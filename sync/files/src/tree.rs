@@ -1,0 +1,278 @@
+//! The state of one replicated directory, which its threads and tasks share.
+
+use std::collections::{BTreeMap, HashSet};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard};
+use std::time::Instant;
+
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::databases::{DatabasePaths, Databases};
+use crate::entry::{Content, Entry, Key, Stamp, display};
+use crate::hold::Progress;
+use crate::ignore::Ignore;
+use crate::index::{Index, Record, Store};
+use crate::kept::Shelf;
+use crate::owners::Owners;
+use crate::report::ProblemKind;
+use crate::root::{Root, Stat};
+use crate::watcher::Watcher;
+use crate::{Config, lock};
+
+/// Changes in memory at which their producer makes a checkpoint itself.
+const UNSAVED_MAX: usize = 20_000;
+/// Problems of one kind that are remembered.
+const PROBLEMS_MAX: usize = 1000;
+
+pub(crate) struct Problem {
+    pub(crate) cause: String,
+    /// When it last occurred.
+    pub(crate) seen: Instant,
+}
+
+pub(crate) struct Tree {
+    pub(crate) name: String,
+    pub(crate) root: Root,
+    pub(crate) ignore: Ignore,
+    pub(crate) databases: Databases,
+    pub(crate) owners: Owners,
+    pub(crate) watcher: Watcher,
+    pub(crate) trash: Shelf,
+    pub(crate) conflicts: Shelf,
+    /// The end of the feed.
+    pub(crate) head: watch::Sender<u64>,
+    /// The number of files and their size, for reports, which must not wait for the index.
+    pub(crate) totals: watch::Sender<(u64, u64)>,
+    pub(crate) progress: watch::Sender<Progress>,
+    /// Ends the feed sessions. It is cancelled from the start until the directory has been scanned.
+    pub(crate) sessions: watch::Sender<CancellationToken>,
+    /// The paths whose content some session is fetching.
+    pub(crate) fetching: watch::Sender<HashSet<Key>>,
+    pub(crate) problems: Mutex<BTreeMap<ProblemKind, BTreeMap<Key, Problem>>>,
+    /// Some directory has no inotify watch.
+    pub(crate) is_unwatched: AtomicBool,
+    /// The directory was wiped, and has not caught up since.
+    pub(crate) is_refilling: watch::Sender<bool>,
+    pub(crate) sent_bytes: AtomicU64,
+    pub(crate) received_bytes: AtomicU64,
+    pub(crate) stop: CancellationToken,
+    actor: AtomicU64,
+    /// Locked before `index`.
+    store: Mutex<Store>,
+    /// Also held while a path is compared with its record and changed.
+    index: Mutex<Index>,
+}
+
+impl Tree {
+    pub(crate) fn open(
+        name: &str,
+        path: &Path,
+        config: &Config,
+        databases: watch::Sender<DatabasePaths>,
+        stop: CancellationToken,
+    ) -> io::Result<Self> {
+        let state = config.state_dir.join(name);
+        let mut private = std::fs::DirBuilder::new();
+        private.recursive(true).mode(0o700).create(&state)?;
+        let (store, mut index) = Store::open(&state)?;
+        if index.summary.ignore != config.ignore {
+            index.summary.ignore.clone_from(&config.ignore);
+            index.summary.cursors.clear();
+            index.summary.feed = getrandom::u64().map_err(io::Error::other)?;
+        }
+        let (root, ignore) = (Root::new(path.to_owned()), Ignore::new(&config.ignore));
+        let sessions = CancellationToken::new();
+        sessions.cancel();
+        Ok(Self {
+            name: name.to_owned(),
+            databases: Databases::new(name, &root, config.database.clone(), databases),
+            root,
+            watcher: Watcher::new(ignore.clone())?,
+            ignore,
+            owners: Owners::read(),
+            trash: Shelf::open(state.join("trash"), Some(config.trash_max))?,
+            conflicts: Shelf::open(state.join("conflicts"), None)?,
+            head: watch::Sender::new(index.summary.head),
+            totals: watch::Sender::new((index.summary.files, index.summary.bytes)),
+            progress: watch::Sender::default(),
+            sessions: watch::Sender::new(sessions),
+            fetching: watch::Sender::default(),
+            problems: Mutex::default(),
+            is_unwatched: AtomicBool::new(false),
+            is_refilling: watch::Sender::new(false),
+            sent_bytes: AtomicU64::new(0),
+            received_bytes: AtomicU64::new(0),
+            stop,
+            actor: AtomicU64::new(getrandom::u64().map_err(io::Error::other)?),
+            store: Mutex::new(store),
+            index: Mutex::new(index),
+        })
+    }
+
+    pub(crate) fn index(&self) -> MutexGuard<'_, Index> {
+        lock(&self.index)
+    }
+
+    pub(crate) fn stamp(&self, time: u64) -> Stamp {
+        let actor = self.actor.load(Relaxed);
+        Stamp { time, actor }
+    }
+
+    pub(crate) fn is_scanned(&self) -> bool {
+        !self.sessions.borrow().is_cancelled()
+    }
+
+    /// Waits until the directory has been scanned, and returns the token that ends a session.
+    pub(crate) async fn session(&self) -> CancellationToken {
+        let mut sessions = self.sessions.subscribe();
+        let current = sessions.wait_for(|token| !token.is_cancelled()).await;
+        current.expect("the tree has the sender").child_token()
+    }
+
+    /// Records a version and offers it to the peers.
+    pub(crate) fn publish(
+        &self,
+        index: &mut Index,
+        key: &[u8],
+        entry: Entry,
+        stat: Option<Stat>,
+    ) -> io::Result<()> {
+        index.append(key, entry, stat)?;
+        self.head.send_replace(index.summary.head);
+        self.totals
+            .send_replace((index.summary.files, index.summary.bytes));
+        Ok(())
+    }
+
+    /// Makes held responses wait for the feed up to here.
+    pub(crate) fn note_own_change(&self, index: &Index) {
+        let own = Some((index.summary.head, Instant::now()));
+        self.progress.send_if_modified(|progress| {
+            progress.own_change = own;
+            false
+        });
+    }
+
+    /// Visits the records below `key` that are not ignored, each before its parent.
+    pub(crate) fn each_below(
+        &self,
+        key: &[u8],
+        mut visit: impl FnMut(&[u8], Record) -> io::Result<()>,
+    ) -> io::Result<()> {
+        // `0` follows `/`.
+        let (from, mut to) = match key {
+            [] => (Key::new(), None),
+            _ => ([key, b"/"].concat(), Some([key, b"0"].concat())),
+        };
+        loop {
+            self.pace()?;
+            let mut keys = self.index().keys_before(&from, to.as_deref())?;
+            for key in &keys {
+                let record = self.index().get(key)?;
+                if let Some(record) = record.filter(|record| !self.ignores(key, &record.entry)) {
+                    visit(key, record)?;
+                }
+            }
+            to = keys.pop();
+            if to.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    pub(crate) fn ignores(&self, key: &[u8], entry: &Entry) -> bool {
+        self.ignore.covers(key, entry.content == Content::Directory)
+    }
+
+    /// Bounds the memory of a long operation, and ends it when the agent stops.
+    pub(crate) fn pace(&self) -> io::Result<()> {
+        if self.stop.is_cancelled() {
+            return Err(io::Error::other("the agent is stopping"));
+        }
+        let is_due = self.index().unsaved() >= UNSAVED_MAX;
+        if is_due { self.checkpoint() } else { Ok(()) }
+    }
+
+    pub(crate) fn checkpoint(&self) -> io::Result<()> {
+        let mut store = lock(&self.store);
+        let Some(checkpoint) = store.begin(&self.index()) else {
+            return Ok(());
+        };
+        rustix::fs::syncfs(self.root.open()?)?;
+        let saved = store.save(&checkpoint);
+        self.report(ProblemKind::Index, b"", saved.as_ref().err());
+        match saved {
+            Ok(()) => store.finish(checkpoint, &mut self.index()),
+            Err(error) => store.reopen(&mut self.index()).and(Err(error)),
+        }
+    }
+
+    /// Forgets all records, so that the directory is merged with the peers' like that of a new node.
+    pub(crate) fn forget(&self) -> io::Result<()> {
+        self.progress
+            .send_modify(|progress| progress.wiped = Some(Instant::now()));
+        self.sessions.borrow().cancel();
+        self.is_refilling.send_replace(true);
+        let actor = getrandom::u64().map_err(io::Error::other)?;
+        self.actor.store(actor, Relaxed);
+        let (mut store, mut index) = (lock(&self.store), self.index());
+        let ignore = index.summary.ignore.clone();
+        store.clear(&mut index)?;
+        index.summary.ignore = ignore;
+        self.totals.send_replace((0, 0));
+        Ok(())
+    }
+
+    /// Reads the peers' feeds again from their beginnings.
+    pub(crate) fn rewind(&self, index: &mut Index) {
+        index.summary.cursors.clear();
+        self.sessions.send_if_modified(|token| {
+            let is_running = !token.is_cancelled();
+            if is_running {
+                std::mem::replace(token, self.stop.child_token()).cancel();
+            }
+            is_running
+        });
+    }
+
+    /// Sets or clears the problem of a path.
+    pub(crate) fn report(&self, kind: ProblemKind, key: &[u8], cause: Option<impl ToString>) {
+        let mut problems = lock(&self.problems);
+        let paths = problems.entry(kind).or_default();
+        let Some(cause) = cause.map(|cause| cause.to_string()) else {
+            paths.remove(key);
+            return;
+        };
+        if paths.is_empty() && !self.stop.is_cancelled() {
+            let (directory, path) = (&self.name, display(key));
+            warn!(directory, path, cause, "{}", kind.summary());
+        }
+        if paths.len() < PROBLEMS_MAX || paths.contains_key(key) {
+            let seen = Instant::now();
+            paths.insert(key.to_vec(), Problem { cause, seen });
+        }
+    }
+
+    pub(crate) fn has_problem_since(&self, kind: ProblemKind, time: Instant) -> bool {
+        let problems = lock(&self.problems);
+        (problems.get(&kind)).is_some_and(|paths| paths.values().any(|it| it.seen >= time))
+    }
+
+    /// Forgets the problems that have not occurred since `time`.
+    pub(crate) fn expire(&self, kind: ProblemKind, time: Instant) {
+        if let Some(paths) = lock(&self.problems).get_mut(&kind) {
+            paths.retain(|_, problem| problem.seen >= time);
+        }
+    }
+
+    pub(crate) fn paths_with(&self, kind: ProblemKind) -> Vec<Key> {
+        let problems = lock(&self.problems);
+        let paths = problems.get(&kind).into_iter().flat_map(BTreeMap::keys);
+        paths.cloned().collect()
+    }
+}

@@ -1,0 +1,136 @@
+//! Lists, restores and discards the versions in the trash and the losers of conflicts.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::ffi::OsStringExt as _;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::Directories;
+use crate::entry::{Content, Entry, display, now};
+use crate::install::Staged;
+use crate::kept::Shelf;
+use crate::root::Stat;
+use crate::tree::Tree;
+
+const LISTED_MAX: usize = 1000;
+
+/// Why a version is kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Kept {
+    /// It lost to a concurrent version.
+    Conflicts,
+    /// Another node replaced or deleted it.
+    Trash,
+}
+
+/// A former version of a file on one node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct KeptFile {
+    /// Identifies it for a restore.
+    pub id: String,
+    /// The name of its directory.
+    pub directory: String,
+    /// Its former path in there.
+    pub path: String,
+    /// Its size.
+    pub bytes: u64,
+    /// When it was replaced or deleted (RFC 3339).
+    pub kept: String,
+    /// Where its content is on that node.
+    pub file: String,
+}
+
+impl Directories {
+    /// The newest 1,000 versions of each directory whose paths start with `prefix`. Reads the disk.
+    pub fn kept(&self, kept: Kept, prefix: &str) -> Vec<KeptFile> {
+        let all = self.0.trees.iter().flat_map(|tree| {
+            let shelf = shelf(tree, kept);
+            let files = shelf.versions().into_iter().filter_map(move |(id, bytes)| {
+                let path = display(&shelf.key(id).ok()?);
+                let time = jiff::Timestamp::from_second((id / 1_000_000_000).try_into().ok()?);
+                path.starts_with(prefix).then_some(KeptFile {
+                    id: id.to_string(),
+                    directory: tree.name.clone(),
+                    path,
+                    bytes,
+                    kept: time.ok()?.to_string(),
+                    file: shelf.file(id).display().to_string(),
+                })
+            });
+            files.take(LISTED_MAX)
+        });
+        all.collect()
+    }
+
+    /// Makes a kept version the current one. Returns how many versions here have that id. Writes to the disk.
+    ///
+    /// # Errors
+    /// The version cannot be read, or its path cannot be written.
+    pub fn restore_kept(&self, kept: Kept, id: u64) -> io::Result<u64> {
+        for tree in &self.0.trees {
+            let shelf = shelf(tree, kept);
+            let Ok(key) = shelf.key(id) else {
+                continue;
+            };
+            let file = shelf.file(id);
+            let stat = Stat::from(rustix::fs::lstat(&file)?);
+            let (content, staged) = if stat.kind().is_symlink() {
+                let target = fs::read_link(&file)?.into_os_string().into_vec();
+                (Content::Link(target), None)
+            } else {
+                let mut staged = tree.stage()?;
+                io::copy(&mut File::open(&file)?, &mut staged)?;
+                (staged.content(), Some(staged))
+            };
+            let entry = Entry {
+                content,
+                mode: stat.permissions(),
+                modified: stat.modified,
+                owner: tree.owners.of(&stat, &tree.root.stat()),
+                ..Entry::default()
+            };
+            tree.put_back(&key, entry, staged)?;
+            return Ok(shelf.discard(Some(id)).max(1));
+        }
+        Ok(0)
+    }
+
+    /// Deletes one kept version, or all. Returns how many there were. Writes to the disk.
+    pub fn discard_kept(&self, kept: Kept, id: Option<u64>) -> u64 {
+        let trees = self.0.trees.iter();
+        trees.map(|tree| shelf(tree, kept).discard(id)).sum()
+    }
+}
+
+impl Tree {
+    /// Installs an old version as a new change of this node.
+    pub(crate) fn put_back(
+        &self,
+        key: &[u8],
+        entry: Entry,
+        staged: Option<Staged>,
+    ) -> io::Result<()> {
+        self.examine(key, crate::scan::Reason::Replace)?;
+        let current = self.index().get(key)?.map(|record| record.entry);
+        let entry = entry.succeeding(current.as_ref(), self.stamp(now()));
+        self.install(key, &entry, staged)?;
+        match self.index().get(key)? {
+            Some(record) if record.entry == entry => Ok(()),
+            _ => Err(io::Error::other(
+                "the path is ignored, or is now a database or a directory with contents",
+            )),
+        }
+    }
+}
+
+fn shelf(tree: &Tree, kept: Kept) -> &Shelf {
+    match kept {
+        Kept::Conflicts => &tree.conflicts,
+        Kept::Trash => &tree.trash,
+    }
+}
