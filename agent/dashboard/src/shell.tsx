@@ -6,6 +6,7 @@ import {
   ChartLine,
   Database,
   FileCog,
+  FolderSync,
   History,
   LayoutDashboard,
   LogOut,
@@ -36,6 +37,7 @@ import { Charts } from "./views/charts";
 import { Configuration } from "./views/config/list";
 import { Data } from "./views/data";
 import { DatabaseView } from "./views/database";
+import { Directories } from "./views/directories";
 import { Links } from "./views/links";
 import { Logs } from "./views/logs";
 import { Migration } from "./views/migration";
@@ -58,6 +60,7 @@ const VIEWS: View[] = [
   { id: "data", title: "Documents", icon: Braces, OfTenant: Data, section: "Data" },
   { id: "config", title: "Configuration", icon: FileCog, OfTenant: Configuration },
   { id: "database", title: "Database", icon: Database, OfCluster: DatabaseView },
+  { id: "directories", title: "Directories", icon: FolderSync, OfCluster: Directories },
   { id: "sinks", title: "Sinks", icon: Send, OfCluster: Sinks },
   { id: "charts", title: "Charts", icon: ChartLine, OfCluster: Charts, section: "Monitoring" },
   { id: "alerts", title: "Alerts", icon: Bell, OfCluster: Alerts },
