@@ -61,7 +61,7 @@ function Nodes({ nodes }: Report) {
             ["Directory", ({ path }) => visible(path)],
             ["State", ({ state }) => <Badge state={state} />],
             ["Files", ({ files }) => number(files)],
-            ["Size", ({ bytes }) => `${number(bytes / 2 ** 20)} MiB`],
+            ["Size", ({ bytes }) => `${number(Math.ceil((bytes * 10) / 2 ** 20) / 10)} MiB`],
             ["Copied to", ({ followers }) => <Tags items={followers} />],
             ["Conflicts", ({ conflicts }) => number(conflicts)],
             ["Trash", ({ trash_files }) => number(trash_files)],
