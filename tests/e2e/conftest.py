@@ -9,10 +9,13 @@ from pathlib import Path
 
 import pytest
 
-pytest.register_assert_rewrite("dashboard", "engines", "history", "hosts", "nodes", "support")
+pytest.register_assert_rewrite(
+    "dashboard", "engines", "history", "hosts", "managed", "nodes", "support"
+)
 
 import engines  # noqa: E402
 from hosts import Hosts  # noqa: E402
+from managed import ManagedHosts  # noqa: E402
 from nodes import Cluster  # noqa: E402
 from support import BINARIES, parallel  # noqa: E402
 
@@ -111,6 +114,16 @@ def hosts(engine, directory):
     if os.geteuid() != 0:
         pytest.skip("network namespaces need root")
     with closing(Hosts(directory, engine)) as hosts:
+        hosts.add(3)
+        yield hosts
+
+
+@pytest.fixture
+def managed(engine, directory):
+    """Three hosts for the primary topology, without data directories or running agents."""
+    if os.geteuid() != 0:
+        pytest.skip("network namespaces need root")
+    with closing(ManagedHosts(directory, engine)) as hosts:
         hosts.add(3)
         yield hosts
 

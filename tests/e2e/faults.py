@@ -10,37 +10,41 @@ from contextlib import contextmanager, suppress
 from support import TIMEOUT, parallel, run
 
 
-def _signal(pids, how):
+def log(event):
+    print(time.strftime("%T", time.gmtime()), event)
+
+
+def send(pids, how):
     for pid in pids:
         with suppress(ProcessLookupError):
             os.kill(pid, how)
 
 
-def _freeze(pids):
+def freeze(pids):
     """Stops processes and their descendants, and returns them all.
 
     A process group is not enough, since each backend of PostgreSQL has its own.
     """
     if not pids:
         return []
-    _signal(pids, signal.SIGSTOP)
+    send(pids, signal.SIGSTOP)
     children = run("pgrep", "--parent", ",".join(map(str, pids)), code=None)
-    return pids + _freeze([int(pid) for pid in children.split()])
+    return pids + freeze([int(pid) for pid in children.split()])
 
 
 def _crash(*processes):
-    _signal(_freeze([process.child.pid for process in processes]), signal.SIGKILL)
+    send(freeze([process.child.pid for process in processes]), signal.SIGKILL)
     for process in processes:
         process.child.wait(TIMEOUT)
 
 
 @contextmanager
 def _frozen(process):
-    pids = _freeze([process.child.pid])
+    pids = freeze([process.child.pid])
     try:
         yield
     finally:
-        _signal(pids, signal.SIGCONT)
+        send(pids, signal.SIGCONT)
 
 
 def cut(hosts, victim, rng):

@@ -38,6 +38,9 @@ class Host(Node):
         if self.db.process:
             self.network.confine(self.db, "start", "connect", "dump")
 
+    def prepare(self):
+        self.db.wipe()
+
     def start_app(self):
         if self.db and not self.app.running and "command" not in self.settings["app"]:
             self.app.start(*self.app_command)
@@ -81,6 +84,8 @@ class Host(Node):
 
 
 class Hosts(Cluster):
+    host_type = Host
+
     def __init__(self, directory, engine):
         super().__init__(directory, [])
         self.engine, self.switch = engine, Namespace()
@@ -89,14 +94,14 @@ class Hosts(Cluster):
     def add(self, count):
         """Adds hosts with empty databases, and returns them. Their seeds are the earlier hosts."""
         for _ in range(count):
-            host = Host(len(self) + 1, self.directory, self.engine, self.switch)
+            host = self.host_type(len(self) + 1, self.directory, self.engine, self.switch)
             seeds = [f"{earlier.address}:{earlier.peer}" for earlier in self]
             secret = str(self.directory / "peer.secret")
             host.settings["peer"].update(secret_file=secret, seeds=seeds)
             self.append(host)
         for source, target in permutations(self, 2):
             source.route(target, target.mac)
-        parallel(lambda host: host.db.wipe(), self[-count:])
+        parallel(lambda host: host.prepare(), self[-count:])
         return self[-count:]
 
     def without(self, host):

@@ -3,7 +3,8 @@
 import ctypes
 import os
 import threading
-from contextlib import ContextDecorator
+from contextlib import ContextDecorator, suppress
+from pathlib import Path
 
 from support import run
 
@@ -51,6 +52,15 @@ class Namespace(ContextDecorator):
         with self:
             for command in commands:
                 run("ip", *command.split())
+
+    def pids(self):
+        """The processes that were started in this namespace and still run, orphans included."""
+        found = []
+        for path in Path("/proc").glob("[0-9]*"):
+            with suppress(OSError):
+                if os.path.samestat((path / "ns/net").stat(), os.fstat(self.descriptor)):
+                    found.append(int(path.name))
+        return [pid for pid in found if pid != os.getpid()]
 
     def confine(self, owner, *methods):
         """Makes these methods of an object always run in this namespace."""

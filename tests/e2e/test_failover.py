@@ -19,10 +19,6 @@ PATIENCE = 6
 sqlite_only = pytest.mark.engines("sqlite")
 
 
-def log(event):
-    print(time.strftime("%T", time.gmtime()), event)
-
-
 def set_counter(host, total):
     return wait(lambda: host.post(f"UPDATE counters SET total = {total}").expect(200))
 
@@ -71,12 +67,12 @@ def test_acknowledged_writes_survive_faults(hosts, engine, seed):
             hosts.wait_redundant()
             writer, *standbys = hosts.roles()
             victim = rng.choice(standbys) if fault is at_standby else writer
-            log(f"{fault.__name__} of {victim.name}; the writer is {writer.name}")
+            faults.log(f"{fault.__name__} of {victim.name}; the writer is {writer.name}")
             with fault(hosts, victim, rng):
                 time.sleep(rng.uniform(2, 4))
                 if fault in faults.OF_ONE_HOST:
                     history.wait_acknowledged(hosts.without(victim))
-                log("healing")
+                faults.log("healing")
             progress()
     hosts.wait_redundant()
     history.check(hosts)
