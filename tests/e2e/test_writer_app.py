@@ -1,0 +1,159 @@
+"""Apps and jobs that run only on the writer, and SQLite by pages. See also soak_writer_app.py."""
+
+import json
+import random
+import shutil
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from history import SCHEMA, History
+from managed import freeze_agent, kill_agent, kill_host
+from nodes import ITEMS
+from support import BINARIES, wait
+from writer_app import (
+    BALLAST,
+    Journal,
+    inflict,
+    kill_in_checkpoint,
+    kill_in_vacuum,
+    writer_hosts,
+)
+
+pytestmark = [pytest.mark.engines("sqlite"), pytest.mark.usefixtures("engine")]
+
+
+@pytest.fixture
+def hosts(directory):
+    with writer_hosts(directory) as hosts:
+        yield hosts
+
+
+def test_the_app_and_the_jobs_run_on_one_node_at_a_time(hosts, directory):
+    journal, (first, second, third) = Journal(directory), hosts
+    server = shutil.copy(BINARIES / "sample-server", directory)
+    for host in hosts:
+        host.drop_database()
+        app = journal.exclusive("app", host, server, f"--port={host.app_port}")
+        host.settings["app"].update(command=app, user="nobody", stop_timeout="30s")
+        # Unless it may stop, only SIGKILL ends the worker.
+        worker = journal.script("trap '[ -e stubborn ] || exit' TERM; while :; do sleep 0.2; done")
+        host.settings["jobs.worker"] = {"command": journal.exclusive("worker", host, *worker)}
+        host.settings["jobs.tick"] = {
+            "command": journal.script(f"echo {host.name} >>ticks"),
+            "schedule": "*/2 * * * * *",
+        }
+        host.settings["jobs.report"] = {
+            "command": journal.script("echo reporting; [ -e repaired ] || exit 7"),
+            "schedule": "0 0 29 2 *",
+            "time_zone": "Asia/Shanghai",
+        }
+
+    def wait_running_on(*sequence):
+        expected = [f"{host.name} nobody" for host in sequence]
+        wait(lambda: journal.lines("ticks")[-1] == sequence[-1].name)
+        wait(lambda: min(len(journal.lines(name)) for name in ("app", "worker")) >= len(expected))
+        assert journal.lines("overlaps") == []
+        assert journal.lines("app") == journal.lines("worker") == expected
+        assert journal.is_running("app") and journal.is_running("worker")
+
+    def no_findings():
+        for host in hosts:
+            # These describe the machine that runs the test.
+            ignored = ("stalled", "disk-nearly-full", "file-limit")
+            assert [each for each in host.findings() if each["code"] not in ignored] == []
+
+    hosts.start()
+    wait_running_on(first)
+    wait(no_findings)
+    assert first.cli("database writer --check") == ""
+    assert second.cli("database writer --check", code=1) == ""
+    assert "basic_agent_is_writer 1" in first.get("/metrics").text
+
+    assert third.cli("jobs run report") == f"started on {first.name}\n"
+    [finding] = wait(lambda: [f for f in first.findings() if "job report" in str(f)] or False)
+    assert finding["code"] == "app-not-running" and "code 7" in finding["cause"]
+    assert "basic_agent_jobs_failing 1" in first.get("/metrics").text
+    wait(lambda: "failed (code 7)" in third.cli("jobs history report"))
+    wait(lambda: "reporting" in third.cli("logs --all --source job:report"))
+    assert "running already" in third.cli("jobs run worker", code=1)
+    assert "no such job" in third.cli("jobs run missing", code=1)
+    (journal.path / "repaired").touch()
+    third.cli("jobs run report")
+    wait(lambda: [run["outcome"] for run in third.runs("report")] == ["succeeded", "failed"])
+    wait(no_findings)
+
+    hosts.hand_over(second)
+    wait_running_on(first, second)
+    second.cli("database writer --check")
+    first.cli("database writer --check", code=1)
+    assert "Asia/Shanghai" in first.cli("jobs")
+
+    def once_per_due_time():
+        runs = json.loads(third.cli("jobs history tick --json"))["runs"][::-1]
+        assert [run["due"] for run in runs] == sorted({run["due"] for run in runs})
+        finished = [run["node"] for run in runs if run["outcome"] == "succeeded"]
+        ticks = journal.lines("ticks")
+        assert finished[-1] == second.name and first.name in finished
+        # A run that the handover interrupted may have left its line. The history has 20 runs.
+        assert len(finished) <= len(ticks) and (len(ticks) <= len(runs) or len(runs) == 20)
+
+    wait(once_per_due_time)
+
+    (journal.path / "stubborn").touch()
+    sequence = [first, second]
+    for fault in (freeze_agent, kill_agent):
+        victim = sequence[-1]
+        with fault(hosts, victim, None):
+            others = {host.name: host for host in hosts.without(victim)}
+            observer = hosts.without(victim)[0]
+            sequence.append(wait(lambda o=observer, n=others: n[o.status()["writer"]]))
+            wait_running_on(*sequence)
+        hosts.wait_redundant()
+        wait_running_on(*sequence)
+
+
+def test_sqlite_survives_kills_of_its_writer(hosts):
+    history = History()
+    hosts.start(*SCHEMA, BALLAST)
+    with history.clients(hosts):
+        hosts.hand_over(hosts[1])
+    history.check_no_failure()
+    assert [host.saved() for host in hosts] == [[], [], []]
+    plan = [(kill_host, 0), (kill_in_checkpoint, 0), (kill_in_vacuum, 0)]
+    inflict(hosts, history, random.Random(1), plan)
+
+
+def test_sqlite_adopt_backup_and_restore(hosts):
+    writer, joiner, _ = hosts
+    pair, items = hosts[:2], "SELECT name, amount FROM items ORDER BY name"
+    joiner.db.sql(*ITEMS, "UPDATE items SET name = 'quince' WHERE name = 'pear'")
+    hosts.start(*ITEMS, nodes=1)
+    assert writer.db.sql("PRAGMA journal_mode") == [("wal",)]
+    assert writer.db.column("SELECT name FROM sqlite_master WHERE name LIKE '%agent%'") == []
+    joiner.start()
+    joiner.wait_state("blocked")
+    joiner.wait_problem("adopt")
+    joiner.get("/readyz").expect(503)
+    assert joiner.saved() == []
+    joiner.cli("database adopt")
+    hosts.wait_redundant(pair)
+    hosts.wait_items(pair, apple=1, pear=2)
+    [saved] = joiner.saved()
+    joiner.wait_problem(saved.name.lower())
+    with closing(sqlite3.connect(saved)) as connection:
+        assert connection.execute(items).fetchall() == [("apple", 1), ("quince", 2)]
+
+    backup = hosts.directory / "database.backup"
+    joiner.cli("backup --output", backup)
+    joiner.post("UPDATE items SET amount = 9", "CREATE TABLE newer (id INT)").expect(200)
+    assert "only the writer" in joiner.cli("restore --as-new --delete-newer", backup, code=1)
+    assert "--delete-newer" in writer.cli("restore --as-new", backup, code=1)
+    assert joiner.each(items) == repr([("apple", 9), ("pear", 9)])
+    writer.cli("restore --as-new --delete-newer", backup)
+    assert joiner.each(items) == repr([("apple", 1), ("pear", 2)])
+    hosts.wait_items(pair, apple=1, pear=2)
+    assert "newer" not in joiner.db.dump()
+    assert len(list(writer.data.glob("database/before-restore-*.sqlite"))) == 1
+    joiner.cli("database verify")
