@@ -1,4 +1,4 @@
-//! Named scenarios of clocks that are wrong (DESIGN §6, trap (c)).
+//! Named scenarios of clocks that are wrong.
 
 use std::time::Duration;
 

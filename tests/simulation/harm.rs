@@ -24,9 +24,9 @@ pub(crate) enum Harm {
     NoSync,
     /// The tombstone check: what comes in is merged as if a deleted key had never been.
     NoTombstones,
-    /// The claim rule of pulls (DESIGN §6, trap (a)): the first chunk claims all.
+    /// The claim rule of pulls: the first chunk claims all.
     EarlyClaims,
-    /// The horizon (DESIGN §6, trap (d)): an old copy of a disk is not told that it lacks
+    /// The horizon: an old copy of a disk is not told that it lacks
     /// what deletions were let go of.
     NoHorizon,
     /// The count of a census: it is said to be complete, whoever is missing.

@@ -1,5 +1,5 @@
 //! Causal stability scenarios: tombstone garbage collection, long absences, disk rollbacks,
-//! partitions and snapshots (DESIGN §6, trap (d)).
+//! partitions and snapshots.
 
 pub(crate) mod overlays;
 mod reclaim;

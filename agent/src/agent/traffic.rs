@@ -9,7 +9,7 @@ use basic_agent_links::Links;
 use basic_agent_observe::traces::Traces;
 use basic_agent_peer::link::{LinkKeys, LinkStream};
 use basic_agent_rollout::splits::{self, Splits};
-use basic_agent_wiring::directories;
+use basic_agent_wiring::{directories, primary};
 use basic_balancer::probe::{Probe, ProbeHandle};
 use basic_balancer::{Balancer, Proxy, RunningProxy, Target};
 use basic_directories::Directories;
@@ -141,6 +141,16 @@ impl Traffic {
             tasks,
         )?;
         if let Some((placement, directories)) = roles.placement.as_ref().zip(directories.clone()) {
+            if let Some(pages) = roles
+                .primary
+                .clone()
+                .filter(|_| primary::replicates_sqlite_files(config, application))
+            {
+                tasks.spawn(
+                    "SQLite files",
+                    primary::follow_sqlite_files(pages, directories.clone()),
+                );
+            }
             placement.include(directories);
         }
         let is_probed = roles

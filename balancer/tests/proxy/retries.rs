@@ -235,7 +235,7 @@ async fn a_server_that_is_killed_under_load_fails_no_get_and_repeats_no_post() {
     assert_eq!(posts.len(), distinct.len(), "no POST arrived twice");
 }
 
-/// TESTING, invariant 7, where it is hardest to keep: connections that have served before are
+/// No write is sent twice, even where that is hardest: connections that have served before are
 /// reset at any moment, before and after requests are read.
 #[tokio::test]
 async fn in_a_storm_of_resets_no_post_arrives_twice_and_every_success_arrived() {

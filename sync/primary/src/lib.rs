@@ -200,7 +200,8 @@ impl Primary {
     }
 
     /// Sets the SQLite files in the app's directories, each as a directory's name, a slash and a path.
-    pub fn set_sqlite_files(&self, names: Vec<String>) {
+    pub fn set_sqlite_files(&self, mut names: Vec<String>) {
+        names.retain(|name| !pages::is_own_file(name));
         self.update(|view| view.found_files = names);
     }
 

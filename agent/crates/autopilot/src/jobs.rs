@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::CALL_TIMEOUT;
-use crate::process::{Options, Process};
+use crate::process::{Lease, Options, Process};
 use crate::supervisor::Supervisor;
 
 const HISTORY: Table = Table::new("agent.state.jobs");
@@ -145,7 +145,7 @@ impl Jobs {
     }
 
     /// Runs all jobs until `over`, and returns once their processes are gone.
-    pub(crate) async fn run(&self, lease: watch::Receiver<()>, over: &CancellationToken) {
+    pub(crate) async fn run(&self, lease: Lease, over: &CancellationToken) {
         let keep = async |(name, entry): (&String, &Entry)| {
             match entry.settings.schedule {
                 Some(_) => self.follow_schedule(name, entry, &lease, over).await,
@@ -176,7 +176,7 @@ impl Jobs {
         &self,
         name: &str,
         entry: &Entry,
-        lease: &watch::Receiver<()>,
+        lease: &Lease,
         over: &CancellationToken,
     ) {
         let mut last = Timestamp::MIN;
@@ -208,7 +208,7 @@ impl Jobs {
         &self,
         name: &str,
         entry: &Entry,
-        lease: &watch::Receiver<()>,
+        lease: &Lease,
         over: &CancellationToken,
     ) {
         let mut failures = 0;
@@ -231,7 +231,7 @@ impl Jobs {
         name: &str,
         entry: &Entry,
         due: Option<Timestamp>,
-        lease: &watch::Receiver<()>,
+        lease: &Lease,
         over: &CancellationToken,
     ) {
         let Some(variables) = over.run_until_cancelled(self.app.variables()).await else {

@@ -15,7 +15,7 @@ use basic_primary::Primary;
 use basic_writer::{Phase, Quorum, Version, Voter};
 use futures_util::future::join_all;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -27,7 +27,7 @@ const HAS_STOPPED: &str = "placement.has-stopped";
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
 /// A former writer renews its lease for up to a second after a new term has begun without it.
 const SILENCE_MIN: Duration = LEASE.saturating_add(Duration::from_secs(1));
-const CALL_TIMEOUT: Duration = Duration::from_secs(1);
+const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a new writer may take to fetch files that only another standby has.
 const FILES_WAIT: Duration = Duration::from_secs(30);
@@ -48,7 +48,10 @@ pub struct Placement {
     app: Option<Arc<Supervisor>>,
     jobs: Arc<Jobs>,
     directories: OnceLock<Directories>,
-    lease: watch::Sender<()>,
+    /// When it was last renewed. Once it has expired, it ends the processes' time.
+    lease: watch::Sender<Instant>,
+    /// Until then, processes of an earlier agent may be running.
+    unsure_until: Instant,
     /// The term for which processes may be running.
     running: watch::Sender<Option<Version>>,
     is_probed: watch::Sender<bool>,
@@ -67,8 +70,11 @@ impl Placement {
         app_follows: bool,
         jobs: Arc<Jobs>,
     ) -> Arc<Self> {
-        let (quorum, lease) = (voter.quorum(), watch::Sender::new(()));
-        let stale = quorum.borrow().record.as_ref().map(|record| record.version);
+        let (quorum, lease) = (voter.quorum(), watch::Sender::new(Instant::now()));
+        let stored = quorum.borrow().record.clone();
+        let unsure_until = Instant::now() + stored.as_ref().map_or(Duration::ZERO, |_| LEASE);
+        let opened = stored.filter(|record| !matches!(record.phase, Phase::Fencing { .. }));
+        let stale = opened.map(|record| record.version);
         let app = Some(supervisor.clone())
             .filter(|app| app_follows && app.status().state != ProcessState::Unsupervised);
         app.iter()
@@ -83,23 +89,27 @@ impl Placement {
             rpc,
             quorum,
             stale,
+            unsure_until,
             pages,
             app,
             jobs,
             lease,
         });
         let asked = Arc::downgrade(&this);
-        this.rpc.handle(HAS_STOPPED, move |term: Version| {
-            std::future::ready(Ok(asked
-                .upgrade()
-                .is_some_and(|this| this.has_stopped(term))))
-        });
+        this.rpc
+            .handle(HAS_STOPPED, move |(term, has_heard): (Version, bool)| {
+                std::future::ready(Ok(asked
+                    .upgrade()
+                    .is_some_and(|this| this.has_stopped(term, has_heard))))
+            });
         this
     }
 
     /// For a node on which nothing depends on the writer, so that a new one need not wait for it.
     pub fn serve_none(rpc: &Rpc) {
-        rpc.handle(HAS_STOPPED, |_: Version| std::future::ready(Ok(true)));
+        rpc.handle(HAS_STOPPED, |_: (Version, bool)| {
+            std::future::ready(Ok(true))
+        });
     }
 
     /// Whether the app's health checks mean anything. A standby's app does not run, and is no fault.
@@ -129,15 +139,20 @@ impl Placement {
             loop {
                 let running = *self.running.borrow();
                 if running.is_some_and(|term| leads(&self.quorum.borrow(), &term)) {
-                    self.lease.send_replace(());
+                    self.renew();
                 }
                 sleep(RENEWAL_INTERVAL).await;
             }
         };
         let serving = async {
             self.started.cancelled().await;
+            sleep_until(self.unsure_until).await;
             while let Some(term) = self.stopped.run_until_cancelled(self.next_term()).await {
                 self.serve(term).await;
+                // After a freeze, what this node knows of the writer is out of date.
+                if self.has_expired() {
+                    sleep(SILENCE_MIN).await;
+                }
             }
             std::future::pending().await
         };
@@ -199,13 +214,14 @@ impl Placement {
     }
 
     async fn await_stopped(&self, member: &Member, term: Version) {
-        let mut heard = Instant::now();
+        let (mut heard, mut has_heard) = (Instant::now(), false);
         while heard.elapsed() < SILENCE_MIN {
-            match self
+            let response = self
                 .rpc
-                .call(member, HAS_STOPPED, &term, CALL_TIMEOUT)
-                .await
-            {
+                .call(member, HAS_STOPPED, &(term, has_heard), CALL_TIMEOUT)
+                .await;
+            has_heard = response.is_ok();
+            match response {
                 Ok(true) => return,
                 Ok(false) => heard = Instant::now(),
                 Err(_) => {}
@@ -214,8 +230,8 @@ impl Placement {
         }
     }
 
-    /// As long as the new writer asks, it waits, so the processes may take their time to stop.
-    fn has_stopped(&self, term: Version) -> bool {
+    /// As long as the new writer hears the responses, it waits, so the processes may take their time to stop.
+    fn has_stopped(&self, term: Version, has_heard: bool) -> bool {
         let known = self
             .quorum
             .borrow()
@@ -224,10 +240,22 @@ impl Placement {
             .map(|record| record.version);
         let is_informed = known.is_some_and(|known| known >= term);
         let running = *self.running.borrow();
-        if running.is_some_and(|running| running < term) && is_informed {
-            self.lease.send_replace(());
+        if running.is_some_and(|running| running < term) && is_informed && has_heard {
+            self.renew();
         }
-        is_informed && running.is_none_or(|running| running > term)
+        is_informed
+            && Instant::now() >= self.unsure_until
+            && running.is_none_or(|running| running > term)
+    }
+
+    fn has_expired(&self) -> bool {
+        self.lease.borrow().elapsed() >= LEASE
+    }
+
+    fn renew(&self) {
+        if !self.has_expired() {
+            self.lease.send_replace(Instant::now());
+        }
     }
 
     async fn ends(&self, term: Version) {
@@ -242,6 +270,7 @@ impl Placement {
     async fn serve(&self, term: Version) {
         // From here on other nodes are told to wait, so the checks must come afterwards.
         self.running.send_replace(Some(term));
+        self.lease.send_replace(Instant::now());
         let leads = leads(&self.quorum.borrow(), &term);
         if leads
             && self
@@ -259,10 +288,11 @@ impl Placement {
                     }
                 };
                 tokio::select! {
-                    () = self.ends(term) => {}
-                    () = refused => {}
-                    () = over.cancelled() => {}
-                }
+                                    () = self.ends(term) => {}
+                                    () = refused => {}
+                () = async { while !self.has_expired() { sleep(RENEWAL_INTERVAL).await; } } => {}
+                                    () = over.cancelled() => {}
+                                }
                 over.cancel();
             };
             tokio::join!(

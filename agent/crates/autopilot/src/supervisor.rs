@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
 
-use crate::process::{Options, Process, User};
+use crate::process::{Lease, Options, Process, User};
 
 const BACKOFF: RetryPolicy =
     RetryPolicy::unlimited(Duration::from_millis(250), Duration::from_secs(30));
@@ -54,7 +54,7 @@ pub struct Supervisor {
     requests: mpsc::Sender<(ProcessState, oneshot::Sender<()>)>,
     user: OnceLock<User>,
     /// Set if the app runs only on the writer.
-    lease: OnceLock<watch::Receiver<()>>,
+    lease: OnceLock<Lease>,
     /// Otherwise a request to start it is ignored.
     may_run: AtomicBool,
 }
@@ -101,7 +101,7 @@ impl Supervisor {
     }
 
     /// From now on the app runs only between [`Supervisor::promote`] and [`Supervisor::stand_by`].
-    pub(crate) fn follow_writer(&self, lease: watch::Receiver<()>) {
+    pub(crate) fn follow_writer(&self, lease: Lease) {
         self.may_run.store(false, SeqCst);
         let _ = self.lease.set(lease);
     }

@@ -27,8 +27,9 @@ pub fn settings(config: &Config, app: &ApplicationConfig) -> Option<basic_direct
     let state_dir = config.node.data_dir.join("directories");
     let mut settings = basic_directories::Config::new(app.directories.clone(), state_dir);
     settings.ignore.clone_from(&app.ignore);
-    let url = database::settings(config, "").map(|database| database.url.to_string());
-    settings.database = url.and_then(|url| url.strip_prefix("sqlite:").map(Into::into));
+    settings.warns_of_databases = !crate::primary::replicates_sqlite_files(config, app);
+    let url = database::settings(config, "").map(|database| database.url);
+    settings.database = url.and_then(|url| url.sqlite_path().map(Into::into));
     Some(settings)
 }
 

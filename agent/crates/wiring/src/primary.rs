@@ -7,6 +7,7 @@ use std::time::Duration;
 use basic_agent_config::{ApplicationConfig, Config, RunOn, Topology};
 use basic_agent_control::rpc::Rpc;
 use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
+use basic_directories::Directories;
 use basic_membership::{Cluster, Member};
 use basic_primary::{Launcher, Primary};
 use basic_sql::{Membership, Stream};
@@ -111,6 +112,21 @@ pub fn open(
         }
     };
     Some((handle, task))
+}
+
+/// Passes on the SQLite files that the directories leave to page replication. Never returns.
+pub async fn follow_sqlite_files(primary: Primary, directories: Directories) {
+    let mut found = directories.databases();
+    loop {
+        let files = found.borrow_and_update().clone();
+        let names = files
+            .iter()
+            .map(|(directory, path)| format!("{directory}/{}", path.display()));
+        primary.set_sqlite_files(names.collect());
+        if found.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+    }
 }
 
 /// Holds the proxy's writes while there is no writer. Any node's app can serve them.

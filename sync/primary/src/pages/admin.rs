@@ -127,7 +127,7 @@ impl Primary {
                 Err(error) => Err(io::Error::other(error)),
             }
         };
-        let tables = blocking(restore)
+        let tables = blocking(move || store.while_leading(restore))
             .await
             .map_err(|error| error.next("nothing was changed"))?;
         permit.acknowledged().await?;

@@ -125,8 +125,7 @@ impl Copy {
             let directory = self.path.parent().unwrap_or(Path::new("."));
             fs::create_dir_all(directory)?;
             let file = tempfile::Builder::new()
-                .prefix(".basic-agent-")
-                .suffix("-journal")
+                .prefix(super::INCOMING)
                 .tempfile_in(directory)?;
             inherit(
                 file.as_file(),

@@ -49,15 +49,25 @@ impl Pursuer for Keeper {
             self.primary.until(|view| !view.app_runs).await;
         }
         self.primary.update(|view| view.local.is_copying = false);
+        let store = self.store.clone();
+        let turn = blocking(move || Ok(store.next_turn())).await?;
         self.load().await?;
+        let mut is_readable = true;
         if self.member().is_some_and(|member| member.led) {
-            self.capture().await?;
+            match self.capture().await {
+                Err(_) if matches!(goal, Goal::Follow { .. }) => is_readable = false,
+                captured => drop(captured?),
+            }
         }
-        self.observe(false);
+        if is_readable {
+            self.observe(false);
+        }
         match goal {
             Goal::Found => self.found().await,
             Goal::Lead => self.lead().await,
-            Goal::Follow { source, replace } => self.follow(source, *replace).await,
+            Goal::Follow { source, replace } => {
+                self.follow(source, *replace || !is_readable, turn).await
+            }
             Goal::Wait => {
                 self.primary.update(|view| view.local.failure = None);
                 sleep(UPKEEP_INTERVAL).await;
@@ -220,15 +230,16 @@ impl Keeper {
             (view.local.promoted, view.local.failure) = (view.term, None);
             view.election.prepared(version);
         });
+        let observer = Self::new(primary.clone(), self.store.clone());
         let keeping_up = async {
             loop {
                 sleep(UPKEEP_INTERVAL).await;
-                self.upkeep();
+                observer.upkeep();
             }
         };
         tokio::select! {
             error = self.keep_capturing() => return Err(error),
-            () = self.drain() => {}
+            () = observer.drain() => {}
             () = keeping_up => {}
         }
         let end = Log::at(self.capture().await?);
@@ -249,8 +260,8 @@ impl Keeper {
         Ok(())
     }
 
-    async fn keep_capturing(&self) -> Error {
-        let (primary, mut last) = (&self.primary, (0, Default::default()));
+    async fn keep_capturing(&mut self) -> Error {
+        let (primary, mut last) = (self.primary.clone(), (0, Default::default()));
         if !primary.0.config.has_files() {
             return pending().await;
         }
@@ -260,6 +271,14 @@ impl Keeper {
                 Ok(sequence) => sequence,
                 Err(error) => return error,
             };
+            // After a crash, a file that was forgotten would be taken for deleted.
+            let knows_files = self
+                .state
+                .as_ref()
+                .is_some_and(|state| state.files.keys().eq(&self.store.names()));
+            if !knows_files && let Err(error) = self.remember(|_| {}) {
+                return error;
+            }
             let interval = if sequence == last.0 {
                 TICK
             } else {
@@ -302,7 +321,7 @@ impl Keeper {
         primary.until(|view| !view.app_runs).await;
     }
 
-    async fn follow(&mut self, source: &str, replace: bool) -> Result<()> {
+    async fn follow(&mut self, source: &str, replace: bool, turn: u64) -> Result<()> {
         let primary = self.primary.clone();
         let lineage = primary
             .found(|view| view.peers.get(source)?.lineage.clone())
@@ -323,7 +342,7 @@ impl Keeper {
             return Ok(());
         };
         let receiving = bridged(stream, move |socket| {
-            transfer::receive(&store, socket, || applied.send_replace(()))
+            transfer::receive(&store, turn, socket, || applied.send_replace(()))
         });
         let noting = async {
             let mut stored: Option<tokio::time::Instant> = None;
@@ -374,7 +393,12 @@ impl Keeper {
         let has_tables = self.primary.view().local.contents == Some(Contents::Tables);
         let path = self.primary.0.config.sqlite_file();
         match self.member() {
-            Some(member) if is_related && !replace && member.lineage.can_follow(&log, lineage) => {
+            Some(member)
+                if is_related
+                    && !replace
+                    && member.lineage.can_follow(&log, lineage)
+                    && !self.may_be_ahead(&member, source) =>
+            {
                 return Ok(());
             }
             _ if state.is_saved && !replace => return Ok(()),
@@ -400,6 +424,19 @@ impl Keeper {
         })
         .await?;
         self.remember(|state| (state.member, state.is_saved) = (None, true))
+    }
+
+    /// Whether the sequence numbers may lie: this node's is stored only now and then, and a writer
+    /// that has crashed may have lost commits, or had its file put back to an earlier state.
+    fn may_be_ahead(&self, member: &Member, source: &str) -> bool {
+        let view = self.primary.view();
+        let theirs = view
+            .peers
+            .get(source)
+            .and_then(|peer| peer.log.as_ref())
+            .map_or(0, Log::total);
+        theirs.saturating_sub(self.store.sequence()) > CRASH_ADVANCE / 2
+            || !member.intact && !view.has_all_acknowledged(source)
     }
 
     /// Notes that the files are the source's as of some moment after this node began to follow it.

@@ -39,6 +39,14 @@ use crate::{Result, relay};
 /// Between a file's name and the time, in the name of its saved copy.
 const SAVED: &str = ".saved-";
 
+/// The start of the name of a file that is being received.
+const INCOMING: &str = ".basic-agent-";
+
+/// Whether a SQLite file in the app's directories is the agent's, and so stays local.
+pub(crate) fn is_own_file(name: &str) -> bool {
+    name.contains(INCOMING) || name.contains(SAVED) && name.ends_with('Z')
+}
+
 /// Sends pages to a standby until the connection ends.
 pub(crate) async fn serve(store: Arc<Store>, stream: Box<dyn Stream>) -> io::Result<()> {
     bridged(stream, move |socket| transfer::send(&store, socket)).await

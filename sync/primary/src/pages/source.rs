@@ -99,20 +99,21 @@ impl Source {
         })
     }
 
-    /// Whether the app has replaced or deleted one of the files.
+    /// Whether the app has replaced or deleted one of the files, or has died while it wrote the index.
     pub(super) fn is_stale(&self) -> bool {
         let files = [
             (&self.database, ""),
             (&self.tail.log, "-wal"),
             (&self.tail.shared, "-shm"),
         ];
-        !files.iter().all(|(file, suffix)| {
-            let both = file
-                .metadata()
-                .ok()
-                .zip(sibling(&self.path, suffix).metadata().ok());
-            both.is_some_and(|(open, named)| open.ino() == named.ino())
-        })
+        self.tail.index().is_err()
+            || !files.iter().all(|(file, suffix)| {
+                let both = file
+                    .metadata()
+                    .ok()
+                    .zip(sibling(&self.path, suffix).metadata().ok());
+                both.is_some_and(|(open, named)| open.ino() == named.ino())
+            })
     }
 
     /// Notes the commits since the last call under `sequence`, and returns whether there are any.

@@ -42,6 +42,8 @@ struct State {
     sequence: u64,
     /// Changes to the files are the app's, and count.
     is_leading: bool,
+    /// Only a receiver that began in this turn may change the files. The thread of a dropped one lingers.
+    turn: u64,
     /// The cluster's files. Each is `None` while it is closed.
     files: BTreeMap<String, Option<Arc<Source>>>,
 }
@@ -124,13 +126,45 @@ impl Store {
         Ok(())
     }
 
+    /// Ends the turn of every receiver, waits for its last update, and returns the new turn.
+    pub(super) fn next_turn(&self) -> u64 {
+        lock(&self.state).turn += 1;
+        let _access = self.read_access();
+        lock(&self.state).turn
+    }
+
+    /// Like [`Store::close`], for a receiver.
+    pub(super) fn close_in(&self, turn: u64) -> io::Result<RwLockWriteGuard<'_, ()>> {
+        let access = self.access.write().unwrap_or_else(PoisonError::into_inner);
+        if lock(&self.state).turn != turn {
+            return Err(ErrorKind::Interrupted.into());
+        }
+        self.close_sources();
+        Ok(access)
+    }
+
+    /// Runs `work` while the files are the app's, and keeps them from following another node meanwhile.
+    pub(super) fn while_leading<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let _access = self.read_access();
+        let is_leading = lock(&self.state).is_leading;
+        if is_leading {
+            work()
+        } else {
+            Err(io::Error::other("this node is no longer the writer"))
+        }
+    }
+
     /// Waits for all readers, and closes the files.
     pub(super) fn close(&self) -> RwLockWriteGuard<'_, ()> {
         let access = self.access.write().unwrap_or_else(PoisonError::into_inner);
+        self.close_sources();
+        access
+    }
+
+    fn close_sources(&self) {
         let mut state = lock(&self.state);
         state.files.values_mut().for_each(|source| *source = None);
         state.is_leading = false;
-        access
     }
 
     /// Notes all commits so far, also to files that were `found` in the directories, and makes them durable.

@@ -28,10 +28,13 @@ impl StrayWrites {
     }
 
     pub(super) fn problem(&self, now: Instant) -> Option<Error> {
-        let is_reported = |(bursts, last): &(u32, Instant)| *bursts >= BURSTS_MIN && now < *last + MEMORY;
+        let is_reported =
+            |(bursts, last): &(u32, Instant)| *bursts >= BURSTS_MIN && now < *last + MEMORY;
         let tables = self.0.iter().filter(|(_, seen)| is_reported(seen));
         let tables = Vec::from_iter(tables.map(|(table, _)| table.as_str()).take(20)).join(", ");
-        let message = format!("it is not the writer, but its app keeps changing {tables}, so work may run twice and updates may be lost");
+        let message = format!(
+            "it is not the writer, but its app keeps changing {tables}, so work may run twice and updates may be lost"
+        );
         let next = "move background work to [jobs], mark a GET that writes with [routes] access = \"write\", or set [app] run_on = \"writer\" or [database] topology = \"primary\"; add a table that is meant to be local to [database] exclude";
         (!tables.is_empty()).then(|| Error::new(Code::Advice, message).next(next))
     }
@@ -45,14 +48,23 @@ mod tests {
     fn only_a_table_that_keeps_changing_is_reported_and_only_for_a_while() {
         let (mut strays, start) = (StrayWrites::default(), Instant::now());
         for second in 0..9 {
-            strays.note(["migrated".to_owned()].into(), start + Duration::from_secs(second));
+            strays.note(
+                ["migrated".to_owned()].into(),
+                start + Duration::from_secs(second),
+            );
         }
         for minute in 0..3 {
             assert_eq!(strays.problem(start), None);
-            strays.note(["queue".to_owned()].into(), start + Duration::from_secs(60 * minute));
+            strays.note(
+                ["queue".to_owned()].into(),
+                start + Duration::from_secs(60 * minute),
+            );
         }
         let problem = strays.problem(start + BURST).unwrap();
-        assert!(problem.message.contains("keeps changing queue,"), "{problem}");
+        assert!(
+            problem.message.contains("keeps changing queue,"),
+            "{problem}"
+        );
         assert_eq!(strays.problem(start + 2 * MEMORY), None);
     }
 }

@@ -12,8 +12,8 @@ use tracing::{debug, info, warn};
 
 use super::bootstrap::Course;
 use super::lifecycle::{Event, Failure, GRACE, Size, Stage, pauses};
-use super::stray::StrayWrites;
 use super::schedule::Schedule;
+use super::stray::StrayWrites;
 use super::view::State;
 use super::{Database, lock};
 use crate::codec;
@@ -37,8 +37,8 @@ pub(super) struct Worker {
     /// Why the last delta of each peer failed.
     pull_failures: BTreeMap<String, Failure>,
     ids: Ids,
-strays: StrayWrites,
-pub(super) journal: Journal,
+    strays: StrayWrites,
+    pub(super) journal: Journal,
     schedule: Schedule,
     started: Instant,
     /// The view's `sink_tables`, as of the session.
@@ -71,8 +71,8 @@ impl Worker {
             session: None,
             pull_failures: BTreeMap::new(),
             ids: Ids::default(),
-strays: StrayWrites::default(),
-schedule: Schedule::new(now),
+            strays: StrayWrites::default(),
+            schedule: Schedule::new(now),
             started: now,
             sink_tables: None,
         }
@@ -420,7 +420,7 @@ schedule: Schedule::new(now),
             .collect();
         problems.extend(self.database.view().vote_problem());
         problems.extend(self.ids.problem.clone());
-problems.extend(self.strays.problem(now));
+        problems.extend(self.strays.problem(now));
         problems.extend(self.journal.problems());
         if let Some(Session { replica, size }) = &mut self.session {
             let head = &replica.head;

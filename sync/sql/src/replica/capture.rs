@@ -138,7 +138,7 @@ impl Replica {
         });
         let mut suspicious = false;
         for (table, changes) in tables {
-self.drained_tables.insert(table.label());
+            self.drained_tables.insert(table.label());
             let mut changes = changes.into_iter().flatten().peekable();
             while changes.peek().is_some() {
                 let page = changes.by_ref().take(PAGE_ROWS).collect();

@@ -93,8 +93,8 @@ pub(crate) struct Replica {
     uninserted: BTreeMap<u64, u64>,
     /// Outbox entries deleted since the last VACUUM.
     drained: u64,
-/// The tables that they were about, until the worker takes them.
-pub(crate) drained_tables: BTreeSet<String>,
+    /// The tables that they were about, until the worker takes them.
+    pub(crate) drained_tables: BTreeSet<String>,
     /// Date new rows by their capture, so that they lose a unique key to any row inserted meanwhile.
     pub(crate) postdates_inserts: bool,
     /// The number of withheld rows, unless it has changed since it was counted.
@@ -212,7 +212,7 @@ impl Replica {
             written: Default::default(),
             recent: Arc::default(),
             only: None,
-drained_tables: BTreeSet::new(),
+            drained_tables: BTreeSet::new(),
             postdates_inserts: false,
             conflict_count: None,
         };

@@ -29,6 +29,9 @@ pub use user::User;
 /// How long the last output may take once the reaper has exited.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The time of the last renewal.
+pub(crate) type Lease = watch::Receiver<tokio::time::Instant>;
+
 /// How a command is run.
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
@@ -37,7 +40,7 @@ pub(crate) struct Options {
     pub(crate) interrupt: bool,
     pub(crate) user: Option<User>,
     /// It is killed unless this keeps changing.
-    pub(crate) lease: Option<watch::Receiver<()>>,
+    pub(crate) lease: Option<Lease>,
 }
 
 impl Options {
@@ -87,6 +90,15 @@ impl Process {
             user,
             lease,
         } = options;
+        if lease
+            .as_ref()
+            .is_some_and(|lease| lease.borrow().elapsed() >= reaper::LEASE)
+        {
+            return Err(io::Error::other("this node may no longer be the writer"));
+        }
+        // The reaper may be killed together with the agent. This covers only the command's main process.
+        let orphaned = ["setpriv", "--pdeathsig=KILL", "--"].into_iter();
+        let dies_with_reaper = lease.is_some() && is_executable("setpriv");
         let (socket, theirs) = UnixStream::pair()?;
         let (reader, writer) = io::pipe()?;
         let (reading, output) = mpsc::channel(1);
@@ -106,6 +118,7 @@ impl Process {
             .args(lease.as_ref().map(|_| "--leased"))
             .arg("--")
             .args(user.iter().flat_map(User::prefix))
+            .args(orphaned.filter(|_| dies_with_reaper))
             .args(words)
             .env_clear()
             .envs(inherited)

@@ -1,5 +1,6 @@
 //! Configuration tests: error messages and source precedence.
 
+mod application;
 mod collection_refusals;
 mod collections;
 mod database;

@@ -83,7 +83,10 @@ impl Worker {
         if changed {
             let entries = self.replica()?.capture()?;
             self.schedule.note_drain(entries, self.now());
-            let (tables, view) = (std::mem::take(&mut self.replica()?.drained_tables), self.database.view());
+            let (tables, view) = (
+                std::mem::take(&mut self.replica()?.drained_tables),
+                self.database.view(),
+            );
             if view.own.writer().is_some() && !view.is_writer() && !view.config.writes_anywhere {
                 self.strays.note(tables, now);
             }

@@ -1,0 +1,90 @@
+//! Directories, placement, jobs, and topology `primary`.
+
+use super::super::{RunOn, Topology};
+use super::Given;
+
+#[test]
+fn a_schedule_follows_its_time_zone_and_is_due_once_when_the_clocks_go_back() {
+    let file =
+        "[jobs.a]\ncommand = [\"a\"]\nschedule = \"30 2 * * *\"\ntime_zone = \"Europe/Berlin\"";
+    let loaded = Given::nothing().file(file).load().unwrap();
+    let job = &loaded.application().jobs["a"];
+    let first = job
+        .due_after("2026-10-24T12:00:00Z".parse().unwrap())
+        .unwrap();
+    assert_eq!(first.to_string(), "2026-10-25T00:30:00Z");
+    assert_eq!(
+        job.due_after(first).unwrap().to_string(),
+        "2026-10-26T01:30:00Z"
+    );
+    assert!(loaded.config.database.require_majority);
+}
+
+#[test]
+fn sqlite_pages_imply_the_writer_which_needs_no_stride() {
+    let file = "[database]\ntopology = \"primary\"\nurl = \"sqlite:app.db\"";
+    let loaded = Given::nothing().file(file).load().unwrap();
+    let database = &loaded.config.database;
+    assert_eq!(loaded.application().run_on, RunOn::Writer);
+    assert!(database.replicates_pages() && database.primary().is_none() && !database.id_stride);
+    assert_eq!(database.topology, Topology::Shared);
+}
+
+#[test]
+fn directories_keep_their_names_in_a_written_file() {
+    for directories in [r#"["/srv/a b/uploads/"]"#, r#"{ uploads = "/srv/media" }"#] {
+        let loaded = Given::nothing()
+            .file(format!("[app]\ndirectories = {directories}"))
+            .load()
+            .unwrap();
+        assert!(loaded.application().directories.contains_key("uploads"));
+        let written = Given::nothing().file(loaded.to_file()).load().unwrap();
+        assert_eq!(written.application(), loaded.application());
+    }
+}
+
+#[test]
+fn settings_that_cannot_work_are_refused_with_the_reason() {
+    let primary = "[database]\ntopology = \"primary\"\n";
+    for (file, reason) in [
+        (
+            "[app]\ndirectories = [\"/a\", \"/a/b\"]",
+            "outside the other",
+        ),
+        (
+            "[app]\ndirectories = [\"/a/x\", \"/b/x\"]",
+            "only directory with its name",
+        ),
+        ("[jobs.a]\nschedule = \"@daily\"", "every job needs"),
+        (
+            "[jobs.a]\ncommand = [\"a\"]\nschedule = \"0 0 31 2 *\"",
+            "cron expression",
+        ),
+        (
+            "[jobs.a]\ncommand = [\"a\"]\ntime_zone = \"Mars/Base\"",
+            "time zone",
+        ),
+        (
+            "[app]\nrun_on = \"writer\"\n[database]\nwrites = \"anywhere\"",
+            "one writer",
+        ),
+        (
+            "[database]\ndata_dir = \"/a\"",
+            "unless [database] topology",
+        ),
+        (
+            &format!("{primary}url = \"mysql://a@localhost/b\""),
+            "url and data_dir",
+        ),
+        (
+            &format!("{primary}url = \"mysql://a@10.0.0.1/b\"\ndata_dir = \"/a\""),
+            "loopback",
+        ),
+    ] {
+        let problems = Given::nothing().file(file).problems();
+        assert!(
+            problems.len() == 1 && problems[0].contains(reason),
+            "{file}: {problems:?}"
+        );
+    }
+}
