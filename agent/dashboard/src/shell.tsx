@@ -3,6 +3,7 @@ import {
   Bell,
   Braces,
   Cable,
+  CalendarClock,
   ChartLine,
   Database,
   FileCog,
@@ -38,6 +39,7 @@ import { Configuration } from "./views/config/list";
 import { Data } from "./views/data";
 import { DatabaseView } from "./views/database";
 import { Directories } from "./views/directories";
+import { Jobs } from "./views/jobs";
 import { Links } from "./views/links";
 import { Logs } from "./views/logs";
 import { Migration } from "./views/migration";
@@ -55,6 +57,7 @@ type View = { id: string; title: Message; icon: IconNode; section?: Message } & 
 const VIEWS: View[] = [
   { id: "overview", title: "Overview", icon: LayoutDashboard, OfCluster: Overview, section: "Cluster" },
   { id: "nodes", title: "Nodes", icon: Server, OfCluster: Nodes },
+  { id: "jobs", title: "Jobs", icon: CalendarClock, OfCluster: Jobs },
   { id: "migration", title: "Traffic split", icon: Split, OfCluster: Migration },
   { id: "links", title: "Links", icon: Cable, OfCluster: Links },
   { id: "data", title: "Documents", icon: Braces, OfTenant: Data, section: "Data" },

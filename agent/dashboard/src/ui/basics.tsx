@@ -11,9 +11,9 @@ export interface Parent {
 }
 
 const TONES = {
-  good: "active connected ready applied released completed joined returned app-healthy",
+  good: "active connected ready applied released completed joined returned app-healthy succeeded",
   warn: "warning warn suspect suspected draining maintenance leaving ejected pending paused waiting retrying conflict",
-  bad: "error disconnected failed unhealthy app-unhealthy firing blocked unreachable unavailable aborted circuit-open",
+  bad: "error disconnected failed unhealthy app-unhealthy firing blocked unreachable unavailable aborted circuit-open timed-out",
   info: "joining catching-up starting copying gray running operator writer current",
 };
 
