@@ -106,9 +106,7 @@ impl Setting for PrivateUrl {
     }
 
     fn to_redacted_toml(&self) -> Value {
-        let (url, path) = (self.expose(), self.0.path_and_query());
-        let mask = if path == "/" { "" } else { "***" };
-        format!("{}/{mask}", &url[..url.len() - path.len()]).into()
+        self.0.to_redacted_toml()
     }
 }
 

@@ -169,12 +169,26 @@ impl Setting for WebhookUrl {
         "an http or https URL without a user name, such as \"http://127.0.0.1:9000/events\"";
 
     fn from_text(text: &str) -> Result<Self, ValueError> {
-        Self::parse(text).ok_or_else(|| ValueError::malformed::<Self>(text))
+        let shown = text
+            .split_once('?')
+            .map_or(text.to_owned(), |(start, _)| format!("{start}?***"));
+        Self::parse(text).ok_or_else(|| ValueError::malformed::<Self>(&shown))
     }
 
     fn to_text(&self) -> String {
         let scheme = if self.https { "https" } else { "http" };
         format!("{scheme}://{}{}", self.authority, self.path_and_query)
+    }
+
+    /// Receivers put tokens in the path as well as in the query.
+    fn to_redacted_toml(&self) -> Value {
+        let scheme = if self.https { "https" } else { "http" };
+        let mask = if self.path_and_query == "/" {
+            ""
+        } else {
+            "***"
+        };
+        format!("{scheme}://{}/{mask}", self.authority).into()
     }
 }
 

@@ -268,3 +268,11 @@ fn a_secret_that_is_written_takes_the_place_of_the_one_before() {
     }
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 1, "no draft is left");
 }
+
+#[test]
+fn tokens_in_the_urls_of_hooks_and_sinks_are_not_shown() {
+    let file = "[events]\nwebhook = \"http://a/XYZ\"\n[sinks.b]\nurl = \"http://b/?token=XYZ\"\nsource = \"collection:b\"";
+    let loaded = Given::nothing().file(file).load().unwrap();
+    assert!(!format!("{} {}", loaded.to_toml(true), loaded.to_json(false)).contains("XYZ"));
+    assert_eq!(loaded.to_file().matches("XYZ").count(), 2);
+}

@@ -12,8 +12,8 @@ pub(super) const MASK: &str = "***";
 /// Each alternative captures the secret. Closing quotes are optional, because the line may be truncated.
 const SECRETS: &str = r#"(?xi-u)
     (?: pass(?:word|wd|phrase) | [_-]pass | pwd | secret | token | credentials? | session[_-]?id
-      | (?:api|access|private)[_-]?key | (?u:密码|令牌) )
-      (?: [_-]?(?:hash|key|confirmation) | \d )? \\*["']? \s* (?: => | [:=] | (?u:：) ) \s* \[?
+      | (?:api|app|access|auth|encryption|master|private|signing)[_-]?key | [_-]salt | (?u:密码|令牌) )
+      (?: [_-]?(?:hash|key(?:[_-]?base)?|confirmation) | \d )? \\*["']? \s* (?: => | [:=] | (?u:：) ) \s* \[?
       (?: "((?:[^"\\]|\\.)*) | '((?:[^'\\]|\\.)*) | \\"(.*?)(?:\\"(?:[,}\s]|$)|$) | ([^\s&"]+) )
   | (?:authorization|cookie) \\*["']? \s* [:=] [\s\[\\"']* ([^"']+)
   | (?: \bbearer | --password | --token | identified\ by ) \s+ ([^\s"]+|"[^"]*"?)
@@ -22,8 +22,9 @@ const SECRETS: &str = r#"(?xi-u)
   | \w : ([^\s"]+) @ (?:tcp|unix) \(                # a Go DSN
   | PRIVATE\ KEY----- (.+)
   | (?-i: ( \beyJ[\w-]+\.[\w.-]+                    # a JSON Web Token
-          | \$(?:2[aby]|argon2i?d?)\$[^\s"']+       # a password hash
-          | \b(?:bat_|ba1\.|whsec_)[\w.+/=-]{16,}   # our own tokens and signing keys
+          | \$(?:2[aby]|argon2i?d?|[156PHy])\$[^\s"']+ # a password hash, ...
+          | \b(?:pbkdf2|scrypt|SCRAM-SHA-256)[\w:]*\$[^\s"']+ # ... also Django's, Flask's and PostgreSQL's
+          | \b(?:bat_|ba1\.|bl1\.|whsec_)[\w.+/=-]{16,}   # our own tokens and signing keys
           | ^[A-Za-z0-9+/]{64}$ ) )                 # a line of a PEM file
 "#;
 
@@ -56,10 +57,12 @@ pub(super) fn level(line: &str) -> LogLevel {
     const NAMES: [(LogLevel, &[&str]); 4] = [
         (LogLevel::Info, &["info", "notice"]),
         (LogLevel::Debug, &["debug", "trace"]),
-        (LogLevel::Warn, &["warn", "warning"]),
+        (LogLevel::Warn, &["warn", "warning", "wrn"]),
         (
             LogLevel::Error,
-            &["error", "fatal", "panic", "crit", "critical", "severe"],
+            &[
+                "error", "err", "fatal", "panic", "crit", "critical", "severe",
+            ],
         ),
     ];
     let line = line
@@ -67,7 +70,8 @@ pub(super) fn level(line: &str) -> LogLevel {
         .map_or(line, |(_, value)| value);
     line[..line.floor_char_boundary(100)]
         .split(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '/' | '_'))
-        .filter(|word| word.len() >= 4)
+        // In lower case, `err` is the name of a field.
+        .filter(|word| word.len() >= 4 || matches!(*word, "ERR" | "WRN"))
         .find_map(|word| {
             NAMES
                 .iter()
@@ -97,6 +101,10 @@ mod tests {
             ("dsn root:***@tcp(db:3306)/app", "p:/ss"),
             ("VALUES ('li','***')", "$2a$10$abc/def"),
             ("got *** back", "eyJhbGci.eyJzdWIi.c2ln"),
+            ("link add ***", "bl1.0123456789abcdefgh"),
+            ("SECRET_KEY_BASE=*** APP_KEY=***", "abc"),
+            ("('li', '***')", "pbkdf2_sha256$600000$salt$YWJj"),
+            ("user_pass is ***", "$P$Babcdefgh"),
             ("join ***", "ba1.0123456789abcdefgh"),
             ("用户 密码：*** 登录", "口令123"),
             ("secret=\"***", "cut off"),
@@ -123,6 +131,8 @@ mod tests {
             level("2026/01/31 12:00:00 [error] no info"),
             LogLevel::Error
         );
+        assert_eq!(level("12:00 ERR no disk"), LogLevel::Error);
+        assert_eq!(level("saved err=nil"), LogLevel::Info);
         assert_eq!(level("GET /error 200"), LogLevel::Info);
     }
 }

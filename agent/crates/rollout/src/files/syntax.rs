@@ -222,7 +222,10 @@ fn properties(content: &[u8]) -> Result<Value, SyntaxError> {
         (Err(_), _) => content.iter().copied().map(char::from).collect(),
     };
     // The library rejects the surrogate pairs that Java writes for emoji, and takes a BOM to mean UTF-8.
-    let text = format!("\u{feff}{}", SURROGATE.replace_all(&text, r"\uFFFD"));
+    let text = format!(
+        "\u{feff}{}",
+        SURROGATE.replace_all(&without_comments(&text), r"\uFFFD")
+    );
     let pairs = java_properties::read(text.as_bytes()).map_err(|error| {
         let line = error.line_number().unwrap_or(1);
         let before = text[BOM.len()..]
@@ -236,6 +239,26 @@ fn properties(content: &[u8]) -> Result<Value, SyntaxError> {
         }
     })?;
     Ok(pairs.into_iter().collect())
+}
+
+/// The library would check the escapes in comments, which Java does not. Line numbers stay the same.
+fn without_comments(text: &str) -> String {
+    let mut continues = false;
+    let keep = |line| {
+        let content = str::trim_end_matches(line, ['\r', '\n']);
+        let is_comment = !continues
+            && content
+                .trim_start_matches([' ', '\t', '\x0c'])
+                .starts_with(['#', '!'])
+            && !content.contains('\r');
+        continues = !is_comment && (content.len() - content.trim_end_matches('\\').len()) % 2 == 1;
+        if is_comment {
+            &line[content.len()..]
+        } else {
+            line
+        }
+    };
+    text.split_inclusive('\n').map(keep).collect()
 }
 
 fn from_toml(value: &toml_edit::Value) -> Value {
@@ -310,6 +333,8 @@ mod tests {
     #[test]
     fn properties_may_be_latin_1_but_not_utf_16() {
         assert_eq!(properties(b"a=Zo\xeb").unwrap(), json!({"a": "Zoë"}));
+        let commented = properties(b"#dir=D:\\upload\r\n ! C:\\users\\\na=1\\\n#2");
+        assert_eq!(commented.unwrap(), json!({"a": "1#2"}));
         let error = properties(b"\xff\xfea\0=\0b\0").unwrap_err();
         assert!(error.to_string().contains("not UTF-8"), "{error}");
     }

@@ -164,6 +164,16 @@ impl From<mysql_async::Error> for Error {
             _ if error.message.contains("max_allowed_packet") => Code::TooLarge,
             _ => Code::Other,
         };
+        // SIGNAL's message may hold any value.
+        if error.code == 1644 || error.state.starts_with("45") {
+            return Self::new(
+                code,
+                format!(
+                    "a trigger or routine raised an error (SQLSTATE {})",
+                    error.state
+                ),
+            );
+        }
         // Other messages may quote a row's value, which comes before the name of its key or column.
         let text = &error.message;
         let names_only = !matches!(error.code, 1062 | 1586)

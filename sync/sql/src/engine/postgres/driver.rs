@@ -235,6 +235,11 @@ impl From<tokio_postgres::Error> for Error {
             (_, "23") => Code::Constraint,
             _ => Code::Other,
         };
+        // A routine's own message may hold any value.
+        if error.routine() == Some("exec_stmt_raise") || state.starts_with("P0") {
+            return Self::new(code, format!("a trigger or function raised an error (SQLSTATE {state})"))
+                .next("the database server's log has its message; correct the routine, or the rows that it rejects");
+        }
         // Data exceptions quote the offending value.
         let mut parts = error
             .message()
