@@ -14,7 +14,7 @@ import shlex
 import shutil
 import sys
 import tomllib
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from http.cookies import SimpleCookie
 from pathlib import Path
@@ -22,6 +22,7 @@ from urllib.parse import urlencode, urlsplit
 
 import pytest
 
+from managed import kill_host
 from support import BINARIES, SCRIPTS, repeating, request, run, wait
 from test_django import MODELS, Project
 from writer_app import writer_hosts
@@ -240,8 +241,20 @@ def test_gitea(gitea, directory):
     check(second)
     push(second, "four")
     check(first)
-    assert set(titles) <= set(first.db.column("SELECT name FROM issue"))
-    scheduled = first.db.column(
+
+    # A push that the crash interrupts must leave a repository that accepts the next one.
+    def keep_pushing():
+        with suppress(AssertionError):
+            return push(third, secrets.token_hex(4))
+        return False
+
+    with repeating(keep_pushing), kill_host(hosts, first, None):
+        wait(lambda: client.send(third, "/api/healthz").expect(200))
+    hosts.wait_redundant()
+    check(second)
+    writer = hosts.roles()[0]
+    assert set(titles) <= set(writer.db.column("SELECT name FROM issue"))
+    scheduled = writer.db.column(
         "SELECT created_unix FROM notice WHERE description LIKE '%ranches%'"
     )
     assert len(scheduled) == len(set(scheduled)) > 1
