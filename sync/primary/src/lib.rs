@@ -171,7 +171,7 @@ impl Primary {
             } else {
                 return tracing::error!("cannot listen on the loopback interface");
             }
-            std::future::pending().await
+            std::future::pending::<()>().await;
         });
         let has_server = self.0.config.has_server();
         tokio::select! {

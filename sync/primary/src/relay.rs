@@ -58,7 +58,7 @@ impl Primary {
             match outcome {
                 Ok(accepted) => break accepted,
                 Err(error) if previous.is_none() => {
-                    warn!(%error, next = error.next, "the database relay cannot start")
+                    warn!(%error, next = error.next, "the database relay cannot start");
                 }
                 Err(_) => {}
             }
@@ -344,7 +344,7 @@ async fn forward_requests(from: impl AsyncRead + Unpin, mut to: impl AsyncWrite 
     if forward(from, &mut to).await.is_err() {
         let _ = to.shutdown().await;
     }
-    std::future::pending().await
+    std::future::pending::<()>().await;
 }
 
 /// Sends the error in place of the server's first packet.

@@ -154,7 +154,7 @@ impl Placement {
                     sleep(SILENCE_MIN).await;
                 }
             }
-            std::future::pending().await
+            std::future::pending::<()>().await;
         };
         tokio::select! {
             () = renewing => {}

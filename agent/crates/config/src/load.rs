@@ -164,6 +164,8 @@ struct Reader {
     /// Keys with a refused value, which are not worth comparing with others.
     faulty: Vec<KeyId>,
     is_witness: bool,
+    /// SQLite is replicated by pages.
+    has_pages: bool,
     application: ApplicationConfig,
 }
 
@@ -313,7 +315,7 @@ impl Reader {
             collections: self.tables(&schema::COLLECTIONS, Self::collection_settings),
             routes: self.tables(&schema::ROUTES, Self::route_settings),
             files: self.tables(&schema::files::FILES, Self::file_settings),
-            sinks: self.sinks(),
+            sinks: self.sinks(self.has_pages),
         }
     }
 

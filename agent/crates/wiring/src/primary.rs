@@ -100,7 +100,7 @@ pub fn open(
                 primary.set_membership(membership(&cluster, needs_app));
                 primary.set_isolation(None);
             }
-            std::future::pending().await
+            std::future::pending::<()>().await;
         };
         tokio::select! {
             // The members must be known before the node decides whether it is alone.
@@ -155,7 +155,7 @@ fn membership(cluster: &Cluster, needs_app: bool) -> Membership {
     Membership {
         others: database::others(cluster),
         accepting: own.is_some_and(|own| {
-            !own.directive.drain && !own.directive.failed && !(needs_app && has_failed(own))
+            !(own.directive.drain || own.directive.failed || needs_app && has_failed(own))
         }),
         ..Membership::default()
     }

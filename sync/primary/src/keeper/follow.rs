@@ -119,7 +119,7 @@ impl Keeper {
                 return Ok(Previous::Unique);
             }
             self.amend(server.engine.directory(), |member| {
-                (member.lineage, member.led) = (lineage.clone(), false)
+                (member.lineage, member.led) = (lineage.clone(), false);
             })?;
             let upstream = self.upstream.local_addr()?.port();
             link.with(|session| async move { session.follow(upstream).await })

@@ -150,7 +150,7 @@ impl Keeper {
             }
             self.primary.update(|view| {
                 view.local
-                    .restamp(|stamp| stamp.confirmation = confirmation.clone())
+                    .restamp(|stamp| stamp.confirmation = confirmation.clone());
             });
             self.primary
                 .until(|view| wanted(view).as_ref() != Some(&confirmation))

@@ -200,7 +200,11 @@ impl Keeper {
 
     async fn close(&self) -> Result<()> {
         let store = self.store.clone();
-        blocking(move || Ok(drop(store.close()))).await
+        blocking(move || {
+            drop(store.close());
+            Ok(())
+        })
+        .await
     }
 
     async fn found(&mut self) -> Result<()> {
@@ -334,7 +338,7 @@ impl Keeper {
             state
                 .member
                 .iter_mut()
-                .for_each(|member| member.led = false)
+                .for_each(|member| member.led = false);
         })?;
         let (store, (applied, mut rounds)) = (self.store.clone(), watch::channel(()));
         let Ok(stream) = primary.open(source, Purpose::Replicate).await else {
@@ -453,7 +457,7 @@ impl Keeper {
         })?;
         self.upkeep();
         self.primary.update(|view| {
-            (view.local.failure, view.local.is_copying, view.adoption) = (None, false, None)
+            (view.local.failure, view.local.is_copying, view.adoption) = (None, false, None);
         });
         Ok(())
     }

@@ -35,7 +35,7 @@ fn replicate(writer: &Store, standby: &Store, mut work: impl FnMut() -> bool) {
         scope.spawn(|| transfer::send(writer, &near));
         let receiving = scope.spawn(|| {
             transfer::receive(standby, standby.next_turn(), &far, move || {
-                applied.send(standby.sequence()).unwrap()
+                applied.send(standby.sequence()).unwrap();
             })
         });
         while work() {
@@ -109,7 +109,7 @@ fn commits_are_found_after_a_restart_of_the_log_unless_they_were_overwritten() {
         app.execute_batch(&format!(
             "INSERT INTO t (body) VALUES (randomblob({bytes}))"
         ))
-        .unwrap()
+        .unwrap();
     };
     let restart = || app.execute_batch("PRAGMA wal_checkpoint(RESTART)").unwrap();
     app.execute_batch(SCHEMA).unwrap();

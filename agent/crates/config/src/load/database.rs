@@ -64,6 +64,7 @@ impl Reader {
             ),
             _ => {}
         }
+        self.has_pages = config.replicates_pages();
         if self.application.needs_writer() {
             self.fence_writer(&mut config);
         }

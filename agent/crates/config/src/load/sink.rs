@@ -22,7 +22,7 @@ const PRESETS: [(&str, u16, &str); 8] = [
 ];
 
 impl Reader {
-    pub(super) fn sinks(&mut self) -> BTreeMap<String, SinkSettings> {
+    pub(super) fn sinks(&mut self, has_pages: bool) -> BTreeMap<String, SinkSettings> {
         let has_database = self
             .assignments
             .iter()
@@ -30,6 +30,12 @@ impl Reader {
         let sinks = self.tables(&keys::SINKS, |reader| {
             let sink = reader.sink(has_database)?;
             reader.check_sink(&sink, has_database);
+            if has_pages && matches!(sink.source, SinkSource::Table(_)) {
+                reader.refuse_sink(
+                    "source",
+                    "a table needs triggers, which SQLite with topology \"primary\" does not have",
+                );
+            }
             Some(sink)
         });
         sinks

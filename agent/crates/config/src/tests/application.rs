@@ -69,6 +69,10 @@ fn settings_that_cannot_work_are_refused_with_the_reason() {
             "one writer",
         ),
         (
+            &format!("{primary}url = \"sqlite:a\"\n[sinks.user-service]"),
+            "needs triggers",
+        ),
+        (
             "[database]\ndata_dir = \"/a\"",
             "unless [database] topology",
         ),
