@@ -36,7 +36,7 @@ pytestmark = pytest.mark.engines("mariadb", "postgres")
 TRUST = [f"host {database} postgres 10.0.0.0/24 trust" for database in ("all", "replication")]
 # The durability that the agent configures.
 SEMI_SYNC = """--log-bin=binlog --binlog-format=ROW --log-slave-updates --sync-binlog=1
-    --relay-log=relay --sync-relay-log=1 --slave-parallel-threads=4
+    --relay-log=relay --slave-parallel-threads=4
     --rpl-semi-sync-slave-enabled --skip-name-resolve
     --rpl-semi-sync-master-wait-point=AFTER_SYNC --rpl-semi-sync-master-timeout=3600000""".split()
 

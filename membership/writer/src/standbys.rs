@@ -185,7 +185,12 @@ mod tests {
         let (writer, standby) = (Node::new("w", 1), Node::new("s", 2));
         let set = BTreeSet::from([standby]);
         let version = Version::founded(None, &writer, 1);
-        let record = Record { version, writer, standbys: BTreeSet::new(), phase: Phase::Open };
+        let record = Record {
+            version,
+            writer,
+            standbys: BTreeSet::new(),
+            phase: Phase::Open,
+        };
         let mut standbys = Standbys::new();
         let mut step = |written: u32, received: u32, confirmation: &Confirmation| {
             let report = |id, end| Report {
@@ -196,12 +201,24 @@ mod tests {
                 confirmation: confirmation.clone(),
                 ..Report::default()
             };
-            let reports = Reports::from([("w".to_owned(), report(1, written)), ("s".to_owned(), report(2, received))]);
-            let scene = Scene { now: Instant::now(), quorum: &Quorum::default(), record: &record, reports: &reports, own: &reports["w"] };
+            let reports = Reports::from([
+                ("w".to_owned(), report(1, written)),
+                ("s".to_owned(), report(2, received)),
+            ]);
+            let scene = Scene {
+                now: Instant::now(),
+                quorum: &Quorum::default(),
+                record: &record,
+                reports: &reports,
+                own: &reports["w"],
+            };
             (standbys.step(&scene, false), standbys.confirmation(&record))
         };
         let required = Confirmation::ByOneOf(set.clone());
-        assert_eq!(step(1, 1, &Confirmation::NotRequired), (None, required.clone()));
+        assert_eq!(
+            step(1, 1, &Confirmation::NotRequired),
+            (None, required.clone())
+        );
         assert_eq!(step(5, 1, &required).0, None, "writes 1 to 4 did not wait");
         assert_eq!(step(9, 5, &required).0, Some(set));
     }
