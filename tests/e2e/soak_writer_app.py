@@ -159,3 +159,20 @@ def test_the_app_follows_the_writer_of_rows_or_of_a_server(engine, directory):
         hosts.wait_redundant()
         history.check(hosts if engine == "sqlite" else [host.own() for host in hosts])
         assert journal.lines("overlaps") == [] and len(journal.lines("app")) == 4
+
+
+def test_a_file_that_becomes_a_database_and_is_renamed_leaves_nothing_behind(hosts):
+    for host in hosts:
+        host.files = host.config.with_name("files")
+        host.files.mkdir()
+        host.settings["app"]["directories"] = [str(host.files)]
+    hosts.start(*ITEMS)
+    writer = hosts[0]
+    draft = writer.files / "draft"
+    draft.touch()
+    wait(lambda: all((host.files / "draft").exists() for host in hosts))
+    writer.each(f"VACUUM INTO '{draft}'")
+    draft.rename(writer.files / "export.db")
+    for host in hosts:
+        wait(lambda h=host: (h.files / "export.db").exists() and not (h.files / "draft").exists())
+    wait(writer.cli, "directories verify")
