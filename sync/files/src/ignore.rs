@@ -4,7 +4,7 @@ use wildmatch::WildMatch;
 
 use crate::entry::parents;
 
-/// Starts the name of a file that is still being received.
+/// Starts the name of a file that is still being received. Page replication uses it too, at any depth.
 pub(crate) const STAGING_PREFIX: &str = ".basic-agent-incoming-";
 
 #[derive(Clone)]
@@ -31,7 +31,8 @@ impl Ignore {
 
     /// Whether the path or a directory above it is ignored.
     pub(crate) fn covers(&self, key: &[u8], is_directory: bool) -> bool {
-        key.starts_with(STAGING_PREFIX.as_bytes())
+        let name = key.rsplit(|byte| *byte == b'/').next().unwrap_or(key);
+        name.starts_with(STAGING_PREFIX.as_bytes())
             || key == b"lost+found"
             || self.0.iter().any(|pattern| {
                 pattern.matches(key, is_directory)

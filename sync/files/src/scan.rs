@@ -167,7 +167,12 @@ impl Tree {
         let root = self.root.open()?;
         for item in Dir::read_from(&root)? {
             let item = item?;
-            if (item.file_name().to_bytes()).starts_with(STAGING_PREFIX.as_bytes()) {
+            // Those with a longer name belong to page replication, which may be running.
+            let rest = item
+                .file_name()
+                .to_bytes()
+                .strip_prefix(STAGING_PREFIX.as_bytes());
+            if rest.is_some_and(|rest| rest.iter().all(u8::is_ascii_hexdigit)) {
                 let _ = rustix::fs::unlinkat(&root, item.file_name(), AtFlags::empty());
             }
         }

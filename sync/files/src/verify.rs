@@ -1,16 +1,21 @@
 //! Checks the content of every file against the index.
 
 use std::io;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
 use utoipa::ToSchema;
 
 use crate::entry::{Content, display};
+use crate::peers::Link;
 use crate::scan::{Reason, read_content};
 use crate::tree::Tree;
 use crate::{Directories, codec};
 
+const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const CORRUPT_LISTED: usize = 100;
 
 /// The result of reading one directory on one node.
@@ -36,9 +41,25 @@ impl Directories {
     pub async fn verify(&self, repair: bool) -> io::Result<Vec<DirectoryCheck>> {
         if repair {
             self.check_all(true).await?;
+            // Until then, the peers would judge by the sessions that the repair has ended.
+            let _ = timeout(RESUME_TIMEOUT, self.await_new_sessions()).await;
             self.catch_up().await;
         }
         self.check_all(false).await
+    }
+
+    async fn await_new_sessions(&self) {
+        let is_resumed = |tree: &Tree| {
+            let links = self.0.links.borrow().clone();
+            let mut linked = links.iter().filter(|(_, link)| matches!(link, Link::Up(_)));
+            linked.all(|(node, _)| {
+                tree.index().summary.cursors.contains_key(node)
+                    || tree.progress.borrow().lacking.contains(node)
+            })
+        };
+        while !self.0.trees.iter().all(|tree| is_resumed(tree)) {
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     async fn check_all(&self, repair: bool) -> io::Result<Vec<DirectoryCheck>> {

@@ -93,8 +93,11 @@ impl Loaded {
             for (name, effective) in self.origins.in_family(family) {
                 text.push_str(&format!("\n{}\n", family.header(name)));
                 for effective in effective.iter().filter(|e| e.origin != Origin::Default) {
-                    text.push_str(&line(effective));
-                    text.push('\n');
+                    text.push_str(&format!(
+                        "{} = {}\n",
+                        effective.key.id().name,
+                        effective.unredacted
+                    ));
                 }
             }
         }

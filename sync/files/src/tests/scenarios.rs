@@ -109,6 +109,16 @@ async fn the_loser_of_a_conflict_is_kept_and_can_be_restored() {
     let cluster = Cluster::start(3).await;
     cluster.upload(0, "page", "first").await;
     cluster.isolate(&[0]);
+    let is_cut = || {
+        let progress = cluster.node(0).0.trees[0]
+            .progress
+            .borrow()
+            .followers
+            .values()
+            .all(|follower| follower.lost.is_some());
+        progress && cluster.node(0).0.links.borrow().is_empty()
+    };
+    until("the connections have ended", is_cut).await;
     assert_eq!(
         cluster.upload(0, "page", "earlier").await,
         Outcome::Isolated

@@ -39,8 +39,8 @@ use crate::{Result, relay};
 /// Between a file's name and the time, in the name of its saved copy.
 const SAVED: &str = ".saved-";
 
-/// The start of the name of a file that is being received.
-const INCOMING: &str = ".basic-agent-";
+/// The start of the name of a file that is being received. The replicated directories ignore it.
+const INCOMING: &str = ".basic-agent-incoming-pages-";
 
 /// Whether a SQLite file in the app's directories is the agent's, and so stays local.
 pub(crate) fn is_own_file(name: &str) -> bool {

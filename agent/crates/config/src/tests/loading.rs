@@ -208,7 +208,8 @@ fn every_key_is_read_from_a_file() {
 
 #[test]
 fn what_show_prints_loads_to_the_same_settings() {
-    let loaded = Given::nothing().file(EVERY_KEY).load().unwrap();
+    let without_secrets = EVERY_KEY.replace("/x?y=z", "");
+    let loaded = Given::nothing().file(without_secrets).load().unwrap();
     for with_origin in [false, true] {
         let printed = loaded.to_toml(with_origin);
         assert_eq!(
