@@ -106,7 +106,8 @@ fn follow(tree: &Tree) -> io::Result<()> {
         let mut is_complete = true;
         for (key, change) in &work.changes {
             if record(tree, key, *change, work.is_awaited, &mut is_complete)? {
-                let burst = burst.get_or_insert_with(|| Burst::new(work.began, files_before));
+                let first = work.first_removal.unwrap_or_else(Instant::now);
+                let burst = burst.get_or_insert_with(|| Burst::new(first, files_before));
                 burst.add(key, change.ticket);
             }
         }

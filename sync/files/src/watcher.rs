@@ -58,8 +58,8 @@ pub(crate) struct Change {
 /// The changes up to a ticket.
 pub(crate) struct Work {
     pub(crate) ticket: u64,
-    /// When the first of them was noticed.
-    pub(crate) began: Instant,
+    /// When the first removal among them was noticed.
+    pub(crate) first_removal: Option<Instant>,
     /// In the order of their last events.
     pub(crate) changes: Vec<(Key, Change)>,
     pub(crate) is_awaited: bool,
@@ -81,6 +81,7 @@ struct State {
     directories: HashMap<i32, Key>,
     changes: HashMap<Key, Change>,
     first_change: Option<Instant>,
+    first_removal: Option<Instant>,
     /// Files that were written and not closed yet.
     open: HashMap<Key, Writes>,
     ticket: u64,
@@ -220,8 +221,9 @@ impl Watcher {
         let mut changes: Vec<_> = std::mem::take(&mut state.changes).into_iter().collect();
         changes.sort_by_key(|(_, change)| change.ticket);
         state.taken_awaited = state.awaited;
+        state.first_change = None;
         Work {
-            began: state.first_change.take().unwrap_or_else(Instant::now),
+            first_removal: state.first_removal.take(),
             ticket: state.ticket,
             changes,
             is_awaited: state.awaited > *self.finished.borrow(),
@@ -302,6 +304,9 @@ impl State {
         );
         if ignore.covers(&key, is_directory) {
             return;
+        }
+        if flags.intersects(ReadFlags::DELETE | ReadFlags::MOVED_FROM) {
+            self.first_removal.get_or_insert_with(Instant::now);
         }
         if is_directory {
             if flags.intersects(ReadFlags::CREATE | ReadFlags::MOVED_TO) {

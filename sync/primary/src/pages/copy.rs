@@ -34,7 +34,7 @@ pub(super) struct Copy {
     fingerprint: Fingerprint,
 }
 
-/// One transaction on a [`Copy`]. Dropping it changes nothing.
+/// One transaction on a copy. Dropping it changes nothing.
 pub(super) struct Update<'a> {
     copy: &'a mut Copy,
     page_size: usize,
