@@ -279,12 +279,11 @@ def test_a_sink_added_on_one_node_is_served_there_and_reported(agents, receiver)
     wait_finding(node, "sink-settings-differ")
     put(agents[0], 2)
     receiver.wait_keys([2])
-    sink["roles"] = {"*": "guest"}
-    assert receiver.after(reload, node)["data"]["changes"] == {"role": "guest"}
-    sink["roles"] = {}
-    assert receiver.after(reload, node)["data"]["changes"] == {"role": "admin"}
-    sink["roles"] = {"*": "guest"}
-    assert receiver.after(reload, node)["data"]["changes"] == {"role": "guest"}
+    for roles, role in ({"*": "guest"}, "guest"), ({}, "admin"), ({"*": "guest"}, "guest"):
+        # A reload forgets a delivery whose response is still under way.
+        wait_sink(node, success=len(receiver.tasks))
+        sink["roles"] = roles
+        assert receiver.after(reload, node)["data"]["changes"] == {"role": role}
     receiver.rows.clear()
     node.cli("sync targets backfill user-service")
     receiver.wait_keys([1, 2])
