@@ -2,14 +2,18 @@
 //! length and JSON. What follows depends on the request.
 
 use std::collections::BTreeSet;
+use std::future::poll_fn;
 use std::io;
 use std::net::Ipv4Addr;
 use std::process::Stdio;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::Poll;
 use std::time::Duration;
 
 use basic_sql::{Code, Error, Stream};
 use basic_writer::Version;
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -137,13 +141,16 @@ impl Primary {
         purpose: Purpose,
     ) -> Error {
         let (term, mut tunnels) = (self.view().term, FuturesUnordered::new());
-        let carry = |local: TcpStream| async {
-            local.set_nodelay(true)?;
-            let remote = self
-                .open_in(term, node, purpose.clone())
-                .await
-                .map_err(io::Error::other)?;
-            relay::join(Box::new(local), remote).await
+        let carry = |local: TcpStream| {
+            let (this, node, purpose) = (self.clone(), node.to_owned(), purpose.clone());
+            on_own_task(async move {
+                local.set_nodelay(true)?;
+                let remote = this
+                    .open_in(term, &node, purpose)
+                    .await
+                    .map_err(io::Error::other)?;
+                relay::join(Box::new(local), remote).await
+            })
         };
         loop {
             tokio::select! {
@@ -269,6 +276,28 @@ impl Primary {
             () = async { drop(access.wait_for(|access| access.term != current).await) } => Ok(()),
         }
     }
+}
+
+/// Runs a tunnel where its packets do not wake the keeper. Unlike an aborted task, it has closed its
+/// connections by the time that dropping this returns, which fencing relies on.
+async fn on_own_task(
+    tunnel: impl Future<Output = io::Result<()>> + Send + 'static,
+) -> io::Result<()> {
+    struct Slot(Arc<Mutex<Option<BoxFuture<'static, io::Result<()>>>>>);
+    impl Drop for Slot {
+        fn drop(&mut self) {
+            self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        }
+    }
+    let slot = Slot(Arc::new(Mutex::new(Some(Box::pin(tunnel)))));
+    let (shared, mut task) = (slot.0.clone(), JoinSet::new());
+    task.spawn(poll_fn(move |context| {
+        match &mut *shared.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some(tunnel) => tunnel.as_mut().poll(context),
+            None => Poll::Ready(Ok(())),
+        }
+    }));
+    task.join_next().await.unwrap_or(Ok(Ok(())))?
 }
 
 pub(crate) async fn connect_local(port: u16) -> io::Result<TcpStream> {
