@@ -78,7 +78,8 @@ impl Keeper {
             outcome = self.supervise(&server, leading) => outcome?,
             never = refusing => never,
         };
-        if !has_quiesced {
+        // On a full disk it cannot finish its commits. The standbys have those that it acknowledged.
+        if !has_quiesced && !self.primary.view().local.is_full {
             // It sends the rest of its log to the standbys before it exits.
             server.process.stop().await?;
         }
