@@ -57,7 +57,7 @@ pub(crate) fn run(tree: &Tree) {
         if let Err(error) = ended {
             tree.report(ProblemKind::Unavailable, b"", Some(error));
         }
-        // Whoever is replacing the directory gets time to finish.
+        // The process that is replacing the directory gets time to finish.
         if !tree.stop.is_cancelled() {
             sleep(TICK);
         }

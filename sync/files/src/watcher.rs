@@ -1,6 +1,6 @@
 //! Collects the changed paths of one directory from inotify.
 //!
-//! The kernel queues an event before the app's `close` or `rename` returns. So whoever has the app's response can
+//! The kernel queues an event before the app's `close` or `rename` returns. So a proxy with the app's response can
 //! read the queue, take a ticket, and wait until the scanner has finished that ticket. That needs the descriptor
 //! itself, which is why this module does not use the `notify` crate.
 
