@@ -23,6 +23,10 @@ def wait_conflicts(cluster, count):
     wait(lambda: all(len(n.conflicts()) == n.status()["conflicts"] == count for n in cluster))
 
 
+def clashes(node, conflict):
+    return node.get(f"/v1/database/conflicts/{conflict['id']}/clashes").json()["items"]
+
+
 @pytest.mark.one_engine
 def test_unique_conflicts_are_listed_and_resolved(cluster):
     cluster.start(ITEMS[0])
@@ -43,6 +47,26 @@ def test_unique_conflicts_are_listed_and_resolved(cluster):
     node.cli("database conflicts resolve", ids[202], "--restore", "--set", "name=prune")
     cluster.wait_items(fig=1, plum=1, prune=2)
     wait_conflicts(cluster, 0)
+
+
+def test_a_conflict_names_the_row_and_columns_that_it_clashes_with(cluster):
+    parts = "CREATE TABLE parts (id INT PRIMARY KEY, name VARCHAR(40), item INT, {})"
+    cluster.start(
+        "CREATE TABLE items (id INT PRIMARY KEY, name VARCHAR(40) UNIQUE)",
+        parts.format("FOREIGN KEY (item) REFERENCES items (id)"),
+        nodes=2,
+    )
+    writer, replica = cluster.roles()
+    replica.agent.kill()
+    writer.db.sql("INSERT INTO items VALUES (1, 'fig')")
+    replica.db.sql("INSERT INTO items VALUES (2, 'fig')")
+    replica.db.sql("INSERT INTO parts VALUES (3, 'stem', 2)")
+    replica.start()
+    wait_conflicts(cluster[:2], 2)
+    assert {each["reason"]: clashes(writer, each) for each in writer.conflicts()} == {
+        "unique": [{"columns": ["name"], "row": {"id": 1, "name": "fig"}, "withheld": False}],
+        "orphan": [{"columns": ["item"], "missing_parent": "items", "withheld": False}],
+    }
 
 
 @pytest.mark.engines("postgres")
@@ -68,5 +92,8 @@ def test_rows_with_one_generated_id_are_both_withheld(cluster):
     write_apart(cluster, insert.format("fig"), insert.format("plum"))
     wait_conflicts(cluster, 2)
     cluster.wait_items(apple=1, pear=2)
+    found = [clash for each in cluster[0].conflicts() for clash in clashes(cluster[0], each)]
+    found = sorted((each["row"]["name"], each["columns"], each["withheld"]) for each in found)
+    assert found == [("fig", ["id"], True), ("plum", ["id"], True)]
     cluster.roles()[0].add_item("quince")
     cluster.wait_rows("SELECT name FROM items WHERE id > 3", [("quince",)])

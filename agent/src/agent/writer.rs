@@ -89,6 +89,7 @@ impl Roles {
             cluster.identity().id.as_str(),
             database.cloned(),
             primary.clone().filter(|_| is_bare),
+            only_on_writer,
         );
         Ok((
             Self {

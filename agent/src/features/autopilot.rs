@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use basic_agent_autopilot::backups::Backups;
+use basic_agent_autopilot::cluster_backups::ClusterBackups;
 use basic_agent_autopilot::scaling::Advisor;
 use basic_agent_rollout::files::parse_env;
 
@@ -53,6 +54,7 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
         advisor
     });
     features.routes.extend([
+        api::nodes::backup_routes(ClusterBackups::new(backups.clone(), core.rpc.clone())),
         api::autopilot::routes(context.apps.clone(), backups, advisor),
         api::discovery::routes(core.cluster.clone()),
     ]);

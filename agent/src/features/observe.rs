@@ -1,9 +1,10 @@
-//! Starts the log store, the time series, alerts and traces.
+//! Starts the log store, the time series, node reports, alerts and traces.
 
 use std::sync::Arc;
 
 use basic_agent_observe::alerts::Alerts;
 use basic_agent_observe::logs::Logs;
+use basic_agent_observe::nodes::Nodes;
 use basic_agent_observe::traces::Traces;
 
 use super::Context;
@@ -69,6 +70,9 @@ pub(super) fn start(
     tasks.spawn("time series", recording);
     features.monitored.push(Arc::new(series.clone()));
     features.routes.push(api::series::routes(series));
+
+    let nodes = Nodes::new(context.monitor.clone(), rpc.clone());
+    features.routes.push(api::nodes::routes(nodes));
 
     let alerts = Alerts::new(
         context.settings.clone(),

@@ -42,8 +42,8 @@ pub use cluster::{
 };
 pub use error::{Code, Error};
 pub use replica::{
-    Conflict, Conflicts, Difference, Loss, Outcome, Overwritten, Plan, Resolution, RowChange,
-    RowChanges, TableCursor, plan, uninstall,
+    Clash, Conflict, Conflicts, Difference, Loss, Outcome, Overwritten, Plan, Resolution,
+    RowChange, RowChanges, TableCursor, plan, uninstall,
 };
 pub use url::{DatabaseUrl, Endpoint};
 

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::series::UnreachableNode;
+
 /// The apps of all nodes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
@@ -82,6 +84,35 @@ pub struct AppRestart {
     pub timeout_ms: Option<u32>,
     /// Restart even the only node that accepts requests.
     pub force: bool,
+}
+
+/// The scheduled backups of all nodes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ClusterBackupList {
+    /// The nodes that have a schedule.
+    pub nodes: Vec<NodeBackups>,
+    /// The nodes that are down, or whose version lacks this report.
+    pub unreachable: Vec<UnreachableNode>,
+}
+
+/// A node and its scheduled backups.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct NodeBackups {
+    /// The node's id.
+    pub node: String,
+    /// What `GET /v1/backups` returns on that node.
+    #[serde(flatten)]
+    pub report: BackupSchedule,
+}
+
+impl NodeBackups {
+    /// Joins the two parts.
+    pub fn new(node: String, report: BackupSchedule) -> Self {
+        Self { node, report }
+    }
 }
 
 /// One node's scheduled backups.

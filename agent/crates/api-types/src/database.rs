@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use basic_sql::{Failover, Report};
+use basic_sql::{Clash, Failover, Report};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -21,6 +21,14 @@ impl DatabaseStatus {
     pub fn new(report: Report, failover: Failover) -> Self {
         Self { report, failover }
     }
+}
+
+/// What keeps a withheld row from being restored as it is.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Clashes {
+    pub items: Vec<Clash>,
 }
 
 /// Makes a node the preferred writer.

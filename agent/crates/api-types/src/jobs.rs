@@ -88,6 +88,9 @@ pub struct JobStarted {
 pub struct WriterStatus {
     /// Whether the responding node is the writer, and accepts writes.
     pub is_writer: bool,
+    /// Whether all requests go to the writer, as with `[app] run_on = "writer"`.
+    #[serde(default)]
+    pub app_on_writer: bool,
     /// Without a replicated database, its nodes are those that can become the writer.
     #[serde(flatten)]
     pub status: DatabaseStatus,
@@ -100,6 +103,10 @@ impl WriterStatus {
         let refuses = |problem: &basic_sql::Error| problem.code == basic_sql::Code::NoWriter;
         let accepts = own.is_some_and(|own| own.serving && !own.problems.iter().any(refuses));
         let is_writer = accepts && status.report.writer.as_deref() == Some(node);
-        Self { is_writer, status }
+        Self {
+            is_writer,
+            app_on_writer: false,
+            status,
+        }
     }
 }

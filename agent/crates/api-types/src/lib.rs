@@ -25,6 +25,7 @@ pub mod links;
 pub mod logs;
 pub mod members;
 pub mod migration;
+pub mod nodes;
 pub mod problem;
 pub mod proxy;
 pub mod quarantine;

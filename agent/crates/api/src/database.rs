@@ -12,7 +12,7 @@ use axum::extract::{FromRequestParts, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use basic_agent_api_types::database::{
-    Adopt, ApplySchema, ConflictResolution, DatabaseStatus, ResolveConflict, SetWriter,
+    Adopt, ApplySchema, Clashes, ConflictResolution, DatabaseStatus, ResolveConflict, SetWriter,
 };
 use basic_agent_api_types::{Attribution, BACKUP_TYPE};
 use basic_agent_control::operations::AuditLog;
@@ -76,6 +76,7 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
         .routes(routes!(writer, set_writer))
         .routes(routes!(conflicts))
         .routes(routes!(conflict, resolve))
+        .routes(routes!(clashes))
         .routes(routes!(overwritten, clear_overwritten))
         .routes(routes!(schema_diff))
         .routes(routes!(schema_apply))
@@ -135,6 +136,15 @@ async fn conflicts(admin: Admin, Params(page): Params<Page>) -> Reply<Conflicts>
     responses((status = 200, body = Conflict)))]
 async fn conflict(admin: Admin, Named(id): Named<String>) -> Reply<Conflict> {
     Ok(Json(admin.database.conflict(id).await?))
+}
+
+/// Lists the rows and columns with which a withheld row clashes.
+#[utoipa::path(get, path = "/v1/database/conflicts/{id}/clashes", params(("id" = String, Path)),
+    responses((status = 200, body = Clashes)))]
+async fn clashes(admin: Admin, Named(id): Named<String>) -> Reply<Clashes> {
+    let mut clashes = Clashes::default();
+    clashes.items = admin.database.clashes(id).await?;
+    Ok(Json(clashes))
 }
 
 /// Discards or restores a withheld row.

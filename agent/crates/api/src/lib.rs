@@ -30,6 +30,7 @@ mod listeners;
 pub mod logs;
 mod members;
 pub mod migration;
+pub mod nodes;
 mod openapi;
 mod operations;
 mod problem;

@@ -6,6 +6,7 @@
 
 pub mod apps;
 pub mod backups;
+pub mod cluster_backups;
 pub mod database_server;
 pub mod jobs;
 pub mod placement;

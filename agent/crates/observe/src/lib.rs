@@ -4,6 +4,7 @@
 //! - `monitor`: collects the state of the agent's components.
 //! - `status`, `findings`: the status report, and the problems derived from that state.
 //! - `metrics`: the families that `/metrics` serves.
+//! - `nodes`: each agent's version and its host's CPU and disk usage.
 //! - `alerts`: findings and thresholds that persist, with one notification per cluster.
 //!
 //! History, which each node keeps for itself:
@@ -22,6 +23,7 @@ mod findings;
 pub mod logs;
 pub mod metrics;
 pub mod monitor;
+pub mod nodes;
 pub mod series;
 mod status;
 pub mod telemetry;

@@ -22,16 +22,23 @@ pub struct Writer {
     database: Option<Database>,
     /// It chooses a writer for the app and the jobs, where no replicated database does.
     bare: Option<Primary>,
+    app_on_writer: bool,
 }
 
 impl Writer {
     /// `bare` has precedence.
-    pub fn new(node: &str, database: Option<Database>, bare: Option<Primary>) -> Self {
+    pub fn new(
+        node: &str,
+        database: Option<Database>,
+        bare: Option<Primary>,
+        app_on_writer: bool,
+    ) -> Self {
         let node = node.to_owned();
         Self {
             node,
             database,
             bare,
+            app_on_writer,
         }
     }
 
@@ -51,7 +58,9 @@ impl Writer {
             let own = bare.report();
             (report.writer, report.nodes, failover) = (own.writer, own.nodes, bare.failover());
         }
-        WriterStatus::new(&self.node, DatabaseStatus::new(report, failover))
+        let mut status = WriterStatus::new(&self.node, DatabaseStatus::new(report, failover));
+        status.app_on_writer = self.app_on_writer;
+        status
     }
 
     /// Hands the role to `node`.

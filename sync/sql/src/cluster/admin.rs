@@ -129,6 +129,13 @@ impl Database {
             .await
     }
 
+    /// The rows and columns with which a withheld row clashes.
+    pub async fn clashes(&self, id: String) -> Result<Vec<replica::Clash>> {
+        self.require_rows()?;
+        self.on_worker(move |worker| worker.member()?.clashes(&id))
+            .await
+    }
+
     /// Discards or restores a withheld row on all nodes.
     pub async fn resolve(&self, id: String, resolution: Resolution) -> Result<Outcome> {
         self.require_rows()?;

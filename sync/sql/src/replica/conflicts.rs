@@ -184,7 +184,11 @@ impl Replica {
 
     /// The rows that hold one of this row's unique keys, each with the columns of that key.
     /// The database judges equality, so collations, expressions and partial indexes count.
-    fn rivals(&mut self, table: &Table, instance: &Instance) -> Result<Vec<(Key, Vec<u32>)>> {
+    pub(super) fn rivals(
+        &mut self,
+        table: &Table,
+        instance: &Instance,
+    ) -> Result<Vec<(Key, Vec<u32>)>> {
         let mut rivals = Vec::new();
         for unique in &table.uniques {
             let mut sql = self.dialect.select(table, &table.key_columns());

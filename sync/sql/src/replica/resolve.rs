@@ -190,7 +190,10 @@ impl Replica {
         }
     }
 
-    fn find_conflict(&mut self, id: &str) -> Result<(Conflict, Arc<Table>, Key, Instance)> {
+    pub(super) fn find_conflict(
+        &mut self,
+        id: &str,
+    ) -> Result<(Conflict, Arc<Table>, Key, Instance)> {
         let record = hex::decode(id.split('-').next().unwrap_or_default()).unwrap_or_default();
         let table = self.tables.get(&table_of(&record)).cloned();
         let found =
