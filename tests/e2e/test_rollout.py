@@ -281,7 +281,7 @@ def test_blue_green_affinity_and_refusals(agents, apps):
 
 @pytest.mark.engines("sqlite")
 def test_one_server_becomes_a_cluster_and_one_server_again(cluster):
-    """Follows agent/docs/migration.md."""
+    """Follows agent/docs/traffic-splits.md."""
     old, *new = cluster
     cluster.start(nodes=1)
     old.register("before").expect(200)

@@ -1,4 +1,4 @@
-//! Compatibility with the released agent. See `agent/docs/upgrades.md`.
+//! Compatibility with the released agent. See `agent/docs/contributing.md`.
 
 mod fixtures;
 mod incompatible;
