@@ -58,6 +58,22 @@ class Dashboard:
     def link(self, name):
         return self.page.get_by_role("link", name=name, exact=True)
 
+    def menu(self, view):
+        return self.page.locator(f"nav a[href='#/{view}']")
+
+    def stat(self, label):
+        """The value of a key figure."""
+        name = self.page.get_by_text(label, exact=True)
+        return self.page.locator(".stat", has=name).locator("dd")
+
+    def degraded(self):
+        """The names of the key figures that have a warning colour."""
+        return self.page.locator(".stat:has(.warn, .bad) dt")
+
+    def card(self, title):
+        heading = self.page.get_by_role("heading", name=title, exact=True)
+        return self.page.locator("section", has=heading)
+
     def row(self, text):
         return self.page.locator("tbody tr").filter(has_text=text)
 

@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 from contextlib import ExitStack
+from pathlib import Path
 from urllib.parse import quote
 
 import pytest
@@ -15,6 +16,7 @@ from receivers import Receiver, put_many, wait_sink
 from support import SCRIPTS, request, run, wait
 
 MARKUP = "<b id=injected>粗</b>"
+CRATES = ("agent/crates", "balancer/src", "sync")
 FILE = "/v1/config/web/app.yaml"
 
 
@@ -70,6 +72,7 @@ def test_the_bundle_is_small_cached_and_self_contained(agents, ui):
         "": "1 active",
         "database": "No database is configured",
         "sinks": "No sinks are configured",
+        "nodes?id=n9": "not a member",
         "data": "No documents",
         "config": "No shared files",
     }.items():
@@ -147,17 +150,48 @@ def test_draining_a_killed_node_and_a_lost_connection(agents, serve, ui):
     ui.act("Undrain", "n2")
     agents.wait_ready()
 
+    latency = ui.row("n3").locator("[data-label=Latency]")
+    expect(latency).to_have_text(re.compile(r"\d.m?s"))
+    ui.link("n3").click()
+    expect(ui.stat("Version")).to_have_text(third.get("/v1/status").json()["version"])
+    expect(ui.stat("Host CPU")).to_have_text(re.compile(r"^\d+% CPUs: [1-9]"))
+    expect(ui.stat("Free disk space")).to_have_text(re.compile(r"\d .iB / \d.* .iB"))
+    expect(ui.card("App").locator(".badge")).to_have_text("healthy")
+    expect(ui.card("Recent events")).to_contain_text("n3 joined")
+    ui.inspect("node")
+
     ui.link("Overview").click()
     expect(ui.link("n3 active")).to_be_visible()
+    expect(ui.degraded().filter(has_text="Nodes serving")).to_have_count(0)
     with target("a killed node shows as failed", 3):
         third.kill()
         wait(ui.link("n3 failed").is_visible)
     ui.sees("member-failed")
     ui.inspect("failed")
-    ui.link("Alerts").click()
+    expect(ui.degraded()).to_contain_text(["Nodes serving"])
+    ui.link("n3 failed").click()
+    ui.sees("The agent of n3 is down")
+    expect(ui.card("App").locator(".badge")).to_have_text("unknown")
+    expect(ui.card("Recent events")).to_contain_text("n3 failed")
+    ui.button("中文").click()
+    expect(ui.card("诊断")).to_contain_text(
+        re.compile(
+            "原因它的 Agent 或主机已停止.*处理建议请检查 127.0.0.1 上.*basic-agent remove n3"
+        )
+    )
+    ui.inspect("node-failed")
+    ui.button("English").click()
+    ui.link("All nodes").click()
+    expect(latency).to_have_text("–")
+
+    count = ui.menu("alerts").locator(".count.bad")
+    ui.menu("alerts").click()
+    ui.sees("Silences")
+    wait(lambda: int(count.inner_text()) == ui.page.locator(".finding").count())
     ui.button("Silence", ui.page.locator(".finding", has_text="member-failed")).click()
     ui.confirm("Silence", why="replacing the disk")
     ui.sees("silenced")
+    expect(count).to_have_count(0)
     ui.inspect("silenced")
     ui.act("End silence")
     ui.sees("No silences")
@@ -197,6 +231,7 @@ def test_markup_stays_text_in_both_languages_themes_and_sizes(agents, serve, ui)
     def tour(look):
         for view, text in {
             "nodes": MARKUP,
+            "nodes?id=n2": MARKUP,
             f"data?collection=users&key={key}": MARKUP,
             "config": MARKUP,
             "sinks": MARKUP,
@@ -210,7 +245,7 @@ def test_markup_stays_text_in_both_languages_themes_and_sizes(agents, serve, ui)
             name = view.split("?")[0]
             expect(ui.page.locator("[aria-current=page]")).to_have_attribute("href", f"#/{name}")
             ui.sees(text)
-            ui.inspect(f"{look}-{name}")
+            ui.inspect(f"{look}-{view.split('=')[0]}")
 
     tour("desktop")
     ui.button("Dark theme").click()
@@ -341,16 +376,16 @@ def test_a_file_is_reviewed_released_and_rolled_back(agents, ui):
     ui.accept_errors("status of (422|404)")
 
 
-def test_traffic_is_migrated_and_switched(agents, ui):
+def test_traffic_is_shifted_and_switched(agents, ui):
     node = agents[0]
     agents[1].settings["node"]["labels"] = {"version": "2"}
     agents.start(nodes=2)
     ui.open(node, "migration")
-    ui.act("Start migration", to="version=2", steps="10, 60, 100", seconds="600")
+    ui.act("Shift gradually", to="version=2", steps="10, 60, 100", seconds="600")
     ui.sees("New group10%")
     ui.act("Promote")
     ui.sees("New group60%")
-    ui.inspect("migration")
+    ui.inspect("traffic-split")
     for action, fields, serving in [
         ("Abort", {}, {"n1"}),
         ("Switch now", {"to": "n2"}, {"n2"}),
@@ -367,19 +402,43 @@ def test_conflicts_are_resolved_and_the_writer_is_moved(cluster, ui):
     writer, replica = cluster.roles()
     replica.agent.kill()
     writer.db.sql("INSERT INTO items VALUES (101, 'fig', 1), (102, 'plum', 1)")
-    replica.db.sql("INSERT INTO items VALUES (201, 'fig', 2), (202, 'plum', 2)")
+    replica.db.sql("INSERT INTO items VALUES (201, 'fig', NULL), (202, 'plum', 2)")
     replica.start()
     wait(lambda: len(writer.conflicts()) == 2)
     ui.open(writer, "database")
     ui.sees("Tablesitems")
     expect(ui.row("withheld").locator("code").first).to_contain_text("database conflicts")
     ui.inspect("database")
-    ui.act("Discard", "201")
-    ui.act("Restore", "202", name="prune")
+    expect(ui.degraded()).to_contain_text(["Conflicts"])
+    cells = ui.dialog.locator("tbody code")
+    ui.button("Discard", ui.row("201")).click()
+    expect(ui.dialog).to_contain_text("Another row has the same name.")
+    expect(ui.dialog.locator("tr.warn th")).to_have_text(["nameclashes"])
+    expect(cells).to_have_text(['"fig"', '"fig"', "NULL", "1", "201", "101"])
+    ui.confirm("Discard")
+    ui.button("Restore", ui.row("202")).click()
+    expect(cells).to_have_text(['"plum"', '"plum"', "2", "1", "202", "102"])
+    ui.inspect("conflict")
+    ui.confirm("Restore", name="prune")
     cluster.wait_items([writer, replica], fig=1, plum=1, prune=2)
     ui.act("Make writer", replica.name)
     ui.sees(f"Writer{replica.name}")
     assert authors(writer) == {"dashboard"}
+    ui.open(writer, f"nodes?id={replica.name}")
+    expect(ui.card("Database")).to_contain_text(re.compile("ready.*Rolewriter"))
+
+
+def test_the_translated_findings_match_the_agents_sentences():
+    """A sentence that is reworded in Rust would silently fall back to English."""
+    root = SCRIPTS.parent
+    files = [file for part in CRATES for file in (root / part).rglob("*.rs")]
+    source = re.sub(r"\\\n\s*", "", "".join(map(Path.read_text, files))).replace('\\"', '"')
+    source = re.sub(r"(\{[\w:.?]*\})+", "{}", source)
+    sentences = json.loads((root / "agent/dashboard/src/zh-findings.json").read_text())
+    value = re.compile(r"\{\d\}")
+    assert [text for text in sentences if f'"{value.sub("{}", text)}"' not in source] == []
+    for english, chinese in sentences.items():
+        assert sorted(value.findall(english)) == sorted(value.findall(chinese)), english
 
 
 def test_a_hundred_nodes_stay_usable(agents, serve, ui):

@@ -1,16 +1,22 @@
-"""The dashboard's view of the jobs."""
+"""The dashboard's views of the writer, its jobs and the backups."""
 
 from playwright.sync_api import expect
 
+from support import wait
 from test_dashboard import browser, ui  # noqa: F401
 
 
-def test_a_job_is_listed_and_run_on_demand(agents, ui):  # noqa: F811
-    node = agents[0]
-    node.settings["jobs.report"] = {"command": ["sh", "-c", "exit 7"], "schedule": "0 0 29 2 *"}
-    node.settings["jobs.queue"] = {"command": ["sleep", "3600"]}
-    agents.start(nodes=1)
+def test_the_writer_its_jobs_and_another_nodes_backups(agents, ui):  # noqa: F811
+    node, standby, _ = agents
+    agents.configure("app", run_on="writer")
+    agents.configure("jobs.report", command=["sh", "-c", "exit 7"], schedule="0 0 29 2 *")
+    agents.configure("jobs.queue", command=["sleep", "3600"])
+    node.start()
+    wait(lambda: node.get("/v1/writer").json()["is_writer"])
+    standby.start()
     ui.open(node, "jobs")
+    expect(ui.stat("Writer")).to_have_text("n1")
+    expect(ui.stat("In-sync standbys")).to_have_text("n2")
     expect(ui.row("Always")).to_contain_text("running")
     expect(ui.button("Run now", ui.row("Always"))).to_be_disabled()
     ui.act("Run now", "0 0 29 2 *", why="backlog")
@@ -18,3 +24,14 @@ def test_a_job_is_listed_and_run_on_demand(agents, ui):  # noqa: F811
     expect(ui.row("report").last.locator("[data-label='Exit code']")).to_contain_text("7")
     ui.inspect("jobs")
     assert "backlog" in node.get("/v1/audit").text
+
+    ui.link("Overview").click()
+    expect(ui.stat("Jobs")).to_have_text("2 (1 running, 1 failed)")
+    expect(ui.stat("Nodes serving")).to_have_text("1 / 2")
+    expect(ui.degraded()).to_have_text(["Jobs"])
+    ui.inspect("writer")
+
+    standby.kill()
+    ui.link("Overview").click()
+    expect(ui.stat("In-sync standbys")).to_have_text("None")
+    expect(ui.degraded()).to_contain_text(["Nodes serving", "In-sync standbys"])

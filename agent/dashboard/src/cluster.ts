@@ -4,6 +4,13 @@ import { useContext } from "preact/hooks";
 import { json } from "./api";
 import { naturalOrder } from "./format";
 
+const WITNESS_LABEL = "basic-agent.witness";
+
+/** From these values on, a figure is shown as degraded. */
+export const LAG_HIGH_MS = 5000;
+export const LATENCY_HIGH_MS = 1000;
+export const ERROR_RATE_HIGH = 0.01;
+
 const ROLES = ["read", "write", "admin"] as const;
 export type Role = (typeof ROLES)[number];
 
@@ -17,6 +24,7 @@ export interface Member {
   id: string;
   agent: boolean;
   state: string;
+  live?: boolean;
   since: string;
   weight: number;
   labels: Record<string, string>;
@@ -34,6 +42,12 @@ export interface Finding {
   since?: string;
   cause: string;
   evidence?: string;
+  next: string;
+}
+
+/** What a node's database reports. */
+export interface Problem {
+  message: string;
   next: string;
 }
 
@@ -76,8 +90,20 @@ interface Status {
       state: string;
       serving: boolean;
       caught_up: boolean;
-      problems: { message: string; next: string }[];
+      problems: Problem[];
     }[];
+  };
+}
+
+interface WriterStatus {
+  writer: string | null;
+  app_on_writer: boolean;
+  failover: {
+    fenced: boolean;
+    term: number;
+    voters: string[];
+    standbys: string[];
+    waiting_for: string[];
   };
 }
 
@@ -91,24 +117,45 @@ export interface ClusterProps {
 export async function loadCluster() {
   // A short timeout, so that a frozen agent soon shows as disconnected.
   const options = { timeout: 5000 };
-  const [status, { members }] = await Promise.all([
+  const [status, { members }, election] = await Promise.all([
     json<Status>("GET", "status", options),
     json<{ members: Member[] }>("GET", "members", options),
+    json<WriterStatus>("GET", "writer", options),
   ]);
+  const { writer, failover } = election;
+  const onWitness = members.some(({ id, labels }) => id === status.self && WITNESS_LABEL in labels);
   const nodes = members
     .sort((a, b) => naturalOrder.compare(a.id, b.id))
     .map((member) => {
       const endpoint = status.proxy.endpoints.find(({ id }) => id === member.id);
+      const peer = status.sync.peers.find(({ id }) => id === member.id);
+      const replica = status.database.nodes.find(({ node }) => node === member.id);
+      // A witness sends no requests, so its proxy has no endpoints.
+      const accepting = onWitness
+        ? condition(member) === "active" && member.weight > 0
+        : endpoint?.admission === "accepting" && !endpoint.ejected && endpoint.weight > 0;
+      // With `run_on = "writer"`, the other nodes are healthy although they run no app.
+      const standsBy = election.app_on_writer && member.id !== writer;
+      const down = member.live === false && member.state !== "suspect";
+      const lag = peer?.connected && !down ? Math.max(peer.behind_ms ?? 0, peer.unacknowledged_ms ?? 0) : null;
+      // The proxy keeps the last latency of a server that no longer responds.
+      const silent = down || standsBy || member.state === "failed" || member.app?.healthy === false;
       return {
         ...member,
         endpoint,
-        peer: status.sync.peers.find(({ id }) => id === member.id),
-        serving: endpoint?.admission === "accepting" && !endpoint.ejected && endpoint.weight > 0,
+        peer,
+        down,
+        lag,
+        lagging: (lag ?? 0) >= LAG_HIGH_MS,
+        latency: silent ? null : endpoint?.latency_ms,
+        role: role(member, election),
+        standsBy,
+        serving: accepting && !standsBy && replica?.serving !== false,
         condition: condition(member, endpoint),
       };
     });
   const agents = members.filter(({ agent }) => agent).map(({ id }) => id);
-  return { ...status, nodes, agents, loaded: Date.now() };
+  return { ...status, writer, failover, nodes, agents, loaded: Date.now() };
 }
 
 /** One word for the agent and its app together. */
@@ -116,6 +163,12 @@ function condition(member: Member, endpoint?: Endpoint) {
   if (member.state !== "active") return member.state;
   if (member.app?.healthy === false) return "unhealthy";
   return endpoint?.ejected ? "ejected" : "active";
+}
+
+function role({ id, labels }: Member, { writer, failover }: WriterStatus) {
+  if (id === writer) return "writer";
+  if (failover.standbys.includes(id)) return "in-sync standby";
+  return WITNESS_LABEL in labels ? "witness" : null;
 }
 
 /** The polling interval for routes that call every node: longer in a large cluster. */

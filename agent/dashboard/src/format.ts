@@ -12,13 +12,18 @@ export const number = (value: Measure) =>
 
 export const percent = (ratio: Measure) => (ratio == null ? NONE : `${number(ratio * 100)}%`);
 
-export const bytes = (size: number) => (size < 1024 ? `${size} B` : `${number(size / 1024)} KiB`);
+export function bytes(size: number) {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
+  const power = units.findLastIndex((_, power) => !power || size >= 1024 ** power);
+  return `${number(size / 1024 ** power)} ${units[power] ?? ""}`;
+}
 
+/** A no-break space keeps the unit with its number. */
 export function duration(ms: Measure) {
   if (ms == null) return NONE;
-  if (ms < 1000) return `${number(ms)} ms`;
-  if (ms < 120_000) return `${number(ms / 1000)} s`;
-  return ms < 7_200_000 ? `${Math.round(ms / 60_000)} min` : `${number(ms / 3_600_000)} h`;
+  if (ms < 1000) return `${number(ms)}\u00a0ms`;
+  if (ms < 120_000) return `${number(ms / 1000)}\u00a0s`;
+  return ms < 7_200_000 ? `${Math.round(ms / 60_000)}\u00a0min` : `${number(ms / 3_600_000)}\u00a0h`;
 }
 
 const UNITS = [

@@ -33,7 +33,7 @@ import { Preferences } from "./ui/preferences";
 import { Failure, Loaded } from "./ui/states";
 import { Toast } from "./ui/toast";
 import { Activity } from "./views/activity";
-import { Alerts } from "./views/alerts";
+import { AlertCount, Alerts, useOpenAlerts } from "./views/alerts";
 import { Charts } from "./views/charts";
 import { Configuration } from "./views/config/list";
 import { Data } from "./views/data";
@@ -42,10 +42,10 @@ import { Directories } from "./views/directories";
 import { Jobs } from "./views/jobs";
 import { Links } from "./views/links";
 import { Logs } from "./views/logs";
-import { Migration } from "./views/migration";
 import { Nodes } from "./views/nodes";
 import { Overview } from "./views/overview";
 import { Sinks } from "./views/sinks";
+import { TrafficSplit } from "./views/traffic-split";
 
 const POLL_MS = 750;
 
@@ -58,7 +58,7 @@ const VIEWS: View[] = [
   { id: "overview", title: "Overview", icon: LayoutDashboard, OfCluster: Overview, section: "Cluster" },
   { id: "nodes", title: "Nodes", icon: Server, OfCluster: Nodes },
   { id: "jobs", title: "Jobs", icon: CalendarClock, OfCluster: Jobs },
-  { id: "migration", title: "Traffic split", icon: Split, OfCluster: Migration },
+  { id: "migration", title: "Traffic split", icon: Split, OfCluster: TrafficSplit },
   { id: "links", title: "Links", icon: Cable, OfCluster: Links },
   { id: "data", title: "Documents", icon: Braces, OfTenant: Data, section: "Data" },
   { id: "config", title: "Configuration", icon: FileCog, OfTenant: Configuration },
@@ -74,6 +74,7 @@ const VIEWS: View[] = [
 export function Shell() {
   const identity = useContext(IdentityContext);
   const cluster = useResource(identity.tenant ? null : "cluster", loadCluster, POLL_MS);
+  const alerts = useOpenAlerts(cluster.data);
   const requested = useStore(route).view;
   const selectedTenant = useStore(tenant);
   const [menuOpen, setMenuOpen] = useState(false);
@@ -104,6 +105,7 @@ export function Shell() {
             <strong>Basic Agent</strong>
             <small>{scope}</small>
           </div>
+          <AlertCount alerts={alerts} />
           <button class="quiet" aria-label={t("Menu")} aria-expanded={menuOpen} onClick={() => setMenuOpen(!menuOpen)}>
             <Icon of={Menu} />
           </button>
@@ -115,6 +117,7 @@ export function Shell() {
               <a href={link(id)} aria-current={id === view?.id && "page"} onClick={enterView}>
                 <Icon of={icon} />
                 {t(title)}
+                {id === "alerts" && <AlertCount alerts={alerts} />}
               </a>
             </>
           ))}

@@ -1,5 +1,5 @@
 // Small presentational components.
-import { Copy, type IconNode } from "lucide";
+import { Copy, TriangleAlert, type IconNode } from "lucide";
 import { h, type ComponentChildren } from "preact";
 import { localTime, NONE, relativeTime, visible } from "../format";
 import { t, term, type Message } from "../i18n";
@@ -11,8 +11,8 @@ export interface Parent {
 }
 
 const TONES = {
-  good: "active connected ready applied released completed joined returned app-healthy succeeded",
-  warn: "warning warn suspect suspected draining maintenance leaving ejected pending paused waiting retrying conflict",
+  good: "active healthy up-to-date connected ready applied released completed joined returned app-healthy succeeded",
+  warn: "warning warn suspect suspected draining maintenance leaving ejected pending paused waiting retrying conflict overdue partial refilling",
   bad: "error disconnected failed unhealthy app-unhealthy firing blocked unreachable unavailable aborted circuit-open timed-out",
   info: "joining catching-up starting copying gray running operator writer current",
 };
@@ -54,10 +54,31 @@ export const Card = ({ title, actions, children }: Parent & { title?: string; ac
   </section>
 );
 
-export const Stat = ({ label, children }: Parent & { label: Message }) => (
+/** `warn` marks a degraded value, and `bad` one that means an outage. */
+interface Degraded extends Parent {
+  warn?: boolean;
+  bad?: boolean;
+}
+
+/** The icon carries the warning for those who cannot see its colour. */
+export const Figure = ({ warn, bad, children }: Degraded) =>
+  warn || bad ? (
+    <span class={`degraded ${bad ? "bad" : "warn"}`}>
+      <span role="img" aria-label={t("Needs attention")}>
+        <Icon of={TriangleAlert} />
+      </span>
+      {children}
+    </span>
+  ) : (
+    <>{children}</>
+  );
+
+export const Stat = ({ label, ...figure }: Degraded & { label: Message }) => (
   <dl class="card stat">
     <dt>{t(label)}</dt>
-    <dd>{children}</dd>
+    <dd>
+      <Figure {...figure} />
+    </dd>
   </dl>
 );
 

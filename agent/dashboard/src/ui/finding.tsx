@@ -1,11 +1,11 @@
 // A finding or alert, which expands to its cause, evidence and next step.
 import { ChevronRight } from "lucide";
-import type { Finding } from "../cluster";
+import type { Finding, Problem } from "../cluster";
 import { visible } from "../format";
-import { term } from "../i18n";
+import { explain, term } from "../i18n";
 import { Facts, Icon, Time, tone, type Parent } from "./basics";
 
-export const markCommands = (text: string) =>
+const markCommands = (text: string) =>
   text
     .split(/(`[^`]+`|(?<=^|: )basic-agent [^,;(]+)/)
     .map((part, index) => (index % 2 ? <code>{part.replaceAll("`", "")}</code> : part));
@@ -23,17 +23,28 @@ export const FindingItem = ({ finding, open, children }: Parent & { finding: Fin
             {finding.node && <strong>{finding.node}</strong>}
             {finding.since && <Time at={finding.since} />}
           </span>
-          {visible(finding.fact)}
+          {visible(explain(finding.fact))}
         </span>
       </summary>
       <Facts
         items={[
-          ["Cause", visible(finding.cause)],
+          ["Cause", visible(explain(finding.cause))],
           ["Evidence", visible(finding.evidence ?? "")],
-          ["Next step", finding.next && markCommands(visible(finding.next))],
+          ["Next step", finding.next && markCommands(visible(explain(finding.next)))],
         ]}
       />
     </details>
     {children}
   </div>
+);
+
+export const Problems = ({ of }: { of: Problem[] }) => (
+  <>
+    {of.map(({ message, next }) => (
+      <p>
+        {visible(explain(message))}
+        <small>{markCommands(visible(explain(next)))}</small>
+      </p>
+    ))}
+  </>
 );

@@ -45,7 +45,7 @@ export function Activity({ cluster }: ClusterProps) {
 
 const timeCell = ({ at }: { at: string }) => <time dateTime={at}>{localTime(at)}</time>;
 
-function Events({ filter }: { filter: string }) {
+export function Events({ filter }: { filter: string }) {
   const page = useApi<{ events: ClusterEvent[] }>(`events${filter}`);
   return (
     <Loaded from={page}>

@@ -1,7 +1,7 @@
 // Alerts, silences, receivers and rules.
 import { CircleCheck } from "lucide";
 import { by, path, post, request } from "../api";
-import { fanOutInterval, type ClusterProps, type FanOut, type Finding } from "../cluster";
+import { fanOutInterval, type Cluster, type ClusterProps, type FanOut, type Finding } from "../cluster";
 import { t, term } from "../i18n";
 import { useApi } from "../resource";
 import { route } from "../router";
@@ -33,6 +33,17 @@ interface Rule {
   enabled: boolean;
   runbook: string;
 }
+
+/** The alerts that are not silenced. Every view polls them, so at half the usual rate. */
+export function useOpenAlerts(cluster?: Cluster) {
+  const report = useApi<Report>(cluster ? "alerts" : null, cluster && 2 * fanOutInterval(cluster));
+  return report.data?.alerts.filter((alert) => !alert.silenced_by) ?? [];
+}
+
+export const AlertCount = ({ alerts }: { alerts: Alert[] }) =>
+  alerts.length ? (
+    <span class={`count ${alerts.some(({ severity }) => severity === "error") ? "bad" : "warn"}`}>{alerts.length}</span>
+  ) : null;
 
 export function Alerts({ cluster }: ClusterProps) {
   const { tab = "current" } = route.value.params;

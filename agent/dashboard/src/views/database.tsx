@@ -1,39 +1,27 @@
 // The application's database: writer, replicas, tables and conflicts.
 import { Database } from "lucide";
-import { by, path, post, query, request } from "../api";
+import { request } from "../api";
 import { useRole, type ClusterProps } from "../cluster";
-import { NONE, number, visible } from "../format";
+import { number } from "../format";
 import { t, term } from "../i18n";
 import { useApi } from "../resource";
-import { route } from "../router";
-import { Badge, Card, Snippet, Stat, Tags } from "../ui/basics";
-import { Action, Dialog, Opener, type Values } from "../ui/dialog";
-import { markCommands } from "../ui/finding";
+import { Badge, Card, Figure, Snippet, Stat, Tags } from "../ui/basics";
+import { Action } from "../ui/dialog";
+import { Problems } from "../ui/finding";
 import { Reason } from "../ui/inputs";
+import { NodeLinks } from "../ui/node-links";
 import { Empty, Loaded } from "../ui/states";
-import { Pager, Table } from "../ui/table";
+import { Table } from "../ui/table";
+import { Conflicts } from "./conflicts";
+import { WriterStats } from "./writer";
 
-interface Conflict {
-  id: string;
-  table: string;
-  key: object;
-  reason: string;
-}
-
-interface Failover {
-  fenced: boolean;
-  term: number;
-  voters: string[];
-  standbys: string[];
-  waiting_for: string[];
-}
-
-export function DatabaseView({ cluster: { database } }: ClusterProps) {
+export function DatabaseView({ cluster }: ClusterProps) {
+  const { database, failover } = cluster;
+  const role = (id: string) => cluster.nodes.find((node) => node.id === id)?.role;
   const admin = useRole("admin");
   const replicated = database.mode === "replicated";
   const primary = database.mode === "primary";
   const hasWriter = replicated || primary;
-  const failover = useApi<{ failover?: Failover }>(hasWriter ? "database" : null).data?.failover;
   if (database.mode === "not-configured") {
     return (
       <Card>
@@ -50,21 +38,26 @@ export function DatabaseView({ cluster: { database } }: ClusterProps) {
         <Stat label="Engine">
           {database.engine} <small>{primary ? t("replicated by the engine") : term(database.mode)}</small>
         </Stat>
-        <Stat label="Writer">{database.writer ?? NONE}</Stat>
         {!primary && (
           <>
             <Stat label="Tables">{number(database.tables)}</Stat>
-            <Stat label="Conflicts">{number(database.conflicts)}</Stat>
+            <Stat label="Conflicts" warn={database.conflicts > 0}>
+              {number(database.conflicts)}
+            </Stat>
           </>
         )}
       </div>
-      {failover?.fenced && (
-        <div class="stats">
-          <Stat label="Term">{number(failover.term)}</Stat>
-          <Stat label="Voters">{failover.voters.join(", ")}</Stat>
-          <Stat label="In-sync standbys">{failover.standbys.join(", ") || NONE}</Stat>
-        </div>
-      )}
+      <div class="stats">
+        <WriterStats cluster={cluster} />
+        {failover.fenced && (
+          <>
+            <Stat label="Voters">
+              <NodeLinks ids={failover.voters} />
+            </Stat>
+            <Stat label="Term">{number(failover.term)}</Stat>
+          </>
+        )}
+      </div>
       <Card title={t("Replicas")}>
         <Table
           rows={database.nodes}
@@ -75,25 +68,17 @@ export function DatabaseView({ cluster: { database } }: ClusterProps) {
               "Node",
               ({ node }) => (
                 <>
-                  <strong>{node}</strong> {node === database.writer && <Badge state="writer" />}
+                  <strong>
+                    <NodeLinks ids={[node]} />
+                  </strong>{" "}
+                  {role(node) && <Badge state={role(node) ?? ""} />}
                 </>
               ),
             ],
             ["State", ({ state }) => <Badge state={state} />],
             ["Serving", ({ serving }) => t(serving ? "Yes" : "No")],
-            ["Caught up", ({ caught_up }) => t(caught_up ? "Yes" : "No")],
-            [
-              "Problems",
-              ({ problems }) =>
-                problems.length
-                  ? problems.map(({ message, next }) => (
-                      <p>
-                        {visible(message)}
-                        <small>{markCommands(visible(next))}</small>
-                      </p>
-                    ))
-                  : null,
-            ],
+            ["Caught up", ({ caught_up }) => <Figure warn={!caught_up}>{t(caught_up ? "Yes" : "No")}</Figure>],
+            ["Problems", ({ problems }) => (problems.length ? <Problems of={problems} /> : null)],
           ]}
           actions={({ node, state, serving }) =>
             hasWriter &&
@@ -109,7 +94,7 @@ export function DatabaseView({ cluster: { database } }: ClusterProps) {
                     ? t("Every app uses this node's database server. Open database connections are closed.")
                     : t("Every proxy sends write requests to this node.")}
                 </p>
-                {!!failover?.waiting_for.length && (
+                {failover.waiting_for.length > 0 && (
                   <p class="notice warn">
                     {t(
                       "This overrides the vote. Acknowledged writes that exist only on {0} may be lost. Stop the old writer first.",
@@ -150,67 +135,5 @@ function Tables() {
         )}
       </Loaded>
     </Card>
-  );
-}
-
-function Conflicts() {
-  const conflicts = useApi<{ items: Conflict[]; next: string | null }>(
-    `database/conflicts${query({ after: route.value.params.after })}`,
-  );
-  return (
-    <Card title={t("Conflicts")}>
-      <Loaded from={conflicts}>
-        {({ items }) => (
-          <Table
-            rows={items}
-            id={({ id }) => id}
-            empty="No conflicts"
-            columns={[
-              ["Table", ({ table }) => table],
-              ["Key", ({ key }) => <Tags items={[JSON.stringify(key)]} />],
-              ["Reason", ({ reason }) => term(reason)],
-            ]}
-            actions={({ id, table, key }) => (
-              <>
-                <Opener label="Restore">
-                  <Restore id={id} table={table} />
-                </Opener>
-                <Action
-                  label="Discard"
-                  look="danger"
-                  subject={`${table} ${JSON.stringify(key)}`}
-                  run={(reason) => post(path`database/conflicts/${id}`, { action: "discard", ...reason })}
-                >
-                  <p>{t("The withheld row is deleted on every node. This cannot be undone.")}</p>
-                  <Reason />
-                </Action>
-              </>
-            )}
-          />
-        )}
-      </Loaded>
-      <Pager next={conflicts.data?.next} />
-    </Card>
-  );
-}
-
-function Restore({ id, table }: Pick<Conflict, "id" | "table">) {
-  const target = path`database/conflicts/${id}`;
-  const conflict = useApi<{ row: object }>(target, 0);
-  const restore = (set: Values) => post(target, { action: "restore", set, by });
-  return (
-    <Dialog label="Restore" subject={table} disabled={!conflict.data} run={restore}>
-      <p>{t("The row is inserted again. Enter new values for the columns that conflict; the others keep theirs.")}</p>
-      <Loaded from={conflict}>
-        {({ row }) =>
-          Object.entries(row).map(([column, value]) => (
-            <label key={column} class="field">
-              <span>{visible(column)}</span>
-              <input name={column} placeholder={typeof value === "string" ? value : JSON.stringify(value)} />
-            </label>
-          ))
-        }
-      </Loaded>
-    </Dialog>
   );
 }

@@ -1,9 +1,9 @@
 // The app's replicated directories on every node, and what is not replicated.
 import { FolderSync } from "lucide";
-import { number, visible } from "../format";
-import { t } from "../i18n";
+import { bytes, number, visible } from "../format";
+import { explain, t } from "../i18n";
 import { useApi } from "../resource";
-import { Badge, Card, Snippet, Tags } from "../ui/basics";
+import { Badge, Card, Figure, Snippet, Tags } from "../ui/basics";
 import { Empty, Loaded, Notice } from "../ui/states";
 import { Table } from "../ui/table";
 
@@ -41,7 +41,7 @@ const Unconfigured = () => (
 function Nodes({ nodes }: Report) {
   const rows = nodes.flatMap(({ node, directories }) => directories.map((directory) => ({ node, ...directory })));
   const notices = [
-    ...nodes.flatMap(({ node, error }) => (error ? [`${node}: ${error}`] : [])),
+    ...nodes.flatMap(({ node, error }) => (error ? [`${node}: ${explain(error)}`] : [])),
     ...rows.flatMap(({ node, problems }) =>
       problems.flatMap(({ examples }) => examples.map((example) => `${node}: ${example}`)),
     ),
@@ -59,11 +59,11 @@ function Nodes({ nodes }: Report) {
           columns={[
             ["Node", ({ node }) => node],
             ["Directory", ({ path }) => visible(path)],
-            ["State", ({ state }) => <Badge state={state} />],
+            ["State", ({ state }) => <Badge state={state === "current" ? "up-to-date" : state} />],
             ["Files", ({ files }) => number(files)],
-            ["Size", ({ bytes }) => `${number(Math.ceil((bytes * 10) / 2 ** 20) / 10)} MiB`],
+            ["Size", (directory) => bytes(directory.bytes)],
             ["Copied to", ({ followers }) => <Tags items={followers} />],
-            ["Conflicts", ({ conflicts }) => number(conflicts)],
+            ["Conflicts", ({ conflicts }) => <Figure warn={conflicts > 0}>{number(conflicts)}</Figure>],
             ["Trash", ({ trash_files }) => number(trash_files)],
           ]}
         />

@@ -1,15 +1,17 @@
 // The jobs that run on the writer, and their last runs.
 import { CalendarClock } from "lucide";
 import { post } from "../api";
+import type { ClusterProps } from "../cluster";
 import { duration, localTime } from "../format";
 import { t } from "../i18n";
 import { useApi } from "../resource";
-import { route } from "../router";
-import { Badge, Card, Snippet, Tags, Time } from "../ui/basics";
+import { link, route } from "../router";
+import { Badge, Card, Snippet, Stat, Tags, Time } from "../ui/basics";
 import { Action } from "../ui/dialog";
 import { Filter, Reason } from "../ui/inputs";
 import { Empty, Loaded } from "../ui/states";
 import { Table } from "../ui/table";
+import { WriterStats } from "./writer";
 
 interface Run {
   node: string;
@@ -31,11 +33,31 @@ interface List {
   jobs: Job[];
 }
 
-export const Jobs = () => (
+const hasFailed = ({ runs }: Job) => ["failed", "timed-out"].includes(runs[0]?.outcome ?? "");
+
+/** Nothing, unless there are jobs. */
+export function JobStat() {
+  const jobs = useApi<List>("jobs").data?.jobs;
+  if (!jobs?.length) return null;
+  const failed = jobs.filter(hasFailed).length;
+  const running = jobs.filter(({ runs }) => runs[0]?.outcome === "running").length;
+  return (
+    <Stat label="Jobs" warn={failed > 0}>
+      <a href={link("jobs")}>
+        {jobs.length} <small>{t("({0} running, {1} failed)", running, failed)}</small>
+      </a>
+    </Stat>
+  );
+}
+
+export const Jobs = ({ cluster }: ClusterProps) => (
   <Loaded from={useApi<List>("jobs")}>
     {({ jobs }) =>
       jobs.length ? (
         <>
+          <div class="stats">
+            <WriterStats cluster={cluster} />
+          </div>
           <JobTable jobs={jobs} />
           <Runs jobs={jobs} />
         </>

@@ -1,10 +1,11 @@
 // Links to other clusters, and the promotion of a standby.
 import { Cable } from "lucide";
 import { path, post } from "../api";
+import { LAG_HIGH_MS } from "../cluster";
 import { duration, localTime, visible } from "../format";
 import { t, term } from "../i18n";
 import { useApi } from "../resource";
-import { Badge, Card, Facts, Snippet, Time } from "../ui/basics";
+import { Badge, Card, Facts, Figure, Snippet, Time } from "../ui/basics";
 import { Action } from "../ui/dialog";
 import { Reason } from "../ui/inputs";
 import { Empty, Loaded, Notice } from "../ui/states";
@@ -68,7 +69,7 @@ const LinkTable = ({ links }: { links: Link[] }) => (
         ),
       ],
       ["Our role", ({ role }) => term(role)],
-      ["Lag", ({ lag_ms }) => duration(lag_ms)],
+      ["Lag", ({ lag_ms }) => <Figure warn={(lag_ms ?? 0) >= LAG_HIGH_MS}>{duration(lag_ms)}</Figure>],
       ["Recovery point", ({ recovery_point }) => <Time at={recovery_point} />],
       ["Carrier", ({ carrier }) => carrier],
       [
@@ -78,7 +79,9 @@ const LinkTable = ({ links }: { links: Link[] }) => (
           carrier &&
           remote && (
             <>
-              {t("{0} of {1} serving", remote.serving, remote.nodes)}
+              <Figure bad={!remote.serving} warn={remote.errors > 0}>
+                {t("{0} of {1} serving", remote.serving, remote.nodes)}
+              </Figure>
               {remote.errors > 0 && <small>{t("Errors: {0}", remote.errors)}</small>}
             </>
           ),

@@ -1,15 +1,21 @@
-// The members, with draining and weights.
-import { path, post, request } from "../api";
-import type { ClusterNode, ClusterProps } from "../cluster";
+// The list of members.
+import { LATENCY_HIGH_MS, type ClusterProps } from "../cluster";
 import { duration, number, pairs, visible } from "../format";
-import { t, term } from "../i18n";
+import { explain, t, term } from "../i18n";
 import { link, route } from "../router";
-import { Badge, Card, Tags, Time } from "../ui/basics";
-import { Action } from "../ui/dialog";
-import { Field, Filter, matches, Reason, Search } from "../ui/inputs";
+import { Badge, Card, Figure, Tags, Time } from "../ui/basics";
+import { Filter, matches, Search } from "../ui/inputs";
+import { NodeLinks } from "../ui/node-links";
 import { Table } from "../ui/table";
+import { NodePage } from "./node";
+import { NodeActions } from "./node-actions";
 
 export function Nodes({ cluster }: ClusterProps) {
+  const { id } = route.value.params;
+  return id ? <NodePage key={id} cluster={cluster} id={id} /> : <NodeList cluster={cluster} />;
+}
+
+function NodeList({ cluster }: ClusterProps) {
   const { state } = route.value.params;
   const rows = cluster.nodes.filter(
     (node) => (!state || node.condition === state) && matches(node.id, node.addresses.app, ...pairs(node.labels)),
@@ -31,15 +37,23 @@ export function Nodes({ cluster }: ClusterProps) {
           rows={rows}
           id={(node) => node.id}
           empty="Nothing matches"
-          actions={(node) => <NodeActions node={node} />}
+          actions={(node) => (
+            <>
+              {node.agent && <a href={link("logs", { node: node.id })}>{t("Logs")}</a>}
+              <NodeActions node={node} />
+            </>
+          )}
           columns={[
             [
               "Node",
               (node) => (
                 <>
-                  <strong>{node.id}</strong> {node.id === cluster.database.writer && <Badge state="writer" />}
+                  <strong>
+                    <NodeLinks ids={[node.id]} />
+                  </strong>{" "}
+                  {node.role && <Badge state={node.role} />}
                   {!node.agent && <Badge state="no agent" />}
-                  <small>{node.addresses.app}</small>
+                  {node.role !== "witness" && <small>{node.addresses.app}</small>}
                 </>
               ),
             ],
@@ -48,19 +62,17 @@ export function Nodes({ cluster }: ClusterProps) {
               (node) => (
                 <>
                   <Badge state={node.condition} />
-                  <small>{node.app?.reason ? visible(node.app.reason) : <Time at={node.since} />}</small>
+                  <small>
+                    {node.app?.reason && !node.down ? visible(explain(node.app.reason)) : <Time at={node.since} />}
+                  </small>
                 </>
               ),
             ],
             ["Labels", (node) => <Tags items={pairs(node.labels)} />],
             ["Weight", (node) => node.weight],
             ["Requests", (node) => number(node.endpoint?.requests)],
-            ["Latency", (node) => duration(node.endpoint?.latency_ms)],
-            [
-              "Lag",
-              ({ peer }) =>
-                peer?.connected ? duration(Math.max(peer.behind_ms ?? 0, peer.unacknowledged_ms ?? 0)) : null,
-            ],
+            ["Latency", ({ latency }) => <Figure warn={(latency ?? 0) >= LATENCY_HIGH_MS}>{duration(latency)}</Figure>],
+            ["Lag", ({ lag, lagging }) => <Figure warn={lagging}>{duration(lag)}</Figure>],
           ]}
         />
       </Card>
@@ -71,43 +83,6 @@ export function Nodes({ cluster }: ClusterProps) {
           term(cluster.proxy.strategy),
         )}
       </small>
-    </>
-  );
-}
-
-function NodeActions({ node: { id, agent, weight, decision } }: { node: ClusterNode }) {
-  const member = path`members/${id}`;
-  return (
-    <>
-      {agent && <a href={link("logs", { node: id })}>{t("Logs")}</a>}
-      <Action
-        label="Set weight"
-        subject={id}
-        run={({ weight, ...reason }) =>
-          request("PUT", `${member}/weight`, { body: { weight: weight ? Number(weight) : null, ...reason } })
-        }
-      >
-        <p>{t("The node's relative share of requests. Leave it empty to use the configured weight.")}</p>
-        <Field label="Weight">
-          <input name="weight" type="number" min={0} max={65535} defaultValue={weight} />
-        </Field>
-        <Reason />
-      </Action>
-      {decision.drain || decision.failed ? (
-        <Action
-          label={decision.failed ? "Revive" : "Undrain"}
-          subject={id}
-          run={(values) => post(`${member}/${decision.failed ? "revive" : "undrain"}`, values)}
-        >
-          <p>{t("The node receives requests again once it is healthy.")}</p>
-          <Reason />
-        </Action>
-      ) : (
-        <Action label="Drain" look="danger" subject={id} run={(values) => post(`${member}/drain`, values)}>
-          <p>{t("The node receives no new requests. Requests in flight finish, and replication continues.")}</p>
-          <Reason />
-        </Action>
-      )}
     </>
   );
 }

@@ -1,17 +1,18 @@
 // The cluster at a glance: key figures, topology, findings and traffic.
 import { CircleCheck } from "lucide";
-import { fanOutInterval, type ClusterProps, type FanOut, type Finding } from "../cluster";
+import { ERROR_RATE_HIGH, LAG_HIGH_MS, LATENCY_HIGH_MS, type ClusterProps } from "../cluster";
 import { duration, number, percent } from "../format";
 import { t } from "../i18n";
-import { useApi } from "../resource";
 import { link } from "../router";
 import { Card, Stat } from "../ui/basics";
 import { latest } from "../ui/chart";
-import { FindingItem } from "../ui/finding";
 import { Empty, Loaded, Unreachable } from "../ui/states";
 import { SeriesCharts, useSeries } from "./charts";
-import { useIdleServers } from "./migration";
+import { FindingList, useFindings } from "./findings";
+import { JobStat } from "./jobs";
 import { Topology } from "./topology";
+import { useIdleServers } from "./traffic-split";
+import { WriterStats } from "./writer";
 
 export function Overview({ cluster }: ClusterProps) {
   const series = useSeries("1h");
@@ -20,16 +21,33 @@ export function Overview({ cluster }: ClusterProps) {
   const total = series.data?.total;
   const requests = latest(total?.requests);
   const lag = latest(total?.lag_seconds);
+  const errorRate = requests ? (latest(total?.errors) ?? 0) / requests : null;
+  const latency = requests ? latest(total?.latency_p99_ms) : null;
+  const servers = nodes.filter(({ role, state }) => role !== "witness" && !["left", "removed"].includes(state));
+  const isDegraded = servers.some(
+    ({ id, condition, serving, standsBy }) => condition !== "active" || !(serving || standsBy || idle.includes(id)),
+  );
+  const serving = servers.filter((node) => node.serving).length;
   return (
     <>
       <div class="stats">
-        <Stat label="Nodes serving">
-          {nodes.filter((node) => node.serving).length} <small>/ {nodes.length}</small>
+        <Stat label="Nodes serving" bad={!serving} warn={isDegraded}>
+          {serving} <small>/ {servers.length}</small>
         </Stat>
         <Stat label="Requests per second">{number(requests)}</Stat>
-        <Stat label="Error rate">{percent(requests ? (latest(total?.errors) ?? 0) / requests : null)}</Stat>
-        <Stat label="Latency, p99">{duration(requests ? latest(total?.latency_p99_ms) : null)}</Stat>
-        <Stat label="Replication lag">{duration(lag && lag * 1000)}</Stat>
+        <Stat label="Error rate" warn={(errorRate ?? 0) >= ERROR_RATE_HIGH}>
+          {percent(errorRate)}
+        </Stat>
+        <Stat label="Latency, p99" warn={(latency ?? 0) >= LATENCY_HIGH_MS}>
+          {duration(latency)}
+        </Stat>
+        <Stat label="Replication lag" warn={(lag ?? 0) * 1000 >= LAG_HIGH_MS}>
+          {duration(lag && lag * 1000)}
+        </Stat>
+      </div>
+      <div class="stats">
+        <WriterStats cluster={cluster} />
+        <JobStat />
       </div>
       <div class="columns">
         <Topology cluster={{ ...cluster, nodes }} flowing={!!requests} />
@@ -41,25 +59,11 @@ export function Overview({ cluster }: ClusterProps) {
 }
 
 function Findings({ cluster }: ClusterProps) {
-  const all = useApi<FanOut & { findings: (Finding & { reported_by: string[] })[] }>(
-    "findings",
-    fanOutInterval(cluster),
-  );
-  // This agent's own findings are fresher, and do not wait for a node that has just died.
-  const remote = all.data?.findings.filter((finding) => !finding.reported_by.includes(cluster.self)) ?? [];
-  const findings = [...cluster.findings, ...remote].sort((a, b) => a.severity.localeCompare(b.severity));
+  const { report, findings } = useFindings(cluster);
   return (
     <Card title={t("Findings")} actions={<a href={link("alerts")}>{t("All alerts")}</a>}>
-      <div class="findings">
-        {findings.map((finding, index) => (
-          <FindingItem
-            key={[finding.code, finding.node, finding.subject].join()}
-            finding={finding}
-            open={index === 0}
-          />
-        ))}
-      </div>
-      <Loaded from={all}>
+      <FindingList findings={findings} />
+      <Loaded from={report}>
         {(data) =>
           findings.length || data.unreachable.length ? (
             <Unreachable of={data} />

@@ -1,12 +1,12 @@
 // Deliveries to other services, and their dead letters.
 import { Send } from "lucide";
 import { by, post, query } from "../api";
-import { fanOutInterval, type ClusterProps } from "../cluster";
+import { fanOutInterval, LAG_HIGH_MS, type ClusterProps } from "../cluster";
 import { duration, number, visible } from "../format";
 import { t, term } from "../i18n";
 import { useApi } from "../resource";
 import { route } from "../router";
-import { Badge, Card, Snippet, Tags, Time } from "../ui/basics";
+import { Badge, Card, Figure, Snippet, Tags, Time } from "../ui/basics";
 import { Action } from "../ui/dialog";
 import { Filter, Reason } from "../ui/inputs";
 import { Empty, Loaded } from "../ui/states";
@@ -86,8 +86,11 @@ const SinkTable = ({ sinks }: { sinks: Sink[] }) => (
         ["Sent by", (sink) => sink.owner],
         ["Delivered", (sink) => number(sink.success)],
         ["Queued", (sink) => number(sink.queued)],
-        ["Dead letters", (sink) => number(sink.dead_letters)],
-        ["Lag", (sink) => duration(sink.lag_seconds * 1000)],
+        ["Dead letters", ({ dead_letters }) => <Figure warn={dead_letters > 0}>{number(dead_letters)}</Figure>],
+        [
+          "Lag",
+          ({ lag_seconds }) => <Figure warn={lag_seconds * 1000 >= LAG_HIGH_MS}>{duration(lag_seconds * 1000)}</Figure>,
+        ],
         ["Last check", (sink) => sink.verification && term(sink.verification.verdict)],
       ]}
     />

@@ -4,6 +4,7 @@ import type { ClusterNode, ClusterProps } from "../cluster";
 import { t, term } from "../i18n";
 import { link } from "../router";
 import { Card, Icon, tone } from "../ui/basics";
+import { nodeLink } from "../ui/node-links";
 
 const RING_NODES_MAX = 8;
 
@@ -23,7 +24,7 @@ export function Topology({ cluster, flowing }: Props) {
       ) : (
         <div class="tiles">
           {cluster.nodes.map((node) => (
-            <a key={node.id} {...nodeLink(node)}>
+            <a key={node.id} {...linkProps(node)}>
               {node.id} <span class="sr-only">{term(node.condition)}</span>
             </a>
           ))}
@@ -33,12 +34,12 @@ export function Topology({ cluster, flowing }: Props) {
   );
 }
 
-function nodeLink({ id, condition }: ClusterNode) {
+function linkProps({ id, condition }: ClusterNode) {
   const title = `${id} ${term(condition)}`;
-  return { class: tone(condition), href: link("nodes", { q: id }), title };
+  return { class: tone(condition), href: nodeLink(id), title };
 }
 
-function Ring({ cluster: { nodes, self, database }, flowing }: Props) {
+function Ring({ cluster: { nodes, self }, flowing }: Props) {
   // Positions are percentages. Up to three nodes sit on a triangle, whose centre is below the middle.
   const [centre, radius] = nodes.length <= 3 ? [60, 47] : [50, 38];
   const point = (angle: number, reach = 1) => ({
@@ -71,14 +72,12 @@ function Ring({ cluster: { nodes, self, database }, flowing }: Props) {
           <Icon of={Globe} />
         </span>
         {placed.map(({ node, x, y }) => (
-          <a key={node.id} {...nodeLink(node)} style={{ left: `${x}%`, top: `${y}%` }}>
-            <Icon of={node.id === database.writer ? Database : Server} />
+          <a key={node.id} {...linkProps(node)} style={{ left: `${x}%`, top: `${y}%` }}>
+            <Icon of={node.role === "writer" ? Database : Server} />
             <span>
               <strong>{node.id}</strong>
-              <small>
-                {term(node.condition)}
-                {node.id === database.writer && ` · ${term("writer")}`}
-              </small>
+              <small>{term(node.condition)}</small>
+              {node.role && <small class="neutral">{term(node.role)}</small>}
             </span>
           </a>
         ))}

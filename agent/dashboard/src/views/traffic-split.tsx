@@ -1,11 +1,11 @@
-// The traffic split between two groups of servers: gradual migration and blue-green switch.
+// The traffic split between two groups of servers: gradual shift and blue-green switch.
 import { Split } from "lucide";
 import { post } from "../api";
-import { fanOutInterval, type Cluster, type ClusterProps } from "../cluster";
+import { ERROR_RATE_HIGH, fanOutInterval, type Cluster, type ClusterProps } from "../cluster";
 import { duration, number, pairs, percent, visible } from "../format";
 import { t } from "../i18n";
 import { useApi } from "../resource";
-import { Badge, Card, Facts, Tags, Time } from "../ui/basics";
+import { Badge, Card, Facts, Figure, Tags, Time } from "../ui/basics";
 import { Action, type Values } from "../ui/dialog";
 import { Field, Reason } from "../ui/inputs";
 import { Empty, Loaded, Notice } from "../ui/states";
@@ -30,17 +30,17 @@ interface Status {
   to: Group;
 }
 
-const useMigration = (cluster: Cluster) => useApi<{ migration: Status | null }>("migration", fanOutInterval(cluster));
+const useSplit = (cluster: Cluster) => useApi<{ migration: Status | null }>("migration", fanOutInterval(cluster));
 
 /** The servers to which the split sends no requests. */
 export function useIdleServers(cluster: Cluster) {
-  const split = useMigration(cluster).data?.migration;
+  const split = useSplit(cluster).data?.migration;
   if (split?.percent === 0) return split.to.servers;
   return split?.percent === 100 ? split.from.servers : [];
 }
 
-export function Migration({ cluster }: ClusterProps) {
-  const status = useMigration(cluster);
+export function TrafficSplit({ cluster }: ClusterProps) {
+  const status = useSplit(cluster);
   return (
     <Loaded from={status}>
       {({ migration }) =>
@@ -65,7 +65,7 @@ export function Migration({ cluster }: ClusterProps) {
         ) : (
           <Card>
             <Empty icon={Split} title="Traffic is not split">
-              {t("A migration moves traffic to a new group in steps, and rolls back if errors or latency rise.")}
+              {t("A gradual shift moves traffic to a new group in steps, and rolls back if errors or latency rise.")}
               <div class="row">
                 <Start cluster={cluster} />
               </div>
@@ -126,7 +126,10 @@ const GroupCard = ({ title, selector, servers, requests, errors, latency_ms }: G
         items={[
           ["Nodes", <Tags items={servers} />],
           ["Requests", number(requests)],
-          ["Error rate", percent(requests ? errors / requests : null)],
+          [
+            "Error rate",
+            <Figure warn={errors / requests >= ERROR_RATE_HIGH}>{percent(requests ? errors / requests : null)}</Figure>,
+          ],
           ["Mean latency", duration(requests ? latency_ms : null)],
         ]}
       />
@@ -159,7 +162,7 @@ function Start({ cluster }: ClusterProps) {
     });
   return (
     <>
-      <Action label="Start migration" look="primary" run={start}>
+      <Action label="Shift gradually" look="primary" run={start}>
         <p>{t("A group is a label, or node names separated by commas.")}</p>
         {groups}
         <div class="fields">

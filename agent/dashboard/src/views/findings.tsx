@@ -1,0 +1,28 @@
+// The findings of all nodes.
+import { fanOutInterval, type Cluster, type FanOut, type Finding } from "../cluster";
+import { useApi } from "../resource";
+import { FindingItem } from "../ui/finding";
+
+export function useFindings(cluster: Cluster) {
+  const report = useApi<FanOut & { findings: (Finding & { reported_by: string[] })[] }>(
+    "findings",
+    fanOutInterval(cluster),
+  );
+  // This agent's own findings are fresher, and do not wait for a node that has just died.
+  const own = cluster.findings.map((finding) => ({
+    node: report.data?.findings.find(
+      (other) => other.reported_by.includes(cluster.self) && other.code === finding.code && other.node === cluster.self,
+    )?.node,
+    ...finding,
+  }));
+  const remote = report.data?.findings.filter((finding) => !finding.reported_by.includes(cluster.self)) ?? [];
+  return { report, findings: [...own, ...remote].sort((a, b) => a.severity.localeCompare(b.severity)) };
+}
+
+export const FindingList = ({ findings }: { findings: Finding[] }) => (
+  <div class="findings">
+    {findings.map((finding, index) => (
+      <FindingItem key={[finding.code, finding.node, finding.subject].join()} finding={finding} open={index === 0} />
+    ))}
+  </div>
+);
