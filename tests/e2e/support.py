@@ -93,7 +93,9 @@ def repeating(*actions):
 
     def loop(index):
         while not stop.wait(0.02):
-            counts[index] += actions[index]() is not False
+            # Read the count after the action, or a slow one would undo a reset.
+            has_progressed = actions[index]() is not False
+            counts[index] += has_progressed
 
     def progress():
         counts[:] = [0] * len(actions)
