@@ -20,6 +20,7 @@ mod error;
 mod fragment;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
+mod ownership;
 mod record;
 mod replica;
 mod schema;
@@ -41,6 +42,7 @@ pub use cluster::{
     Topology, Transfer, Verification,
 };
 pub use error::{Code, Error};
+pub use ownership::share_sqlite_files;
 pub use replica::{
     Clash, Conflict, Conflicts, Difference, Loss, Outcome, Overwritten, Plan, Resolution,
     RowChange, RowChanges, TableCursor, plan, uninstall,

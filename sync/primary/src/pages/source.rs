@@ -79,6 +79,7 @@ impl Source {
             ));
         }
         value::<u32>(&connection, "SELECT count(*) FROM sqlite_master")?;
+        basic_sql::share_sqlite_files(&path);
         let tail = Tail {
             log: File::open(sibling(&path, "-wal"))?,
             shared: File::open(sibling(&path, "-shm"))?,

@@ -19,6 +19,7 @@ const LOCK_ATTEMPTS: i32 = 2000;
 
 impl Sqlite {
     pub(in crate::engine) fn connect(url: &DatabaseUrl) -> Result<Self> {
+        let is_new = !Path::new(&url.name).exists();
         let mut conn = Connection::open(&url.name)?;
         conn.busy_handler(Some(|attempts| {
             std::thread::sleep(Duration::from_millis(1));
@@ -28,6 +29,9 @@ impl Sqlite {
         conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
         conn.set_prepared_statement_cache_capacity(64);
         let path = std::fs::canonicalize(&url.name)?;
+        if is_new {
+            crate::ownership::share_new_database(&path);
+        }
         let mut db = Self {
             conn,
             inode: inode(&path),
@@ -40,6 +44,7 @@ impl Sqlite {
                     .next("dump it and load it into a UTF-8 database"),
             );
         }
+        crate::share_sqlite_files(&db.path);
         Ok(db)
     }
 

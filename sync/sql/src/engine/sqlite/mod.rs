@@ -43,11 +43,10 @@ impl Engine for Sqlite {
                 format!("cannot lock {}: {error}", path.display()),
             )
         };
-        match self
-            .lock
-            .insert(File::create(&path).map_err(failed)?)
-            .try_lock()
-        {
+        // Another user's `doctor` may have created it, and a lock needs no write access.
+        let file = (File::open(&path).or_else(|_| File::create_new(&path))).map_err(failed)?;
+        crate::share_sqlite_files(&self.path);
+        match self.lock.insert(file).try_lock() {
             Err(TryLockError::Error(error)) => Err(failed(error)),
             locked => Ok(locked.is_ok()),
         }
