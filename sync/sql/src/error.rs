@@ -151,7 +151,7 @@ impl Error {
             | Code::Advice
             | Code::Invalid
             | Code::NotFound
-            | Code::Other => "see `basic-agent database status`",
+            | Code::Other => "correct the cause that the message names",
         };
         Self {
             code,

@@ -1,7 +1,7 @@
 //! Prometheus HTTP service discovery.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use axum::Json;
 use axum::extract::State;
@@ -38,19 +38,23 @@ async fn prometheus(
     Params(query): Params<DiscoveryQuery>,
 ) -> Json<Vec<ScrapeTargets>> {
     let members = cluster.members();
+    let own = members.iter().find(|member| member.is_self);
+    let own = own.map(|own| own.peer.ip());
     let current = members
         .iter()
         .filter(|member| !matches!(member.state, MemberState::Left | MemberState::Removed));
     Json(
         current
-            .filter_map(|member| targets(member, query.port))
+            .filter_map(|member| targets(member, own, query.port))
             .collect(),
     )
 }
 
-fn targets(member: &Member, port: Option<u16>) -> Option<ScrapeTargets> {
+fn targets(member: &Member, own: Option<IpAddr>, port: Option<u16>) -> Option<ScrapeTargets> {
     let mut address = member.metadata.api?;
-    if port.is_some() || address.ip().is_unspecified() {
+    // Another host's loopback address would lead to the scraper's own agent.
+    let is_elsewhere = address.ip().is_loopback() && Some(member.peer.ip()) != own;
+    if port.is_some() || address.ip().is_unspecified() || is_elsewhere {
         address = SocketAddr::new(member.peer.ip(), port.unwrap_or(address.port()));
     }
     let mut labels = BTreeMap::from([

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use basic_membership::{Member, Metadata, NodeId};
+use basic_membership::{Member, MemberState, Metadata, NodeId};
 
 use super::kind::Kind;
 use super::record::{Cause, CauseCode, Fact, text};
@@ -59,6 +59,10 @@ impl Known {
         let app = &member.metadata.app;
         let healthy = match (app.healthy, &app.reason) {
             (true, _) => true,
+            // A starting node launches its app last.
+            _ if matches!(member.state, MemberState::Joining | MemberState::CatchingUp) => {
+                return None;
+            }
             (false, Some(_)) => false,
             // Not probed yet.
             (false, None) => return None,

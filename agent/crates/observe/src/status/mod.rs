@@ -5,6 +5,7 @@ mod members;
 mod proxy;
 mod reachable;
 pub(crate) mod replication;
+mod sqlite_access;
 mod vitals;
 
 use std::collections::BTreeMap;
@@ -121,6 +122,7 @@ impl Monitor {
             uptime: sources.began.elapsed(),
             now: SystemTime::now(),
         });
+        findings.extend(sqlite_access::finding(&config));
         findings.extend(self.features().flat_map(|feature| feature.findings()));
         findings.sort_by_key(|finding| (finding.severity, finding.code));
         let peers = sources.replica.lags().into_iter().filter_map(|lag| {
@@ -139,6 +141,17 @@ impl Monitor {
                 last_error: lag.link.and_then(|link| link.last_error),
             })
         });
+        let app = App {
+            url: sources.config.app.url.to_string(),
+            healthy: match health.state {
+                basic_balancer::probe::AppState::Unknown => None,
+                _ => Some(health.is_healthy()),
+            },
+            since: rfc3339(health.since),
+            reason: health.last_error.clone().filter(|_| !health.is_healthy()),
+            latency_ms: health.latency.map(|latency| latency.as_secs_f64() * 1e3),
+        };
+        let is_witness = config.node.is_witness();
         Status {
             cluster: sources.config.node.cluster.to_string(),
             own_id: sources.cluster.identity().id.to_string(),
@@ -148,17 +161,8 @@ impl Monitor {
             version: env!("CARGO_PKG_VERSION").into(),
             uptime_seconds: sources.began.elapsed().as_secs_f64(),
             members: counts,
-            app: App {
-                url: sources.config.app.url.to_string(),
-                healthy: match health.state {
-                    basic_balancer::probe::AppState::Unknown => None,
-                    _ => Some(health.is_healthy()),
-                },
-                since: rfc3339(health.since),
-                reason: health.last_error.clone().filter(|_| !health.is_healthy()),
-                latency_ms: health.latency.map(|latency| latency.as_secs_f64() * 1e3),
-            },
-            database: Some(database),
+            app: if is_witness { App::default() } else { app },
+            database: (!is_witness).then_some(database),
             proxy: self.proxy(),
             sync: Replication {
                 caught_up: announced == AnnouncedState::Active

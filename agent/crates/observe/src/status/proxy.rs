@@ -7,6 +7,7 @@ use basic_agent_api_types::proxy::{Endpoint, Proxy, Route, StrategyOverride};
 use basic_agent_control::operations::{StrategyOrder, StrategyText};
 use basic_balancer::metrics::RouteCounters;
 use basic_balancer::{Admission, EndpointSnapshot, Refusal, SpreadRule};
+use basic_membership::{MemberState, Members};
 
 use crate::monitor::Monitor;
 
@@ -15,6 +16,7 @@ impl Monitor {
     pub fn proxy(&self) -> Proxy {
         let sources = self.sources();
         let endpoints = sources.balancer.snapshot(Instant::now());
+        let members = sources.cluster.members();
         // A store that cannot be read is reported elsewhere.
         let mut decided = sources.strategies.decided().unwrap_or_default();
         let mut rules = sources.strategies.routes().rules();
@@ -33,7 +35,10 @@ impl Monitor {
             strategy: sources.balancer.strategy().name().into(),
             hash: sources.strategies.routes().hash().to_string(),
             prefer: sources.balancer.preference().name().into(),
-            endpoints: endpoints.iter().map(endpoint).collect(),
+            endpoints: endpoints
+                .iter()
+                .map(|known| endpoint(known, &members))
+                .collect(),
             routes: routes.collect(),
             decision: decided.all.map(strategy_override),
         }
@@ -53,7 +58,12 @@ fn route(rule: SpreadRule, decision: Option<StrategyOrder>, counted: &[&RouteCou
     }
 }
 
-fn endpoint(known: &EndpointSnapshot) -> Endpoint {
+fn endpoint(known: &EndpointSnapshot, members: &Members) -> Endpoint {
+    // A dead node's database falls behind too, which keeps it from being a last resort.
+    let is_down = members.iter().any(|member| {
+        member.id.as_str() == known.endpoint.id.as_str()
+            && matches!(member.state, MemberState::Suspect | MemberState::Failed)
+    });
     Endpoint {
         id: known.endpoint.id.as_str().to_owned(),
         target: known.endpoint.target.to_string(),
@@ -62,6 +72,7 @@ fn endpoint(known: &EndpointSnapshot) -> Endpoint {
             Admission::Draining => "draining",
             Admission::Refusing(Refusal::Unhealthy) => "unhealthy",
             Admission::Refusing(Refusal::Unreachable) => "unreachable",
+            Admission::Refusing(Refusal::CatchingUp) if is_down => "unreachable",
             Admission::Refusing(Refusal::CatchingUp) => "catching-up",
             Admission::Refusing(Refusal::Returning) => "returning",
             Admission::Refusing(Refusal::Administrative) => "taken-out",

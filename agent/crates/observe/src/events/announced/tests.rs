@@ -79,6 +79,17 @@ fn a_node_that_restarts_and_has_not_been_probed_yet_is_no_news() {
 }
 
 #[test]
+fn an_app_is_not_reported_unhealthy_until_its_node_has_started() {
+    let ill = app(false, Some("connection refused"));
+    let starting = Member {
+        state: MemberState::CatchingUp,
+        ..ill.clone()
+    };
+    assert_eq!(kinds(&[starting.clone(), app(true, None)]), [None; 2]);
+    assert_eq!(kinds(&[starting, ill]), [None, Some(Kind::AppUnhealthy)]);
+}
+
+#[test]
 fn a_rotation_of_keys_is_told_step_by_step() {
     let rotated = Some(Kind::KeysChanged);
     assert_eq!(

@@ -1,0 +1,52 @@
+//! Detects that the owner of a SQLite database cannot write to its write-ahead log.
+
+use std::fs::{self, Metadata};
+use std::os::unix::fs::MetadataExt as _;
+use std::process::Command;
+
+use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_config::Config;
+
+/// Reads the disk.
+pub(super) fn finding(config: &Config) -> Option<Finding> {
+    let url = config.database.url.as_ref()?.parsed();
+    let path = fs::canonicalize(url.sqlite_path()?).ok()?;
+    let (database, path) = (path.metadata().ok()?, path.to_str()?);
+    let (name, file) = ["-wal", "-shm"].into_iter().find_map(|suffix| {
+        let name = format!("{path}{suffix}");
+        let file = fs::metadata(&name).ok()?;
+        (!is_writable_by_owner(&file, &database)).then_some((name, file))
+    })?;
+    let owner = database.uid();
+    let evidence = format!(
+        "{name} has user {}, group {} and mode {:o}",
+        file.uid(),
+        file.gid(),
+        file.mode() & 0o777
+    );
+    let finding = Finding::error(Code::Database, format!("user {owner} cannot write to its database {path}"))
+        .cause("another user opened the database first, and SQLite created its log for that user")
+        .evidence(evidence)
+        .next("run the agent as the app's user, or give the database a group that both are in; then stop both, and start them again");
+    Some(finding)
+}
+
+fn is_writable_by_owner(file: &Metadata, database: &Metadata) -> bool {
+    [0, file.uid()].contains(&database.uid())
+        || file.mode() & 0o002 != 0
+        || file.mode() & 0o020 != 0 && groups_of_owner(database).contains(&file.gid())
+}
+
+/// A user without an account, as in a container, is taken to be in the file's group.
+fn groups_of_owner(file: &Metadata) -> Vec<u32> {
+    let id = Command::new("id")
+        .args(["-G", &file.uid().to_string()])
+        .output();
+    match id {
+        Ok(output) if output.status.success() => String::from_utf8_lossy(&output.stdout)
+            .split_whitespace()
+            .filter_map(|group| group.parse().ok())
+            .collect(),
+        _ => vec![file.gid()],
+    }
+}
