@@ -38,8 +38,8 @@ use crate::events::{Events, StopReason};
 use crate::operations::{self, Removed};
 use crate::records::Records;
 use crate::tasks::Tasks;
-use crate::wiring::readiness;
 use crate::wiring::reload::Reloader;
+use crate::wiring::{adoption, health, readiness};
 use open::Opened;
 use signals::Signals;
 
@@ -167,6 +167,7 @@ impl Agent {
         let files = self.files.clone();
         let supervisor = self.apps.supervisor().clone();
         let (began, roles) = (self.began, self.roles.clone());
+        let config = self.settings.borrow().clone();
         async move {
             announce(&cluster, AnnouncedState::CatchingUp).await;
             readiness::caught_up(&cluster, &replica).await;
@@ -174,12 +175,17 @@ impl Agent {
             if let Some(directories) = directories {
                 directories.catch_up().await;
             }
-            if let Some(database) = database {
+            if let Some(database) = &database {
                 database.started().await;
             }
             roles.writer.started().await;
             supervisor.start().await;
+            if supervisor.is_running() {
+                // The node's own probe is slower, and still reports the time before the launch.
+                health::announced_healthy(&cluster).await;
+            }
             roles.placement.inspect(|placement| placement.start());
+            database.inspect(|database| adoption::note_if_ready(&config, database));
             announce(&cluster, AnnouncedState::Active).await;
             systemd::notify("READY=1");
             info!(took_ms = began.elapsed().as_millis(), "ready");

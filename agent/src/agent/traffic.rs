@@ -9,7 +9,7 @@ use basic_agent_links::Links;
 use basic_agent_observe::traces::Traces;
 use basic_agent_peer::link::{LinkKeys, LinkStream};
 use basic_agent_rollout::splits::{self, Splits};
-use basic_agent_wiring::{directories, primary};
+use basic_agent_wiring::{adoption, directories, primary, witnesses};
 use basic_balancer::probe::{Probe, ProbeHandle};
 use basic_balancer::{Balancer, Proxy, RunningProxy, Target};
 use basic_directories::Directories;
@@ -119,7 +119,7 @@ impl Traffic {
         };
         let (database, replicating) = database.map(open).unzip();
         let directories = directories::settings(config, application)
-            .map(|settings| directories::open(&settings, cluster, &core.rpc))
+            .map(|settings| directories::open(&settings, cluster, &core.rpc, records.clone()))
             .transpose()
             .map_err(RunError::feature("directories"))?
             .map(|(directories, replicating)| {
@@ -219,6 +219,12 @@ impl Traffic {
                     () = replicating => {}
                 }
             });
+        }
+        if let Some(database) = database.clone() {
+            tasks.spawn(
+                "adoption",
+                adoption::task(config, database, roles.primary.clone()),
+            );
         }
         let traces = features::observe::traces(config, &core, tasks)?;
         let proxy = proxy.with_tracer(traces.clone().map(|traces| traces as _));
@@ -348,6 +354,10 @@ fn start_routing(
     );
     // A witness cannot tell which databases are current, so its proxy has no endpoints.
     if settings.borrow().node.is_witness() {
+        tasks.spawn(
+            "witness record",
+            witnesses::announce(cluster.clone(), records.clone()),
+        );
         return (registry, Probe::idle());
     }
     tasks.spawn(

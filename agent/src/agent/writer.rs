@@ -49,6 +49,7 @@ impl Roles {
                 config,
                 application,
                 parts,
+                core.records.clone(),
                 voter.clone(),
                 database_server::launcher(),
             )

@@ -9,7 +9,12 @@ use crate::api::{self, Features};
 
 pub(super) fn start(context: &Context<'_>, features: &mut Features) {
     let (cluster, rpc) = (context.core.cluster.clone(), context.core.rpc.clone());
-    let operator = Arc::new(Operator::new(context.directories.cloned(), cluster, rpc));
+    let operator = Arc::new(Operator::new(
+        context.directories.cloned(),
+        cluster,
+        rpc,
+        context.core.records.clone(),
+    ));
     if context.directories.is_some() {
         features.monitored.push(operator.clone());
     }

@@ -75,6 +75,8 @@ pub struct Config {
     pub directories: BTreeMap<String, PathBuf>,
     /// A private directory for dumps and state.
     pub directory: PathBuf,
+    /// This node's data founds a cluster only if no other node has as much to offer.
+    pub is_disposable: bool,
 }
 
 impl Config {
@@ -90,6 +92,7 @@ impl Config {
             log_max: 1 << 30,
             directories: BTreeMap::new(),
             directory,
+            is_disposable: false,
         }
     }
 
@@ -181,6 +184,11 @@ impl Primary {
             () = self.probe(), if has_server => {}
             () = self.relay(), if has_server => {}
         }
+    }
+
+    /// Whether this node's data is marked as part of a cluster, even of another one.
+    pub fn has_joined(&self) -> bool {
+        self.view().local.member.is_some()
     }
 
     /// Waits until it differs from `permitted` whether an app that writes the SQLite files may run here.

@@ -30,6 +30,8 @@ pub(crate) struct Status {
     pub(crate) engine: String,
     pub(crate) has_snapshots: bool,
     pub(crate) contents: Option<Contents>,
+    /// See [`Config::is_disposable`].
+    pub(crate) disposable: bool,
     /// `None` unless its data directory is part of a cluster.
     pub(crate) lineage: Option<Lineage>,
     pub(crate) responds: bool,
@@ -468,7 +470,8 @@ impl View {
 
     /// Whether no node's data is a cluster's, and this node's is the best to start one with.
     fn may_found(&self) -> bool {
-        let rank = |status: &Status| Some((status.contents?, Reverse(status.id?)));
+        let rank =
+            |status: &Status| Some((status.contents?, !status.disposable, Reverse(status.id?)));
         let Some(own) = rank(&self.own).filter(|_| self.isolation.is_none() && !self.leaving)
         else {
             return false;
@@ -551,6 +554,7 @@ impl View {
                 .unwrap_or_default(),
             has_snapshots: local.has_snapshots,
             contents: local.contents,
+            disposable: self.config.is_disposable,
             lineage: self.member().map(|member| member.lineage.clone()),
             responds: observation.is_some(),
             log: observation

@@ -151,6 +151,11 @@ impl Supervisor {
         }
     }
 
+    /// Whether it has launched the app, and the app has passed a health check.
+    pub fn is_running(&self) -> bool {
+        self.status().state == ProcessState::Running
+    }
+
     /// Stops the app for good.
     pub(crate) async fn stop(&self) {
         self.request(ProcessState::Stopped).await;

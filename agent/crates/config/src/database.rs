@@ -45,6 +45,11 @@ impl DatabaseConfig {
     pub fn replicates_pages(&self) -> bool {
         self.url.as_ref().is_some_and(|url| url.replicates_pages)
     }
+
+    /// Whether a new node's own data gives way to the cluster's without an operator.
+    pub fn auto_adopt(&self) -> bool {
+        self.url.as_ref().is_some_and(|url| url.auto_adopt)
+    }
 }
 
 /// The settings of topology `primary`.
@@ -111,6 +116,7 @@ pub struct DatabaseUrl {
     /// The server behind it. It is kept here because [`DatabaseConfig`] is released, and cannot gain a field.
     pub(super) primary: Option<Arc<PrimaryConfig>>,
     pub(super) replicates_pages: bool,
+    pub(super) auto_adopt: bool,
 }
 
 impl DatabaseUrl {
@@ -152,6 +158,7 @@ impl Setting for DatabaseUrl {
             text: text.to_owned(),
             primary: None,
             replicates_pages: false,
+            auto_adopt: false,
         })
     }
 

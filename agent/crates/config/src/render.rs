@@ -67,38 +67,20 @@ pub fn reference() -> String {
 }
 
 impl Loaded {
-    /// A configuration file with what is not at its default, and every other key explained in a comment.
-    /// It includes database passwords.
+    /// A configuration file with only the keys that were set. It includes database passwords.
     pub fn to_file(&self) -> String {
         let mut text = comment(
-            "Configuration of Basic Agent. Commented keys are at their default. Environment variables \
-             override this file (BASIC_AGENT_PEER_LISTEN for [peer] listen), and flags override both.",
+            "Configuration of Basic Agent. `basic-agent config default` lists and explains all keys.",
         );
         for table in schema::tables() {
-            text.push_str(&format!("\n[{table}]\n"));
-            for key in schema::KEYS.iter().filter(|key| key.id().table == table) {
-                text.push_str(&comment(&explanation(*key)));
-                let set = self.origins.in_table(table).find(|effective| {
-                    effective.key.id() == key.id() && effective.origin != Origin::Default
-                });
-                let name = key.id().name;
-                text.push_str(&match set {
-                    Some(effective) => format!("{name} = {}\n", effective.unredacted),
-                    None => format!("# {name} = {}\n", initial(*key)),
-                });
+            let lines = given(self.origins.in_table(table));
+            if !lines.is_empty() {
+                text += &format!("\n[{table}]\n{lines}");
             }
         }
         for family in FAMILIES {
-            text.push_str(&example(family));
             for (name, effective) in self.origins.in_family(family) {
-                text.push_str(&format!("\n{}\n", family.header(name)));
-                for effective in effective.iter().filter(|e| e.origin != Origin::Default) {
-                    text.push_str(&format!(
-                        "{} = {}\n",
-                        effective.key.id().name,
-                        effective.unredacted
-                    ));
-                }
+                text += &format!("\n{}\n{}", family.header(name), given(effective.iter()));
             }
         }
         text
@@ -170,6 +152,13 @@ fn section<'a>(
         };
     }
     text
+}
+
+/// A line for each key that was set, with its secrets.
+fn given<'a>(effective: impl Iterator<Item = &'a Effective>) -> String {
+    let set = effective.filter(|effective| effective.origin != Origin::Default);
+    set.map(|set| format!("{} = {}\n", set.key.id().name, set.unredacted))
+        .collect()
 }
 
 fn line(effective: &Effective) -> String {

@@ -14,7 +14,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use super::{peers, readiness};
+use super::writer::for_client;
+use super::{peers, readiness, witnesses};
 use basic_agent_config::{Config, DatabaseUrl, Topology, WITNESS_LABEL, Writes};
 use basic_agent_control::records::{RecordError, Records, System};
 use basic_agent_peer::{Connector, Incoming, Protocol};
@@ -153,8 +154,8 @@ pub(super) struct KnownMember {
     pub(super) address: SocketAddr,
     pub(super) state: MemberState,
     pub(super) live: bool,
-    /// The roster does not record this.
-    is_witness: bool,
+    /// `None` once gossip has forgotten it.
+    is_witness: Option<bool>,
 }
 
 pub(super) fn known_members(cluster: &Cluster) -> BTreeMap<String, KnownMember> {
@@ -165,7 +166,7 @@ pub(super) fn known_members(cluster: &Cluster) -> BTreeMap<String, KnownMember> 
             address: entry.peer,
             state: entry.last_state,
             live: false,
-            is_witness: false,
+            is_witness: None,
         };
         known.insert(entry.id.to_string(), member);
     }
@@ -174,7 +175,7 @@ pub(super) fn known_members(cluster: &Cluster) -> BTreeMap<String, KnownMember> 
             address: member.peer,
             state: member.state,
             live: member.state.is_running(),
-            is_witness: member.metadata.labels.contains_key(WITNESS_LABEL),
+            is_witness: Some(member.metadata.labels.contains_key(WITNESS_LABEL)),
         };
         known.insert(member.id.to_string(), current);
     }
@@ -183,10 +184,16 @@ pub(super) fn known_members(cluster: &Cluster) -> BTreeMap<String, KnownMember> 
 }
 
 /// The other nodes that may have a database.
-pub(super) fn others(cluster: &Cluster) -> BTreeMap<String, Member> {
+pub(super) fn others(cluster: &Cluster, records: &Records) -> BTreeMap<String, Member> {
+    let roster = cluster.roster();
+    let was_witness = |node: &str| {
+        let entry = roster.iter().find(|entry| entry.id.as_str() == node);
+        entry.is_some_and(|entry| witnesses::contains(records, entry))
+    };
     known_members(cluster)
         .into_iter()
-        .filter(|(_, known)| known.state != MemberState::Removed && !known.is_witness)
+        .filter(|(_, known)| known.state != MemberState::Removed)
+        .filter(|(node, known)| !known.is_witness.unwrap_or_else(|| was_witness(node)))
         .map(|(node, known)| {
             let member = Member {
                 address: known.address,
@@ -200,7 +207,7 @@ pub(super) fn others(cluster: &Cluster) -> BTreeMap<String, Member> {
 
 fn membership(database: &Database, cluster: &Cluster, records: &Records) -> Membership {
     let (members, own) = (cluster.members(), cluster.identity().id.as_str());
-    let others = others(cluster);
+    let others = others(cluster, records);
     // Nodes that start together begin their search at different offsets. If two still take the
     // same one, the store keeps one record and the other node moves on.
     let mut offsets: Vec<_> = database
@@ -249,11 +256,7 @@ struct Admitted {
 impl WriteGate for Gate {
     fn admit(&self) -> GateFuture<'_, Result<Box<dyn WritePermit>, String>> {
         Box::pin(async {
-            let permit = self
-                .0
-                .admit()
-                .await
-                .map_err(|error| format!("{error}; {}", error.next))?;
+            let permit = self.0.admit().await.map_err(for_client)?;
             Ok(Box::new(Admitted {
                 writer: permit.writer().map(EndpointId::new),
                 permit,
@@ -277,7 +280,7 @@ impl WritePermit for Admitted {
     ) -> GateFuture<'a, Result<bool, String>> {
         Box::pin(async {
             match self.permit.acknowledged(served_by.as_str()).await {
-                Acknowledgement::Unknown(error) => Err(format!("{error}; {}", error.next)),
+                Acknowledgement::Unknown(error) => Err(for_client(error)),
                 other => Ok(other == Acknowledgement::Replicated),
             }
         })

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basic_agent_config::{ApplicationConfig, Config};
+use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
 use basic_balancer::{EndpointId, GateFuture, ResponseGate};
 use basic_directories::{Connect, Directories, Member, Outcome, Stream};
@@ -41,6 +42,7 @@ pub fn open(
     settings: &basic_directories::Config,
     cluster: &Cluster,
     rpc: &Rpc,
+    records: Records,
 ) -> io::Result<(Directories, impl Future<Output = ()> + Send + use<>)> {
     let caller = rpc.clone();
     let connect: Connect = Box::new(move |node, address| {
@@ -67,7 +69,7 @@ pub fn open(
         };
         tokio::select! {
             biased;
-            () = follow_members(&directories, &cluster) => {}
+            () = follow_members(&directories, &cluster, &records) => {}
             () = serving => {}
             Err(error) = directories.run() => error!(%error, "cannot replicate the directories"),
         }
@@ -89,18 +91,21 @@ pub fn gate(
     })
 }
 
-async fn follow_members(directories: &Directories, cluster: &Cluster) {
+async fn follow_members(directories: &Directories, cluster: &Cluster, records: &Records) {
     let mut changes = cluster.watch();
     loop {
         let current = changes.borrow_and_update().clone();
-        let members = database::others(cluster).into_iter().map(|(node, known)| {
-            let mut member = Member::new(known.address);
-            (member.is_live, member.has_left) = (known.live, known.left);
-            member.is_serving = current.iter().any(|current| {
-                current.id.as_str() == node && current.metadata.announced == AnnouncedState::Active
+        let members = database::others(cluster, records)
+            .into_iter()
+            .map(|(node, known)| {
+                let mut member = Member::new(known.address);
+                (member.is_live, member.has_left) = (known.live, known.left);
+                member.is_serving = current.iter().any(|current| {
+                    current.id.as_str() == node
+                        && current.metadata.announced == AnnouncedState::Active
+                });
+                (node, member)
             });
-            (node, member)
-        });
         directories.set_members(members.collect());
         tokio::select! {
             Ok(()) = changes.changed() => {}

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 pub use basic_agent_api_types::millis;
 use basic_balancer::probe::AppHealth;
-use basic_membership::{AnnouncedState, Cluster};
+use basic_membership::{AnnouncedState, Cluster, Member};
 use basic_sync::net::Handle;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -12,6 +12,7 @@ use tracing::warn;
 
 /// How often to look for changes that send no notification.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Announces the health of the app as it changes.
 pub async fn announce(cluster: Cluster, mut health: watch::Receiver<AppHealth>) {
@@ -36,6 +37,17 @@ pub async fn announce(cluster: Cluster, mut health: watch::Receiver<AppHealth>) 
             }
         }
     }
+}
+
+/// Waits, for a few probes at most, until the app is announced as healthy.
+pub async fn announced_healthy(cluster: &Cluster) {
+    let mut members = cluster.watch();
+    let own = |member: &Member| member.is_self && member.metadata.app.healthy;
+    let _ = timeout(
+        ANNOUNCEMENT_TIMEOUT,
+        members.wait_for(|members| members.iter().any(own)),
+    )
+    .await;
 }
 
 /// Announces whether this node refuses writes, for `status` on the other nodes.

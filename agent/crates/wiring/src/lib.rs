@@ -12,6 +12,8 @@
 //! - [`voting`]: members, streams and the file for the writer record.
 //! - [`writer`]: the writer of any topology, and the gate of an app that runs only there.
 //! - [`isolation`]: keeps a starting node from serving a database that may be empty or stale.
+//! - [`adoption`]: replaces a new node's own data with the cluster's.
+//! - [`witnesses`]: remembers which absent members have no database.
 //! - [`health`]: announces probe results as gossip metadata.
 //! - [`namesake`]: checks whether a joining node's id is in use.
 //! - [`readiness`]: decides when a starting node has caught up.
@@ -19,6 +21,7 @@
 //! - [`scrub`]: compares all nodes' data periodically.
 //! - [`settings`]: converts the settings to each crate's configuration.
 
+pub mod adoption;
 mod batching;
 mod behind;
 pub mod database;
@@ -43,6 +46,7 @@ pub mod tasks;
 mod translated;
 mod tunnel;
 pub mod voting;
+pub mod witnesses;
 pub mod writer;
 
 pub use basic_agent_control::{clock, scrub};

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basic_agent_config::{ApplicationConfig, Config, RunOn, Topology};
+use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
 use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
 use basic_directories::Directories;
@@ -23,6 +24,7 @@ const METHOD: &str = "primary.1";
 pub fn settings(config: &Config, node: &str) -> Option<basic_primary::Config> {
     let sql = database::settings(config, node)?;
     let mut settings = basic_primary::Config::new(node, Some(sql.url), sql.directory);
+    settings.is_disposable = config.database.auto_adopt();
     let Some(server) = config.database.primary() else {
         return config.database.replicates_pages().then_some(settings);
     };
@@ -62,6 +64,7 @@ pub fn open(
     config: &Config,
     application: &ApplicationConfig,
     (cluster, own, rpc): (&Cluster, SocketAddr, &Rpc),
+    records: Records,
     voter: Voter,
     launcher: Launcher,
 ) -> Option<(Primary, impl Future<Output = ()> + Send + use<>)> {
@@ -97,7 +100,7 @@ pub fn open(
         let releasing = async {
             if let Some(seed) = seed {
                 isolation::await_seed(&seed, &cluster, own).await;
-                primary.set_membership(membership(&cluster, needs_app));
+                primary.set_membership(membership(&cluster, &records, needs_app));
                 primary.set_isolation(None);
             }
             std::future::pending::<()>().await;
@@ -105,7 +108,7 @@ pub fn open(
         tokio::select! {
             // The members must be known before the node decides whether it is alone.
             biased;
-            () = follow_members(&primary, &cluster, needs_app) => {}
+            () = follow_members(&primary, &cluster, &records, needs_app) => {}
             () = releasing => {}
             () = serving => {}
             () = primary.run() => {}
@@ -134,10 +137,10 @@ pub fn gate(primary: Primary) -> Arc<dyn WriteGate> {
     Arc::new(Gate(primary))
 }
 
-async fn follow_members(primary: &Primary, cluster: &Cluster, needs_app: bool) {
+async fn follow_members(primary: &Primary, cluster: &Cluster, records: &Records, needs_app: bool) {
     let mut members = cluster.watch();
     loop {
-        primary.set_membership(membership(cluster, needs_app));
+        primary.set_membership(membership(cluster, records, needs_app));
         tokio::select! {
             Ok(()) = members.changed() => {}
             // The roster has no signal.
@@ -147,13 +150,13 @@ async fn follow_members(primary: &Primary, cluster: &Cluster, needs_app: bool) {
 }
 
 /// The health of the writer's app matters only if no other serves.
-fn membership(cluster: &Cluster, needs_app: bool) -> Membership {
+fn membership(cluster: &Cluster, records: &Records, needs_app: bool) -> Membership {
     let members = cluster.members();
     // An app that has not been checked yet has no reason.
     let has_failed = |own: &Member| !own.metadata.app.healthy && own.metadata.app.reason.is_some();
     let own = members.iter().find(|member| member.is_self);
     Membership {
-        others: database::others(cluster),
+        others: database::others(cluster, records),
         accepting: own.is_some_and(|own| {
             !(own.directive.drain || own.directive.failed || needs_app && has_failed(own))
         }),
@@ -171,7 +174,7 @@ impl WriteGate for Gate {
         Box::pin(async {
             match self.0.admit().await {
                 Ok(()) => Ok(Box::new(Admitted) as Box<dyn WritePermit>),
-                Err(error) => Err(crate::writer::with_next(error)),
+                Err(error) => Err(crate::writer::for_client(error)),
             }
         })
     }

@@ -178,7 +178,7 @@ impl WriteGate for OnlyOnWriter {
 impl WriteGate for Pinning {
     fn admit(&self) -> GateFuture<'_, Result<Box<dyn WritePermit>, String>> {
         Box::pin(async {
-            let permit = self.0.permit().await.map_err(with_next)?;
+            let permit = self.0.permit().await.map_err(for_client)?;
             Ok(Box::new(Pinned(EndpointId::new(permit.writer()), permit)) as Box<dyn WritePermit>)
         })
     }
@@ -199,7 +199,7 @@ impl WritePermit for Pinned {
                 .acknowledged()
                 .await
                 .map(|()| true)
-                .map_err(with_next)
+                .map_err(for_client)
         })
     }
 
@@ -208,6 +208,10 @@ impl WritePermit for Pinned {
     }
 }
 
-pub(super) fn with_next(error: Error) -> String {
-    format!("{error}; {}", error.next)
+/// The text of the proxy's 503. Next steps that are for operators appear in `status` instead.
+pub(super) fn for_client(error: Error) -> String {
+    match error.code {
+        basic_sql::Code::Unacknowledged => format!("{error}; {}", error.next),
+        _ => error.message,
+    }
 }

@@ -31,6 +31,10 @@ impl Reader {
             require_majority: self.required(&keys::REQUIRE_MAJORITY),
             id_stride: self.required(&keys::ID_STRIDE),
         };
+        let auto_adopt = self.required(&keys::AUTO_ADOPT);
+        if let Some(url) = &mut config.url {
+            url.auto_adopt = auto_adopt;
+        }
         let data_dir = self.optional(&keys::DATA_DIR);
         let command = self.required(&keys::COMMAND);
         let socket = self.optional(&keys::SOCKET);

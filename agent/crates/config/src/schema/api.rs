@@ -68,4 +68,5 @@ pub(crate) static PROBE_LISTEN: Key<SocketAddr> = Key::new(
         example: "0.0.0.0:9403",
     },
     "TCP address that serves only /healthz, /readyz and /metrics, without TLS or tokens.",
-);
+)
+.with_flag("--probe-listen");

@@ -185,7 +185,8 @@ pub(crate) static DIRECTORIES: Key<Directories> = Key::new(
     id("directories"),
     Initial::Default(""),
     "Directories whose files are replicated, such as [\"/srv/app/uploads\"]. They are matched between nodes by their last component, or by the names of a table { NAME = \"PATH\" }.",
-);
+)
+.with_flag("--directory");
 
 pub(crate) static IGNORE: Key<Vec<Text>> = Key::new(
     id("ignore"),

@@ -19,6 +19,7 @@ pub(super) static KEYS: &[&dyn AnyKey] = &[
     &APPLY_WAIT,
     &REQUIRE_MAJORITY,
     &ID_STRIDE,
+    &AUTO_ADOPT,
     &DATA_DIR,
     &COMMAND,
     &SOCKET,
@@ -38,7 +39,8 @@ pub(crate) static URL: Key<DatabaseUrl> = Key::new(
         example: "mysql://agent@127.0.0.1:3306/app",
     },
     "The app's database: mysql://, mariadb://, postgres://, a Go DSN, or sqlite:PATH relative to the working directory. Without it, no database is replicated.",
-);
+)
+.with_flag("--database");
 
 pub(crate) static INSTALL_URL: Key<DatabaseUrl> = Key::new(
     id("install_url"),
@@ -60,7 +62,8 @@ pub(crate) static TOPOLOGY: Key<TopologyName> = Key::new(
     id("topology"),
     Initial::Default("per-node"),
     "per-node: each node has its own database, and the agents replicate its rows; primary: the agents run the servers, which replicate by themselves, and all nodes use the writer's; shared: all nodes use one database.",
-);
+)
+.with_flag("--topology");
 
 pub(crate) static EXCLUDE: Key<TablePatterns> = Key::new(
     id("exclude"),
@@ -93,13 +96,21 @@ pub(crate) static ID_STRIDE: Key<bool> = Key::new(
     "Generate ids in steps of 16, with an offset per node. Without it, writes need a majority.",
 );
 
+pub(crate) static AUTO_ADOPT: Key<bool> = Key::new(
+    id("auto_adopt"),
+    Initial::Default("false"),
+    "If a new node's database has other data than the cluster, save it and copy the cluster's, as database adopt does. A database that has ever served in a cluster is never replaced.",
+)
+.with_flag("--auto-adopt");
+
 pub(crate) static DATA_DIR: Key<PathBuf> = Key::new(
     id("data_dir"),
     Initial::Unset {
         example: "/var/lib/mysql",
     },
     "Topology primary: the server's data directory. The agent runs the server as its owner.",
-);
+)
+.with_flag("--database-dir");
 
 pub(crate) static COMMAND: Key<CommandLine> = Key::new(
     id("command"),

@@ -64,6 +64,7 @@ writes = "anywhere"
 apply_wait = "2s"
 require_majority = true
 id_stride = false
+auto_adopt = true
 data_dir = "/var/lib/postgresql/15/main"
 command = ["postgres"]
 socket = "/run/postgresql/.s.PGSQL.5432"

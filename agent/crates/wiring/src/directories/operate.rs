@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
 use basic_directories::{
     Directories, DirectoryCheck, DirectoryReport, DirectoryStatus, Kept, NodeReport, ProblemKind,
@@ -45,11 +46,17 @@ pub struct Operator {
     directories: Option<Directories>,
     cluster: Cluster,
     rpc: Rpc,
+    records: Records,
 }
 
 impl Operator {
     /// Also serves the other nodes' commands.
-    pub fn new(directories: Option<Directories>, cluster: Cluster, rpc: Rpc) -> Self {
+    pub fn new(
+        directories: Option<Directories>,
+        cluster: Cluster,
+        rpc: Rpc,
+        records: Records,
+    ) -> Self {
         let own = directories.clone();
         rpc.handle(METHOD, move |command| {
             let own = own.clone();
@@ -67,6 +74,7 @@ impl Operator {
             directories,
             cluster,
             rpc,
+            records,
         }
     }
 
@@ -93,7 +101,10 @@ impl Operator {
     }
 
     async fn call_all(&self, command: &Command, limit: Duration) -> DirectoryReport {
-        let (own, others) = (&self.cluster.identity().id, database::others(&self.cluster));
+        let (own, others) = (
+            &self.cluster.identity().id,
+            database::others(&self.cluster, &self.records),
+        );
         let mut report = DirectoryReport::default();
         for (node, outcome) in self.rpc.call_all(METHOD, command, limit).await {
             if node == *own || others.contains_key(node.as_str()) {

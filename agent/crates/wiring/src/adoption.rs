@@ -1,0 +1,103 @@
+//! `[database] auto_adopt`: replaces a new node's own data with the cluster's, as `database adopt` does.
+//!
+//! The databases decide whose data founds the cluster, and block the others. Only a database that
+//! has never served may then give way, because any other may hold acknowledged writes. Two marks
+//! show that it has: a file in the agent's data directory, and what replication has left in the
+//! database. Either is enough, so the loss of one does no harm.
+
+use std::fs::File;
+use std::path::Path;
+use std::time::Duration;
+
+use basic_agent_config::Config;
+use basic_primary::Primary;
+use basic_sql::{Database, Error, State};
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+const FILE_NAME: &str = "database.served";
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+/// Every attempt may save another copy.
+const BACKOFF_MAX: Duration = Duration::from_secs(600);
+
+/// The task, which never returns. It also runs without the setting, which may be added later.
+pub fn task(
+    config: &Config,
+    database: Database,
+    primary: Option<Primary>,
+) -> impl Future<Output = ()> + Send + use<> {
+    let (mark, is_enabled) = (
+        config.node.data_dir.join(FILE_NAME),
+        config.database.auto_adopt(),
+    );
+    async move {
+        if matches!(mark.try_exists(), Ok(false)) {
+            tokio::select! {
+                () = note_service(&database, &mark) => {}
+                () = adopt_when_blocked(&database, primary.as_ref(), &mark), if is_enabled => {
+                    note_service(&database, &mark).await;
+                }
+            }
+        }
+        std::future::pending().await
+    }
+}
+
+/// Sets the mark if the database is ready. Call it before the node takes traffic, because the task
+/// only polls.
+pub fn note_if_ready(config: &Config, database: &Database) {
+    let mark = config.node.data_dir.join(FILE_NAME);
+    if database.is_ready() && !mark.exists() {
+        set(&mark);
+    }
+}
+
+async fn note_service(database: &Database, mark: &Path) {
+    while !database.is_ready() {
+        sleep(POLL_INTERVAL).await;
+    }
+    set(mark);
+}
+
+fn set(mark: &Path) {
+    let directory = mark.parent().unwrap_or(mark);
+    let written = File::create(mark).and_then(|_| File::open(directory)?.sync_all());
+    if let Err(error) = written {
+        warn!(%error, path = %mark.display(), "cannot record that the database has served");
+    }
+}
+
+async fn adopt_when_blocked(database: &Database, primary: Option<&Primary>, mark: &Path) {
+    let mut backoff = BACKOFF_MIN;
+    loop {
+        while database.report().state != Some(State::Blocked) {
+            sleep(POLL_INTERVAL).await;
+        }
+        match adopt_if_new(database, primary, mark).await {
+            Ok(()) => return,
+            Err(error) => warn!(%error, ?backoff, "cannot adopt the cluster's data yet"),
+        }
+        sleep(backoff).await;
+        backoff = BACKOFF_MAX.min(2 * backoff);
+    }
+}
+
+async fn adopt_if_new(
+    database: &Database,
+    primary: Option<&Primary>,
+    mark: &Path,
+) -> Result<(), Error> {
+    let has_joined = match primary {
+        Some(primary) => primary.has_joined(),
+        None => database.plan().await?.installed,
+    };
+    if has_joined || mark.exists() {
+        warn!("[database] auto_adopt does not replace a database that has been part of a cluster");
+        return Ok(());
+    }
+    info!("saving this node's data and copying the cluster's, because of [database] auto_adopt");
+    let saved = database.adopt(false).await?.saved.unwrap_or_default();
+    info!(saved = %saved.display(), "adopted the cluster's data");
+    Ok(())
+}
