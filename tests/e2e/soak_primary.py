@@ -638,6 +638,24 @@ def test_moving_from_per_node(managed):
     assert lime == fig + 1
 
 
+def test_of_seeded_servers_that_start_together_one_keeps_its_data(managed):
+    for host in managed:
+        host.create(*ITEMS, f"INSERT INTO items (name, amount) VALUES ('{host.name}', 0)")
+    for host in managed:
+        host.start(auto_adopt=True)
+    managed.wait_redundant()
+    [kept] = managed[0].db.column("SELECT name FROM items WHERE amount = 0")
+    assert [len(host.saved()) for host in managed] == [host.name != kept for host in managed]
+
+    # The other nodes have served, so they do not give way again.
+    [source] = [host for host in managed if host.name == kept]
+    source.cli("database adopt --as-source")
+    for host in managed.without(source):
+        host.wait_state("blocked")
+        holds(lambda host=host: host.replica()["state"] == "blocked", 1)
+        assert len(host.saved()) == 1
+
+
 def test_adopt_as_source(managed):
     source = managed[2]
     source.create(*ITEMS, "UPDATE items SET name = 'quince' WHERE name = 'pear'")

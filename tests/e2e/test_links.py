@@ -293,7 +293,8 @@ def test_disaster_and_failback(site, engine, directory):
                 node.start_app()
             west.wait_ready()
             b.login("ann").expect(200)
-            assert "standby" in b.register("early").expect(503).text
+            refusal = b.register("early").expect(503).text
+            assert "standby" in refusal and "basic-agent" not in refusal
         with east:
             a.register("bob").expect(200)
         with west:

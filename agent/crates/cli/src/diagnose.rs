@@ -1,17 +1,20 @@
 //! `doctor`: checks this host for problems. It needs no running agent and changes nothing.
 
 use std::fmt::Write as _;
+use std::path::PathBuf;
 
 use clap::builder::UnknownArgumentValueParser;
 use clap::{Arg, Args};
 
-use crate::doctor::{self, Report, Verdict};
-use basic_agent_config::{Environment, Printable};
+use crate::doctor::{self, Check, Report, Verdict};
+use basic_agent_config::{Environment, Printable, Sources};
 
 use super::CliError;
 use super::credentials::TokenArgs;
-use super::flags::FormatArgs;
+use super::flags::{FormatArgs, file_or_default};
 use super::output::{Colour, Output};
+use super::running::Agent;
+use super::service;
 use super::settings::SettingsArgs;
 
 /// Flags of `doctor`: those of `run`, and how the result is printed.
@@ -47,16 +50,7 @@ impl Doctor {
     ) -> Result<(), CliError> {
         let credentials = self.token.headers(&environment)?;
         let mut sources = self.settings.sources(environment);
-        let file = sources
-            .file
-            .clone()
-            .or_else(|| sources.environment.config_file());
-        if let Some((pid, flags)) = super::running::flags(file.as_deref()) {
-            output.remark(format_args!(
-                "using the flags of the running agent (pid {pid})"
-            ));
-            sources.flags.splice(..0, flags);
-        }
+        complete(&mut sources, output);
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -69,7 +63,8 @@ impl Doctor {
             let json = serde_json::to_vec_pretty(&report).unwrap_or_default();
             output.document(&json)?;
         } else {
-            output.text(&describe(&report, output))?;
+            let (checks, summary) = (describe(&report.checks, output), summary(&report, output));
+            output.text(&format!("{checks}\n{summary}\n"))?;
         }
         match report.verdict {
             Verdict::Failure => Err(CliError::Attention),
@@ -78,12 +73,42 @@ impl Doctor {
     }
 }
 
+/// Adds the settings of the agent that the operator most likely means.
+fn complete(sources: &mut Sources, output: &mut Output) {
+    let mut agents = Agent::using(sources.file.as_deref());
+    // The agents of `dev` share a file. With flags, the operator has chosen among them.
+    if agents.len() > 1 && !sources.flags.is_empty() {
+        return;
+    }
+    if agents.is_empty() && sources.file.is_none() && sources.flags.is_empty() {
+        let listener = sources.api_listen().ok().and_then(doctor::listener_at);
+        let agent = listener.and_then(Agent::of_process);
+        match agent.filter(|agent| std::env::set_current_dir(agent.directory()).is_ok()) {
+            Some(agent) => {
+                sources.file = file_or_default(agent.file.clone(), &sources.environment);
+                agents.push(agent);
+            }
+            None => {
+                sources.file = Some(service::CONFIG.into()).filter(|file: &PathBuf| file.is_file())
+            }
+        }
+    }
+    if let Some(Agent { pid, flags, .. }) = agents.into_iter().next()
+        && !flags.is_empty()
+    {
+        output.remark(format_args!(
+            "using the flags of the running agent (pid {pid})"
+        ));
+        sources.flags.splice(..0, flags);
+    }
+}
+
 /// A line for each check, with evidence and next step where something is to be done. Writing to a string cannot fail.
-fn describe(report: &Report, output: &Output) -> String {
-    let names = report.checks.iter().map(|check| check.name.chars().count());
+pub(super) fn describe(checks: &[Check], output: &Output) -> String {
+    let names = checks.iter().map(|check| check.name.chars().count());
     let width = names.max().unwrap_or(0);
     let mut text = String::new();
-    for check in &report.checks {
+    for check in checks {
         let colour = match check.verdict {
             Verdict::Ok => Colour::Good,
             Verdict::Unknown => Colour::Faint,
@@ -108,7 +133,6 @@ fn describe(report: &Report, output: &Output) -> String {
             let _ = writeln!(text, "           next      {}", shown(next));
         }
     }
-    let _ = writeln!(text, "\n{}", summary(report, output));
     text
 }
 

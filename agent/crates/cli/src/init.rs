@@ -1,5 +1,6 @@
 //! `init`: sets up the first node of a cluster, and prints a join token.
 
+use std::path::PathBuf;
 use std::time::SystemTime;
 
 use basic_membership::Identity;
@@ -8,12 +9,15 @@ use serde_json::json;
 
 use super::CliError;
 use super::output::Output;
+use super::preflight;
+use super::service::{self, Service};
 use super::settings::SettingsArgs;
 use super::setup::{self, NewNode, SetupError};
 use super::token::token_of;
 use basic_agent_config::{FlagValue, PeerSecret, SecretError, write_secret};
 use basic_agent_control::keys::KeyFile;
-use basic_agent_wiring::database;
+use basic_agent_wiring::{database, primary};
+use basic_sql::Topology;
 
 /// Flags of `init` and `join` that `run` does not have.
 #[derive(Debug, Args)]
@@ -27,6 +31,12 @@ pub(super) struct SetupArgs {
     /// secret are never replaced.
     #[arg(long)]
     pub(super) force: bool,
+    /// Set the node up for the packaged systemd unit, then enable and start that. Needs root.
+    #[arg(long, conflicts_with_all = ["config", "data-dir"])]
+    pub(super) service: bool,
+    /// Do not check the ports, the app, the database and the directories.
+    #[arg(long)]
+    no_check: bool,
     /// Print JSON.
     #[arg(long)]
     pub(super) json: bool,
@@ -48,15 +58,67 @@ impl SetupArgs {
         });
         self.settings.flags().iter().cloned().chain(app).collect()
     }
+
+    /// The configuration file to write.
+    pub(super) fn file(&self) -> Result<PathBuf, CliError> {
+        if self.service {
+            Service::require()?;
+            return Ok(service::CONFIG.into());
+        }
+        Ok(setup::file(self.settings.file())?)
+    }
+
+    /// Plans a node with these flags.
+    pub(super) fn plan(
+        &self,
+        file: PathBuf,
+        mut flags: Vec<FlagValue>,
+    ) -> Result<NewNode, CliError> {
+        flags.extend(
+            self.service
+                .then(|| setup::flag("--data-dir", service::DATA_DIR)),
+        );
+        NewNode::plan(file, flags)
+    }
+
+    /// Checks what the flags name, and plans the service if one is wanted. Changes nothing.
+    pub(super) fn check(
+        &self,
+        node: &NewNode,
+        output: &mut Output,
+    ) -> Result<Option<Service>, CliError> {
+        let has = |names: &[&str]| {
+            self.flags()
+                .iter()
+                .any(|given| names.contains(&given.flag.as_str()))
+        };
+        // Scripts use the other flags to prepare a node before its host is ready.
+        let is_strict = self.service || has(&["--database", "--directory"]);
+        if !self.no_check && (is_strict || has(&["--app-url", "--proxy-listen"])) {
+            preflight::check(&node.loaded, is_strict, output)?;
+        }
+        self.service
+            .then(|| Service::plan(&node.loaded))
+            .transpose()
+    }
+
+    /// The command that starts the node.
+    pub(super) fn run_command(&self, node: &NewNode) -> String {
+        match self.service {
+            true => "systemctl start basic-agent".to_owned(),
+            false => setup::run_command(&node.file),
+        }
+    }
 }
 
 impl Init {
     pub(super) fn execute(self, output: &mut Output) -> Result<(), CliError> {
-        let file = setup::file(self.setup.settings.file())?;
+        let file = self.setup.file()?;
         if file.exists() && !self.setup.force {
             return Err(SetupError::FileExists { path: file }.into());
         }
-        let node = NewNode::plan(file, self.setup.flags())?;
+        let node = self.setup.plan(file, self.setup.flags())?;
+        let service = self.setup.check(&node, output)?;
         let config = &node.loaded.config;
         let configured = config.node.id.as_ref().map(|id| id.as_str().parse());
         let configured = configured.transpose().map_err(SetupError::Name)?;
@@ -65,12 +127,31 @@ impl Init {
                 .map_err(SetupError::Identity)?;
         let secret = read_or_make_secret(&node)?;
         node.write()?;
+        self.report(&node, &identity, secret, output)?;
+        if let Some(service) = service {
+            service.install(output)?;
+            Service::start(true, output)?;
+        }
+        Ok(())
+    }
 
+    fn report(
+        &self,
+        node: &NewNode,
+        identity: &Identity,
+        secret: PeerSecret,
+        output: &mut Output,
+    ) -> Result<(), CliError> {
+        let config = &node.loaded.config;
         let token = token_of(config, secret)?.expose();
-        let run = setup::run_command(&node.file);
-        let join = format!("basic-agent join {token} --advertise ITS_ADDRESS:9400");
+        let run = self.setup.run_command(node);
+        let service = if self.setup.service { " --service" } else { "" };
+        let join = format!("basic-agent join {token}{service} --advertise ITS_ADDRESS:9400");
         let database = database::settings(config, identity.id.as_str())
-            .map(|settings| settings.topology())
+            .map(|settings| match primary::settings(config, "") {
+                Some(_) => Topology::Primary,
+                None => settings.topology(),
+            })
             .unwrap_or_default();
         if self.setup.json {
             let answer = json!({
@@ -91,8 +172,11 @@ impl Init {
             node.file.display()
         ));
         output.remark(format_args!("database: {database}"));
+        if !self.setup.service {
+            output.remark(format_args!("start it here:\n  {run}"));
+        }
         output.remark(format_args!(
-            "start it here:\n  {run}\nto add a node, run this on it (the token is a secret):\n  {join}"
+            "to add a node, run this on it, with the same flags for the app and its data (the token is a secret):\n  {join}"
         ));
         output.text(&format!("{token}\n"))
     }

@@ -18,6 +18,7 @@ use super::CliError;
 use super::block_on;
 use super::init::SetupArgs;
 use super::output::Output;
+use super::service::Service;
 use super::setup::{self, NewNode, SetupError};
 use basic_agent_config::{
     Config, Environment, FlagValue, HostPort, Loaded, PeerSecret, SecretError, write_secret,
@@ -69,14 +70,15 @@ impl Join {
         output: &mut Output,
     ) -> Result<(), CliError> {
         let token = self.token(environment, output)?;
-        let file = setup::file(self.setup.settings.file())?;
+        let file = self.setup.file()?;
         let flags = self.setup.flags();
         let is_kept = file.exists() && !self.setup.force;
         let node = if is_kept {
             kept(file, &flags, &token)?
         } else {
-            NewNode::plan(file, with_seeds(flags, &token))?
+            self.setup.plan(file, with_seeds(flags, &token))?
         };
+        let service = self.setup.check(&node, output)?;
         let config = &node.loaded.config;
         let configured = config.node.id.as_ref().map(|id| id.as_str().parse());
         let configured: Option<NodeId> = configured.transpose().map_err(SetupError::Name)?;
@@ -113,7 +115,12 @@ impl Join {
             }
             Ok(())
         })?;
-        self.report(&node, identity.id.as_str(), &attempts, output)
+        self.report(&node, identity.id.as_str(), &attempts, output)?;
+        if let Some(service) = service {
+            service.install(output)?;
+            Service::start(attempts.iter().any(Attempt::has_reached), output)?;
+        }
+        Ok(())
     }
 
     fn token(
@@ -149,7 +156,7 @@ impl Join {
         attempts: &[Attempt],
         output: &mut Output,
     ) -> Result<(), CliError> {
-        let run = setup::run_command(&node.file);
+        let run = self.setup.run_command(node);
         if self.setup.json {
             let attempts: Vec<_> = attempts.iter().map(Attempt::to_json).collect();
             let answer = json!({
@@ -184,8 +191,7 @@ impl Join {
         if let Some(reason) = refused {
             return Err(SetupError::Refused { reason }.into());
         }
-        let reached = |attempt: &Attempt| matches!(attempt.outcome, Outcome::Reached { .. });
-        let is_alone = !attempts.iter().any(reached);
+        let is_alone = !attempts.iter().any(Attempt::has_reached);
         if is_alone {
             output.remark("warning: no peer responds. Check that one runs, and that the firewall lets TCP and UDP through to its peer port. A node with a database serves nothing until it has reached the cluster");
         }
@@ -194,6 +200,9 @@ impl Join {
         }
         if is_alone {
             output.text("no peer was reachable; the node keeps retrying once it is started\n")?;
+        }
+        if self.setup.service {
+            return Ok(());
         }
         output.text(&format!("start it:\n  {run}\n"))
     }
@@ -215,6 +224,10 @@ impl Attempt {
             address: address.clone(),
             outcome,
         }
+    }
+
+    fn has_reached(&self) -> bool {
+        matches!(self.outcome, Outcome::Reached { .. })
     }
 
     fn to_json(&self) -> serde_json::Value {

@@ -40,12 +40,14 @@ mod members;
 mod migrate;
 mod operate;
 mod output;
+mod preflight;
 mod proxy;
 mod register;
 mod reload;
 mod restart;
 mod run;
 mod running;
+mod service;
 mod settings;
 mod setup;
 mod sinks;
@@ -121,7 +123,8 @@ enum Command {
     /// Check this host for problems, whether or not the agent is running. Changes nothing.
     ///
     /// Checks ports, the server, the database, seeds, addresses, clocks, disk, secrets and certificates. Adopts the
-    /// flags, but not the environment, of the agent that runs with the same configuration file.
+    /// flags, but not the environment, of the agent that runs with the same configuration file. Without a file or
+    /// flags, it checks the agent at the default API address, or else the system service.
     ///
     /// Exit code 0: no check failed (warnings are no failure); 1: one did.
     Doctor(diagnose::Doctor),

@@ -1,32 +1,60 @@
-//! Finds the flags that a running agent was started with.
+//! Finds a running agent, and what it was started with.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::Parser as _;
 
 use super::{Cli, Command};
 use basic_agent_config::FlagValue;
 
-/// The process id and flags of the agent that uses `file`, or that names no file and runs in this directory.
-/// `None` unless there is exactly one and it has flags.
-pub(super) fn flags(file: Option<&Path>) -> Option<(u32, Vec<FlagValue>)> {
-    let mut agents = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| {
-        // As PID 1, `run` is only the parent of the agent.
-        let pid = entry
-            .file_name()
-            .to_str()?
-            .parse()
-            .ok()
-            .filter(|pid| *pid != 1)?;
-        Some((pid, flags_of(&entry.path(), file)?))
-    });
-    let agent = agents.next()?;
-    (agents.next().is_none() && !agent.1.is_empty()).then_some(agent)
+/// The command line of an agent's process.
+pub(super) struct Agent {
+    pub(super) pid: u32,
+    /// The configuration file, if it names one.
+    pub(super) file: Option<PathBuf>,
+    pub(super) flags: Vec<FlagValue>,
 }
 
-fn flags_of(process: &Path, file: Option<&Path>) -> Option<Vec<FlagValue>> {
+impl Agent {
+    /// The agents that use `file`, or that name no file and run in this directory, by process id.
+    pub(super) fn using(file: Option<&Path>) -> Vec<Self> {
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        // As PID 1, `run` is only the parent of the agent.
+        let agents = pids
+            .filter(|pid| *pid != 1)
+            .filter_map(|pid| read(pid, file));
+        let mut agents: Vec<_> = agents.filter(|agent| agent.uses(file)).collect();
+        agents.sort_by_key(|agent| agent.pid);
+        agents
+    }
+
+    /// `None` unless the process is an agent of this user.
+    pub(super) fn of_process(pid: u32) -> Option<Self> {
+        read(pid, None)
+    }
+
+    /// Its working directory, to which its paths are relative.
+    pub(super) fn directory(&self) -> PathBuf {
+        format!("/proc/{}/cwd", self.pid).into()
+    }
+
+    fn uses(&self, file: Option<&Path>) -> bool {
+        let (theirs, ours) = match (self.file.as_deref(), file) {
+            (Some(_), None) => return false,
+            (Some(named), Some(ours)) => (named, ours),
+            (None, Some(ours)) => (Path::new("basic-agent.toml"), ours),
+            (None, None) => (Path::new("."), Path::new(".")),
+        };
+        let theirs = self.directory().join(theirs).canonicalize();
+        theirs.is_ok_and(|theirs| ours.canonicalize().is_ok_and(|ours| ours == theirs))
+    }
+}
+
+fn read(pid: u32, file: Option<&Path>) -> Option<Agent> {
+    let process = &PathBuf::from(format!("/proc/{pid}"));
     let own = Path::new("/proc/self");
     if fs::read(process.join("comm")).ok()? != fs::read(own.join("comm")).ok()? {
         return None;
@@ -44,13 +72,11 @@ fn flags_of(process: &Path, file: Option<&Path>) -> Option<Vec<FlagValue>> {
     else {
         return None;
     };
-    let (theirs, ours) = match (run.settings.file(), file) {
-        (Some(named), ours) => (named, ours?),
-        (None, Some(ours)) => ("basic-agent.toml".into(), ours),
-        (None, None) => (".".into(), Path::new(".")),
-    };
-    let theirs = process.join("cwd").join(theirs).canonicalize().ok()?;
-    (theirs == ours.canonicalize().ok()?).then(|| run.settings.flags().to_vec())
+    Some(Agent {
+        pid,
+        file: run.settings.file(),
+        flags: run.settings.flags().to_vec(),
+    })
 }
 
 fn user_of(process: &Path) -> Option<u32> {

@@ -1,7 +1,7 @@
 //! Shared by `init` and `join`: writes a new node's configuration file and prepares its first start.
 //!
 //! The flags are those of `run`. The file gets the given values and derived ones: the listen address from the
-//! advertised one, the secret file in the data directory, and `require_majority`. Environment variables are ignored, because they
+//! advertised one, the secret file in the data directory, `require_majority`, and absolute paths. Environment variables are ignored, because they
 //! belong to this shell rather than the node. The result is validated as by `run` before anything is written.
 
 use std::fs::{self, DirBuilder};
@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf, absolute};
 use basic_membership::{IdentityError, NodeId};
 
 use super::CliError;
+use super::preflight::sqlite_file;
 use basic_agent_config::{
     Config, ConfigErrors, Environment, FlagValue, Loaded, SECRET_FILE_NAME, SET, Sources,
 };
@@ -185,11 +186,14 @@ impl NewNode {
             .into_iter()
             .chain(draft.given)
             .chain([full_data_dir]);
-        let loaded = Config::load(&Sources {
+        let mut sources = Sources {
             file: None,
             environment: Environment::default(),
             flags: flags.collect(),
-        })?;
+        };
+        let absolute = absolute_paths(&Config::load(&sources)?)?;
+        sources.flags.extend(absolute);
+        let loaded = Config::load(&sources)?;
         Ok(Self { file, loaded })
     }
 
@@ -244,6 +248,31 @@ impl Draft {
     }
 }
 
+/// Flags that replace the relative paths of the app's data, because the agent may run in another directory.
+fn absolute_paths(loaded: &Loaded) -> Result<Vec<FlagValue>, SetupError> {
+    let mut flags = Vec::new();
+    if let Some(path) = sqlite_file(loaded).filter(|path| path.is_relative()) {
+        flags.push(flag(
+            "--database",
+            format_args!("sqlite:{}", full(path)?.display()),
+        ));
+    }
+    if let Some(server) = loaded.config.database.primary() {
+        flags.push(flag(
+            "--database-dir",
+            full(server.data_dir.clone())?.display(),
+        ));
+    }
+    let mut directories = Vec::new();
+    for (name, path) in &loaded.application().directories {
+        directories.push(format!("{name}={}", full(path.clone())?.display()));
+    }
+    if !directories.is_empty() {
+        flags.push(flag("--directory", directories.join(",")));
+    }
+    Ok(flags)
+}
+
 /// Where to listen so that others reach `advertise`.
 fn listen_for(advertise: SocketAddr) -> SocketAddr {
     let every: IpAddr = match advertise {
@@ -257,7 +286,7 @@ fn listen_for(advertise: SocketAddr) -> SocketAddr {
     }
 }
 
-fn flag(name: &str, value: impl std::fmt::Display) -> FlagValue {
+pub(super) fn flag(name: &str, value: impl std::fmt::Display) -> FlagValue {
     FlagValue {
         flag: name.to_owned(),
         value: value.to_string(),

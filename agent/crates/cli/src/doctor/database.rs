@@ -10,6 +10,12 @@ use basic_agent_wiring::primary;
 const NAME: &str = "database";
 
 pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
+    if subject.config.node.is_witness() {
+        return vec![Check::ok(
+            NAME,
+            "this node is a witness, and has no database",
+        )];
+    }
     if let Some(agent) = subject.own_agent()
         && let Some(report) = &agent.status.database
         && report.mode != Topology::NotConfigured

@@ -33,6 +33,7 @@ mod trust;
 #[cfg(test)]
 mod tests;
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use http::HeaderMap;
@@ -145,6 +146,33 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
     checks.extend(access_log::examine(&subject));
     checks.extend(certificate::examine(&subject));
     Report::of(checks)
+}
+
+/// The checks of a node that is about to be set up: its ports, its database and its app.
+pub(crate) async fn examine_setup(config: Config) -> Report {
+    let subject = Subject {
+        at_api: running::ask(config.api.listen, &HeaderMap::new()).await,
+        id: data_dir::id(&config, &data_dir::identity(&config.node.data_dir)),
+        store: Store::look(&config.node.data_dir),
+        connector: None,
+        config,
+    };
+    let mut checks = limited("ports", ports::examine(&subject)).await;
+    checks.extend(limited("database", database::examine(&subject)).await);
+    if subject.config.launch.command.words().is_empty() {
+        // The app may be started later.
+        let app = limited("app", app::examine(&subject)).await;
+        checks.extend(app.into_iter().map(|check| Check {
+            verdict: check.verdict.min(Verdict::Warning),
+            ..check
+        }));
+    }
+    Report::of(checks)
+}
+
+/// The process that listens at a TCP address, if it is visible from here.
+pub(crate) fn listener_at(address: SocketAddr) -> Option<u32> {
+    holder::Holder::of_port(address, holder::Half::Tcp).map(|holder| holder.pid)
 }
 
 /// Runs a check with a timeout.

@@ -1,0 +1,67 @@
+//! Checks a new node's settings against this host, before `init` or `join` writes anything.
+
+use std::path::{Path, PathBuf};
+
+use basic_agent_config::Loaded;
+
+use crate::doctor::{self, Verdict};
+use crate::output::Output;
+use crate::{CliError, block_on, diagnose};
+
+#[derive(Debug, thiserror::Error)]
+enum PreflightError {
+    #[error("neither {} nor the directory above it exists; correct the path. Nothing was changed", .0.display())]
+    Missing(PathBuf),
+    #[error("{} is not a directory. Nothing was changed", .0.display())]
+    NotDirectory(PathBuf),
+    #[error(
+        "a check has failed, and nothing was changed; correct the cause, or skip the checks with --no-check"
+    )]
+    Failed,
+}
+
+/// Prints what needs attention. With `is_strict`, a failure is an error.
+pub(super) fn check(loaded: &Loaded, is_strict: bool, output: &mut Output) -> Result<(), CliError> {
+    let refuse = |error: PreflightError| CliError::Agent(Box::new(error));
+    if is_strict {
+        check_paths(loaded, output).map_err(refuse)?;
+    }
+    block_on(async {
+        let mut report = doctor::examine_setup(loaded.config.clone()).await;
+        report.checks.retain(|check| check.verdict != Verdict::Ok);
+        for line in diagnose::describe(&report.checks, output).lines() {
+            output.remark(line);
+        }
+        match report.verdict {
+            Verdict::Failure if is_strict => Err(refuse(PreflightError::Failed)),
+            _ => Ok(()),
+        }
+    })
+}
+
+/// The app's SQLite database, if it has one.
+pub(super) fn sqlite_file(loaded: &Loaded) -> Option<PathBuf> {
+    let url = loaded.config.database.url.as_ref()?.parsed();
+    url.sqlite_path().map(PathBuf::from)
+}
+
+/// The agent creates what is missing, so a misspelled path would go unnoticed.
+fn check_paths(loaded: &Loaded, output: &mut Output) -> Result<(), PreflightError> {
+    let (file, directories) = (sqlite_file(loaded), &loaded.application().directories);
+    for path in file.iter().chain(directories.values()) {
+        if !Path::new(".").join(path).parent().is_some_and(Path::is_dir) {
+            return Err(PreflightError::Missing(path.clone()));
+        }
+    }
+    for path in directories.values() {
+        if !path.exists() {
+            output.remark(format_args!(
+                "{} does not exist yet; the agent creates it",
+                path.display()
+            ));
+        } else if !path.is_dir() {
+            return Err(PreflightError::NotDirectory(path.clone()));
+        }
+    }
+    Ok(())
+}

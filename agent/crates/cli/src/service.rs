@@ -1,0 +1,219 @@
+//! `--service`: fits the packaged systemd unit to a new node, and starts it.
+//!
+//! The unit's sandbox and user cannot touch the app's files. A drop-in therefore makes those files
+//! writable, and runs the agent as their owner, so that whatever it creates is the app's too.
+
+use std::collections::BTreeSet;
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use basic_agent_config::Loaded;
+
+use crate::CliError;
+use crate::output::Output;
+use crate::preflight::sqlite_file;
+
+/// The unit's configuration file.
+pub(super) const CONFIG: &str = "/etc/basic-agent/basic-agent.toml";
+/// The default data directory in the unit's working directory.
+pub(super) const DATA_DIR: &str = "/var/lib/basic-agent/basic-agent-data";
+const CONFIG_DIR: &str = "/etc/basic-agent";
+const STATE_DIR: &str = "/var/lib/basic-agent";
+const UNIT: &str = "basic-agent.service";
+const USER_DEFAULT: &str = "basic-agent";
+/// It sorts before the operator's own drop-ins, so those win.
+const DROP_IN: &str = "/etc/systemd/system/basic-agent.service.d/10-setup.conf";
+/// What root needs to keep the owners of files, and to run and stop the app as another user.
+const ROOT_CAPABILITIES: &str =
+    "CAP_CHOWN CAP_DAC_OVERRIDE CAP_FOWNER CAP_KILL CAP_SETGID CAP_SETUID";
+
+/// How the unit must run.
+pub(super) struct Service {
+    user: String,
+    group: String,
+    drop_in: String,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ServiceError {
+    #[error("--service needs root; use sudo")]
+    NotRoot,
+    #[error("--service needs systemd and the unit {UNIT}; install the package first")]
+    NoUnit(#[source] Box<Self>),
+    #[error("the service has a private /tmp and /var/tmp, so it cannot use {}; move that", .0.display())]
+    Temporary(PathBuf),
+    #[error("the service cannot use the path {0:?}; it must be absolute, and plain text")]
+    Path(PathBuf),
+    #[error("{} does not exist, and would belong to root; create it for the app's user", .0.display())]
+    NoOwner(PathBuf),
+    #[error("cannot use {}", .0.display())]
+    File(PathBuf, #[source] io::Error),
+    #[error("`{0}` has failed: {1}")]
+    Command(String, String),
+}
+
+impl From<ServiceError> for CliError {
+    fn from(error: ServiceError) -> Self {
+        Self::Agent(Box::new(error))
+    }
+}
+
+impl Service {
+    /// Fails unless this process can set up the unit.
+    pub(super) fn require() -> Result<(), CliError> {
+        if !rustix::process::geteuid().is_root() {
+            return Err(ServiceError::NotRoot.into());
+        }
+        run(&["systemctl", "cat", UNIT]).map_err(|error| ServiceError::NoUnit(Box::new(error)))?;
+        Ok(())
+    }
+
+    /// Changes nothing.
+    pub(super) fn plan(loaded: &Loaded) -> Result<Self, CliError> {
+        let (application, server) = (loaded.application(), loaded.config.database.primary());
+        let (mut owners, mut writable) = (BTreeSet::new(), BTreeSet::new());
+        for path in sqlite_file(loaded)
+            .iter()
+            .chain(application.directories.values())
+        {
+            let path = nearest(path)?;
+            owners.insert(path.metadata().map_err(about(&path))?.uid());
+            // SQLite creates files beside the database.
+            let directory = path.ancestors().find(|path| path.is_dir());
+            writable.extend(directory.map(Path::to_owned));
+        }
+        for path in application.directories.values() {
+            let above = nearest(path)?.metadata().map_err(about(path))?;
+            if !path.exists() && above.uid() == 0 {
+                return Err(ServiceError::NoOwner(path.clone()).into());
+            }
+        }
+        // A copy replaces the server's directory by renaming it.
+        for path in server
+            .iter()
+            .flat_map(|server| server.socket.iter().chain([&server.data_dir]))
+        {
+            writable.insert(nearest(path.parent().unwrap_or(path))?);
+        }
+        let needs_root = server.is_some() || application.user.is_some() || owners.len() > 1;
+        let user = match owners.first() {
+            _ if needs_root => "0".to_owned(),
+            Some(owner) => owner.to_string(),
+            None => USER_DEFAULT.to_owned(),
+        };
+        let (user, group) = (run(&["id", "-nu", &user])?, run(&["id", "-ng", &user])?);
+
+        let mut drop_in = format!(
+            "# Written by `basic-agent init` or `join`. Make changes with `systemctl edit basic-agent`.\n[Service]\nUser={user}\n"
+        );
+        if user == "root" {
+            drop_in += &format!("CapabilityBoundingSet={ROOT_CAPABILITIES}\n");
+        }
+        // Each path becomes a mount point, and files cannot be renamed from one to another.
+        let is_outermost = |path: &&PathBuf| {
+            !path
+                .ancestors()
+                .skip(1)
+                .any(|above| writable.contains(above))
+        };
+        for path in writable.iter().filter(is_outermost) {
+            drop_in += &format!("ReadWritePaths={}\n", quoted(path)?);
+        }
+        if server.is_some() {
+            drop_in += &format!("\n{}", shipped("primary.conf")?);
+        }
+        Ok(Self {
+            user,
+            group,
+            drop_in,
+        })
+    }
+
+    /// Hands the node's files to the unit's user, and enables the unit. The configuration stays root's.
+    pub(super) fn install(&self, output: &mut Output) -> Result<(), CliError> {
+        let Self {
+            user,
+            group,
+            drop_in,
+        } = self;
+        run(&["chown", "-R", &format!("{user}:{group}"), STATE_DIR])?;
+        run(&["chown", &format!("root:{group}"), CONFIG_DIR, CONFIG])?;
+        for (path, mode) in [(CONFIG_DIR, 0o750), (CONFIG, 0o640)] {
+            fs::set_permissions(path, Permissions::from_mode(mode))
+                .map_err(about(path.as_ref()))?;
+        }
+        let path = Path::new(DROP_IN);
+        (path.parent().map_or(Ok(()), fs::create_dir_all))
+            .and_then(|()| fs::write(path, drop_in))
+            .map_err(about(path))?;
+        run(&["systemctl", "daemon-reload"])?;
+        run(&["systemctl", "enable", UNIT])?;
+        output.remark(format_args!("the service runs as {user}: {DROP_IN}"));
+        Ok(())
+    }
+
+    /// With `waits`, returns only once the node has caught up.
+    pub(super) fn start(waits: bool, output: &mut Output) -> Result<(), CliError> {
+        if waits {
+            output.remark("starting the service; `journalctl -u basic-agent` has its log");
+            run(&["systemctl", "restart", UNIT])?;
+        } else {
+            run(&["systemctl", "restart", "--no-block", UNIT])?;
+        }
+        output.remark("the service is started; check it with `basic-agent status`");
+        Ok(())
+    }
+}
+
+/// The path without links or, if it does not exist yet, the nearest directory above it.
+fn nearest(path: &Path) -> Result<PathBuf, ServiceError> {
+    let found = path.ancestors().find_map(|path| path.canonicalize().ok());
+    match found.filter(|_| path.is_absolute()) {
+        Some(found) if found.starts_with("/tmp") || found.starts_with("/var/tmp") => {
+            Err(ServiceError::Temporary(path.to_owned()))
+        }
+        found => found.ok_or_else(|| ServiceError::Path(path.to_owned())),
+    }
+}
+
+/// A path as one word of a unit file.
+fn quoted(path: &Path) -> Result<String, ServiceError> {
+    let text = path
+        .to_str()
+        .filter(|text| !text.contains(char::is_control));
+    let text = text.ok_or_else(|| ServiceError::Path(path.to_owned()))?;
+    let escaped = text
+        .replace('\\', r"\\")
+        .replace('"', "\\\"")
+        .replace('%', "%%");
+    Ok(format!("\"{escaped}\""))
+}
+
+/// A file that the package has installed along with this program.
+fn shipped(name: &str) -> Result<String, ServiceError> {
+    let program = std::env::current_exe().map_err(about(name.as_ref()))?;
+    let path = program.with_file_name("../share/basic-agent").join(name);
+    fs::read_to_string(&path).map_err(about(&path))
+}
+
+fn about(path: &Path) -> impl FnOnce(io::Error) -> ServiceError {
+    move |error| ServiceError::File(path.to_owned(), error)
+}
+
+/// Returns the command's output.
+fn run(words: &[&str]) -> Result<String, ServiceError> {
+    let failed = |cause| ServiceError::Command(words.join(" "), cause);
+    let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
+    let output = Command::new(words[0])
+        .args(&words[1..])
+        .stdin(Stdio::null())
+        .output();
+    let output = output.map_err(|error| failed(error.to_string()))?;
+    match output.status.success() {
+        true => Ok(text(&output.stdout)),
+        false => Err(failed(text(&output.stderr))),
+    }
+}
