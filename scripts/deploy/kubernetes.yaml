@@ -95,6 +95,8 @@ spec:
             # Point your server at the same file.
             - { name: BASIC_AGENT_DATABASE_URL, value: "sqlite:/data/app.db" }
             - { name: BASIC_AGENT_DATABASE_REQUIRE_MAJORITY, value: "true" }
+            # The server starts first and may seed its database. A new pod saves that and copies the cluster's.
+            - { name: BASIC_AGENT_DATABASE_AUTO_ADOPT, value: "true" }
           ports:
             - { name: proxy, containerPort: 9402 }
             - { name: metrics, containerPort: 9403 }

@@ -16,8 +16,8 @@ pytest.register_assert_rewrite(
 import engines  # noqa: E402
 from hosts import Hosts  # noqa: E402
 from managed import ManagedHosts  # noqa: E402
-from nodes import Cluster  # noqa: E402
-from support import BINARIES, parallel  # noqa: E402
+from nodes import AGENT, Cluster  # noqa: E402
+from support import BINARIES, SCRIPTS, parallel, run  # noqa: E402
 
 ENGINES = os.environ["DATABASE_ENGINES"].split(",")
 TIME_ZONES = ("+00:00", "+08:00", "-03:30")
@@ -126,6 +126,13 @@ def managed(engine, directory):
     with closing(ManagedHosts(directory, engine)) as hosts:
         hosts.add(3)
         yield hosts
+
+
+@pytest.fixture(scope="session")
+def deb(root):
+    """The Debian package of the binary under test. The tarball is beside it."""
+    run(SCRIPTS / "package", "--binary", AGENT, "--output", root, "--", "--fast")
+    return next(root.glob("*.deb"))
 
 
 @pytest.fixture

@@ -70,6 +70,8 @@ def test_prometheus_scrapes_all_nodes_and_every_panel_has_data(cluster, director
     rules, config = DEPLOY / "prometheus-rules.yaml", directory / "prometheus.yaml"
     run("promtool", "check", "config", DEPLOY / config.name)
     text = (DEPLOY / config.name).read_text().replace("9401", str(cluster[0].api))
+    # These nodes share one address, so they cannot share a port.
+    text = text.replace("?port=9403", "")
     config.write_text(text.replace("15s", "1s").replace(rules.name, str(rules)))
     panels = json.loads((DEPLOY / "grafana.json").read_text())["panels"]
     expressions = [target["expr"] for panel in panels for target in panel["targets"]]

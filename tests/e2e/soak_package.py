@@ -38,12 +38,6 @@ esac
 NOBODY = "setpriv --reuid=nobody --regid=nogroup --clear-groups".split()
 
 
-@pytest.fixture(scope="module")
-def deb(root):
-    run(SCRIPTS / "package", "--binary", AGENT, "--output", root, "--", "--fast")
-    return next(root.glob("*.deb"))
-
-
 @pytest.fixture
 def host(directory):
     """The command prefix that enters the scratch system."""
