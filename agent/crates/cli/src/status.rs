@@ -73,6 +73,8 @@ fn describe(status: &Report, now: SystemTime, output: &Output) -> String {
             status
                 .database
                 .as_ref()
+                // A witness has neither.
+                .filter(|report| report.engine.is_some() || reported(&status.app).is_some())
                 .map(|report| shown(&report.to_string()).to_string()),
         ),
         ("proxy", proxy(status)),

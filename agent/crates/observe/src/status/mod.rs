@@ -162,7 +162,7 @@ impl Monitor {
             uptime_seconds: sources.began.elapsed().as_secs_f64(),
             members: counts,
             app: if is_witness { App::default() } else { app },
-            database: (!is_witness).then_some(database),
+            database: Some(database),
             proxy: self.proxy(),
             sync: Replication {
                 caught_up: announced == AnnouncedState::Active
