@@ -34,6 +34,9 @@ def wait_app(node, **expected):
 def test_dev_replicates_the_database_and_leaves_nothing_behind(directory):
     output, _ = try_dev(directory, [AGENT])
     assert all(f"n{number} | " in output for number in (1, 2, 3))
+    assert "WARN" not in output.split("dashboard: ")[0]
+    _, users = try_dev(directory, [AGENT], user="bob")
+    assert "ann" in users
 
 
 def test_dev_explains_why_it_cannot_start(directory):
