@@ -11,6 +11,7 @@ use rustix::fs::{FlockOperation, Mode, OFlags, fcntl_lock};
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
+use super::digest::Digest;
 use super::sibling;
 use super::source::{connect, value};
 use super::wal::Appender;
@@ -19,6 +20,8 @@ use super::wal::Appender;
 const FRAMES_MAX: u32 = 1000;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const LOCK_INTERVAL: Duration = Duration::from_millis(5);
+/// With this many saved copies, a file that another program has written is left alone, or they would fill the disk.
+const SAVED_MAX: usize = 10;
 
 pub(super) type Hash = [u8; 16];
 
@@ -32,6 +35,7 @@ pub(super) struct Copy {
     appender: Option<Appender>,
     /// As the agent left it.
     fingerprint: Fingerprint,
+    digest: Digest,
 }
 
 /// One transaction on a copy. Dropping it changes nothing.
@@ -39,6 +43,7 @@ pub(super) struct Update<'a> {
     copy: &'a mut Copy,
     page_size: usize,
     target: Target,
+    written: Vec<(u32, Hash)>,
 }
 
 enum Target {
@@ -76,11 +81,12 @@ impl Fingerprint {
 }
 
 impl Copy {
-    pub(super) fn new(path: &Path) -> Self {
+    pub(super) fn new(path: &Path, digest: Digest) -> Self {
         Self {
             path: resolved(path),
             appender: None,
             fingerprint: Fingerprint::default(),
+            digest,
         }
     }
 
@@ -107,11 +113,7 @@ impl Copy {
             log: None,
             pending: None,
         };
-        Ok(Update {
-            copy: self,
-            page_size,
-            target,
-        })
+        Ok(self.begin(page_size, target))
     }
 
     /// Begins an update with the pages that differ from the returned hashes.
@@ -122,6 +124,9 @@ impl Copy {
     ) -> io::Result<(Update<'_>, Vec<Hash>)> {
         let exists = Fingerprint::of(&self.path).inode().is_some();
         if !exists || self.checkpoint()? != Some(page_size) {
+            if self.digest.restart(Vec::new())? {
+                self.save_stray_write()?;
+            }
             let directory = self.path.parent().unwrap_or(Path::new("."));
             fs::create_dir_all(directory)?;
             let file = tempfile::Builder::new()
@@ -132,14 +137,7 @@ impl Copy {
                 &self.path.metadata().or_else(|_| directory.metadata())?,
                 mode,
             )?;
-            return Ok((
-                Update {
-                    copy: self,
-                    page_size,
-                    target: Target::New(file),
-                },
-                Vec::new(),
-            ));
+            return Ok((self.begin(page_size, Target::New(file)), Vec::new()));
         }
         let (database, mut hashes, mut page) = (self.lock()?, Vec::new(), vec![0; page_size]);
         if self.is_disturbed() {
@@ -150,19 +148,40 @@ impl Copy {
             reader.read_exact(&mut page)?;
             hashes.push(hash(&page));
         }
+        if self.digest.restart(hashes.clone())? {
+            // That drops the lock, so the comparison must begin again.
+            self.save_stray_write()?;
+            drop(database);
+            return self.compare(page_size, mode);
+        }
         let target = Target::Log {
             database,
             log: None,
             pending: None,
         };
-        Ok((
-            Update {
-                copy: self,
-                page_size,
-                target,
-            },
-            hashes,
-        ))
+        Ok((self.begin(page_size, target), hashes))
+    }
+
+    fn begin(&mut self, page_size: usize, target: Target) -> Update<'_> {
+        Update {
+            copy: self,
+            page_size,
+            target,
+            written: Vec::new(),
+        }
+    }
+
+    fn save_stray_write(&self) -> io::Result<()> {
+        if saved_copies(&self.path).len() >= SAVED_MAX {
+            return Err(io::Error::other(format!(
+                "another program has written to it on this standby, and it has {SAVED_MAX} saved copies already; stop that program, and delete them"
+            )));
+        }
+        if let Some(saved) = save(&self.path)? {
+            let (path, saved) = (self.path.display(), saved.display());
+            tracing::warn!(%path, %saved, "saved a standby's file that another program has changed");
+        }
+        self.digest.forget()
     }
 
     /// Lets SQLite move the log into the file. Returns the page size, unless it is not a database.
@@ -196,6 +215,7 @@ impl Copy {
 
 impl Update<'_> {
     pub(super) fn write(&mut self, page: u32, content: &[u8]) -> io::Result<()> {
+        self.written.push((page, hash(content)));
         match &mut self.target {
             Target::New(file) => file
                 .as_file()
@@ -209,6 +229,8 @@ impl Update<'_> {
 
     /// Returns once the database, which has `size` pages now, is durable.
     pub(super) fn commit(mut self, size: u32) -> io::Result<()> {
+        let zeros = hash(&vec![0; self.page_size]);
+        self.copy.digest.advance(&self.written, size, zeros)?;
         if let Target::Log { pending, .. } = &mut self.target
             && let Some((page, content)) = pending.take()
         {
@@ -314,6 +336,12 @@ pub(super) fn save(path: &Path) -> io::Result<Option<PathBuf>> {
         }
     }
     Ok(Some(saved))
+}
+
+pub(super) fn saved_copies(path: &Path) -> Vec<String> {
+    let mut saved = crate::directory::Directory::unchecked(path).saved();
+    saved.retain(|copy| copy.ends_with('Z') && copy.contains(super::SAVED));
+    saved
 }
 
 fn resolved(path: &Path) -> PathBuf {

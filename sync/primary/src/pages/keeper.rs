@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use super::copy::{self, Fingerprint};
 use super::store::{MAIN, Remembered, Store};
-use super::{SAVED, blocking, bridged, failure, source, transfer};
+use super::{blocking, bridged, failure, source, transfer};
 use crate::directory::{Directory, Member};
 use crate::engine::{Contents, Observation};
 use crate::history::{Lineage, Log};
@@ -172,7 +172,7 @@ impl Keeper {
             .names()
             .into_iter()
             .filter_map(|name| self.store.path(&name).ok());
-        let saved = paths.flat_map(|path| saved_copies(&path)).collect();
+        let saved = paths.flat_map(|path| copy::saved_copies(&path)).collect();
         let parent =
             |path: std::path::PathBuf| Directory::unchecked(path.parent()?).is_full().then_some(());
         let is_full = self
@@ -182,8 +182,14 @@ impl Keeper {
             .sqlite_file()
             .and_then(parent)
             .is_some();
-        self.primary
-            .update(|view| (view.local.saved, view.local.is_full) = (saved, is_full));
+        let warnings = self.store.rejections().into_iter().map(|message| {
+            Error::new(Code::Advice, message)
+                .next("repair or delete the file, or add it to [app] ignore")
+        });
+        self.primary.update(|view| {
+            let local = &mut view.local;
+            (local.saved, local.is_full, local.warnings) = (saved, is_full, warnings.collect());
+        });
     }
 
     /// Publishes the sequence number.
@@ -424,7 +430,7 @@ impl Keeper {
                 copy::save(&store.path(name)?).map_err(store.about(name))?;
             }
             store.set(0, names);
-            Ok(())
+            store.forget_digests()
         })
         .await?;
         self.remember(|state| (state.member, state.is_saved) = (None, true))
@@ -505,12 +511,6 @@ fn directory(config: &Config) -> Result<Directory> {
             .map_err(|error| Error::new(Code::Full, error.message))?;
     }
     Ok(directory)
-}
-
-fn saved_copies(path: &Path) -> Vec<String> {
-    let mut saved = Directory::unchecked(path).saved();
-    saved.retain(|copy| copy.ends_with('Z') && copy.contains(SAVED));
-    saved
 }
 
 fn is_transient(error: &io::Error) -> bool {

@@ -5,6 +5,7 @@
 //!
 //! - `wal`: the formats of the log and its index.
 //! - `source`, `copy`: one file on the writer, and on a standby.
+//! - `digest`: notices another program's write to a standby's file.
 //! - `store`, `transfer`: all files of a node, and the protocol between two.
 //! - `keeper`: brings them to the view's goal.
 //! - `hold`: admits requests, and holds their responses.
@@ -12,6 +13,7 @@
 
 mod admin;
 mod copy;
+mod digest;
 mod hold;
 mod keeper;
 mod source;

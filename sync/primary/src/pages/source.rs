@@ -12,6 +12,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use rusqlite::{Connection, OpenFlags};
+use rustix::process::{FlockType, fcntl_getlk};
 
 use super::wal::{Cursor, Tail};
 use super::{lock, sibling};
@@ -23,7 +24,7 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Source {
     path: PathBuf,
     /// It holds no transaction, but keeps the app's last connection from deleting the log.
-    _connection: Mutex<Connection>,
+    connection: Mutex<Connection>,
     database: File,
     tail: Tail,
     changes: Mutex<Changes>,
@@ -67,6 +68,17 @@ pub(super) fn value<T: rusqlite::types::FromSql>(
         .map_err(io::Error::other)
 }
 
+/// Whether the file itself is at fault, so that trying again is useless.
+pub(super) fn is_unusable(error: &io::Error) -> bool {
+    use rusqlite::ErrorCode::{DatabaseCorrupt, NotADatabase, ReadOnly, Unknown};
+    let error = error.get_ref().and_then(|error| error.downcast_ref());
+    let code = error.and_then(rusqlite::Error::sqlite_error_code);
+    matches!(
+        code,
+        Some(DatabaseCorrupt | NotADatabase | ReadOnly | Unknown)
+    )
+}
+
 impl Source {
     /// Switches the file to WAL mode if need be. Changes up to `sequence` are not known.
     pub(super) fn open(path: &Path, sequence: u64) -> io::Result<Self> {
@@ -92,7 +104,7 @@ impl Source {
         tail.advance(&mut changes.cursor)?;
         tail.log.sync_data()?;
         Ok(Self {
-            _connection: Mutex::new(connection),
+            connection: Mutex::new(connection),
             database: File::open(&path)?,
             path,
             tail,
@@ -207,6 +219,38 @@ impl Source {
 
     pub(super) fn mode(&self) -> io::Result<u32> {
         Ok(self.database.metadata()?.mode() & 0o777)
+    }
+
+    /// If the app has closed the file and then renamed or deleted it, does what its last connection would have done
+    /// without this one. Otherwise the last commits would stay in a log under the old name.
+    fn close_moved(&self) -> io::Result<()> {
+        let (database, log) = (self.database.metadata()?, self.tail.log.metadata()?);
+        let named = self.path.metadata().ok();
+        if named.as_ref().is_some_and(|it| it.ino() == database.ino()) || log.nlink() == 0 {
+            return Ok(());
+        }
+        if log.len() > 0 {
+            let is_used = fcntl_getlk(&self.database, &FlockType::WriteLock.into())?.is_some();
+            if is_used || database.nlink() > 0 && database.modified()? > log.modified()? {
+                return Err(io::Error::other("it is open, or was written since"));
+            }
+            if value(&lock(&self.connection), "PRAGMA wal_checkpoint(TRUNCATE)")? {
+                return Err(io::Error::other("the log is in use"));
+            }
+        }
+        for suffix in ["-wal", "-shm"].iter().filter(|_| named.is_none()) {
+            let _ = std::fs::remove_file(sibling(&self.path, suffix));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Source {
+    fn drop(&mut self) {
+        if let Err(error) = self.close_moved() {
+            let path = self.path.display();
+            tracing::warn!(%path, %error, "a renamed database has left its -wal file behind");
+        }
     }
 }
 

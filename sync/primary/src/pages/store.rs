@@ -9,13 +9,15 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::copy::{self, Fingerprint};
+use super::digest::{self, Digest};
 use super::lock;
-use super::source::{Snapshot, Source};
+use super::source::{self, Snapshot, Source};
 use crate::Config;
 use crate::directory::Member;
 
 /// The name of the URL's file. The others are a directory's name and a path in it.
 pub(super) const MAIN: &str = "";
+const REJECTIONS_LISTED: usize = 10;
 
 /// What a node remembers across restarts.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -46,6 +48,8 @@ struct State {
     turn: u64,
     /// The cluster's files. Each is `None` while it is closed.
     files: BTreeMap<String, Option<Arc<Source>>>,
+    /// Files that only begin like a database, as any upload may, each as it was then and with the error.
+    rejected: BTreeMap<String, (Fingerprint, String)>,
 }
 
 impl Store {
@@ -108,6 +112,21 @@ impl Store {
         self.names().into_iter().filter_map(fingerprint).collect()
     }
 
+    pub(super) fn digest(&self, name: &str) -> Digest {
+        Digest::new(&self.config.directory, name)
+    }
+
+    pub(super) fn forget_digests(&self) -> io::Result<()> {
+        digest::forget_all(&self.config.directory)
+    }
+
+    /// Why some of the files that were found are not replicated.
+    pub(super) fn rejections(&self) -> Vec<String> {
+        let state = lock(&self.state);
+        let rejected = state.rejected.values().take(REJECTIONS_LISTED);
+        rejected.map(|(_, error)| error.clone()).collect()
+    }
+
     /// Sets what the files hold. They must be closed.
     pub(super) fn set(&self, sequence: u64, names: impl IntoIterator<Item = String>) {
         let mut state = lock(&self.state);
@@ -118,6 +137,7 @@ impl Store {
     /// From now on, changes are the app's. Creates the URL's file if it is missing.
     pub(super) fn lead(&self) -> io::Result<()> {
         let _access = self.read_access();
+        self.forget_digests()?;
         if let Some(path) = self.config.sqlite_file() {
             copy::create(&path).map_err(self.about(MAIN))?;
             lock(&self.state).files.entry(MAIN.to_owned()).or_default();
@@ -164,12 +184,17 @@ impl Store {
     fn close_sources(&self) {
         let mut state = lock(&self.state);
         state.files.values_mut().for_each(|source| *source = None);
+        state.rejected.clear();
         state.is_leading = false;
     }
 
     /// Notes all commits so far, also to files that were `found` in the directories, and makes them durable.
     pub(super) fn capture(&self, found: &[String]) -> io::Result<u64> {
         let _access = self.read_access();
+        lock(&self.state).rejected.retain(|name, (fingerprint, _)| {
+            let is_same = |path: PathBuf| Fingerprint::of(&path) == *fingerprint;
+            found.contains(name) && self.path(name).is_ok_and(is_same)
+        });
         self.capture_open(found)
     }
 
@@ -236,7 +261,10 @@ impl Store {
         has_changed: &mut bool,
     ) -> io::Result<()> {
         let known: Vec<_> = state.files.keys().cloned().collect();
-        let new = found.iter().filter(|name| !known.contains(name));
+        let is_new = |name: &&String| {
+            !state.files.contains_key(*name) && !state.rejected.contains_key(*name)
+        };
+        let new: Vec<_> = found.iter().filter(is_new).collect();
         for name in known.iter().chain(new) {
             let capture = |state: &mut State, has_changed: &mut bool| {
                 let is_closed = matches!(state.files.get(name), Some(None));
@@ -254,7 +282,9 @@ impl Store {
                 // Its descriptors must be closed before new ones take locks.
                 let was_known = state.files.get_mut(name).map(Option::take).is_some();
                 *has_changed |= was_known && !is_closed;
-                match Source::open(&self.path(name)?, next - u64::from(is_closed)) {
+                let path = self.path(name)?;
+                let fingerprint = (!was_known).then(|| Fingerprint::of(&path));
+                match Source::open(&path, next - u64::from(is_closed)) {
                     Ok(source) => {
                         state.files.insert(name.clone(), Some(Arc::new(source)));
                         *has_changed |= !was_known;
@@ -262,7 +292,13 @@ impl Store {
                     Err(error) if error.kind() == ErrorKind::NotFound && name != MAIN => {
                         *has_changed |= state.files.remove(name).is_some();
                     }
-                    Err(error) => return Err(error),
+                    Err(error) => match fingerprint.filter(|_| source::is_unusable(&error)) {
+                        Some(fingerprint) => {
+                            let error = self.about(name)(error).to_string();
+                            state.rejected.insert(name.clone(), (fingerprint, error));
+                        }
+                        None => return Err(error),
+                    },
                 }
                 Ok(())
             };

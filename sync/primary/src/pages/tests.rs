@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+use super::copy::saved_copies;
 use super::source::{Source, value};
 use super::store::Store;
 use super::transfer;
@@ -97,6 +98,7 @@ fn a_standby_follows_random_work_through_checkpoints_and_vacuum() {
                 "seed {seed}"
             );
         }
+        assert_eq!(saved_copies(&second), [""; 0], "a read is no write");
     }
 }
 
@@ -137,7 +139,7 @@ fn commits_are_found_after_a_restart_of_the_log_unless_they_were_overwritten() {
 }
 
 #[test]
-fn a_write_on_a_standby_is_undone() {
+fn a_write_on_a_standby_is_saved_and_undone() {
     let directory = tempfile::tempdir().unwrap();
     let (first, second) = (directory.path().join("a"), directory.path().join("b"));
     let app = Connection::open(&first).unwrap();
@@ -150,6 +152,11 @@ fn a_write_on_a_standby_is_undone() {
         .execute_batch("INSERT INTO t VALUES (7, 'stray')")
         .unwrap();
     replicate(&writer, &standby, || false);
+    let [saved] = &saved_copies(&second)[..] else {
+        panic!("there must be one saved copy");
+    };
+    let body = value::<String>(&Connection::open(saved).unwrap(), "SELECT body FROM t");
+    assert_eq!(body.unwrap(), "stray");
     assert_eq!(
         value::<u32>(
             &Connection::open(&second).unwrap(),
@@ -158,6 +165,24 @@ fn a_write_on_a_standby_is_undone() {
         .unwrap(),
         0
     );
+}
+
+#[test]
+fn a_database_that_is_closed_and_renamed_keeps_its_last_commits() {
+    let directory = tempfile::tempdir().unwrap();
+    let (draft, done) = (directory.path().join("a"), directory.path().join("b"));
+    let app = Connection::open(&draft).unwrap();
+    app.execute_batch(SCHEMA).unwrap();
+    let source = Source::open(&draft, 0).unwrap();
+    app.execute_batch("INSERT INTO t VALUES (7, 'last')")
+        .unwrap();
+    drop(app);
+    std::fs::rename(&draft, &done).unwrap();
+    assert!(source.is_stale());
+    drop(source);
+    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
+    let body = value::<String>(&Connection::open(&done).unwrap(), "SELECT body FROM t");
+    assert_eq!(body.unwrap(), "last");
 }
 
 #[test]

@@ -104,7 +104,7 @@ pub(super) fn receive(
                         }
                         let copy = copies
                             .entry(name.clone())
-                            .or_insert_with(|| Copy::new(&path));
+                            .or_insert_with(|| Copy::new(&path, store.digest(&name)));
                         wire.receive_pages(copy, page_size, pages, compare.then_some(mode))
                     };
                     update().map_err(store.about(&name))?;
@@ -129,7 +129,9 @@ fn retire(store: &Store, name: &str) -> io::Result<()> {
     if Fingerprint::of(&path).inode().is_some() {
         copy::save(&path)?;
         std::fs::remove_file(&path)?;
-        let _ = std::fs::remove_file(super::sibling(&path, "-wal"));
+        for suffix in ["-wal", "-shm"] {
+            let _ = std::fs::remove_file(super::sibling(&path, suffix));
+        }
     }
     Ok(())
 }
