@@ -4,14 +4,16 @@ import json
 import random
 import shutil
 import sqlite3
+import time
 from contextlib import closing
+from datetime import datetime
 
 import pytest
 
 from history import SCHEMA, History
 from managed import freeze_agent, kill_agent, kill_host
 from nodes import ITEMS
-from support import BINARIES, wait
+from support import BINARIES, run, wait
 from writer_app import (
     BALLAST,
     Journal,
@@ -21,6 +23,7 @@ from writer_app import (
     writer_hosts,
 )
 
+DAY = 24 * 3600
 pytestmark = [pytest.mark.engines("sqlite"), pytest.mark.usefixtures("engine")]
 
 
@@ -157,3 +160,61 @@ def test_sqlite_adopt_backup_and_restore(hosts):
     assert "newer" not in joiner.db.dump()
     assert len(list(writer.data.glob("database/before-restore-*.sqlite"))) == 1
     joiner.cli("database verify")
+
+    # The reads above have left no saved copy, but a write does.
+    assert joiner.saved() == [saved]
+    joiner.add_item("stray")
+    hosts.wait_items(pair, apple=1, pear=2)
+    with closing(sqlite3.connect(joiner.saved()[1])) as connection:
+        assert ("stray", 0) in connection.execute(items).fetchall()
+
+    before = {app["node"]: app["pid"] for app in writer.get("/v1/apps").json()["nodes"]}
+    output = joiner.cli("restart --rolling", code=None)
+    assert f"{joiner.name} is a standby" in output and f"app on {joiner.name}" not in output
+    [app] = json.loads(joiner.cli("restart --json", writer.name, joiner.name))["nodes"]
+    assert (app["node"], app["state"], app["serving"]) == (writer.name, "running", True)
+    assert app["pid"] != before[writer.name]
+
+
+def test_a_schedule_follows_the_clock_and_repeats_no_due_time(agents, directory):
+    node, clock = agents[0], directory / "clock"
+
+    def set_clock(seconds):
+        clock.with_name("next").write_text(f"{seconds:+}\n")
+        clock.with_name("next").rename(clock)
+
+    def wait_run(offset):
+        """Waits for a new run at the shifted time. Returns all due times so far, oldest first."""
+        earliest = time.time() + offset
+
+        def has_run():
+            [job] = node.get("/v1/jobs").json()["jobs"]
+            due = [datetime.fromisoformat(run["due"]).timestamp() for run in job["runs"]]
+            assert earliest <= due[0] <= time.time() + offset
+            return due[::-1]
+
+        return wait(has_run)
+
+    set_clock(0)
+    node.settings["jobs.tick"] = {"command": ["true"], "schedule": "* * * * * *"}
+    node.start_app()
+    node.write_config()
+    variables = {
+        "LD_PRELOAD": run("faketime", "-m", "now", "printenv", "LD_PRELOAD").strip(),
+        "FAKETIME_TIMESTAMP_FILE": str(clock),
+        "FAKETIME_NO_CACHE": "1",
+        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+    }
+    node.agent.start(node.binary, "run", "--config", node.config, env=variables)
+    wait(lambda: node.get("/readyz").expect(200))
+    before = wait_run(0)
+    set_clock(-3)
+    wait(lambda: "clock was set back" in node.agent.log.read_text())
+    due = wait(lambda: (due := wait_run(-3))[-1] > before[-1] and due)
+    assert due == sorted(set(due))
+
+    # The day in between is not made up, and a clock that was wrong does not stop the job.
+    set_clock(DAY)
+    assert len([each for each in wait_run(DAY) if each > due[-1]]) < 15
+    set_clock(60)
+    wait_run(60)

@@ -169,7 +169,7 @@ impl Apps {
         }
         let failed = |reason| RestartError::Failed(node.to_owned(), reason);
         let app = outcome.map_err(failed)?;
-        let serving = drained && member.weight() > 0 && !member.directive.failed;
+        let serving = (drained || in_place) && member.weight() > 0 && !member.directive.failed;
         if serving
             && !self
                 .await_proxies(node, limit, |traffic| traffic.serving)

@@ -37,6 +37,8 @@ const BACKOFF: RetryPolicy =
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 /// The wall clock is read this often, because it may be set.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
+/// As in cron, a clock that is set back further has been corrected, and the schedule follows it at once.
+const SETBACK_MAX: Duration = Duration::from_secs(3 * 3600);
 
 /// This node's jobs.
 #[derive(Debug)]
@@ -171,7 +173,7 @@ impl Jobs {
     }
 
     /// A due time that passes during a run, or without a writer, is left out. None is run twice, also
-    /// if the clock is set back or is behind the last writer's.
+    /// if the clock is set back or is behind the last writer's, unless by more than [`SETBACK_MAX`].
     async fn follow_schedule(
         &self,
         name: &str,
@@ -179,28 +181,32 @@ impl Jobs {
         lease: &Lease,
         over: &CancellationToken,
     ) {
-        let mut last = Timestamp::MIN;
+        let mut last = None;
         loop {
             entry.state.send_replace(State::Waiting);
             let waiting = async {
-                let due = entry.settings.due_after(last.max(Timestamp::now()));
                 tokio::select! {
                     () = entry.requested.notified() => None,
-                    () = reaches(due) => due,
+                    due = next_due(&entry.settings) => Some(due),
                 }
             };
             let Some(due) = over.run_until_cancelled(waiting).await else {
                 return;
             };
-            let recorded = self
-                .history(name)
-                .into_iter()
-                .filter_map(|run| run.due?.parse::<Timestamp>().ok())
-                .max();
-            last = due.unwrap_or(last);
-            if due.is_none() || due > recorded {
-                self.run_once(name, entry, due, lease, over).await;
+            if let Some(due) = due {
+                let runs = self.history(name).into_iter();
+                let recorded = runs.filter_map(|run| run.due?.parse::<Timestamp>().ok());
+                let covers = |ran: Timestamp| {
+                    Duration::try_from(ran.duration_since(due))
+                        .is_ok_and(|ahead| ahead <= SETBACK_MAX)
+                };
+                if recorded.chain(last).any(covers) {
+                    info!(job = name, %due, "skipping a due time, because the clock was set back");
+                    continue;
+                }
+                last = Some(due);
             }
+            self.run_once(name, entry, due, lease, over).await;
         }
     }
 
@@ -368,13 +374,18 @@ impl Monitored for Jobs {
     }
 }
 
-/// Never returns without a time.
-async fn reaches(time: Option<Timestamp>) {
+/// Waits for the next due time, and returns it.
+async fn next_due(settings: &JobSettings) -> Timestamp {
+    let mut now = Timestamp::now();
+    let mut due = settings.due_after(now);
     loop {
-        let left = time.map(|time| Duration::try_from(time.duration_since(Timestamp::now())));
-        match left.unwrap_or(Ok(CLOCK_INTERVAL)) {
-            Ok(left) if !left.is_zero() => sleep(left.min(CLOCK_INTERVAL)).await,
-            _ => return,
+        let left = due.and_then(|due| Duration::try_from(due.duration_since(now)).ok());
+        sleep(left.map_or(CLOCK_INTERVAL, |left| left.min(CLOCK_INTERVAL))).await;
+        if std::mem::replace(&mut now, Timestamp::now()) > now {
+            due = settings.due_after(now);
+        }
+        if let Some(due) = due.filter(|due| *due <= now) {
+            return due;
         }
     }
 }

@@ -41,12 +41,12 @@ impl Restart {
         client: &Client,
         output: &mut Output,
     ) -> Result<(), CliError> {
+        let mut apps: AppProcesses = client.get(Target::new("/v1/apps")).await?.json()?;
         if self.rolling {
-            let mut apps: AppProcesses = client.get(Target::new("/v1/apps")).await?.json()?;
             // A node that is likely to fail comes first, so that the restart halts before it costs capacity.
             apps.nodes
                 .sort_by_key(|app| (app.state == ProcessState::Running, app.serving));
-            self.nodes = apps.nodes.into_iter().map(|app| app.node).collect();
+            self.nodes = apps.nodes.iter().map(|app| app.node.clone()).collect();
         }
         let timeout_ms = self.timeout.as_millis().try_into().unwrap_or(u32::MAX);
         let client =
@@ -56,7 +56,11 @@ impl Restart {
             .body(json!({ "timeout_ms": timeout_ms, "force": self.force }));
         let mut restarted = AppProcesses::default();
         for (index, node) in self.nodes.iter().enumerate() {
-            output.remark(format!("restarting the app on {}", Printable::plain(node)));
+            let name = Printable::plain(node);
+            let is_stopped = |app: &AppProcess| app.state == ProcessState::Stopped;
+            if !(apps.nodes.iter()).any(|app| app.node == *node && is_stopped(app)) {
+                output.remark(format!("restarting the app on {name}"));
+            }
             let target = Target::new("/v1/apps").segment(node).segment("restart");
             let response = client.post(target, request.clone()).await;
             let remaining = self.nodes[index + 1..].join(", ");
@@ -66,7 +70,12 @@ impl Restart {
                     Printable::plain(&remaining)
                 ));
             }
-            restarted.nodes.push(response?.json::<AppProcess>()?);
+            match response?.json::<AppProcess>()? {
+                app if is_stopped(&app) => {
+                    output.remark(format!("{name} is a standby, and has no app to restart"))
+                }
+                app => restarted.nodes.push(app),
+            }
         }
         if self.change.format.json {
             return output.document(json!(restarted).to_string().as_bytes());
