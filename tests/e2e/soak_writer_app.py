@@ -1,8 +1,11 @@
 """Long runs of test_writer_app.py, and programs that get in the way of SQLite's replication."""
 
+import http.client
 import os
 import random
+import secrets
 import shutil
+import sqlite3
 import sys
 from contextlib import closing, contextmanager
 from functools import partial
@@ -11,12 +14,13 @@ from itertools import pairwise
 import pytest
 
 import faults
+import file_app
 from engines import Sqlite
 from history import SCHEMA, History
 from hosts import Hosts
 from managed import ManagedHosts, freeze_agent, kill_agent, kill_host, power_cut
 from nodes import ITEMS
-from support import wait
+from support import repeating, request, wait
 from writer_app import (
     APP,
     BALLAST,
@@ -75,12 +79,25 @@ def test_a_program_that_keeps_a_standbys_file_open_is_reported(hosts):
     writer.cli("database verify")
 
 
-def test_a_write_to_a_standbys_file_is_undone(hosts):
-    hosts.start(*ITEMS)
+def test_a_write_to_a_standbys_file_is_saved_also_while_its_agent_is_down(hosts):
+    history = History()
+    hosts.start(*ITEMS, *SCHEMA)
     writer, standby, _ = hosts
-    standby.add_item("stray")
-    writer.post("UPDATE items SET amount = 5").expect(200)
+    with history.clients([writer]) as progress:
+        for _ in range(3):
+            with kill_host(hosts, standby, None):
+                progress()
+            hosts.wait_redundant()
+    assert standby.saved() == []
+    with kill_host(hosts, standby, None):
+        standby.add_item("stray")
+        writer.post("UPDATE items SET amount = 5").expect(200)
+    hosts.wait_redundant()
     hosts.wait_items(apple=5, pear=5)
+    [saved] = standby.saved()
+    standby.wait_problem(saved.name.lower())
+    with closing(sqlite3.connect(saved)) as connection:
+        assert ("stray",) in connection.execute("SELECT name FROM items").fetchall()
     writer.cli("database verify")
 
 
@@ -176,3 +193,93 @@ def test_a_file_that_becomes_a_database_and_is_renamed_leaves_nothing_behind(hos
     for host in hosts:
         wait(lambda h=host: (h.files / "export.db").exists() and not (h.files / "draft").exists())
     wait(writer.cli, "directories verify")
+
+
+def test_an_upload_that_only_looks_like_a_database_is_reported_and_stops_nothing(hosts):
+    for host in hosts:
+        file_app.replicate(host)
+    hosts.start(*ITEMS)
+    writer = hosts[0]
+    apps = writer.get("/v1/apps").json()
+    (writer.files / "upload").write_bytes(b"SQLite format 3\0" + b"x" * 5000)
+    writer.wait_problem("uploads/upload", "not a database")
+    assert writer.post("UPDATE items SET amount = 5").expect(200).node == writer.name
+    assert writer.get("/v1/apps").json() == apps
+    (writer.files / "upload").unlink()
+    wait(lambda: "uploads/upload" not in str(writer.replica()["problems"]))
+
+
+def serve_files(hosts):
+    for host in hosts:
+        host.drop_database()
+        file_app.replicate(host)
+        app = [sys.executable, file_app.__file__, host.app_port, host.files]
+        host.settings["app"]["command"] = list(map(str, app))
+
+
+def upload(host, name, text):
+    with host.network:
+        return request(host.proxy, f"/{name}", text, method="PUT")
+
+
+def test_acknowledged_uploads_survive_the_loss_of_the_writer_while_a_standby_is_behind(hosts):
+    serve_files(hosts)
+    hosts.start()
+    acknowledged = set()
+
+    def keep_uploading(host):
+        name = secrets.token_hex(8)
+        try:
+            is_acknowledged = upload(host, name, name * 4000).status == 200
+        except (OSError, http.client.HTTPException):
+            return False
+        if is_acknowledged:
+            acknowledged.add(name)
+        return is_acknowledged
+
+    for round in range(3):
+        writer, *standbys = hosts.roles()
+        behind, current = standbys[:: 1 if round % 2 else -1]
+        with repeating(partial(keep_uploading, current)) as progress:
+            behind.kill()
+            for _ in range(10):
+                progress()
+            writer.kill()
+            shutil.rmtree(writer.files)
+            behind.start()
+            before = set(acknowledged)
+            wait(lambda h=current: upload(h, "probe", "").expect(200))
+            assert before <= set(os.listdir(hosts.roles()[0].files))
+            writer.start()
+            hosts.wait_redundant()
+    for host in hosts:
+        assert all((host.files / name).read_text() == name * 4000 for name in acknowledged)
+
+
+def test_an_upload_without_a_copy_is_acknowledged_only_by_a_writer_without_standbys(hosts):
+    writer, standby, witness = hosts
+    serve_files([writer, standby])
+    file_app.confine(standby, disk="1m")
+    writer.start()
+    wait(lambda: writer.get("/readyz").expect(200))
+    standby.start()
+    witness.start_witness()
+    hosts.wait_redundant([writer, standby], [witness])
+    assert "Basic-Replication" not in upload(writer, "small", "fits").expect(200).headers
+    assert "outcome-unknown" in upload(writer, "large", "x" * (2 << 20)).expect(503).text
+    standby.kill()
+    assert upload(writer, "alone", "text").expect(200).headers["Basic-Replication"] == "pending"
+    assert writer.status()["failover"]["standbys"] == []
+
+
+def test_a_node_that_cannot_be_refilled_does_not_serve(hosts):
+    serve_files(hosts)
+    hosts.start()
+    writer, standby, _ = hosts
+    upload(writer, "kept", "text").expect(200)
+    with hosts.isolating(standby):
+        shutil.rmtree(standby.files)
+        wait(lambda: "files are missing" in str(standby.findings()))
+        wait(lambda: standby.get("/readyz").expect(503))
+    hosts.wait_redundant()
+    assert (standby.files / "kept").read_text() == "text"

@@ -172,7 +172,7 @@ impl Agent {
             announce(&cluster, AnnouncedState::CatchingUp).await;
             readiness::caught_up(&cluster, &replica).await;
             files.activate().await;
-            if let Some(directories) = directories {
+            if let Some(directories) = &directories {
                 directories.catch_up().await;
             }
             if let Some(database) = &database {
@@ -189,6 +189,9 @@ impl Agent {
             announce(&cluster, AnnouncedState::Active).await;
             systemd::notify("READY=1");
             info!(took_ms = began.elapsed().as_millis(), "ready");
+            if let Some(directories) = directories {
+                withdraw_while_behind(&directories, &cluster).await;
+            }
         }
     }
 
@@ -282,6 +285,21 @@ impl Agent {
 }
 
 /// Announces a state, and waits until gossip has taken it up, within reason.
+/// Keeps requests away while a wiped directory is refilled. Never returns.
+async fn withdraw_while_behind(directories: &Directories, cluster: &Cluster) {
+    loop {
+        for (is_behind, state) in [
+            (true, AnnouncedState::CatchingUp),
+            (false, AnnouncedState::Active),
+        ] {
+            while directories.is_behind() != is_behind {
+                sleep(Duration::from_millis(500)).await;
+            }
+            announce(cluster, state).await;
+        }
+    }
+}
+
 async fn announce(cluster: &Cluster, state: AnnouncedState) {
     let announced = cluster.set_metadata(|metadata| metadata.announced = state);
     match timeout(ANNOUNCE_MAX, announced).await {

@@ -137,6 +137,7 @@ impl Traffic {
             &core,
             voter.as_ref(),
             database.as_ref(),
+            directories.as_ref(),
             &supervisor,
             tasks,
         )?;
@@ -232,7 +233,7 @@ impl Traffic {
             Some(gate) => proxy.with_write_gate(gate),
             None => proxy,
         };
-        let gate = |directories| directories::gate(directories, cluster, voter.is_some());
+        let gate = |directories| directories::gate(directories, cluster, voter.as_ref());
         let proxy = proxy.with_response_gate(directories.clone().map(gate));
         let proxy = proxy.run()?;
         Ok(Self {

@@ -11,6 +11,7 @@ use basic_agent_config::{ApplicationConfig, Config, RunOn};
 use basic_agent_wiring::writer::{self, Writer};
 use basic_agent_wiring::{database, primary};
 use basic_balancer::WriteGate;
+use basic_directories::Directories;
 use basic_primary::Primary;
 use basic_sql::Database;
 use basic_writer::Voter;
@@ -37,6 +38,7 @@ impl Roles {
         core: &Core,
         voter: Option<&Voter>,
         database: Option<&Database>,
+        directories: Option<&Directories>,
         supervisor: &Arc<Supervisor>,
         tasks: &mut Tasks,
     ) -> Result<(Self, Option<impl Future<Output = ()> + Send + use<>>), RunError> {
@@ -51,6 +53,7 @@ impl Roles {
                 parts,
                 core.records.clone(),
                 voter.clone(),
+                directories.cloned(),
                 database_server::launcher(),
             )
         });

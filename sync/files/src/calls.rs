@@ -21,7 +21,7 @@ pub(crate) const CALLS_MAX: usize = 16_384;
 pub(crate) enum Question {
     /// Holds the response to a request that was sent this long ago.
     Hold { age: Duration, is_write: bool },
-    /// Returns once the caller has applied everything in these directories.
+    /// Returns once the caller has applied everything in these directories; `Pending` if they are behind themselves.
     CatchUp(Vec<String>),
 }
 
@@ -106,14 +106,20 @@ async fn respond(own: &Directories, peer: &str, question: Question) -> Outcome {
             own.hold_here(sent, is_write).await
         }
         Question::CatchUp(names) => {
-            for tree in own.0.trees.iter().filter(|tree| names.contains(&tree.name)) {
+            let trees = || own.0.trees.iter().filter(|tree| names.contains(&tree.name));
+            let is_current = || trees().all(|tree| tree.is_current());
+            let was_current = is_current();
+            for tree in trees() {
                 // A directory that cannot be read has nothing to offer.
                 tokio::select! {
                     () = tree.await_follower(peer) => {}
                     () = tree.unavailable() => {}
                 }
             }
-            Outcome::Replicated
+            match was_current && is_current() {
+                true => Outcome::Replicated,
+                false => Outcome::Pending,
+            }
         }
     }
 }

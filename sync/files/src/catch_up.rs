@@ -1,24 +1,65 @@
 //! Waits until this node has the files of the other nodes.
+//!
+//! A directory is behind from the agent's start, and after a wipe. It has caught up once it has the files of a node that
+//! is not behind, or of every node that it has met. So losing the source halfway does not pass for catching up.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use crate::Directories;
 use crate::calls::Question;
 use crate::peers::Link;
 use crate::report::ProblemKind;
 use crate::tree::Tree;
+use crate::{Directories, Outcome, lock};
 
 /// How long to wait for a live member that cannot be reached, and for the others to follow this node.
 const UNREACHABLE_WAIT: Duration = Duration::from_secs(10);
+/// How long a new writer waits for files while none arrive.
+const STALL_MAX: Duration = Duration::from_secs(30);
+/// A shorter time behind is no reason to move requests or the writer's role.
+const BEHIND_GRACE: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(50);
 
 impl Directories {
+    /// Whether a directory has been behind for more than a moment, so that the app must not serve.
+    pub fn is_behind(&self) -> bool {
+        let is_behind = |since: Instant| since.elapsed() > BEHIND_GRACE;
+        (self.0.trees.iter()).any(|tree| lock(&tree.behind_since).is_some_and(is_behind))
+    }
+
+    /// Whether another node would be a better writer: this one is behind, or cannot store the others' files.
+    pub fn lacks_files(&self) -> bool {
+        self.is_behind()
+            || self.0.trees.iter().any(|tree| {
+                let kinds = [ProblemKind::Full, ProblemKind::Unavailable];
+                kinds.iter().any(|kind| tree.has_problem(*kind))
+            })
+    }
+
+    /// For a new writer: fetches what only other standbys have, unless that stalls.
+    pub async fn take_over(&self) {
+        let trees = || self.0.trees.iter();
+        while trees().any(|tree| lock(&tree.behind_since).is_some()) {
+            sleep(POLL).await;
+        }
+        let progress = || {
+            let of = |tree: &Tree| (*tree.head.borrow(), tree.staged_bytes.load(Relaxed));
+            trees().map(|tree| of(tree)).collect::<Vec<_>>()
+        };
+        let (mut catching_up, mut last) = (std::pin::pin!(self.catch_up()), progress());
+        while timeout(STALL_MAX, &mut catching_up).await.is_err() {
+            if std::mem::replace(&mut last, progress()) == last {
+                return warn!("taking over before the directories have caught up");
+            }
+        }
+    }
+
     /// Returns once this node has every file that the live members have now, and holds their responses. It does not
-    /// return while a directory is unavailable or its disk is full. Call it again before a standby takes over.
+    /// return while a directory is unavailable or its disk is full.
     pub async fn catch_up(&self) {
         self.fetch_all(&self.names()).await;
         // Otherwise the first uploads to this node would not wait for anybody.
@@ -42,60 +83,87 @@ impl Directories {
         loop {
             drop(is_refilling.wait_for(|is_refilling| *is_refilling).await);
             self.fetch_all(std::slice::from_ref(&tree.name)).await;
-            tree.is_refilling.send_replace(false);
         }
     }
 
     async fn fetch_all(&self, names: &[String]) {
-        let trees = || {
-            self.0
-                .trees
-                .iter()
-                .filter(|tree| names.contains(&tree.name))
-        };
+        let trees = || (self.0.trees.iter()).filter(|tree| names.contains(&tree.name));
         loop {
-            join_all(trees().map(|tree| tree.session())).await;
-            let nodes: Vec<_> = self.0.members.borrow().keys().cloned().collect();
-            join_all(nodes.iter().map(|node| self.fetch_from(node, names))).await;
-            if trees()
-                .all(|tree| tree.is_scanned() && tree.paths_with(ProblemKind::Full).is_empty())
-            {
-                return;
+            let sessions = join_all(trees().map(|tree| tree.session())).await;
+            let lost = self.fetch_from_members(names).await;
+            let mut is_done = !sessions.iter().any(|session| session.is_cancelled());
+            for tree in trees() {
+                let is_behind = lock(&tree.behind_since).is_some();
+                let lost = lost.as_ref().filter(|_| is_behind);
+                let cause =
+                    lost.map(|node| format!("{node} was lost before its files were copied"));
+                tree.report(ProblemKind::Incomplete, b"", cause);
+                is_done &= lost.is_none() && !tree.has_problem(ProblemKind::Full);
+            }
+            if is_done {
+                return trees().for_each(|tree| tree.note_caught_up());
             }
             sleep(Duration::from_secs(1)).await;
         }
     }
 
-    async fn fetch_from(&self, node: &str, names: &[String]) {
+    /// Returns a node that was lost, if no other makes up for it.
+    async fn fetch_from_members(&self, names: &[String]) -> Option<String> {
+        let members = self.0.members.borrow().clone();
+        let outcomes = join_all(members.keys().map(|node| self.fetch_from(node, names))).await;
+        if outcomes.contains(&Some(Outcome::Replicated)) {
+            return None;
+        }
+        let met = lock(&self.0.met);
+        let mut fetched = members.into_iter().zip(outcomes);
+        fetched.find_map(|((node, member), outcome)| {
+            (outcome.is_none() && !member.has_left && met.contains(&node)).then_some(node)
+        })
+    }
+
+    /// `None` if the node cannot be reached, and `Pending` if it may lack files too.
+    async fn fetch_from(&self, node: &str, names: &[String]) -> Option<Outcome> {
         let mut reached = Instant::now();
         while (self.0.members.borrow().get(node)).is_some_and(|member| member.is_live) {
             let link = self.0.links.borrow().get(node).cloned();
             match link {
-                Some(Link::Unsupported) => return,
+                Some(Link::Unsupported) => return Some(Outcome::Pending),
                 Some(Link::Up(_)) => {
-                    if (self.call(node, Question::CatchUp(names.to_vec())).await).is_some() {
-                        return;
+                    if let Some(outcome) = self.call(node, Question::CatchUp(names.to_vec())).await
+                    {
+                        return Some(outcome);
                     }
                     reached = Instant::now();
                 }
                 Some(Link::Down(cause)) if reached.elapsed() > UNREACHABLE_WAIT => {
-                    return warn!(
-                        node,
-                        cause,
-                        "no longer waiting for this member; its latest files may be missing here"
-                    );
+                    warn!(node, cause, "cannot fetch this member's files");
+                    break;
                 }
                 Some(Link::Down(_)) | None => {}
             }
             sleep(POLL).await;
         }
+        None
     }
 }
 
 impl Tree {
+    pub(crate) fn is_current(&self) -> bool {
+        self.is_scanned() && lock(&self.behind_since).is_none()
+    }
+
+    fn note_caught_up(&self) {
+        let mut behind_since = lock(&self.behind_since);
+        // A wipe ends the sessions first.
+        if self.is_scanned() {
+            *behind_since = None;
+            self.is_refilling.send_replace(false);
+        }
+    }
+
     /// Returns once the directory cannot be scanned.
     pub(crate) async fn unavailable(&self) {
-        while self.paths_with(ProblemKind::Unavailable).is_empty() {
+        while !self.has_problem(ProblemKind::Unavailable) {
             sleep(10 * POLL).await;
         }
     }

@@ -3,6 +3,7 @@
 //! An entry that cannot be stored does not stop the others. The stored cursor stays before it, and the session ends
 //! after a while, so that the next one tries it again.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -11,6 +12,7 @@ use crate::codec;
 use crate::entry::Key;
 use crate::index::Cursor;
 use crate::report::ProblemKind;
+use crate::root::require_space;
 use crate::source::HEARTBEAT;
 use crate::transfer::{self, Basis, DELTA_MIN, Received};
 use crate::tree::Tree;
@@ -70,6 +72,14 @@ fn apply(tree: &Tree, link: &mut Blocking, offer: &Offer) -> io::Result<Applied>
     let keys = needed.iter().map(|number| offer.entries[*number].0.clone());
     let _claim = Claim::new(tree, keys.collect(), link)?;
     needed.retain(is_needed);
+    let mut refused = BTreeMap::new();
+    if !needed.is_empty() {
+        let root = tree.root.open()?;
+        needed.retain(|&number| {
+            let space = require_space(&root, offer.entries[number].1.content.size());
+            space.map_err(|error| refused.insert(number, error)).is_ok()
+        });
+    }
 
     let mut bases = Vec::new();
     let wants = needed.iter().map(|&number| {
@@ -89,7 +99,7 @@ fn apply(tree: &Tree, link: &mut Blocking, offer: &Offer) -> io::Result<Applied>
     let mut bases = bases.into_iter().peekable();
     for (number, (key, entry)) in offer.entries.iter().enumerate() {
         link.check()?;
-        let mut staged = Ok(None);
+        let mut staged = refused.remove(&number).map_or(Ok(None), Err);
         if let Some((_, basis)) = bases.next_if(|wanted| wanted.0 == number) {
             let (received, bytes) = transfer::receive(link, tree.stage(), basis.as_ref())?;
             tree.received_bytes.fetch_add(bytes, Relaxed);
@@ -119,7 +129,10 @@ impl Tree {
     pub(crate) fn open_copy(&self, key: &[u8]) -> io::Result<std::fs::File> {
         let place = self.root.existing(key)?;
         let stat = place.stat()?.filter(|stat| stat.kind().is_file());
-        if stat.is_none() || self.databases.covers(&self.root, key, stat)? {
+        let Some(found) = stat else {
+            return Err(io::ErrorKind::NotFound.into());
+        };
+        if !self.is_recorded(key, found) && self.databases.covers(&self.root, key, stat)? {
             return Err(io::ErrorKind::NotFound.into());
         }
         place.file()

@@ -9,14 +9,16 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use crate::Members;
 use crate::report::ProblemKind;
 use crate::tree::Tree;
+use crate::{Member, Members};
 
 /// A change that is this much older than a request cannot be the request's, even if the question was delayed.
 pub(crate) const MARGIN: Duration = Duration::from_secs(2);
 /// How long the response to a write is held. A node that takes longer is not waited for until it has caught up.
 const WRITE_HOLD_MAX: Duration = Duration::from_secs(20);
+/// How long it is held while no other node has its files yet, which may be large.
+const FIRST_COPY_HOLD_MAX: Duration = Duration::from_secs(300);
 /// Most reads change nothing, and must not wait long behind a large upload.
 const READ_HOLD_MAX: Duration = Duration::from_secs(5);
 /// How long a follower may take to connect again.
@@ -31,7 +33,7 @@ pub enum Outcome {
     Replicated,
     /// Some node does not have them yet.
     Pending,
-    /// Only on the node that made them, which has lost at least two others and has none left.
+    /// Only on the node that made them, although another one could take over without them.
     Isolated,
     /// The node that made them can no longer be asked, or its directory was wiped meanwhile.
     Unknown,
@@ -71,7 +73,7 @@ impl Tree {
     /// Whether a request that was sent at `sent` has certainly changed nothing.
     pub(crate) fn is_untouched(&self, sent: Instant, is_write: bool) -> bool {
         self.watcher.is_quiet_since(earliest(sent))
-            && !(is_write && self.is_unwatched.load(Relaxed))
+            && !(is_write && (self.is_unwatched.load(Relaxed) || !self.is_scanned()))
     }
 
     pub(crate) async fn hold(
@@ -83,10 +85,11 @@ impl Tree {
         if self.is_untouched(sent, is_write) {
             return Outcome::Replicated;
         }
-        let mut target = None;
+        let (mut target, began) = (None, Instant::now());
+        let is_late = || began.elapsed() >= WRITE_HOLD_MAX;
         let waiting = async {
             if !self.settle(is_write.then_some(sent)).await {
-                return Outcome::Pending;
+                return Outcome::Isolated;
             }
             let own = self.progress.borrow().own_change;
             let Some((position, _)) = own.filter(|own| own.1 >= earliest(sent)) else {
@@ -95,8 +98,12 @@ impl Tree {
             target = Some(position);
             let mut progress = self.progress.subscribe();
             loop {
-                let outcome =
-                    (progress.borrow_and_update()).judge(position, sent, &members.borrow());
+                let outcome = (progress.borrow_and_update()).judge(
+                    position,
+                    sent,
+                    is_late(),
+                    &members.borrow(),
+                );
                 if let Some(outcome) = outcome {
                     return outcome;
                 }
@@ -104,7 +111,7 @@ impl Tree {
             }
         };
         let outcome = timeout(limit(is_write), waiting).await;
-        if let Some(position) = target.filter(|_| is_write && outcome.is_err()) {
+        if let Some(position) = target.filter(|_| is_late()) {
             self.progress.send_modify(|progress| {
                 for (node, follower) in &mut progress.followers {
                     if follower.applied < position && std::mem::take(&mut follower.is_awaited) {
@@ -117,7 +124,7 @@ impl Tree {
         if self.progress.borrow().wiped >= Some(sent) {
             return Outcome::Unknown;
         }
-        let outcome = outcome.unwrap_or(Outcome::Pending);
+        let outcome = outcome.unwrap_or(Outcome::Isolated);
         let may_miss_files = self.is_unwatched.load(Relaxed)
             || self.has_problem_since(ProblemKind::Unreadable, sent);
         match is_write && may_miss_files {
@@ -159,40 +166,49 @@ impl Tree {
 }
 
 impl Progress {
-    /// `None` while a follower is still expected to reach `position`.
-    fn judge(&self, position: u64, sent: Instant, members: &Members) -> Option<Outcome> {
-        let (mut copies, mut lost, mut is_pending, mut is_under_way) = (0, 0, false, false);
-        for (node, member) in members.iter().filter(|(_, member)| !member.has_left) {
-            let follower = self.followers.get(node);
-            let has_failed = follower.is_some_and(|it| it.failed.is_some_and(|at| at >= sent));
-            match follower {
-                Some(it) if it.applied >= position && !has_failed => {
-                    copies += 1;
-                    continue;
-                }
-                Some(it) if member.is_live && it.applied < position && it.is_expected() => {
-                    return None;
-                }
-                Some(it) if member.is_live && it.lost.is_none() && !has_failed => {
-                    is_under_way = true;
-                }
-                _ if self.lacking.contains(node) => {}
-                _ => lost += 1,
-            }
-            is_pending |= member.is_live && member.is_serving;
+    /// `None` while a follower is still expected to reach `position`. Once it is late, one copy is enough.
+    fn judge(
+        &self,
+        position: u64,
+        sent: Instant,
+        is_late: bool,
+        members: &Members,
+    ) -> Option<Outcome> {
+        let has_failed = |follower: &Follower| follower.failed >= Some(sent);
+        let has_copy = |node: &String| {
+            (self.followers.get(node)).is_some_and(|it| it.applied >= position && !has_failed(it))
+        };
+        let present = members.iter().filter(|(_, member)| !member.has_left);
+        let (copies, mut others): (Vec<_>, Vec<_>) = present.partition(|(node, _)| has_copy(node));
+        let is_awaited = |(node, member): &(&String, &Member)| {
+            let behind = self.followers.get(*node).filter(|it| it.applied < position);
+            let is_awaited = |it: &Follower| match (copies.is_empty(), is_late) {
+                (true, false) => it.is_expected() || member.is_serving && it.lost.is_none(),
+                (true, true) | (false, false) => it.is_expected(),
+                (false, true) => false,
+            };
+            member.is_live && behind.is_some_and(is_awaited)
+        };
+        if others.iter().any(is_awaited) {
+            return None;
         }
-        Some(match copies {
-            0 if lost >= 2 && !is_under_way => Outcome::Isolated,
-            0 if lost > 0 || is_under_way => Outcome::Pending,
-            _ if is_pending => Outcome::Pending,
-            _ => Outcome::Replicated,
+        let serves = |(_, member): &(&String, &Member)| member.is_live && member.is_serving;
+        let is_pending = others.iter().any(serves);
+        others.retain(|(node, _)| !self.lacking.contains(*node));
+        // A starting node does not serve, or take over, before it has caught up.
+        let are_starting = others.iter().any(|(_, it)| it.is_live) && !others.iter().any(serves);
+        Some(match copies.is_empty() && !others.is_empty() {
+            true if are_starting => Outcome::Pending,
+            true => Outcome::Isolated,
+            false if is_pending => Outcome::Pending,
+            false => Outcome::Replicated,
         })
     }
 }
 
 pub(crate) fn limit(is_write: bool) -> Duration {
     if is_write {
-        WRITE_HOLD_MAX
+        FIRST_COPY_HOLD_MAX
     } else {
         READ_HOLD_MAX
     }

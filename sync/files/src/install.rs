@@ -4,8 +4,10 @@
 //! local change that the scanner has not reached yet competes like any other version.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Seek as _, SeekFrom, Write};
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use rustix::fs::{self, AtFlags, Mode, OFlags, RenameFlags, Timespec, Timestamps};
 use rustix::io::Errno;
@@ -27,6 +29,7 @@ pub(crate) struct Staged {
     name: String,
     file: Option<File>,
     hasher: blake3::Hasher,
+    progress: Arc<AtomicU64>,
 }
 
 impl Tree {
@@ -43,12 +46,14 @@ impl Tree {
         if !matches!(entry.content, Content::File { .. }) || self.ignores(key, entry) {
             return Ok(false);
         }
-        let record = self.index().get(key)?;
-        if (record.as_ref()).is_some_and(|record| !entry.wins_over(&record.entry)) {
+        let Some(record) = self.index().get(key)? else {
+            return Ok(true);
+        };
+        if !entry.wins_over(&record.entry) {
             return Ok(false);
         }
         let stat = self.root.stat_of(key)?;
-        let has_it = record.is_some_and(|it| it.entry.content == entry.content && it.stat == stat);
+        let has_it = record.entry.content == entry.content && record.stat == stat;
         Ok(!has_it && !self.databases.covers(&self.root, key, stat)?)
     }
 
@@ -71,7 +76,8 @@ impl Tree {
             if !self.is_scanned() {
                 return Err(io::Error::other("the directory is being scanned"));
             }
-            let stat = self.root.stat_of(key)?;
+            let place = self.root.place(key)?;
+            let stat = place.as_ref().map_or(Ok(None), Place::stat)?;
             if self.databases.covers(&self.root, key, stat)? {
                 return Ok(());
             }
@@ -84,6 +90,7 @@ impl Tree {
             return self.replace(
                 &mut index,
                 key,
+                place,
                 entry,
                 record.filter(|_| stat.is_some()),
                 staged,
@@ -99,12 +106,13 @@ impl Tree {
         &self,
         index: &mut Index,
         key: &[u8],
+        place: Option<Place<'_>>,
         entry: &Entry,
         existing: Option<Record>,
         staged: Option<Staged>,
     ) -> io::Result<()> {
         let is_deletion = entry.content == Content::Deleted;
-        let place = match self.root.place(key)? {
+        let place = match place {
             Some(place) => place,
             None if is_deletion => return self.publish(index, key, entry.clone(), None),
             None => self.make_parents(index, key)?,
@@ -139,6 +147,11 @@ impl Tree {
             }
             Some(old) => {
                 self.keep(key, &place, &old, !entry.descends_from(&old.entry))?;
+                // Keeping may have taken long, and it changes the time of the last status change.
+                let written = |stat: Stat| (stat.inode, stat.size, stat.modified);
+                if place.stat()?.map(written) != old.stat.map(written) {
+                    return Err(io::Error::other("the file has just changed"));
+                }
                 flags = RenameFlags::empty();
                 if staged.is_none() {
                     fs::unlinkat(&place.parent, place.name, AtFlags::empty())?;
@@ -252,6 +265,7 @@ impl Tree {
             name: format!("{STAGING_PREFIX}{random:016x}"),
             file: None,
             hasher: blake3::Hasher::new(),
+            progress: self.staged_bytes.clone(),
         })
     }
 }
@@ -263,6 +277,19 @@ impl Staged {
             size: self.hasher.count(),
             hash: self.hasher.finalize().into(),
         }
+    }
+
+    /// Appends zeros as a hole.
+    pub(crate) fn skip(&mut self, zeros: &[u8]) -> io::Result<()> {
+        self.note(zeros);
+        let (mut file, end) = (self.file()?, self.hasher.count());
+        file.set_len(end)?;
+        file.seek(SeekFrom::Start(end)).map(drop)
+    }
+
+    fn note(&mut self, bytes: &[u8]) {
+        self.hasher.update(bytes);
+        self.progress.fetch_add(bytes.len() as u64, Relaxed);
     }
 
     fn file(&self) -> io::Result<&File> {
@@ -290,7 +317,7 @@ impl Staged {
 impl Write for Staged {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file()?.write(bytes)?;
-        self.hasher.update(&bytes[..written]);
+        self.note(&bytes[..written]);
         Ok(written)
     }
 

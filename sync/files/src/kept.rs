@@ -14,7 +14,7 @@ use rustix::fs::{AtFlags, CWD};
 
 use crate::entry::{Key, now};
 use crate::lock;
-use crate::root::{Place, Stat};
+use crate::root::{Place, Stat, require_space};
 
 const TRASH_FILES_MAX: usize = 100_000;
 /// In nanoseconds.
@@ -64,6 +64,7 @@ impl Shelf {
             if stat.kind().is_symlink() {
                 return std::os::unix::fs::symlink(OsStr::from_bytes(&place.link_target()?), &path);
             }
+            require_space(File::open(&self.directory)?, stat.size)?;
             let (mut original, mut copy) = (place.file()?, File::create(&path)?);
             io::copy(&mut original, &mut copy)?;
             let metadata = original.metadata()?;

@@ -40,7 +40,7 @@ mod versions;
 mod watcher;
 mod wire;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -162,6 +162,8 @@ struct Shared {
     connect: Connect,
     members: watch::Sender<Members>,
     links: watch::Sender<Links>,
+    /// The nodes that have been connected since the start.
+    met: Mutex<BTreeSet<String>>,
     databases: watch::Sender<DatabasePaths>,
     warns_of_databases: bool,
     stop: CancellationToken,
@@ -185,6 +187,7 @@ impl Directories {
             connect,
             members: watch::Sender::default(),
             links: watch::Sender::default(),
+            met: Mutex::default(),
             databases,
             warns_of_databases: config.warns_of_databases,
             stop,
@@ -248,12 +251,15 @@ impl Directories {
             return Outcome::Replicated;
         }
         let asking = async {
+            let mut allowance = Duration::ZERO;
             loop {
                 let asked = Instant::now();
-                let age = asked.saturating_duration_since(sent);
+                let age = asked.saturating_duration_since(sent) + allowance;
                 match self.call(node, Question::Hold { age, is_write }).await {
                     // If the question was delayed, the node has misjudged when the request began.
-                    Some(Outcome::Replicated) if asked.elapsed() > hold::MARGIN => {}
+                    Some(Outcome::Replicated) if asked.elapsed() > hold::MARGIN + allowance => {
+                        allowance = 2 * asked.elapsed();
+                    }
                     Some(outcome) => return outcome,
                     None if !is_write => return Outcome::Pending,
                     None => {

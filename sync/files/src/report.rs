@@ -117,6 +117,8 @@ pub enum ProblemKind {
     Database,
     /// A serving node does not replicate the directory.
     Peer,
+    /// The node has not caught up, and has lost the node that it was copying from.
+    Incomplete,
     /// A kind that only a newer agent knows.
     #[serde(other)]
     Unknown,
@@ -135,6 +137,7 @@ impl ProblemKind {
             Self::Special => "special files are not replicated",
             Self::Database => "SQLite databases are not replicated",
             Self::Peer => "files are not replicated to every node",
+            Self::Incomplete => "files are missing, so the app does not serve",
             Self::Unknown => "there is an unknown problem",
         }
     }
@@ -148,7 +151,12 @@ impl ProblemKind {
             }
             Self::Unwatched => "raise fs.inotify.max_user_watches with sysctl",
             Self::Special => "add the path to [app] ignore",
-            Self::Database => "set [app] run_on = \"writer\", or add the path to [app] ignore",
+            Self::Database => {
+                "add the path to [app] ignore, or set [app] run_on = \"writer\"; that replicates it unless [database] is per-node or a primary server"
+            }
+            Self::Incomplete => {
+                "bring that node back, or restart this agent to go on with the files that it has"
+            }
             Self::Peer => "give every node the same [app] directories, and check the peer port",
         }
     }
@@ -205,13 +213,13 @@ impl Directories {
                 paths.iter().map(|(key, it)| line(key, &it.cause)).collect(),
             ));
         }
-        if self.0.warns_of_databases {
-            let keys = tree.databases.found();
-            let lines = keys
-                .iter()
-                .map(|key| line(key, "a copy of the file would be corrupt"));
-            found.push((ProblemKind::Database, lines.collect()));
-        }
+        let databases = tree.databases.found().into_iter().filter_map(|key| {
+            if self.0.warns_of_databases {
+                return Some(line(&key, "a copy of the file would be corrupt"));
+            }
+            (str::from_utf8(&key).is_err()).then(|| line(&key, "its path is not UTF-8"))
+        });
+        found.push((ProblemKind::Database, databases.collect()));
         let (members, links) = (
             self.0.members.borrow().clone(),
             self.0.links.borrow().clone(),

@@ -4,7 +4,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::PathBuf;
 use std::sync::Mutex;
@@ -185,6 +185,16 @@ impl Place<'_> {
 
     pub(crate) fn link_target(&self) -> io::Result<Vec<u8>> {
         Ok(rustix::fs::readlinkat(&self.parent, self.name, Vec::new())?.into_bytes())
+    }
+}
+
+/// Fails if the file system of `directory` lacks the space. Trying would fill it up for the app too.
+pub(crate) fn require_space(directory: impl AsFd, bytes: u64) -> io::Result<()> {
+    match rustix::fs::fstatvfs(directory) {
+        Ok(disk) if disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < bytes => {
+            Err(Errno::NOSPC.into())
+        }
+        _ => Ok(()),
     }
 }
 

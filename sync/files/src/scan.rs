@@ -117,13 +117,18 @@ impl Tree {
             return Ok(current);
         }
         let time = match reason {
-            Reason::Start => u64::try_from(stat.modified.min(stat.changed) - 1).unwrap_or(0),
+            Reason::Start => stat.modified.min(stat.changed).max(1).unsigned_abs() - 1,
             _ => u64::MAX,
         };
         let entry = entry.succeeding(previous, self.stamp(time.clamp(1, now().max(1))));
         self.publish(&mut index, key, entry, Some(stat))?;
         self.note_own_change(&index);
         Ok(current)
+    }
+
+    /// Whether the path's record is of this state, so that there is nothing to examine.
+    pub(crate) fn is_recorded(&self, key: &[u8], stat: Stat) -> bool {
+        matches!(self.index().get(key), Ok(Some(it)) if it.stat == Some(stat) && !it.is_owed)
     }
 
     /// Like [`Tree::examine`], and reports a failure as the path's problem. Returns whether the path is missing.

@@ -27,10 +27,14 @@ const CALM_AWAITED: Duration = Duration::from_millis(200);
 const CALM_FEW: Duration = Duration::from_millis(25);
 /// ... and while that response is to a write, which has probably made them.
 const CALM_FEW_WRITTEN: Duration = Duration::from_millis(5);
+/// The pause grows by a millisecond for each deletion, up to this, because a large wipe stalls now and then.
+const CALM_MAX: Duration = Duration::from_secs(2);
 /// A burst that lasts longer than [`CALM`] at a lower rate than this per second is ordinary churn.
 const CHURN_RATE: u64 = 200;
 /// The fewest files whose deletion can be a wipe while the agent runs.
 const WIPE_MIN: u64 = 5;
+/// The most visible files that a wipe leaves untouched.
+const WIPE_LEFT_MAX: u64 = 2;
 /// Beyond this many deleted paths, the whole index is checked.
 const BURST_MAX: usize = 100_000;
 /// A file in a new directory that is younger than this may still be open.
@@ -47,6 +51,7 @@ struct Burst {
     last: Instant,
     last_ticket: u64,
     files_before: u64,
+    head_before: u64,
 }
 
 /// Runs until the agent stops.
@@ -77,8 +82,10 @@ fn start(tree: &Tree) -> io::Result<()> {
     tree.watcher.clear();
     tree.remove_staged()?;
     let scan = || {
-        tree.walk(b"", |key, _| {
-            tree.examine_or_report(key, Reason::Start);
+        tree.walk(b"", |key, stat| {
+            if !tree.is_recorded(key, stat) {
+                tree.examine_or_report(key, Reason::Start);
+            }
         })
     };
     scan()?;
@@ -99,15 +106,21 @@ fn follow(tree: &Tree) -> io::Result<()> {
     let (mut limit, mut probed) = (TICK, Instant::now());
     while !tree.stop.is_cancelled() {
         let work = tree.watcher.take(limit);
-        if work.is_root_gone || tree.root.open().is_err() {
+        let is_replaced = match tree.root.open() {
+            // A lack of descriptors, for example, is no reason to forget the index.
+            Err(error) if error.raw_os_error().is_some() => return Err(error),
+            opened => opened.is_err(),
+        };
+        if work.is_root_gone || is_replaced {
             return refill(tree, "the directory was removed, unmounted or replaced");
         }
-        let files_before = tree.index().summary.files;
+        let (files_before, head_before) = (tree.index().summary.files, *tree.head.borrow());
         let mut is_complete = true;
         for (key, change) in &work.changes {
             if record(tree, key, *change, work.is_awaited, &mut is_complete)? {
                 let first = work.first_removal.unwrap_or_else(Instant::now);
-                let burst = burst.get_or_insert_with(|| Burst::new(first, files_before));
+                let burst =
+                    burst.get_or_insert_with(|| Burst::new(first, files_before, head_before));
                 burst.add(key, change.ticket);
             }
         }
@@ -161,6 +174,9 @@ fn record(
         return Ok(false);
     }
     tree.walk(key, |key, stat| {
+        if tree.is_recorded(key, stat) {
+            return;
+        }
         let age = now().abs_diff(stat.changed.unsigned_abs());
         if !is_awaited && Duration::from_nanos(age) < YOUNG {
             // Now that its directory is watched, another write will reveal that it is open.
@@ -209,7 +225,7 @@ fn count_missing(tree: &Tree, top: &[u8]) -> io::Result<u64> {
 }
 
 impl Burst {
-    fn new(first: Instant, files_before: u64) -> Self {
+    fn new(first: Instant, files_before: u64, head_before: u64) -> Self {
         Self {
             tops: BTreeSet::new(),
             count: 0,
@@ -217,6 +233,7 @@ impl Burst {
             last_ticket: 0,
             last: Instant::now(),
             files_before,
+            head_before,
         }
     }
 
@@ -239,6 +256,7 @@ impl Burst {
 
     fn time_left(&self, work: &Work) -> Duration {
         let age = self.first.elapsed();
+        let grown = Duration::from_millis(self.count).min(CALM_MAX);
         let calm = match work.is_awaited {
             // A slow wipe must not pass as churn piece by piece.
             _ if self.count < age.as_secs() * CHURN_RATE && self.count * 20 < self.files_before => {
@@ -247,8 +265,8 @@ impl Burst {
             _ if age > 30 * CALM && self.count < age.as_secs() * CHURN_RATE => Duration::ZERO,
             true if self.count < WIPE_MIN && work.writes.is_empty() => CALM_FEW,
             true if self.count < WIPE_MIN => CALM_FEW_WRITTEN,
-            true => CALM_AWAITED,
-            false => CALM,
+            true => CALM_AWAITED.max(grown),
+            false => CALM.max(grown),
         };
         calm.saturating_sub(self.last.elapsed())
     }
@@ -267,8 +285,19 @@ impl Burst {
         for top in self.tops() {
             missing += count_missing(tree, top)?;
         }
-        // `rm -r *` leaves a few hidden files, and a rename adds as many files as it removes.
+        // A rename adds as many files as it removes.
         let left = self.files_before.saturating_sub(missing);
-        Ok(missing >= WIPE_MIN && left <= (missing / 10).min(2) && added * 2 < missing)
+        if missing < WIPE_MIN || left > missing / 10 || added * 2 >= missing {
+            return Ok(false);
+        }
+        // `rm -r *` leaves the hidden files, and a running app writes some files again at once.
+        let mut untouched = 0;
+        tree.each_below(b"", |key, record| {
+            let is_old = record.entry.content.has_data() && record.position <= self.head_before;
+            let is_same = || tree.root.stat_of(key).is_ok_and(|stat| stat == record.stat);
+            untouched += u64::from(is_old && !key.starts_with(b".") && is_same());
+            Ok(())
+        })?;
+        Ok(untouched <= WIPE_LEFT_MAX)
     }
 }

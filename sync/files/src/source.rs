@@ -4,8 +4,10 @@ use std::io::{self, Read as _};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use tokio::time::timeout;
+
 use crate::entry::{Entry, Key};
-use crate::hold::Follower;
+use crate::hold::{Follower, Progress};
 use crate::index::PAGE;
 use crate::tree::Tree;
 use crate::wire::{Applied, Blocking, Offer, Want};
@@ -20,6 +22,8 @@ const OFFER_BYTES: u64 = 16 << 20;
 /// How long responses stay held for the next version of a file that changed before it could be sent.
 const OWED_WAIT: Duration = Duration::from_millis(500);
 const OWED_POLL: Duration = Duration::from_millis(10);
+/// How long versions from other nodes gather. No response waits for them, and the peer usually has them.
+const RELAY_DELAY: Duration = Duration::from_millis(50);
 
 pub(crate) fn serve(tree: &Tree, peer: &str, link: &mut Blocking) -> io::Result<()> {
     link.timeout = RESPONSE_TIMEOUT;
@@ -59,7 +63,7 @@ fn offer_all(
     mut position: u64,
     update: impl Fn(&dyn Fn(&mut Follower)),
 ) -> io::Result<()> {
-    let mut head = tree.head.subscribe();
+    let (mut head, mut progress) = (tree.head.subscribe(), tree.progress.subscribe());
     let mut owed: Vec<Key> = Vec::new();
     let mut owed_since = None;
     loop {
@@ -91,7 +95,9 @@ fn offer_all(
         };
         if is_last {
             link.wait(pause, async {
-                head.wait_for(|head| *head > position).await.is_ok()
+                drop(head.wait_for(|head| *head > position).await);
+                let is_own = |it: &Progress| it.own_change.is_some_and(|own| own.0 > position);
+                drop(timeout(RELAY_DELAY, progress.wait_for(is_own)).await);
             })?;
         }
     }

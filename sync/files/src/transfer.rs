@@ -1,4 +1,5 @@
-//! Moves one file's content. Chunks that the receiver's older version has are sent as references.
+//! Moves one file's content. Chunks that the receiver's older version has are sent as references, and a
+//! long run of zeros becomes a hole.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -17,6 +18,9 @@ const CHUNK_MIN: usize = 16 << 10;
 const CHUNK_AVERAGE: usize = 64 << 10;
 const CHUNK_MAX: usize = 256 << 10;
 const CHUNKS_MAX: usize = 1 << 20;
+/// References are so short that the receiver would otherwise hear nothing for gigabytes.
+const FLUSH_PIECES: usize = 256;
+static ZEROS: [u8; CHUNK_MAX] = [0; CHUNK_MAX];
 
 /// Identifies a chunk. The hash of the whole file is verified afterwards.
 pub(crate) type ChunkId = u128;
@@ -29,6 +33,8 @@ enum Piece {
     End,
     /// The file could not be read to its end.
     Abort,
+    /// A chunk of the greatest length, all zeros.
+    Zeros,
 }
 
 /// An older version on the receiver.
@@ -44,6 +50,16 @@ pub(crate) enum Received {
     Whole(Box<Staged>),
     Aborted,
     Unwritable(io::Error),
+}
+
+impl Piece {
+    fn of(bytes: Vec<u8>) -> Self {
+        if bytes == ZEROS {
+            Self::Zeros
+        } else {
+            Self::Data(bytes)
+        }
+    }
 }
 
 impl Basis {
@@ -78,23 +94,29 @@ pub(crate) fn send(
         Ok(mut content) if basis.is_empty() => Box::new(std::iter::from_fn(move || {
             let mut bytes = Vec::with_capacity(CHUNK_MAX);
             let read = (content.by_ref().take(CHUNK_MAX as u64)).read_to_end(&mut bytes);
-            read.map(|length| (length > 0).then_some(Piece::Data(bytes)))
+            read.map(|length| (length > 0).then(|| Piece::of(bytes)))
                 .transpose()
         })),
         Ok(content) => Box::new(chunks(content).map(|chunk| {
-            let data = chunk?.data;
-            let number = known.get(&id(&data));
-            Ok(number.map_or(Piece::Data(data), |number| Piece::Chunk(*number)))
+            let piece = Piece::of(chunk?.data);
+            let number = match &piece {
+                Piece::Data(data) => known.get(&id(data)),
+                _ => None,
+            };
+            Ok(number.map_or(piece, |number| Piece::Chunk(*number)))
         })),
     };
     let mut sent = 0;
-    for piece in pieces {
+    for (count, piece) in (1..).zip(pieces) {
         match piece {
             Ok(piece) => {
                 if let Piece::Data(bytes) = &piece {
                     sent += bytes.len() as u64;
                 }
                 codec::write(to, &piece)?;
+                if count % FLUSH_PIECES == 0 {
+                    to.flush()?;
+                }
             }
             Err(error) => return codec::write(to, &Piece::Abort).map(|()| Err(error)),
         }
@@ -116,6 +138,10 @@ pub(crate) fn receive(
                 Ok(bytes)
             }
             Piece::Chunk(number) => basis.ok_or_else(codec::corrupt)?.chunk(number),
+            Piece::Zeros => {
+                staged = staged.and_then(|mut file| file.skip(&ZEROS).map(|()| file));
+                continue;
+            }
             Piece::Abort => return Ok((Received::Aborted, arrived)),
             Piece::End => {
                 let whole = staged.map(|staged| Received::Whole(Box::new(staged)));

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use tokio::sync::watch;
@@ -58,6 +58,10 @@ pub(crate) struct Tree {
     pub(crate) is_unwatched: AtomicBool,
     /// The directory was wiped, and has not caught up since.
     pub(crate) is_refilling: watch::Sender<bool>,
+    /// Since when it has not caught up: the agent's start, or a wipe.
+    pub(crate) behind_since: Mutex<Option<Instant>>,
+    /// Grows while content arrives.
+    pub(crate) staged_bytes: Arc<AtomicU64>,
     pub(crate) sent_bytes: AtomicU64,
     pub(crate) received_bytes: AtomicU64,
     pub(crate) stop: CancellationToken,
@@ -105,6 +109,8 @@ impl Tree {
             problems: Mutex::default(),
             is_unwatched: AtomicBool::new(false),
             is_refilling: watch::Sender::new(false),
+            behind_since: Mutex::new(Some(Instant::now())),
+            staged_bytes: Arc::default(),
             sent_bytes: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
             stop,
@@ -152,10 +158,8 @@ impl Tree {
     /// Makes held responses wait for the feed up to here.
     pub(crate) fn note_own_change(&self, index: &Index) {
         let own = Some((index.summary.head, Instant::now()));
-        self.progress.send_if_modified(|progress| {
-            progress.own_change = own;
-            false
-        });
+        self.progress
+            .send_modify(|progress| progress.own_change = own);
     }
 
     /// Visits the records below `key` that are not ignored, each before its parent.
@@ -217,6 +221,7 @@ impl Tree {
         self.progress
             .send_modify(|progress| progress.wiped = Some(Instant::now()));
         self.sessions.borrow().cancel();
+        lock(&self.behind_since).get_or_insert_with(Instant::now);
         self.is_refilling.send_replace(true);
         let actor = getrandom::u64().map_err(io::Error::other)?;
         self.actor.store(actor, Relaxed);
@@ -256,6 +261,10 @@ impl Tree {
             let seen = Instant::now();
             paths.insert(key.to_vec(), Problem { cause, seen });
         }
+    }
+
+    pub(crate) fn has_problem(&self, kind: ProblemKind) -> bool {
+        (lock(&self.problems).get(&kind)).is_some_and(|paths| !paths.is_empty())
     }
 
     pub(crate) fn has_problem_since(&self, kind: ProblemKind, time: Instant) -> bool {

@@ -71,13 +71,12 @@ impl Tree {
     pub(crate) fn survey(&self) -> io::Result<()> {
         let began = Instant::now();
         self.walk(b"", |key, stat| {
-            let record = self.index().get(key);
-            if !matches!(record, Ok(Some(it)) if it.stat == Some(stat) && !it.is_owed) {
+            if !self.is_recorded(key, stat) {
                 self.watcher.touch(key, false);
             }
         })?;
         self.expire(ProblemKind::Unwatched, began);
-        let is_unwatched = !self.paths_with(ProblemKind::Unwatched).is_empty();
+        let is_unwatched = self.has_problem(ProblemKind::Unwatched);
         self.is_unwatched.store(is_unwatched, Relaxed);
         self.each_below(b"", |key, record| {
             if self.is_missing(key, &record) {

@@ -22,6 +22,8 @@ use crate::lock;
 
 /// How long changes gather while no response waits for them. Most temporary files are gone by then.
 const GATHER: Duration = Duration::from_millis(50);
+/// How long events gather in the kernel. A waiting response reads them itself.
+const READ_INTERVAL: Duration = Duration::from_millis(5);
 /// A file that stays open is copied once it has not been written for this long, ...
 const OPEN_IDLE: Duration = Duration::from_secs(10);
 /// ... and at least this often.
@@ -129,6 +131,7 @@ impl Watcher {
                 drop(self.read());
                 tokio::task::yield_now().await;
             }
+            tokio::time::sleep(READ_INTERVAL).await;
         }
     }
 
@@ -291,8 +294,10 @@ impl State {
             return;
         };
         let Some(name) = event.file_name() else {
-            let gone = ReadFlags::DELETE_SELF | ReadFlags::MOVE_SELF | ReadFlags::UNMOUNT;
-            self.is_root_gone |= parent.is_empty() && flags.intersects(gone);
+            let gone = ReadFlags::DELETE_SELF | ReadFlags::MOVE_SELF;
+            // The files of an inner mount point must not be taken for deleted either.
+            self.is_root_gone |=
+                parent.is_empty() && flags.intersects(gone) || flags.contains(ReadFlags::UNMOUNT);
             if flags.contains(ReadFlags::IGNORED) {
                 self.directories.remove(&event.wd());
             }

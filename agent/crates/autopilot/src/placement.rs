@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::jobs::Jobs;
 use crate::process::reaper::LEASE;
@@ -29,8 +29,6 @@ const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
 const SILENCE_MIN: Duration = LEASE.saturating_add(Duration::from_secs(1));
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a new writer may take to fetch files that only another standby has.
-const FILES_WAIT: Duration = Duration::from_secs(30);
 /// After this long, a starting app's health checks count against the writer.
 const STARTUP_MAX: Duration = Duration::from_secs(120);
 
@@ -197,10 +195,8 @@ impl Placement {
                         SILENCE_MIN
                     })
                 );
-                if let Some(directories) = self.directories.get()
-                    && timeout(FILES_WAIT, directories.catch_up()).await.is_err()
-                {
-                    warn!("taking over before the directories have caught up");
+                if let Some(directories) = self.directories.get() {
+                    directories.take_over().await;
                 }
                 if let Some(pages) = &self.pages {
                     pages.app_permission_changes(false).await;
@@ -287,12 +283,17 @@ impl Placement {
                         None => std::future::pending().await,
                     }
                 };
+                let expired = async {
+                    while !self.has_expired() {
+                        sleep(RENEWAL_INTERVAL).await;
+                    }
+                };
                 tokio::select! {
-                                    () = self.ends(term) => {}
-                                    () = refused => {}
-                () = async { while !self.has_expired() { sleep(RENEWAL_INTERVAL).await; } } => {}
-                                    () = over.cancelled() => {}
-                                }
+                    () = self.ends(term) => {}
+                    () = refused => {}
+                    () = expired => {}
+                    () = over.cancelled() => {}
+                }
                 over.cancel();
             };
             tokio::join!(

@@ -10,8 +10,10 @@ use basic_agent_control::rpc::Rpc;
 use basic_balancer::{EndpointId, GateFuture, ResponseGate};
 use basic_directories::{Connect, Directories, Member, Outcome, Stream};
 use basic_membership::{AnnouncedState, Cluster};
+use basic_writer::{Quorum, Voter};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::error;
 
 use crate::database;
@@ -19,6 +21,7 @@ use crate::database;
 pub mod operate;
 
 const METHOD: &str = "directories.1";
+const VOTE_WAIT: Duration = Duration::from_secs(10);
 
 /// The settings; `None` on a node without directories.
 pub fn settings(config: &Config, app: &ApplicationConfig) -> Option<basic_directories::Config> {
@@ -77,17 +80,17 @@ pub fn open(
     Ok((handle, task))
 }
 
-/// Holds responses until their files are replicated. With `needs_copy`, a node that is cut off from all others does
-/// not acknowledge a write that changed files.
+/// Holds responses until their files are replicated. With a voter, a write whose files are on no other node is not
+/// acknowledged, unless the writer has no standby.
 pub fn gate(
     directories: Directories,
     cluster: &Cluster,
-    needs_copy: bool,
+    voter: Option<&Voter>,
 ) -> Arc<dyn ResponseGate> {
     Arc::new(Gate {
         directories,
         own: EndpointId::new(cluster.identity().id.as_str()),
-        needs_copy,
+        quorum: voter.map(Voter::quorum),
     })
 }
 
@@ -119,7 +122,19 @@ async fn follow_members(directories: &Directories, cluster: &Cluster, records: &
 struct Gate {
     directories: Directories,
     own: EndpointId,
-    needs_copy: bool,
+    quorum: Option<watch::Receiver<Quorum>>,
+}
+
+impl Gate {
+    /// Whether no other node can take over, if need be after the vote that drops a lost standby.
+    async fn may_write_alone(&self) -> bool {
+        let Some(mut quorum) = self.quorum.clone() else {
+            return true;
+        };
+        let is_alone = |quorum: &Quorum| quorum.record.iter().all(|it| it.standbys.is_empty());
+        let decided = quorum.wait_for(|quorum| is_alone(quorum) || !quorum.has_majority());
+        matches!(timeout(VOTE_WAIT, decided).await, Ok(Ok(quorum)) if is_alone(&quorum))
+    }
 }
 
 impl ResponseGate for Gate {
@@ -143,7 +158,7 @@ impl ResponseGate for Gate {
                 }
             };
             match outcome {
-                Outcome::Isolated if is_write && self.needs_copy => Err(format!(
+                Outcome::Isolated if is_write && !self.may_write_alone().await => Err(format!(
                     "{served_by} could not copy the request's files to another node; they may be lost"
                 )),
                 Outcome::Unknown if is_write => Err(format!(

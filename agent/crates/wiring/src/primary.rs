@@ -66,6 +66,7 @@ pub fn open(
     (cluster, own, rpc): (&Cluster, SocketAddr, &Rpc),
     records: Records,
     voter: Voter,
+    directories: Option<Directories>,
     launcher: Launcher,
 ) -> Option<(Primary, impl Future<Output = ()> + Send + use<>)> {
     let needs_app = application.run_on == RunOn::Writer;
@@ -84,6 +85,7 @@ pub fn open(
     primary.set_isolation(seed.as_ref().map(isolation::seed_is_silent));
     let (handle, cluster, mut incoming) = (primary.clone(), cluster.clone(), rpc.accept(METHOD));
     let task = async move {
+        let current = || membership(&cluster, &records, needs_app, directories.as_ref());
         let serving = async {
             let mut connections = JoinSet::new();
             while let Some(opened) = incoming.recv().await {
@@ -100,7 +102,7 @@ pub fn open(
         let releasing = async {
             if let Some(seed) = seed {
                 isolation::await_seed(&seed, &cluster, own).await;
-                primary.set_membership(membership(&cluster, &records, needs_app));
+                primary.set_membership(current());
                 primary.set_isolation(None);
             }
             std::future::pending::<()>().await;
@@ -108,7 +110,7 @@ pub fn open(
         tokio::select! {
             // The members must be known before the node decides whether it is alone.
             biased;
-            () = follow_members(&primary, &cluster, &records, needs_app) => {}
+            () = follow_members(&primary, &cluster, current) => {}
             () = releasing => {}
             () = serving => {}
             () = primary.run() => {}
@@ -137,10 +139,10 @@ pub fn gate(primary: Primary) -> Arc<dyn WriteGate> {
     Arc::new(Gate(primary))
 }
 
-async fn follow_members(primary: &Primary, cluster: &Cluster, records: &Records, needs_app: bool) {
+async fn follow_members(primary: &Primary, cluster: &Cluster, current: impl Fn() -> Membership) {
     let mut members = cluster.watch();
     loop {
-        primary.set_membership(membership(cluster, records, needs_app));
+        primary.set_membership(current());
         tokio::select! {
             Ok(()) = members.changed() => {}
             // The roster has no signal.
@@ -149,11 +151,19 @@ async fn follow_members(primary: &Primary, cluster: &Cluster, records: &Records,
     }
 }
 
-/// The health of the writer's app matters only if no other serves.
-fn membership(cluster: &Cluster, records: &Records, needs_app: bool) -> Membership {
+/// The health of the writer's app, and its files, matter only if no other serves.
+fn membership(
+    cluster: &Cluster,
+    records: &Records,
+    needs_app: bool,
+    directories: Option<&Directories>,
+) -> Membership {
     let members = cluster.members();
     // An app that has not been checked yet has no reason.
-    let has_failed = |own: &Member| !own.metadata.app.healthy && own.metadata.app.reason.is_some();
+    let has_failed = |own: &Member| {
+        !own.metadata.app.healthy && own.metadata.app.reason.is_some()
+            || directories.is_some_and(Directories::lacks_files)
+    };
     let own = members.iter().find(|member| member.is_self);
     Membership {
         others: database::others(cluster, records),

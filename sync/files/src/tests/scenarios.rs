@@ -178,6 +178,84 @@ async fn a_wiped_or_removed_directory_is_refilled() {
 }
 
 #[tokio::test]
+async fn a_wipe_is_refilled_although_hidden_and_rewritten_files_are_left() {
+    let cluster = filled(90).await;
+    let root = cluster.root(1);
+    for name in [".a", ".b", ".c"] {
+        cluster.upload(0, name, "hidden").await;
+    }
+    (0..3).for_each(|name| fs::remove_dir_all(root.join(name.to_string())).unwrap());
+    for path in ["0/0", "1/1", "2/2"] {
+        write(&root.join(path), "written again").unwrap();
+    }
+    until("the trees are equal", || cluster.is_equal()).await;
+    assert_eq!(cluster.listing(0).unwrap().len(), 90 + 3 + 3);
+}
+
+#[tokio::test]
+async fn a_wiped_node_stays_behind_until_it_reaches_the_files() {
+    let cluster = filled(6).await;
+    cluster.isolate(&[0]);
+    fs::remove_dir_all(cluster.root(1)).unwrap();
+    let is_reported = || has_problem(&cluster, 1, ProblemKind::Incomplete, "0 was lost");
+    until("it is reported", is_reported).await;
+    until("it is behind", || cluster.node(1).is_behind()).await;
+    cluster.isolate(&[]);
+    cluster.node(1).take_over().await;
+    assert!(cluster.is_equal() && !cluster.node(1).is_behind() && !is_reported());
+}
+
+#[tokio::test]
+async fn the_loss_of_the_only_other_node_leaves_an_upload_isolated() {
+    let mut cluster = Cluster::start(2).await;
+    cluster.crash(1).await;
+    until("the feed has ended", || {
+        cluster.node(0).status()[0].followers.is_empty()
+    })
+    .await;
+    assert_eq!(cluster.upload(0, "file", "").await, Outcome::Isolated);
+}
+
+#[tokio::test]
+async fn nothing_is_missed_when_the_event_queue_overflows() {
+    let cluster = filled(3).await;
+    let limit = fs::read_to_string("/proc/sys/fs/inotify/max_queued_events").unwrap();
+    // This runtime has one thread, so nothing reads the queue meanwhile.
+    let flood = |root: &std::path::Path| {
+        let files = [File::open(root.join("0/0"))?, File::open(root.join("1/1"))?];
+        for file in files
+            .iter()
+            .cycle()
+            .take(limit.trim().parse::<usize>().unwrap() + 1)
+        {
+            file.set_permissions(Permissions::from_mode(0o600))?;
+        }
+        fs::remove_file(root.join("2/2"))?;
+        write(&root.join("new/file"), "unseen")
+    };
+    assert_eq!(cluster.request(0, flood).await, Outcome::Replicated);
+    assert!(cluster.is_equal());
+}
+
+#[tokio::test]
+async fn holes_are_neither_sent_nor_filled() {
+    let cluster = Cluster::start(2).await;
+    for offset in [5 << 20, 9 << 20] {
+        let edit = |root: &std::path::Path| {
+            let mut options = File::options();
+            let file = options.create(true).write(true).open(root.join("sparse"))?;
+            file.write_all_at(b"data", offset)?;
+            file.set_len(16 << 20)
+        };
+        assert_eq!(cluster.request(0, edit).await, Outcome::Replicated);
+        assert!(cluster.is_equal());
+    }
+    assert!(cluster.node(0).status()[0].sent_bytes < 2 << 20);
+    let copy = fs::metadata(cluster.root(1).join("sparse")).unwrap();
+    assert!(copy.blocks() * 512 < 2 << 20);
+}
+
+#[tokio::test]
 async fn a_request_may_delete_everything() {
     let cluster = filled(12).await;
     let clear = |root: &std::path::Path| {
