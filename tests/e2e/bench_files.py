@@ -1,20 +1,43 @@
-"""Measures replicated directories on one host: `scripts/bench files`.
+"""Measures replicated directories and SQLite on one host: `scripts/bench files`.
 
-FILES sets the number of small files, and LARGE_MIB the size of the large one.
+FILES sets the number of small files, MANY_FILES that of the empty ones, and LARGE_MIB the size of
+the large one. Syncthing runs in a network namespace that has only a loopback interface.
 """
 
 import os
+import re
+import resource
 import shutil
 import socket
 import statistics
+import sys
 import time
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import file_app
-from support import run, wait
+from engines import Sqlite
+from namespaces import Namespace
+from support import Process, request, run, wait
+from writer_app import APP, writer_hosts
 
 FILES = int(os.environ.get("FILES", 100_000))
+MANY_FILES = int(os.environ.get("MANY_FILES", 1_000_000))
 LARGE_MIB = int(os.environ.get("LARGE_MIB", 1024))
+SYNCTHING = """<configuration version="36">
+<folder id="files" path="{files}" fsWatcherEnabled="true" fsWatcherDelayS="1">{shared}</folder>
+{devices}
+<gui enabled="true"><address>127.0.0.1:{api}</address><apikey>bench</apikey></gui>
+<options>
+  <listenAddress>tcp://127.0.0.1:{port}</listenAddress>
+  <globalAnnounceEnabled>false</globalAnnounceEnabled>
+  <localAnnounceEnabled>false</localAnnounceEnabled>
+  <relaysEnabled>false</relaysEnabled><natEnabled>false</natEnabled>
+  <urAccepted>-1</urAccepted><crashReportingEnabled>false</crashReportingEnabled>
+  <autoUpgradeIntervalH>0</autoUpgradeIntervalH><startBrowser>false</startBrowser>
+  <setLowPriority>false</setLowPriority>
+</options>
+</configuration>"""
 
 
 def report(what, figure):
@@ -32,11 +55,38 @@ def own_status(node):
     return next(each for each in nodes if each["node"] == node.name)["directories"][0]
 
 
-def usage(node):
-    """The agent's CPU seconds and resident MiB."""
-    fields = Path(f"/proc/{node.agent.child.pid}/stat").read_text().rsplit(")")[-1].split()
-    ticks, pages = int(fields[11]) + int(fields[12]), int(fields[21])
-    return ticks / os.sysconf("SC_CLK_TCK"), pages * os.sysconf("SC_PAGE_SIZE") >> 20
+def cpu(*processes):
+    """The CPU seconds of the processes, and of the children that they still have."""
+    pids, ticks = [process.child.pid for process in processes], 0
+    for pid in pids:
+        ticks += sum(map(int, Path(f"/proc/{pid}/stat").read_text().rsplit(")")[-1].split()[11:13]))
+        pids += run("pgrep", "-P", pid, code=None).split()
+    return ticks / os.sysconf("SC_CLK_TCK")
+
+
+def memory(node):
+    status = Path(f"/proc/{node.agent.child.pid}/status").read_text()
+    resident, heap = (
+        int(re.search(rf"{n}:\s*(\d+)", status)[1]) >> 10 for n in ("VmRSS", "RssAnon")
+    )
+    return f"{resident} MiB resident, of which {heap} MiB are heap and stacks"
+
+
+def fill(directory, count, size):
+    for number in range(count):
+        folder = directory / str(number // 200)
+        if number % 200 == 0:
+            folder.mkdir(parents=True)
+        (folder / str(number)).write_bytes(os.urandom(size))
+    os.sync()
+
+
+def start_timed(node, what, others=()):
+    before = cpu(*others)
+    node.start()
+    took = timed(lambda: wait(lambda: node.get("/readyz").expect(200)))
+    spent = cpu(node.agent, *others) - before
+    report(f"{what}, with its start", f"{took:.1f} s, {spent:.1f} s of CPU")
 
 
 def median_ms(port, message, count):
@@ -62,38 +112,134 @@ def test_upload(agents):
 
 def test_request_without_files(agents):
     file_app.start(agents)
-    for label in ("with", "without"):
+    message, count, settings = b"GET /health HTTP/1.1\r\nHost: bench\r\n\r\n", 9000, {}
+    for label in ("with", "without") * 2:
         agents.start()
-        message = b"GET /health HTTP/1.1\r\nHost: bench\r\n\r\n"
-        took = median_ms(agents[0].proxy, lambda _, message=message: message, 5000)
-        report(f"a GET {label} directories, p50", f"{took:.3f} ms")
+        # Until its slow start has ended, a node gets fewer requests.
+        time.sleep(10)
+        processes = [node.agent for node in agents]
+        before = cpu(*processes)
+        took = median_ms(agents[0].proxy, lambda _: message, count)
+        spent = 1e6 * (cpu(*processes) - before) / count
+        report(f"a GET {label} directories", f"{took:.3f} ms at p50, {spent:.0f} µs of agent CPU")
         for node in agents:
             node.agent.kill()
-            node.settings["app"].pop("directories", None)
+            app = node.settings["app"]
+            settings[node], app["directories"] = app["directories"], settings.get(node, [])
+        agents[0].settings["peer"]["seeds"] = []
+        for node in agents:
+            shutil.rmtree(node.data)
 
 
 def test_first_copy(agents, directory):
     first, second, _ = agents
     file_app.start(agents[:2])
-    for number in range(FILES):
-        folder = first.files / str(number // 200)
-        folder.mkdir(exist_ok=True)
-        (folder / str(number)).write_bytes(os.urandom(2000))
-    os.sync()
+    fill(first.files, FILES, 2000)
+    before = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
     took = timed(lambda: run("rsync", "-a", f"{first.files}/", directory / "rsync"))
-    report(f"rsync copies {FILES} files", f"{took:.1f} s")
+    spent = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before
+    report(f"rsync copies {FILES} files", f"{took:.1f} s, {spent:.1f} s of CPU")
     os.sync()
-    for node, what in ((first, "the first node scans them"), (second, "the second copies them")):
-        node.start()
-        took = timed(lambda node=node: wait(lambda: node.get("/readyz").expect(200)))
-        report(f"{what}, with its start", f"{took:.1f} s")
+    start_timed(first, "the first node scans them")
+    start_timed(second, "the second copies them", [first.agent])
     assert own_status(second)["files"] == FILES
+
+
+def test_syncthing(directory):
+    homes = [directory / name for name in "ab"]
+    servers = [Process(home.with_suffix(".log")) for home in homes]
+    fill(homes[0] / "files", FILES, 2000)
+
+    def has_all(number):
+        path, key = "/rest/db/status?folder=files", {"X-API-Key": "bench"}
+        status = request(8384 + number, path, headers=key).json()
+        return status["localFiles"] == FILES and status["state"] == "idle"
+
+    with closing(Namespace()) as network, network, ExitStack() as stack:
+        shared = devices = ""
+        for number, home in enumerate(homes):
+            run("syncthing", "generate", "--home", home, "--no-default-folder")
+            device = run("syncthing", "serve", "--home", home, "--device-id").strip()
+            address = f"<address>tcp://127.0.0.1:{22000 + number}</address>"
+            shared += f'<device id="{device}"/>'
+            devices += f'<device id="{device}">{address}</device>'
+        for number, what in enumerate(("scans them", "copies them")):
+            home, ports = homes[number], {"api": 8384 + number, "port": 22000 + number}
+            settings = SYNCTHING.format(
+                files=home / "files", shared=shared, devices=devices, **ports
+            )
+            (home / "config.xml").write_text(settings)
+            before = cpu(*servers[:number])
+            servers[number].start("syncthing", "serve", "--home", home, "--no-upgrade")
+            stack.callback(servers[number].kill)
+            took = timed(lambda number=number: wait(has_all, number))
+            spent = cpu(*servers[: number + 1]) - before
+            report(f"Syncthing {what}, with its start", f"{took:.1f} s, {spent:.1f} s of CPU")
+
+        def upload(number):
+            (homes[0] / f"files/upload{number}").write_bytes(os.urandom(100_000))
+            wait((homes[1] / f"files/upload{number}").exists)
+
+        took = statistics.median(timed(lambda n=n: upload(n)) for n in range(5))
+        report("Syncthing copies a 100 KB upload, p50", f"{1000 * took:.0f} ms")
+
+
+def test_many_files(agents):
+    node = agents[0]
+    file_app.start([node])
+    fill(node.files, MANY_FILES, 0)
+    start_timed(node, f"a node scans {MANY_FILES} files")
+    assert own_status(node)["files"] == MANY_FILES
     time.sleep(10)
-    before, _ = usage(second)
-    time.sleep(10)
-    after, memory = usage(second)
-    report("the whole agent when idle", f"{10 * (after - before):.1f} % CPU, {memory} MiB")
-    shutil.rmtree(directory / "rsync")
+    before = cpu(node.agent)
+    time.sleep(20)
+    report(
+        "the whole agent when idle", f"{5 * (cpu(node.agent) - before):.1f} % CPU, {memory(node)}"
+    )
+    node.agent.kill()
+    node.settings["app"]["directories"] = []
+    start_timed(node, "a node without directories")
+    before = cpu(node.agent)
+    time.sleep(20)
+    report("that agent when idle", f"{5 * (cpu(node.agent) - before):.1f} % CPU, {memory(node)}")
+
+
+def test_sparse_file(agents):
+    first, second, _ = agents
+    file_app.start(agents[:2])
+    agents.start(nodes=2)
+    with (first.files / "sparse").open("wb") as file:
+        file.seek(10**10 - 1_000_000)
+        file.write(os.urandom(1_000_000))
+    took = timed(lambda: wait((second.files / "sparse").exists))
+    stored, sent = (second.files / "sparse").stat().st_blocks * 512, own_status(first)["sent_bytes"]
+    figures = f"{took:.1f} s, {sent / 1e6:.1f} MB sent, {stored / 1e6:.1f} MB stored"
+    report("a sparse file of 10 GB", f"{figures}, {memory(second)}")
+
+
+def test_sqlite_transactions(directory):
+    script = directory / "insert.lua"
+    script.write_text('wrk.method = "POST"; wrk.body = "INSERT INTO t VALUES (randomblob(100))"')
+
+    def rate(host, port):
+        with host.network:
+            output = run("wrk", "-t1", "-c8", "-d4s", "-s", script, f"http://127.0.0.1:{port}/")
+        assert "Non-2xx" not in output, output
+        return float(re.search(r"Requests/sec:\s*(\S+)", output)[1])
+
+    with writer_hosts(directory) as hosts:
+        writer, table = hosts[0], "CREATE TABLE t (body BLOB)"
+        hosts.start(table)
+        # The same app on a file and a port that the agent knows nothing of.
+        alone = Sqlite(directory / "alone")
+        alone.sql("PRAGMA journal_mode = WAL", table)
+        with writer.network:
+            writer.app.start(sys.executable, APP, alone.path, 8000)
+            wait(request, 8000, "/")
+        for _ in range(3):
+            plain, replicated = rate(writer, 8000), rate(writer, writer.proxy)
+            figures = f"{replicated:.0f} against {plain:.0f} alone, {replicated / plain:.2f}x"
+            report("SQLite transactions per second on three nodes", figures)
 
 
 def test_edit_of_a_large_file(agents):
