@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 pytest.register_assert_rewrite(
-    "dashboard", "engines", "history", "hosts", "managed", "nodes", "support"
+    "dashboard", "engines", "history", "hosts", "managed", "nodes", "recipes", "support"
 )
 
 import engines  # noqa: E402

@@ -1,11 +1,9 @@
-"""The recipes of the manual, with their settings read from it. Run by `scripts/soak recipes`.
+"""The recipes that test_recipes.py leaves out. Run by `scripts/soak recipes`.
 
-Each host has its own network without a route out, and its own files at the recipes' paths.
-GITEA_PREFIX names a directory with bin/gitea. WordPress is Debian's.
+GITEA_PREFIX names a directory with bin/gitea.
 """
 
 import base64
-import http.client
 import json
 import os
 import re
@@ -13,125 +11,27 @@ import secrets
 import shlex
 import shutil
 import sys
-import tomllib
-from contextlib import contextmanager, suppress
-from functools import partial
-from http.cookies import SimpleCookie
+from contextlib import suppress
 from pathlib import Path
-from urllib.parse import urlencode, urlsplit
 
 import pytest
 
 from managed import kill_host
-from support import BINARIES, SCRIPTS, repeating, request, run, wait
+from recipes import (
+    OFTEN,
+    PASSWORD,
+    Browser,
+    destroyed,
+    follow,
+    furnish,
+    load,
+    own,
+    verify,
+    wait_job,
+)
+from support import BINARIES, repeating, run, wait
 from test_django import MODELS, Project
 from writer_app import writer_hosts
-
-MANUAL = SCRIPTS.parent / "agent/docs/recipes.md"
-PASSWORD, OFTEN = "correct-horse-1", "*/2 * * * * *"
-
-
-def follow(host, title, **replacements):
-    """Applies a recipe, except for the ports and the test's own database server."""
-    block = re.search(rf"^## {title}\n.*?```toml\n(.*?)```", MANUAL.read_text(), re.M | re.S)
-    recipe = tomllib.loads(block[1])
-    host.settings["app"] = {"probes_down": 5} | recipe["app"] | replacements
-    host.app_port = urlsplit(recipe["app"]["url"]).port
-    for key, value in recipe["database"].items():
-        if host.db.process is None or key not in ("url", "password_file", "data_dir"):
-            host.settings["database"][key] = value
-    for name, job in recipe.get("jobs", {}).items():
-        host.settings[f"jobs.{name}"] = job | {"schedule": OFTEN}
-    for path, route in recipe.get("routes", {}).items():
-        host.settings[f'routes."{path}"'] = route
-
-
-def furnish(host, mounts):
-    """Gives a host's agent its own files. `host.inside` runs a command that sees them too."""
-    binds = [shlex.join(["mount", "--bind", str(own), path]) for path, own in mounts.items()]
-    prefix = ["unshare", "--mount", "sh", "-c", " && ".join([*binds, 'exec "$@"']), "sh"]
-    host.inside = host.network(partial(run, *prefix))
-    launcher = host.config.with_name("launch")
-    launcher.write_text(f'#!/bin/sh\nexec {shlex.join([*prefix, str(host.binary)])} "$@"\n')
-    launcher.chmod(0o755)
-    host.binary = launcher
-
-
-def own(host, name):
-    path = host.config.parent / name
-    path.mkdir(parents=True, exist_ok=True)
-    return path
-
-
-def empty(directory):
-    run("find", directory, "-mindepth", "1", "-delete")
-
-
-@contextmanager
-def destroyed(hosts, victim, *directories):
-    """Kills a host and erases its data. Afterwards it rejoins, with no command."""
-    victim.kill()
-    shutil.rmtree(victim.data)
-    for directory in directories:
-        empty(directory)
-    yield
-    victim.start()
-    hosts.wait_redundant()
-
-
-@contextmanager
-def load(hosts, create):
-    """Calls `create(host, title)` for each host. Yields the titles that it confirmed."""
-    confirmed = []
-
-    def step(host):
-        title = secrets.token_hex(8)
-        try:
-            response = create(host, title)
-        except (OSError, http.client.HTTPException):
-            return False
-        if response.status == 201:
-            confirmed.append(title)
-        return response.status == 201
-
-    with repeating(*(partial(step, host) for host in hosts)):
-        yield confirmed
-
-
-def wait_job(host, name):
-    """Waits until the job has succeeded on this host, and checks that no due time ran twice."""
-
-    def succeeded():
-        [job] = [job for job in host.get("/v1/jobs").json()["jobs"] if job["name"] == name]
-        assert (host.name, "succeeded") in [(r["node"], r["outcome"]) for r in job["runs"][:2]], job
-        return [each["due"] for each in job["runs"]]
-
-    due = wait(succeeded)
-    assert len(due) == len(set(due))
-
-
-def verify(hosts):
-    wait(hosts[0].cli, "database verify")
-    wait(hosts[0].cli, "directories verify")
-
-
-class Browser:
-    def __init__(self, site):
-        self.cookies, self.headers = SimpleCookie(), {"Host": site}
-
-    def send(self, host, path, body=None, headers=None, port=None, **options):
-        cookie = "; ".join(f"{name}={each.coded_value}" for name, each in self.cookies.items())
-        headers = self.headers | {"Cookie": cookie} | (headers or {})
-        with host.network:
-            response = request(port or host.proxy, path, body, headers, **options)
-        for each in response.headers.get_all("Set-Cookie", []):
-            self.cookies.load(each)
-        return response
-
-    def submit(self, host, path, **form):
-        kind = {"Content-Type": "application/x-www-form-urlencoded"}
-        return self.send(host, path, urlencode(form), kind)
-
 
 GITEA_SETTINGS = f"""
 RUN_USER = git
@@ -231,6 +131,15 @@ def test_gitea(gitea, directory):
     attachment = f"/attachments/{json.loads(uploaded.text)['uuid']}"
     check(third)
 
+    # As an older version leaves it: one migration has not run, and a table is missing.
+    [version] = first.db.column("SELECT version FROM version")
+    first.db.sql("UPDATE version SET version = version - 1", "DROP TABLE renamed_branch")
+    hosts.wait_rows("SELECT version FROM version", [(version - 1,)])
+    with load([second], create) as migrating:
+        third.cli("restart --rolling")
+    hosts.wait_rows("SELECT version FROM version", [(version,)])
+    hosts.wait_rows("SELECT count(*) FROM renamed_branch", [(0,)])
+
     with load([second], create) as titles:
         push(third, "two")
         with destroyed(hosts, first, first.db.path.parent):
@@ -253,118 +162,11 @@ def test_gitea(gitea, directory):
     hosts.wait_redundant()
     check(second)
     writer = hosts.roles()[0]
-    assert set(titles) <= set(writer.db.column("SELECT name FROM issue"))
+    assert {*migrating, *titles} <= set(writer.db.column("SELECT name FROM issue"))
     scheduled = writer.db.column(
         "SELECT created_unix FROM notice WHERE description LIKE '%ranches%'"
     )
     assert len(scheduled) == len(set(scheduled)) > 1
-    verify(hosts)
-
-
-WORDPRESS_SETTINGS = f"""<?php
-define('DB_PASSWORD', '{PASSWORD}');
-define('DISABLE_WP_CRON', true);
-define('AUTOMATIC_UPDATER_DISABLED', true);
-define('WP_HTTP_BLOCK_EXTERNAL', true);
-"""
-# It stands for Apache's `Alias /wp-content`.
-ROUTER = """<?php
-if (!str_starts_with($_SERVER['REQUEST_URI'], '/wp-content/uploads/')) return false;
-if (!@readfile('/var/lib/wordpress' . $_SERVER['REQUEST_URI'])) http_response_code(404);
-"""
-PLUGIN = """<?php
-add_filter('pre_wp_mail', '__return_true');
-add_action('remind', fn($title) => wp_insert_post(['post_title' => $title]));
-"""
-
-
-@pytest.mark.engines("mariadb")
-def test_wordpress(managed, directory):
-    hosts, (first, second, third), site = managed, managed, "blog.example.org"
-    content, etc = "/var/lib/wordpress/wp-content", directory / "etc"
-    etc.mkdir()
-    (etc / "config-default.php").write_text(WORDPRESS_SETTINGS)
-    (etc / "router.php").write_text(ROUTER)
-    server = "env PHP_CLI_SERVER_WORKERS=3 php -q -S 127.0.0.1:8080 -t /usr/share/wordpress"
-    for host in hosts:
-        follow(host, "WordPress", command=[*server.split(), "/etc/wordpress/router.php"])
-        run("cp", "-a", content, own(host, "wordpress"))
-        own(host, "run/mysqld")
-        mounts = {"/etc/wordpress": etc, "/var/lib/wordpress": own(host, "wordpress")}
-        furnish(host, mounts | {"/run": own(host, "run")})
-    (own(first, "wordpress/wp-content/mu-plugins") / "test.php").write_text(PLUGIN)
-
-    def php(host, code, before=""):
-        code = f"{before} require '/usr/share/wordpress/wp-load.php'; {code}"
-        return host.inside("env", f"HTTP_HOST={site}", "php", "-r", code)
-
-    first.create(
-        "CREATE DATABASE wordpress",
-        f"GRANT ALL ON wordpress.* TO wordpress@localhost IDENTIFIED BY '{PASSWORD}'",
-    )
-    with first.by_hand(f"--socket={own(first, 'run/mysqld')}/mysqld.sock"):
-        install = f"wp_install('Blog', 'ann', 'ann@example.org', false, '', '{PASSWORD}');"
-        constants = f"define('WP_INSTALLING', true); define('WP_SITEURL', 'http://{site}');"
-        php(first, f"require ABSPATH . 'wp-admin/includes/upgrade.php'; {install}", constants)
-    run("chown", "-R", "-h", "www-data:", own(first, "wordpress/wp-content"))
-    for host in hosts:
-        url = host.settings["database"]["url"]
-        host.settings["database"]["url"] = url.replace("/app", "/wordpress")
-    hosts.start()
-
-    browser, files = Browser(site), {}
-    browser.submit(second, "/wp-login.php", log="ann", pwd=PASSWORD).expect(302)
-    nonce = browser.send(third, "/wp-admin/admin-ajax.php?action=rest-nonce").expect(200)
-    browser.headers["X-WP-Nonce"], api = nonce.text, "/?rest_route=/wp/v2"
-
-    def create(host, title):
-        return browser.send(host, f"{api}/posts", {"title": title, "status": "publish"})
-
-    def upload(host, name):
-        headers = {"Content-Type": "text/plain", "Content-Disposition": f"inline; filename={name}"}
-        text = secrets.token_hex(50_000)
-        uploaded = browser.send(host, f"{api}/media", text, headers).expect(201)
-        files[urlsplit(json.loads(uploaded.text)["source_url"]).path] = text
-
-    def check(among):
-        """Asks each server directly and once, so that a stale node cannot go unnoticed."""
-        for host in among:
-            get = partial(browser.send, host, port=host.app_port)
-            for path, text in files.items():
-                assert get(path).expect(200).text == text
-            get("/wp-admin/profile.php").expect(200)
-            assert "edited walrus" in get("/?s=walrus").expect(200).text
-
-    def titles():
-        return third.db.column("SELECT post_title FROM wordpress.wp_posts")
-
-    def schedule(title):
-        php(third, f"wp_schedule_single_event(time(), 'remind', ['{title}']);")
-        wait(lambda: title in titles())
-
-    post = json.loads(create(first, "draft").expect(201).text)["id"]
-    browser.send(second, f"{api}/posts/{post}", {"title": "edited walrus"}).expect(200)
-    for host in hosts:
-        upload(host, f"{host.name}.txt")
-        check(hosts)
-    schedule("before")
-    php(second, "$wpdb->query('ALTER TABLE wp_posts ADD stars INT') or exit(1);")
-
-    with load([second], create) as confirmed:
-        upload(first, "last.txt")
-        with destroyed(hosts, first, first.data_dir, own(first, "wordpress/wp-content")):
-            successor, _ = hosts.roles()
-            wait(lambda: create(third, "resumed").expect(201))
-            upload(third, "meanwhile.txt")
-            check([second, third])
-            schedule("after")
-            wait_job(successor, "cron")
-    check(hosts)
-    upload(first, "back.txt")
-    check(hosts)
-    assert set(confirmed) <= set(titles())
-    assert titles().count("before") == titles().count("after") == 1
-    assert first.own().db.sql("SELECT stars FROM wordpress.wp_posts")
     verify(hosts)
 
 
