@@ -66,8 +66,8 @@ def test_wordpress(managed, directory):
     nonce = browser.send(third, "/wp-admin/admin-ajax.php?action=rest-nonce").expect(200)
     browser.headers["X-WP-Nonce"], api = nonce.text, "/?rest_route=/wp/v2"
 
-    def create(host, title):
-        return browser.send(host, f"{api}/posts", {"title": title, "status": "publish"})
+    def create(host, title, status="publish"):
+        return browser.send(host, f"{api}/posts", {"title": title, "status": status})
 
     def upload(host, name):
         headers = {"Content-Type": "text/plain", "Content-Disposition": f"inline; filename={name}"}
@@ -99,7 +99,8 @@ def test_wordpress(managed, directory):
     schedule("before")
     php(second, "$wpdb->query('ALTER TABLE wp_posts ADD stars INT') or exit(1);")
 
-    with load([second], create) as confirmed:
+    # Publishing rewrites WordPress's list of events without a lock, which can repeat or lose one.
+    with load([second], partial(create, status="draft")) as confirmed:
         upload(first, "last.txt")
         with destroyed(hosts, first, first.data_dir, own(first, "wordpress/wp-content")):
             successor, _ = hosts.roles()
