@@ -128,11 +128,9 @@ impl Error {
                 "change the table, add it to [database] exclude on all nodes, or use topology \"primary\""
             }
             Code::Trigger => {
-                "wrap the trigger's body in `IF @basic_agent_applying IS NULL THEN ... END IF` on every node"
+                "grant the agent SUPER, or wrap the trigger's body in `IF @basic_agent_applying IS NULL THEN ... END IF`"
             }
-            Code::MissingObjects => {
-                "create them on that node; views, routines and triggers are not copied"
-            }
+            Code::MissingObjects => "upgrade the agents of all nodes, which then copy them",
             Code::Conflicts => "review them with `basic-agent database conflicts list`",
             Code::Peer => {
                 "start or upgrade that node's agent with [database] configured, or remove the node"

@@ -6,7 +6,7 @@
 //! one SQL transaction. `agent/docs/database-internals.md` has the reasons and the formats.
 //!
 //! From the inside out:
-//! - `value`, `vector`, `record`, `schema`, `fragment`: data and merge rules, without IO.
+//! - `value`, `vector`, `record`, `schema`, `history`, `object`, `fragment`: data and merge rules, without IO.
 //! - `engine`: everything that differs between database engines.
 //! - `replica`: capture, apply, conflicts and schema changes on one database. Blocking, no network.
 //! - `cluster`: peers, the writer and held responses, behind [`Database`].
@@ -20,6 +20,8 @@ mod error;
 mod fragment;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
+mod history;
+mod object;
 mod ownership;
 mod record;
 mod replica;

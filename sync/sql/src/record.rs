@@ -170,6 +170,23 @@ impl Record {
         cells.for_each(|cell| cell.0 = Some(stamp));
     }
 
+    /// Copies the values of renamed columns, given as old and new id, unless the new column has a later one.
+    pub(crate) fn move_cells(&mut self, moved: &[(u32, u32)]) {
+        for cells in self
+            .instances
+            .iter_mut()
+            .map(|instance| &mut instance.cells)
+        {
+            for (from, to) in moved {
+                if let Some(cell) = cells.get(from)
+                    && cells.get(to).is_none_or(|own| own.0 < cell.0)
+                {
+                    cells.insert(*to, cell.clone());
+                }
+            }
+        }
+    }
+
     /// Makes the row lose its keys to any row that claimed them before `stamp`.
     pub(crate) fn postdate(&mut self, stamp: Stamp) {
         for instance in self.live() {

@@ -1,10 +1,13 @@
 //! The structure of tables, and which changes to it other nodes can follow.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Code, Error};
+use crate::history::History;
+use crate::object::Object;
 use crate::value::{Key, Value, hash};
 use crate::vector::Dot;
 
@@ -27,6 +30,12 @@ pub(crate) struct Entry {
     pub(crate) last_id: u64,
     /// The last known [`Local::storage`].
     pub(crate) storage: String,
+    /// What has changed within this epoch, other than by additions.
+    #[serde(default, skip_serializing_if = "History::is_empty")]
+    pub(crate) history: History,
+    /// A deposed writer has changed the table, and this node's must replace it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_overruled: bool,
 }
 
 /// A table of a higher epoch replaces the table on other nodes, rows included.
@@ -50,9 +59,49 @@ pub(crate) struct Table {
     pub(crate) owner: Option<String>,
     pub(crate) grants: Vec<(String, String)>,
     pub(crate) extensions: Vec<String>,
-    /// Why the rows are not replicated.
-    pub(crate) skip: Option<String>,
+    pub(crate) skip: Option<Skip>,
     pub(crate) wording: Wording,
+}
+
+/// Why a table's rows are not replicated. It is stored as its description.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub(crate) enum Skip {
+    Excluded,
+    NoKey,
+    /// Names the column and its type.
+    ColumnType(String),
+    /// Names the engine's feature.
+    Feature(String),
+}
+
+impl fmt::Display for Skip {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Excluded => "it is excluded",
+            Self::NoKey => "it has no primary key and no unique key of stored NOT NULL columns",
+            Self::ColumnType(description) | Self::Feature(description) => description,
+        })
+    }
+}
+
+impl From<Skip> for String {
+    fn from(skip: Skip) -> Self {
+        skip.to_string()
+    }
+}
+
+impl From<String> for Skip {
+    fn from(description: String) -> Self {
+        let fixed = [Self::Excluded, Self::NoKey]
+            .into_iter()
+            .find(|skip| skip.to_string() == description);
+        match fixed {
+            Some(skip) => skip,
+            None if description.contains(" type ") => Self::ColumnType(description),
+            None => Self::Feature(description),
+        }
+    }
 }
 
 /// SQLite: the CREATE statements of a table and its indexes as they were written, which migration
@@ -82,14 +131,35 @@ pub(crate) struct Column {
     pub(crate) computed: bool,
     /// The database generates ids for it.
     pub(crate) auto: bool,
-    /// PostgreSQL: the schema and name of its sequence, and of its enum type with the labels.
+    /// PostgreSQL: the schema and name of its sequence.
     pub(crate) sequence: Option<(String, String)>,
-    pub(crate) labels: Option<(String, String, Vec<String>)>,
+    pub(crate) labels: Option<EnumType>,
     /// The sequence's own increment, on which an application that allocates blocks of ids relies.
     pub(crate) increment: Option<i64>,
     /// The sequence's other options, unless they are the defaults.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) sequence_options: Option<SequenceOptions>,
+}
+
+/// A PostgreSQL enum type. It is stored as an array.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(into = "(String, String, Vec<String>)")]
+pub(crate) struct EnumType {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    pub(crate) labels: Vec<String>,
+}
+
+impl From<EnumType> for (String, String, Vec<String>) {
+    fn from(
+        EnumType {
+            namespace,
+            name,
+            labels,
+        }: EnumType,
+    ) -> Self {
+        (namespace, name, labels)
+    }
 }
 
 /// A sequence that the application calls by itself.
@@ -180,8 +250,9 @@ pub(crate) struct ForeignKey {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Catalog {
     pub(crate) tables: BTreeMap<String, Local>,
-    /// Views, routines and triggers, which are not replicated, and the sequences of no column.
-    pub(crate) objects: BTreeSet<String>,
+    pub(crate) objects: BTreeMap<String, Object>,
+    /// The views, routines, triggers and sequences of no column, as agents of older versions name them.
+    pub(crate) object_names: BTreeSet<String>,
     /// By label. `None` is one that follows its column, is excluded, or cannot be replicated.
     pub(crate) sequences: BTreeMap<String, Option<Sequence>>,
 }
@@ -191,12 +262,25 @@ pub(crate) struct Local {
     pub(crate) table: Table,
     /// Changes when rows may have changed without a trigger, as by a TRUNCATE or a rewrite.
     pub(crate) storage: String,
-    /// The agent's and the application's triggers: name and CREATE statement.
-    /// On PostgreSQL, the agent's have their firing mode instead.
-    pub(crate) triggers: Vec<(String, String)>,
+    /// The agent's and the application's.
+    pub(crate) triggers: Vec<Trigger>,
+    /// MySQL: the statements that keep the application's triggers from firing for replicated rows.
+    #[serde(skip)]
+    pub(crate) guard: Vec<String>,
     /// What is not replicated exactly, although the rows are replicated.
     #[serde(skip)]
     pub(crate) gaps: Vec<Error>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct Trigger {
+    pub(crate) name: String,
+    /// The CREATE statement. On PostgreSQL, the agent's have their firing mode instead.
+    pub(crate) sql: String,
+}
+
+pub(crate) fn column_id(name: &str) -> u32 {
+    u32::from_be_bytes(hash(name.as_bytes()))
 }
 
 pub(crate) fn table_id(label: &str) -> u64 {
@@ -251,6 +335,38 @@ impl Column {
         str::from_utf8(value.bytes()).ok()?.split_once(BYTES_FOLLOW)
     }
 
+    /// Whether a value may read differently once the column is `next`.
+    pub(crate) fn converts(&self, next: &Self) -> bool {
+        (&self.data_type, self.computed) != (&next.data_type, next.computed)
+            || (self.computed && self.definition != next.definition)
+            || self.loses_labels(next)
+    }
+
+    /// Renaming a label of an enum type changes rows without a trigger.
+    pub(crate) fn loses_labels(&self, next: &Self) -> bool {
+        self.labels
+            .as_ref()
+            .zip(next.labels.as_ref())
+            .is_some_and(|(old, new)| {
+                let mut labels = new.labels.iter();
+                !old.labels
+                    .iter()
+                    .all(|label| labels.any(|other| other == label))
+            })
+    }
+
+    /// The same for two types whose values read the same.
+    fn family(&self) -> &str {
+        let name = self.data_type.split(['(', ' ']).next().unwrap_or_default();
+        match name {
+            _ if self.kind == Kind::Int => "integer",
+            "int" | "smallint" | "bigint" => "integer",
+            "varchar" | "text" => "text",
+            _ if self.data_type.starts_with("character varying") => "text",
+            _ => &self.data_type,
+        }
+    }
+
     /// PostgreSQL accepts a value for it in an INSERT, but not in an UPDATE.
     pub(crate) fn is_always_identity(&self) -> bool {
         self.definition.ends_with("ALWAYS AS IDENTITY")
@@ -262,22 +378,21 @@ impl Catalog {
         let table = &mut local.table;
         let mut ids = BTreeSet::new();
         for column in &mut table.columns {
-            column.id = u32::from_be_bytes(hash(column.name.as_bytes()));
+            column.id = column_id(&column.name);
             if !ids.insert(column.id) {
-                table.skip = Some(format!(
+                table.skip = Some(Skip::Feature(format!(
                     "the name of column {} has the same hash as another",
                     column.name
-                ));
+                )));
             }
         }
         if table.key.is_empty() || table.key_columns().len() != table.key.len() {
-            let reason = "it has no primary key and no unique key of stored NOT NULL columns";
-            table.skip.get_or_insert_with(|| reason.to_owned());
+            table.skip.get_or_insert(Skip::NoKey);
         }
-        self.objects.extend(
+        self.object_names.extend(
             local
                 .app_triggers()
-                .map(|(name, _)| format!("trigger {name}")),
+                .map(|trigger| format!("trigger {}", trigger.name)),
         );
         self.tables.insert(local.table.label(), local);
     }
@@ -305,10 +420,10 @@ impl Catalog {
 }
 
 impl Local {
-    pub(crate) fn app_triggers(&self) -> impl Iterator<Item = &(String, String)> {
+    pub(crate) fn app_triggers(&self) -> impl Iterator<Item = &Trigger> {
         self.triggers
             .iter()
-            .filter(|(name, _)| !name.starts_with(PREFIX))
+            .filter(|trigger| !trigger.name.starts_with(PREFIX))
     }
 
     pub(crate) fn add_gap(&mut self, cause: &str, next: &str) {
@@ -320,10 +435,15 @@ impl Local {
     }
 
     pub(crate) fn is_captured(&self) -> bool {
+        self.captures(&self.table)
+    }
+
+    /// Whether it has the capture triggers that were made for `table`.
+    pub(crate) fn captures(&self, table: &Table) -> bool {
         let exists = |event| {
             self.triggers
                 .iter()
-                .any(|(name, _)| *name == self.table.trigger(event))
+                .any(|trigger| trigger.name == table.trigger(event))
         };
         ["insert", "update", "delete"].into_iter().all(exists)
     }
@@ -403,6 +523,26 @@ impl Table {
             .any(|part| part.definition.contains("ON UPDATE CASCADE"))
     }
 
+    pub(crate) fn part(&self, name: &str) -> Option<&Part> {
+        self.parts.iter().find(|part| part.name == name)
+    }
+
+    /// Whether each row has the same key in `next`, where the key's columns may have new names.
+    pub(crate) fn keeps_keys(&self, next: &Self) -> bool {
+        let renames = crate::history::possible_renames(self, next);
+        let is_same = |(old, new): (&Column, &Column)| {
+            old.family() == new.family()
+                && !old.loses_labels(new)
+                && (old.name == new.name || renames.contains(&(old, new)))
+        };
+        self.key.len() == next.key.len()
+            && self
+                .key_columns()
+                .into_iter()
+                .zip(next.key_columns())
+                .all(is_same)
+    }
+
     /// Compares by name, because engines may reword a definition that they are given.
     pub(crate) fn has_part(&self, part: &Part) -> bool {
         self.parts
@@ -433,17 +573,6 @@ impl Table {
             .iter()
             .find(|part| part.kind != PartKind::Index && !next.has_part(part));
         lost.map(|part| format!("constraint {} was dropped or renamed", part.name))
-    }
-
-    /// The column whose enum type has lost a label in `next`. Renaming one changes rows without a trigger.
-    pub(crate) fn relabelled(&self, next: &Self) -> Option<&Column> {
-        self.columns.iter().find(|old| {
-            let new = next.column(&old.name).and_then(|new| new.labels.as_ref());
-            old.labels.as_ref().zip(new).is_some_and(|(old, new)| {
-                let mut labels = new.2.iter();
-                !old.2.iter().all(|label| labels.any(|other| other == label))
-            })
-        })
     }
 
     /// Adds what a concurrent change has added. With `prefer_other`, its defaults win too.

@@ -356,7 +356,11 @@ impl Database {
             }
             Request::Describe => json!(self.on_worker(|worker| describe(worker.replica()?)).await?),
             Request::Verify => {
-                let (differences, dialect) = (self.audit().await?, self.0.config.url.dialect);
+                let (mut differences, dialect) = (self.audit().await?, self.0.config.url.dialect);
+                differences.extend(
+                    self.on_worker(|worker| worker.member()?.omissions())
+                        .await?,
+                );
                 let file = self.export(Vector::default()).await?;
                 json!((
                     differences,
@@ -441,7 +445,14 @@ fn describe(replica: &mut Replica) -> Result<BTreeSet<(String, String)>> {
     let mut items: BTreeSet<_> = replica
         .catalog
         .objects
-        .iter()
+        .keys()
+        .chain(
+            replica
+                .catalog
+                .object_names
+                .iter()
+                .filter(|name| name.starts_with("sequence ")),
+        )
         .map(|object| (String::new(), object.clone()))
         .collect();
     for (label, local) in &replica.catalog.tables {
@@ -453,7 +464,7 @@ fn describe(replica: &mut Replica) -> Result<BTreeSet<(String, String)>> {
                 column
                     .labels
                     .as_ref()
-                    .map(|(_, _, labels)| format!(" {labels:?}"))
+                    .map(|kind| format!(" {:?}", kind.labels))
                     .unwrap_or_default(),
                 if column.nullable { "" } else { " NOT NULL" }
             )

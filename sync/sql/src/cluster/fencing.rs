@@ -300,8 +300,10 @@ impl View {
             |peer: &Status| peer.is_ready() && peer.vote.as_ref().is_some_and(|vote| !vote.leaving);
         let is_needed =
             record.writer == quorum.node || record.holders().any(|node| *node == quorum.node);
-        let is_possible =
-            quorum.has_majority() && self.own.is_ready() && self.peers.values().any(stays);
+        let is_possible = quorum.has_majority()
+            && self.own.is_ready()
+            && !(self.is_writer() && self.own.has_unreplicated_rows())
+            && self.peers.values().any(stays);
         !is_needed || !is_possible
     }
 
@@ -416,7 +418,7 @@ impl View {
             || quorum.failure.is_some()
             || !self
                 .status(&record.writer.name)
-                .is_some_and(Status::is_ready);
+                .is_some_and(|writer| writer.is_ready() && !writer.has_unreplicated_rows());
         if is_placed
             && matches!(&self.fencing.freshness, Freshness::Chasing(_, target) if self.own.vector.covers(target))
         {
@@ -440,7 +442,16 @@ impl View {
                 && !self.nodes().any(|(_, other)| other.is_ready());
             report.health = match status.state {
                 _ if status.stalled => Health::Down,
-                State::Ready if status.has_lineage(lineage) => Health::Ready,
+                State::Ready if status.has_lineage(lineage) => {
+                    let is_alone = status.has_unreplicated_rows()
+                        && node == writer
+                        && *node == record.last_writer().name;
+                    if is_alone {
+                        Health::Alone
+                    } else {
+                        Health::Ready
+                    }
+                }
                 State::Paused => Health::Alone,
                 _ if is_last => Health::Alone,
                 _ => Health::Down,

@@ -143,6 +143,7 @@ impl Database {
 
     async fn replicate(&self, ticket: u64) -> bool {
         let deadline = tokio::time::Instant::now() + self.0.config.apply_wait;
+        let was_alone = self.view().own.has_unreplicated_rows();
         let _ = timeout_at(
             deadline,
             self.until(|view| view.captured >= ticket || !view.own.is_ready()),
@@ -158,7 +159,8 @@ impl Database {
                     .await
                     .is_ok();
                 self.update(|view| {
-                    let news = view.note_lagging(&vector, self.now());
+                    let news = view.note_lagging(&vector, self.now())
+                        || (view.own.has_unreplicated_rows() && !was_alone);
                     (applied && view.has_left_node(&vector), news)
                 })
             }

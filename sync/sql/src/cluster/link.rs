@@ -141,7 +141,7 @@ impl Database {
     /// Applies what the other cluster exported for `base`, an earlier position of this node.
     pub async fn import(&self, delta: Transfer, base: Position, joining: Joining) -> Result<()> {
         let mut delta = Delta::open(delta.0, self.0.config.url.dialect)?;
-        delta.clear_terms();
+        delta.mark_foreign();
         self.on_worker(move |worker| {
             let replica = worker.member()?;
             let own = Position {

@@ -211,6 +211,26 @@ impl View {
                 .problems
                 .push(Error::new(Code::MissingObjects, message));
         }
+        for (table, _) in status
+            .unreplicated
+            .iter()
+            .filter(|(_, has_rows)| **has_rows)
+        {
+            let is_about = |problem: &&mut Error| {
+                problem.code == Code::Unsupported && problem.table.as_ref() == Some(table)
+            };
+            if let Some(problem) = report
+                .problems
+                .iter_mut()
+                .find(is_about)
+                .filter(|_| !self.config.shared)
+            {
+                problem.message += match self.own.writer() == Some(node) {
+                    true => "; it has rows, so the writer serves alone",
+                    false => "; it has rows, so this node does not serve",
+                };
+            }
+        }
         if node == self.config.node {
             let refusal = self.route_write().and_then(Result::err);
             report

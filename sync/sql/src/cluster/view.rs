@@ -13,6 +13,7 @@ use crate::Config;
 use crate::engine::Dialect;
 use crate::error::Error;
 use crate::replica::Lineage;
+use crate::schema::Epoch;
 use crate::vector::Vector;
 
 /// How long a node that takes no writes goes on reporting an unreachable peer as lagging.
@@ -115,11 +116,19 @@ pub(super) struct Status {
     pub(super) lagging: BTreeSet<String>,
     pub(super) tables: usize,
     pub(super) conflicts: u64,
-    /// Its views, routines and triggers: their number and a hash of their names.
+    /// The number of its views, routines and triggers and a hash of their names, unless it copies them.
     pub(super) objects: (usize, u64),
     pub(super) problems: Vec<Error>,
-    /// It can apply the bytes of a value in a legacy character set. Agents of older versions cannot.
-    pub(super) knows_legacy_bytes: bool,
+    /// It knows histories, objects and the bytes of legacy character sets. Agents of older versions do not.
+    pub(super) is_upgraded: bool,
+    /// The tables that are neither replicated nor excluded, and whether each has rows.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) unreplicated: BTreeMap<String, bool>,
+    /// It could not create a view, routine, trigger or type.
+    pub(super) lacks_objects: bool,
+    /// The epochs of its tables, while a peer is paused and may be waiting for one.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) epochs: BTreeMap<String, Epoch>,
 }
 
 /// A node returns to rotation in two steps, so that it cannot chase a moving target forever:
@@ -158,6 +167,8 @@ pub(super) struct View {
     pub(super) captured: u64,
     /// The last one whose response was released before that. Until it completes, all peers lag.
     pub(super) uncaptured: Option<u64>,
+    /// Only additions to the schema are replicated without an operator.
+    pub(super) pauses_on_migrations: bool,
     /// With topology `primary`, the only tables that are captured.
     pub(super) sink_tables: Option<BTreeSet<String>>,
     lags: BTreeMap<String, Lag>,
@@ -173,6 +184,15 @@ impl Remembered {
 impl Status {
     pub(super) fn is_ready(&self) -> bool {
         self.state == State::Ready && !self.stalled
+    }
+
+    pub(super) fn has_unreplicated_rows(&self) -> bool {
+        self.unreplicated.values().any(|has_rows| *has_rows)
+    }
+
+    /// Whether it has writes that no other node can get.
+    pub(super) fn is_irreplaceable(&self) -> bool {
+        self.state == State::Paused || self.has_unreplicated_rows()
     }
 
     pub(super) fn writer(&self) -> Option<&str> {
@@ -200,6 +220,7 @@ impl View {
             config,
             membership,
             link: None,
+            pauses_on_migrations: false,
             sink_tables: None,
             own,
             peers,
@@ -304,7 +325,24 @@ impl View {
         let lagging = self
             .nodes()
             .any(|(_, other)| other.is_ready() && other.lagging.contains(node));
-        status.is_ready() && status.has_lineage(self.lineage()) && !lagging && !writer_paused
+        status.is_ready()
+            && status.has_lineage(self.lineage())
+            && !lagging
+            && !writer_paused
+            && self.is_complete(status)
+    }
+
+    /// Whether a node has all that the application needs. Only the writer has the rows that are not replicated.
+    pub(super) fn is_complete(&self, status: &Status) -> bool {
+        let writer = self.own.writer().and_then(|writer| self.status(writer));
+        let has_tables = |writer: &Status| {
+            let mut tables = writer.unreplicated.keys();
+            std::ptr::eq(writer, status)
+                || (!writer.has_unreplicated_rows()
+                    && !status.has_unreplicated_rows()
+                    && tables.all(|label| status.unreplicated.contains_key(label)))
+        };
+        !status.lacks_objects && writer.is_none_or(has_tables)
     }
 
     /// Whether every node that responses wait for has `vector`.

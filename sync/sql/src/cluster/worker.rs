@@ -18,7 +18,7 @@ use super::view::State;
 use super::{Database, lock};
 use crate::codec;
 use crate::error::{Code, Error, Result};
-use crate::replica::{Delta, Journal, Outcome, Replica};
+use crate::replica::{Delta, Former, Journal, Outcome, Replica};
 use crate::value::hash;
 use crate::vector::Vector;
 
@@ -34,6 +34,8 @@ pub(super) struct Worker {
     fetch: Fetch,
     stage: Stage,
     session: Option<Session>,
+    /// What the database held when the last connection failed.
+    former: Option<Former>,
     /// Why the last delta of each peer failed.
     pull_failures: BTreeMap<String, Failure>,
     ids: Ids,
@@ -50,6 +52,8 @@ struct Session {
     replica: Replica,
     /// As last measured, while it has not joined.
     size: Option<Size>,
+    /// See [`super::Status::unreplicated`].
+    unreplicated: BTreeMap<String, bool>,
 }
 
 /// The state of generated ids.
@@ -69,6 +73,7 @@ impl Worker {
             fetch,
             stage: Stage::Starting,
             session: None,
+            former: None,
             pull_failures: BTreeMap::new(),
             ids: Ids::default(),
             strays: StrayWrites::default(),
@@ -113,7 +118,7 @@ impl Worker {
             .err()
             .filter(|error| error.code == Code::Connection)
         {
-            self.session = None;
+            self.disconnect();
             if self.stage != Stage::Uninstalled {
                 self.advance(Event::Failed {
                     error: error.clone(),
@@ -207,6 +212,12 @@ impl Worker {
         self.database.now()
     }
 
+    fn disconnect(&mut self) {
+        if let Some(session) = self.session.take() {
+            self.former = session.replica.former();
+        }
+    }
+
     /// Replication goes on without the file, as it does after the loss of the data directory.
     fn save_progress(&mut self, force: bool) {
         let now = self.now();
@@ -228,7 +239,10 @@ impl Worker {
         replica.only.clone_from(&self.sink_tables);
         if !config.shared {
             replica.claim()?;
-            replica.remove_remnants()?;
+            let has_remnants = replica.remove_remnants()?;
+            self.former.take_if(|former| {
+                replica.head.lineage.is_some() || !(has_remnants || replica.has_table_of(former))
+            });
             *lock(&self.database.0.recent) = Default::default();
             replica.recent = self.database.0.recent.clone();
         }
@@ -237,6 +251,7 @@ impl Worker {
         Ok(self.session.insert(Session {
             replica,
             size: None,
+            unreplicated: BTreeMap::new(),
         }))
     }
 
@@ -253,6 +268,7 @@ impl Worker {
         if self.database.0.config.shared {
             return self.shared_round();
         }
+        self.update_policy()?;
         if is_new || self.stage.state() != State::Ready {
             if self.replica()?.head.lineage.is_none() {
                 self.measure()?;
@@ -310,6 +326,27 @@ impl Worker {
 
     /// Returns the refusal, if the database has rows that the cluster lacks.
     fn try_join(&mut self, node: &str, began: Instant) -> Result<Option<Event>> {
+        if let Some(former) = self.former.clone() {
+            let rejoined = self.bootstrap(|replica, fetch| {
+                replica
+                    .rejoin(fetch(node, Vector::default())?, &former)
+                    .map(|()| Outcome::default())
+            });
+            match rejoined {
+                Err(error) if error.is_warning() || error.code == Code::Connection => {
+                    return Err(error);
+                }
+                Err(error) => {
+                    warn!(%error, "the database cannot keep its changes, and joins like a new one")
+                }
+                Ok(_) => {
+                    self.former = None;
+                    return Ok(None);
+                }
+            }
+            self.former = None;
+            self.replica()?.uninstall_if_installed()?;
+        }
         let (size, before) = (self.measure()?, self.stage.clone());
         let joined = match &before {
             Stage::Blocked {
@@ -397,8 +434,10 @@ impl Worker {
             if !error.is_warning() && previous.failure().is_none_or(|known| known.error != *error) {
                 warn!(%error, next = error.next, "database replication is interrupted");
             }
-            self.session.take_if(|_| failure.needs_reconnect(now));
             self.schedule.inspection.due = now;
+            if failure.needs_reconnect(now) {
+                self.disconnect();
+            }
         }
         if previous.state() != self.stage.state() {
             info!(state = ?self.stage.state(), "the database changed state");
@@ -422,11 +461,27 @@ impl Worker {
         problems.extend(self.ids.problem.clone());
         problems.extend(self.strays.problem(now));
         problems.extend(self.journal.problems());
-        if let Some(Session { replica, size }) = &mut self.session {
+        if let Some(Session {
+            replica,
+            size,
+            unreplicated,
+        }) = &mut self.session
+        {
             let head = &replica.head;
             (status.lineage, status.vector, status.term) =
                 (head.lineage, head.vector.clone(), head.term);
             status.origin = replica.origin;
+            if self
+                .database
+                .view()
+                .peers
+                .values()
+                .any(|peer| peer.state == State::Paused)
+            {
+                status.epochs.clone_from(&head.epochs);
+            }
+            status.unreplicated.clone_from(unreplicated);
+            status.lacks_objects = replica.lacks_objects();
             status.size = size.filter(|_| head.lineage.is_none());
             status.tables = replica.replicable().count();
             // If the count fails, so does the next round, which reports it.
@@ -434,11 +489,10 @@ impl Worker {
                 .lineage
                 .and_then(|_| replica.count_conflicts().ok())
                 .unwrap_or(0);
-            let objects = &replica.catalog.objects;
-            status.objects = (
-                objects.len(),
-                u64::from_be_bytes(hash(&codec::encode(objects))),
-            );
+            if !replica.copies_objects() {
+                let names = &replica.catalog.object_names;
+                status.objects = (names.len(), u64::from_be_bytes(hash(&codec::encode(names))));
+            }
             problems.extend(replica.problems());
         }
         problems.dedup();
@@ -455,7 +509,10 @@ impl Worker {
             conflicts: status.conflicts,
             objects: status.objects,
             problems: problems.clone(),
-            knows_legacy_bytes: true,
+            is_upgraded: true,
+            unreplicated: status.unreplicated.clone(),
+            lacks_objects: status.lacks_objects,
+            epochs: status.epochs.clone(),
             ..own.clone()
         };
         let changed = {

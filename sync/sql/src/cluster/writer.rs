@@ -40,7 +40,7 @@ pub(super) struct Election {
     /// The former writer may hold commits that have not arrived.
     pub(super) after_failure: bool,
     peers: usize,
-    /// The writer was paused when it was last in office.
+    /// The writer had writes that no other node could get, when it was last in office.
     paused: bool,
 }
 
@@ -124,6 +124,10 @@ impl View {
                 refuse(Code::Invalid, "a shared database has no preferred writer")
             }
             None => refuse(Code::NotFound, "it is unknown or unreachable"),
+            Some(status) if !self.is_complete(status) => refuse(
+                Code::Unsupported,
+                "it lacks rows or objects that are not replicated",
+            ),
             // A stale node is not active yet, and its app may not have been launched.
             Some(status) if !(self.is_candidate(status) || (status.stale && status.is_ready())) => {
                 refuse(Code::Invalid, "it is drained, unhealthy or not ready")
@@ -207,6 +211,7 @@ impl View {
             && status.healthy
             && status.accepting
             && status.has_lineage(self.lineage())
+            && self.is_complete(status)
     }
 
     fn should_take_over(&mut self, now: Instant) -> bool {
@@ -226,7 +231,7 @@ impl View {
         if in_office {
             self.election.paused = self
                 .status(writer)
-                .map_or(self.election.paused, |status| status.state == State::Paused);
+                .map_or(self.election.paused, Status::is_irreplaceable);
             self.election.vacant_since = None;
             return false;
         }

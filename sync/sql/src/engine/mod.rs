@@ -12,6 +12,7 @@ use tokio::runtime::Runtime;
 pub(crate) use dialect::{Dialect, Event, Mode, Sql, joined};
 
 use crate::error::{Code, Error, Result};
+use crate::history::{Change, Rename, shared};
 use crate::schema::{Catalog, Column, Local, Part, PartKind, Reading, Sequence, Table};
 use crate::url::DatabaseUrl;
 use crate::value::Value;
@@ -42,6 +43,62 @@ impl Phase {
         } else {
             Self::Constrain
         }
+    }
+}
+
+/// What must be removed from a table, or converted, before the rest of a migration is additions.
+pub(crate) struct Edits<'t> {
+    pub(crate) parts: Vec<&'t Part>,
+    pub(crate) dropped: Vec<&'t Column>,
+    /// These get another type or position.
+    pub(crate) redefined: Vec<&'t Column>,
+}
+
+/// The statements around DDL that may be refused.
+pub(crate) struct Attempt {
+    pub(crate) begin: Vec<String>,
+    pub(crate) undo: String,
+    pub(crate) end: Vec<String>,
+}
+
+impl<'t> Edits<'t> {
+    /// Only what `changes` name is compared, because engines may reword a definition.
+    pub(crate) fn between(from: &'t Table, to: &Table, changes: &[Change]) -> Self {
+        let is_named = |column: &&Column| {
+            changes.iter().any(|change| match change {
+                Change::Column(name) | Change::RenamedColumn(Rename { from: name, .. }) => {
+                    *name == column.name
+                }
+                _ => false,
+            })
+        };
+        let is_ordered = shared(from, to)
+            .zip(shared(to, from))
+            .all(|(old, new)| old.name == new.name);
+        let (mut dropped, mut redefined) = (Vec::new(), Vec::new());
+        for old in from.columns.iter().filter(is_named) {
+            match to.column(&old.name) {
+                None => dropped.push(old),
+                Some(new) if (old.computed || new.computed) && old.converts(new) => {
+                    dropped.push(old)
+                }
+                Some(new) if old.data_type != new.data_type || !is_ordered => redefined.push(old),
+                Some(_) => {}
+            }
+        }
+        let is_changed = |part: &&Part| {
+            changes.contains(&Change::Part(part.name.clone())) && !to.parts.contains(part)
+        };
+        let parts = from.parts.iter().filter(is_changed).collect();
+        Self {
+            parts,
+            dropped,
+            redefined,
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.parts.is_empty() && self.dropped.is_empty() && self.redefined.is_empty()
     }
 }
 
@@ -98,7 +155,20 @@ pub(crate) trait Engine: Send {
     fn create(&self, table: &Table) -> Vec<String>;
     /// One phase of a compatible change; `None` if the table must be recreated instead.
     fn alter(&self, from: &Table, to: &Table, phase: Phase) -> Option<Vec<String>>;
-    /// Removes the foreign keys that would prevent dropping a table.
+    /// Makes `edits` and keeps the rows; `None` if the table must be recreated instead.
+    fn reshape(&self, from: &Table, to: &Table, edits: &Edits<'_>) -> Option<Vec<String>>;
+    /// Renames the labels of enum types, outside a transaction. Idempotent.
+    fn rename_labels(&self, _from: &Table, _to: &Table, _changes: &[Change]) -> Vec<String> {
+        Vec::new()
+    }
+    fn attempt(&self) -> Attempt {
+        Attempt {
+            begin: vec!["SAVEPOINT ddl".to_owned()],
+            undo: "ROLLBACK TO ddl; RELEASE ddl".to_owned(),
+            end: vec!["RELEASE ddl".to_owned()],
+        }
+    }
+    /// Removes the foreign keys from and to a table, which would prevent dropping or converting it.
     fn detach(&mut self, _table: &Table) -> Result<Vec<String>> {
         Ok(Vec::new())
     }
@@ -159,6 +229,33 @@ pub(crate) trait Engine: Send {
     fn execute(&mut self, sql: &Sql) -> Result<u64> {
         self.stream(&sql.text, &sql.params, &mut |_| Ok(()))
     }
+}
+
+/// Queries whose rows are destructured, so that each column has a name.
+pub(crate) trait Select: Engine {
+    /// The first `N` columns of each row.
+    fn select<const N: usize>(&mut self, sql: &str, params: &[Value]) -> Result<Vec<[Value; N]>> {
+        self.query(sql, params)?.into_iter().map(columns).collect()
+    }
+
+    /// The first `N` columns of the first row, which must exist.
+    fn select_one<const N: usize>(&mut self, sql: &str, params: &[Value]) -> Result<[Value; N]> {
+        columns(
+            self.query(sql, params)?
+                .into_iter()
+                .next()
+                .unwrap_or_default(),
+        )
+    }
+}
+
+impl<E: Engine + ?Sized> Select for E {}
+
+/// The first `N` values of a row.
+pub(crate) fn columns<const N: usize>(mut row: Vec<Value>) -> Result<[Value; N]> {
+    row.truncate(N);
+    let missing = |_| Error::new(Code::Other, "a query returned fewer values than expected");
+    row.try_into().map_err(missing)
 }
 
 pub(crate) fn connect(url: &DatabaseUrl) -> Result<Box<dyn Engine>> {

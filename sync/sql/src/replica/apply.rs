@@ -3,9 +3,11 @@
 use super::audit::Trust;
 use super::conflicts::{OnConflict, Work};
 use super::merge::Merging;
+use super::migrate::Migration;
+use super::objects::Pass;
 use super::rows::Pair;
 use super::shadow::Shadow;
-use super::{Delta, Head, Journal, Merge, Replica};
+use super::{Delta, Head, Journal, Merge, Replica, grouped};
 use crate::engine::Mode;
 use crate::error::{Code, Error, Result};
 use crate::record::Record;
@@ -42,7 +44,7 @@ impl Replica {
         self.check_not_restored(theirs)?;
         if own.migrating.is_some() {
             self.read_catalog()?;
-        } else if !self.inspected || !delta.header.schema.is_empty() {
+        } else if !self.inspected || delta.header.changes_schema() {
             self.inspect()?;
         }
         match self.merge_delta(&mut delta, merge) {
@@ -61,11 +63,25 @@ impl Replica {
     pub(super) fn merge_delta(&mut self, delta: &mut Delta, merge: Merge) -> Result<()> {
         let (theirs, is_joining) = (delta.header.head.clone(), self.head.lineage.is_none());
         self.follow_sequences(&theirs.counters)?;
-        let mut steps = self.plan_migration(&delta.header)?;
-        self.prepare_migration(&steps)?;
+        let Migration {
+            mut steps,
+            overruled,
+        } = self.plan_migration(&delta.header, merge)?;
+        let copies_extensions = theirs.is_upgraded && !delta.header.is_foreign;
+        self.prepare_migration(&steps, !copies_extensions)?;
+        let has_objects = !delta.header.objects.is_empty() && !delta.header.is_foreign;
+        let migrates = !steps.is_empty() || has_objects;
         self.transaction(Mode::Apply, |this| {
-            if !steps.is_empty() {
+            this.head.is_upgraded |= theirs.is_upgraded && !delta.header.is_foreign;
+            if delta.header.is_foreign {
+                this.note_unlinked_objects(&delta.header.objects);
+            }
+            if migrates {
                 this.head.migrating = Some(theirs.vector.clone());
+                if has_objects {
+                    this.receive_objects(&delta.header.objects)?;
+                }
+                this.follow_objects(Pass::BeforeTables)?;
             }
             let mut work = this.work(match this.head.lineage {
                 Some(_) => OnConflict::WithholdIfConcurrent(theirs.vector.clone()),
@@ -77,7 +93,8 @@ impl Replica {
                 sender: &theirs,
                 lost: this.spool(),
             };
-            this.expand(&mut steps, &mut work)?;
+            let has_all_rows = theirs.vector.covers(&this.head.vector);
+            this.expand(&mut steps, &mut work, has_all_rows)?;
             this.check_exclusions(
                 &theirs,
                 theirs
@@ -91,19 +108,30 @@ impl Replica {
                     !this.tables.contains_key(&id) && page.iter().any(|(table, _)| *table == id)
                 };
                 this.check_exclusions(&theirs, this.head.skipped.iter().filter(unwanted))?;
-                for (table, records) in this.by_table(page) {
+                for (id, records) in grouped(page) {
+                    let Some(table) = this.table(id).cloned() else {
+                        continue;
+                    };
+                    let label = table.label();
                     // The sender saves the rows of an older epoch when it rebuilds the table.
-                    if theirs.epoch(&table.label()) >= this.head.epoch(&table.label()) {
+                    let is_outdated =
+                        id == table.id() && theirs.epoch(&label) < this.head.epoch(&label);
+                    if !is_outdated && !overruled.contains_key(&label) {
+                        this.note_unconverted(&table, &theirs);
                         this.merge_records(&table, records, &mut merging, &mut work)?;
                     }
                 }
             }
             this.settle(&mut work)?;
-            this.constrain(&steps)?;
+            if migrates {
+                this.constrain(&steps)?;
+            }
+            this.capture_converted()?;
+            this.overrule(&overruled)?;
             this.merge_counters(&theirs.counters, merge)?;
             Journal::new(&this.config).append(merging.lost, merge.loss())?;
             this.head.migrating = None;
-            this.head.keeps_legacy_bytes |= theirs.keeps_legacy_bytes;
+
             this.head.term = this.term_after(merge, &theirs);
             this.head.merged_term = this.head.merged_term.max(delta.newest_term());
             this.head.vector.join(&theirs.vector);
@@ -124,6 +152,29 @@ impl Replica {
             }
             Ok(()) => {}
         }
+        Ok(())
+    }
+
+    /// The database converts the values of a sender that lacks a migration, so they may read differently.
+    fn note_unconverted(&mut self, table: &Table, sender: &Head) {
+        let label = table.label();
+        let unseen = self
+            .schema
+            .get(&label)
+            .map(|entry| entry.history.unseen(&sender.vector));
+        if unseen.iter().flatten().any(|change| change.converts(table)) {
+            self.head.unchecked.entry(label).or_insert(Trust::Redefined);
+        }
+    }
+
+    fn capture_converted(&mut self) -> Result<()> {
+        for (label, trust) in self.head.unchecked.clone() {
+            if let Some(table) = self.tables.get(&table_id(&label)).cloned() {
+                self.drain()?;
+                self.backfill(&table, trust)?;
+            }
+        }
+        self.head.unchecked.clear();
         Ok(())
     }
 
@@ -159,6 +210,8 @@ impl Replica {
         work: &mut Work,
         mut change: impl FnMut(&mut Shadow, &Head) -> Option<Dot>,
     ) -> Result<()> {
+        let moved = self.moved_cells(table);
+        let is_unchecked = self.head.unchecked.contains_key(&table.label());
         let edited = self.in_portions(
             keys,
             |this, keys| this.lock_pairs(table, keys),
@@ -169,13 +222,19 @@ impl Replica {
                         staged: false,
                         ..pair.shadow.clone()
                     };
-                    let dot = change(&mut shadow, &this.head);
+                    let mut dot = change(&mut shadow, &this.head);
+                    if !moved.is_empty() {
+                        let merged = shadow.record.clone();
+                        shadow.record.move_cells(&moved);
+                        dot = dot.filter(|_| shadow.record == merged);
+                    }
                     if shadow.record != pair.shadow.record {
                         shadow.dot = dot.unwrap_or_else(|| this.dot());
                     } else if !pair.shadow.staged {
                         continue;
                     }
                     if this.head.lineage.is_none()
+                        && !is_unchecked
                         && pair.row.is_some()
                         && !shadow.record.matches(pair.row.as_ref())
                     {
@@ -210,6 +269,9 @@ impl Replica {
                 Code::Busy,
                 "a row was inserted while it was being applied",
             ));
+        }
+        if self.head.unchecked.contains_key(&table.label()) {
+            return Ok(again);
         }
         self.audit_pairs(
             table,

@@ -19,10 +19,13 @@ const SCAN_ROWS: usize = 100;
 const DIFFERENCES_MAX: usize = 20;
 
 /// Which differences are captured as writes. Any other is drift.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub(super) enum Trust {
-    /// The table is new.
+    /// The table is new, or a migration has changed its rows.
     All,
+    /// The values of new columns, and of those that a migration has redefined.
+    Redefined,
     /// A migration has copied the table, and may have written to it before the triggers were back.
     Present,
     /// Only the values of new columns.
@@ -84,7 +87,7 @@ impl Difference {
 pub(super) fn drift(label: &str) -> Error {
     Error::new(
         Code::Drift,
-        "rows changed without firing triggers, as after a TRUNCATE or a restored dump",
+        "rows changed without firing triggers, as after a wipe or a restored dump",
     )
     .table(label)
 }
@@ -138,9 +141,17 @@ impl Replica {
                     .iter()
                     .any(|pair| pair.row.is_none() && !pair.agrees()))
         {
+            let entry = self
+                .schema
+                .get(&table.label())
+                .filter(|_| trust == Trust::Redefined);
+            let is_redefined =
+                |name: &String| entry.is_some_and(|entry| entry.history.mentions(name));
+            let is_drift =
+                |columns: Vec<String>| columns.is_empty() || !columns.iter().all(is_redefined);
             let drifted: Vec<_> = pairs
                 .iter()
-                .filter(|pair| pair.drift(table).is_some())
+                .filter(|pair| pair.drift(table).is_some_and(is_drift))
                 .collect();
             if !drifted.is_empty() {
                 self.check_fingerprint()?;
@@ -150,7 +161,10 @@ impl Replica {
                 }
             }
             // JSON that still differs is only printed differently.
-            for pair in pairs.iter_mut().filter(|pair| !pair.agrees()) {
+            for pair in pairs
+                .iter_mut()
+                .filter(|pair| !pair.agrees() && pair.drift(table).is_none())
+            {
                 if let Some((row, instance)) = pair.row.as_mut().zip(pair.shadow.record.visible()) {
                     let json = table.stored().filter(|column| column.kind == Kind::Json);
                     row.extend(json.filter_map(|column| {
@@ -159,7 +173,9 @@ impl Replica {
                 }
             }
         }
-        let change = Change::at(now_micros());
+        let is_migrated = matches!(trust, Trust::All | Trust::Redefined);
+        let change =
+            Change::at(now_micros()).backdated(is_migrated && self.policy.writer.is_some());
         self.capture_pairs(table, &pairs, &|_| change.clone())
     }
 
@@ -175,6 +191,23 @@ impl Replica {
             .and_then(|()| self.audit_pages(audit, budget));
         self.rollback()?;
         compared
+    }
+
+    /// What a comparison of the replicated rows does not cover, although it may differ between nodes.
+    pub(crate) fn omissions(&mut self) -> Result<Vec<Difference>> {
+        if self.config.shared {
+            return Ok(Vec::new());
+        }
+        let mut tables = self.unreplicated_tables()?;
+        tables.retain(|_, has_rows| *has_rows);
+        let node = &self.config.node;
+        let tables = tables
+            .keys()
+            .map(|label| Difference::new(node, label, "its rows are not replicated"));
+        let objects = self.object_problems().into_iter();
+        Ok(tables
+            .chain(objects.map(|problem| Difference::new(node, "", problem.message)))
+            .collect())
     }
 
     fn audit_pages(&mut self, audit: &mut Audit, budget: Duration) -> Result<()> {

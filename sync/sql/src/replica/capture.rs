@@ -16,7 +16,7 @@ use super::shadow::{Shadow, Topic, project, reference_topic};
 use crate::codec;
 use crate::engine::{Dialect, Event, Mode};
 use crate::error::{Code, Error, Result};
-use crate::record::{INSERT_ORIGINS_MAX, Record};
+use crate::record::{INSERT_ORIGINS_MAX, Record, Stamp};
 use crate::schema::Table;
 use crate::spool::PAGE_ROWS;
 use crate::value::{Key, Value, parse_key};
@@ -35,6 +35,8 @@ pub(super) struct Change {
     deleted: bool,
     /// Oldest first.
     history: Vec<Presence>,
+    /// A migration has rewritten the row, which must not override a concurrent update.
+    is_backdated: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -49,6 +51,13 @@ impl Change {
         Self {
             micros,
             ..Self::default()
+        }
+    }
+
+    pub(super) fn backdated(self, is_backdated: bool) -> Self {
+        Self {
+            is_backdated,
+            ..self
         }
     }
 
@@ -96,12 +105,12 @@ impl Replica {
         let (mut changes, mut bytes) = (BTreeMap::<u64, BTreeMap<Key, Change>>::new(), 0);
         while let Some(page) = entries.page::<Vec<Value>>()? {
             for entry in &page {
-                let Some(table) = self.tables.get(&entry[1].number()) else {
+                let Some(table) = self.table(entry[1].number()) else {
                     continue;
                 };
                 let key = parse_key(entry[2].bytes())
                     .ok_or_else(|| codec::corrupt().table(&table.label()))?;
-                let of_table = changes.entry(entry[1].number()).or_default();
+                let of_table = changes.entry(table.id()).or_default();
                 let change = of_table.entry(key).or_insert_with(|| {
                     bytes += CHANGE_BYTES + entry[2].bytes().len();
                     Change::default()
@@ -182,6 +191,7 @@ impl Replica {
         change: &dyn Fn(&Key) -> Change,
     ) -> Result<()> {
         let (mut writes, mut replaced) = (Vec::new(), Vec::new());
+        let moved = self.moved_cells(table);
         for pair in pairs {
             let (old, change) = (&pair.shadow.record, change(pair.key()));
             if pair.shadow.staged {
@@ -193,7 +203,7 @@ impl Replica {
                 }
                 continue;
             }
-            let record = self.replay(table, pair, &change);
+            let record = self.replay(table, pair, &change, &moved);
             if record != *old {
                 writes.push((
                     old,
@@ -226,8 +236,16 @@ impl Replica {
     }
 
     /// The record of a row once `change` has happened to it.
-    fn replay(&self, table: &Table, pair: &Pair, change: &Change) -> Record {
-        let (mut record, stamp) = (pair.shadow.record.clone(), self.stamp(change.micros));
+    fn replay(&self, table: &Table, pair: &Pair, change: &Change, moved: &[(u32, u32)]) -> Record {
+        let (mut record, mut stamp) = (pair.shadow.record.clone(), self.stamp(change.micros));
+        record.move_cells(moved);
+        if change.is_backdated && record.visible().is_some() {
+            // The record dates it just after its own values, and so the same on every node.
+            stamp = Stamp {
+                micros: 0,
+                origin: 0,
+            };
+        }
         // A peer's row has been applied since the local one was deleted.
         if change.history.last() == Some(&Presence::Deleted) && pair.row.is_some() && pair.agrees()
         {
@@ -246,7 +264,7 @@ impl Replica {
         }
         let is_new = inserted.is_some() || record.visible().is_none();
         let mut row = pair.row.clone();
-        if let Some(row) = row.as_mut().filter(|_| !self.head.keeps_legacy_bytes) {
+        if let Some(row) = row.as_mut().filter(|_| !self.head.is_upgraded) {
             // The scan adds the bytes once all agents have been upgraded.
             for column in table
                 .stored()

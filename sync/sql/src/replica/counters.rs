@@ -76,6 +76,13 @@ impl Position {
 }
 
 impl Counters {
+    pub(super) fn only_pragmas(&self) -> Self {
+        Self {
+            pragmas: self.pragmas.clone(),
+            ..Self::default()
+        }
+    }
+
     /// A backup's counters, which may only move those of `own` forward.
     pub(super) fn without_resets(mut self, own: &Self) -> Self {
         for (label, (definition, position)) in &mut self.sequences {

@@ -13,6 +13,7 @@ use super::shadow::{prefix, range, table_of};
 use super::{Head, Lineage, read_state};
 use crate::engine::{Dialect, Engine, Mode};
 use crate::error::{Code, Error, Result};
+use crate::object::Registers;
 use crate::record::Record;
 use crate::schema::{Schema, table_id};
 use crate::spool::{Pages, Spool};
@@ -30,6 +31,11 @@ pub(super) struct Header {
     pub(super) head: Head,
     /// The entries that the requester lacks.
     pub(super) schema: Schema,
+    #[serde(default, skip_serializing_if = "Registers::is_empty")]
+    pub(super) objects: Registers,
+    /// It comes from outside the cluster, so no statement of it may run unchecked.
+    #[serde(skip)]
+    pub(super) is_foreign: bool,
 }
 
 pub(crate) struct Delta {
@@ -66,10 +72,12 @@ pub(crate) fn export(
             "the database is being copied or migrated",
         ));
     }
-    let mut schema = Schema::new();
+    let (mut schema, mut objects) = (Schema::new(), Registers::new());
     if !base.covers(&head.schema_dots) {
         schema = read_state(db, engine, "schema")?.0;
         schema.retain(|_, entry| !base.contains(entry.dot));
+        objects = read_state(db, engine, "objects")?.0;
+        objects.retain(|_, register| !base.contains(register.dot));
     }
     let mut sql = engine.sql(format!(
         "SELECT id, origin, seq, record FROM {}",
@@ -81,7 +89,12 @@ pub(crate) fn export(
         .filter(|dot| !base.contains(*dot))
         .map(|dot| dot.origin)
         .collect();
-    let mut delta = Header::start(config, head, schema)?;
+    let mut delta = Header {
+        schema,
+        objects,
+        ..Header::new(config, head)
+    }
+    .start(config)?;
     let mut push = |row: Vec<Value>| {
         let dot = Dot {
             origin: row[1].number(),
@@ -115,15 +128,25 @@ pub(crate) fn export(
 }
 
 impl Header {
-    /// A delta without records yet.
-    pub(super) fn start(config: &Config, head: Head, schema: Schema) -> Result<Spool> {
-        let mut delta = Spool::new(&config.directory);
-        delta.push(&serde_json::to_vec(&Self {
+    pub(super) fn new(config: &Config, head: Head) -> Self {
+        Self {
             engine: config.url.dialect,
             head,
-            schema,
-        })?)?;
+            schema: Schema::new(),
+            objects: Registers::new(),
+            is_foreign: false,
+        }
+    }
+
+    /// A delta without records yet.
+    pub(super) fn start(&self, config: &Config) -> Result<Spool> {
+        let mut delta = Spool::new(&config.directory);
+        delta.push(&serde_json::to_vec(self)?)?;
         Ok(delta)
+    }
+
+    pub(super) fn changes_schema(&self) -> bool {
+        !self.schema.is_empty() || !self.objects.is_empty()
     }
 }
 
@@ -168,8 +191,9 @@ impl Delta {
         self.term().max(self.header.head.merged_term)
     }
 
-    /// The terms of another cluster mean nothing here.
-    pub(crate) fn clear_terms(&mut self) {
+    /// Marks it as another cluster's, whose terms mean nothing here.
+    pub(crate) fn mark_foreign(&mut self) {
+        self.header.is_foreign = true;
         (self.header.head.term, self.header.head.merged_term) = (0, 0);
     }
 

@@ -85,7 +85,16 @@ pub fn plan(config: Arc<Config>, running: bool) -> Result<Plan> {
 fn advice(replica: &Replica) -> Option<Error> {
     let tables = replica.problems().into_iter();
     let tables = tables.filter_map(|problem| Some(format!("table {}", problem.table?)));
-    let missed: Vec<_> = tables.chain(replica.catalog.objects.clone()).collect();
+    let missed: Vec<_> = tables
+        .chain(
+            replica
+                .catalog
+                .object_names
+                .iter()
+                .filter(|name| name.starts_with("sequence "))
+                .cloned(),
+        )
+        .collect();
     if missed.is_empty() || replica.dialect == Dialect::Sqlite {
         return None;
     }
@@ -129,13 +138,13 @@ impl Replica {
     }
 
     /// Removes an installation that has lost a table, so that the application can write again.
-    /// The database then joins like any other.
-    pub(crate) fn remove_remnants(&mut self) -> Result<()> {
+    /// Returns whether there was one.
+    pub(crate) fn remove_remnants(&mut self) -> Result<bool> {
         if self.db.is_installed()? || !self.catalog.tables.values().any(Local::is_captured) {
-            return Ok(());
+            return Ok(false);
         }
         tracing::warn!("one of the agent's tables was dropped; the database must join again");
-        self.remove().map(drop)
+        self.remove().map(|_| true)
     }
 
     pub(crate) fn uninstall_if_installed(&mut self) -> Result<()> {
@@ -186,8 +195,8 @@ impl Replica {
         let own = local
             .triggers
             .iter()
-            .filter(|(name, _)| name.starts_with(PREFIX));
-        own.map(|(name, _)| self.dialect.drop_trigger(&local.table, name))
+            .filter(|trigger| trigger.name.starts_with(PREFIX));
+        own.map(|trigger| self.dialect.drop_trigger(&local.table, &trigger.name))
             .collect()
     }
 }

@@ -23,8 +23,8 @@ impl Replica {
 
     pub(crate) fn found(&mut self, priority: u64) -> Result<Outcome> {
         self.install()?;
-        self.keep_legacy_bytes()?;
-        self.publish(&BTreeSet::new())?;
+        self.note_upgraded()?;
+        self.publish(&BTreeMap::new())?;
         let rows = self.db.query(
             &format!("SELECT seq FROM {} LIMIT 1", self.dialect.own("shadow")),
             &[],

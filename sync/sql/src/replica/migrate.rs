@@ -2,31 +2,45 @@
 //!
 //! Every step starts from the catalog, so a migration that MySQL committed in part can be repeated.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use super::Replica;
 use super::apply::exclusions_differ;
+use super::audit::Trust;
 use super::conflicts::Work;
 use super::delta::Header;
+use super::merge::collision;
+use super::objects::Pass;
 use super::shadow::STAGED;
+use super::{Merge, Replica};
 use crate::engine::{Dialect, Mode, Phase};
 use crate::error::{Code, Error, Result};
 use crate::fragment;
-use crate::schema::{Entry, Epoch, PREFIX, Table, table_id};
+use crate::history::{self, Change, History};
+use crate::schema::{Entry, Epoch, PREFIX, PartKind, Table, table_id};
 use crate::vector::Dot;
 
-/// An older copy of an unreplicated table is never dropped, because the peer may be being wiped.
-const SCRATCH_AGE_MAX: Duration = Duration::from_secs(3600);
+/// What a delta means for the local tables.
+#[derive(Default)]
+pub(super) struct Migration {
+    pub(super) steps: Vec<Step>,
+    /// The tables that a deposed writer has changed in vain, with its epoch of each.
+    pub(super) overruled: BTreeMap<String, Epoch>,
+}
 
 /// The change to one table.
 pub(super) struct Step {
     pub(super) label: String,
+    /// The label under which this node still has the table.
+    pub(super) former: Option<String>,
     /// `None` drops the table.
     pub(super) target: Option<Table>,
     pub(super) epoch: Epoch,
     /// `None` if the target combines concurrent changes, and so is a local write.
     pub(super) dot: Option<Dot>,
+    /// The table's history afterwards, and the part of it that is new here.
+    pub(super) history: History,
+    pub(super) changes: Vec<Change>,
     pub(super) rows: Rows,
     /// Ids up to this one have been used.
     pub(super) last_id: u64,
@@ -41,53 +55,139 @@ pub(super) enum Rows {
     Replace,
 }
 
+impl Step {
+    pub(super) fn to(label: &str, entry: &Entry) -> Self {
+        Self {
+            label: label.to_owned(),
+            former: None,
+            target: entry.table.clone(),
+            epoch: entry.epoch,
+            dot: Some(entry.dot),
+            history: entry.history.clone(),
+            changes: Vec::new(),
+            rows: Rows::Keep,
+            last_id: entry.last_id,
+        }
+    }
+}
+
 impl Replica {
-    pub(super) fn plan_migration(&self, header: &Header) -> Result<Vec<Step>> {
-        let mut steps = Vec::new();
+    pub(super) fn plan_migration(&self, header: &Header, merge: Merge) -> Result<Migration> {
+        let mut migration = Migration::default();
         for (label, theirs) in &header.schema {
-            let (own, local) = (self.schema.get(label), self.local(label));
-            let newer = theirs.epoch > self.head.epoch(label);
-            if self.head.vector.contains(theirs.dot) || theirs.epoch < self.head.epoch(label) {
+            let Some(step) = self.plan_step(header, label, theirs)? else {
                 continue;
-            }
-            let mut step = Step {
-                label: label.clone(),
-                target: theirs.replicated().cloned(),
-                epoch: theirs.epoch,
-                dot: Some(theirs.dot),
-                rows: Rows::Replace,
-                last_id: theirs.last_id,
             };
-            match (&mut step.target, local) {
-                (None, _) if !newer => continue,
-                (Some(_), _) if self.excludes(label) => return Err(exclusions_differ(label)),
-                // A joining table that does not fit has been checked to be empty.
-                (Some(target), Some(local)) if self.head.lineage.is_none() => {
-                    let fits = local.skip.is_none() && local.obstacle(target).is_none();
-                    step.rows = if fits { Rows::Keep } else { Rows::Replace };
-                }
-                (Some(target), Some(local)) if !newer => {
-                    if let Some(own) = own.filter(|own| !header.head.vector.contains(own.dot)) {
-                        target.union(local, own.dot > theirs.dot);
-                        step.dot = step.dot.filter(|_| Some(&*target) == theirs.replicated());
-                    }
-                    if let Some(obstacle) = local.obstacle(target).or_else(|| local.skip.clone()) {
-                        return Err(Error::new(
-                            Code::SchemaConflict,
-                            format!("it differs from a peer's: {obstacle}"),
-                        )
-                        .table(label));
-                    }
-                    step.rows = Rows::Keep;
-                }
-                _ => {}
-            }
-            if let Some(target) = &step.target {
+            if let Some(target) = step.target.as_ref().filter(|_| header.is_foreign) {
                 self.validate(target)?;
             }
-            steps.push(step);
+            let removes = !step.changes.is_empty()
+                || (step.rows == Rows::Replace && self.local(label).is_some());
+            match merge {
+                // It could discard writes that this writer has acknowledged since.
+                Merge::Arbitrate if removes && !header.head.vector.covers(&self.head.vector) => {
+                    return Err(collision().table(label));
+                }
+                Merge::RollBack if removes => {
+                    drop(migration.overruled.insert(step.label, step.epoch))
+                }
+                _ => migration.steps.push(step),
+            }
         }
-        Ok(steps)
+        Ok(migration)
+    }
+
+    fn plan_step(&self, header: &Header, label: &str, theirs: &Entry) -> Result<Option<Step>> {
+        let (seen, epoch) = (&self.head.vector, self.head.epoch(label));
+        if seen.contains(theirs.dot) || theirs.epoch < epoch {
+            return Ok(None);
+        }
+        let mut step = Step {
+            target: theirs.replicated().cloned(),
+            rows: Rows::Replace,
+            ..Step::to(label, theirs)
+        };
+        let Some(target) = theirs.replicated() else {
+            return Ok(Some(step).filter(|_| theirs.epoch > epoch));
+        };
+        if self.excludes(label) {
+            return Err(exclusions_differ(label));
+        }
+        let is_replicated =
+            |label: &str| self.schema.get(label).and_then(Entry::replicated).is_some();
+        let former = theirs
+            .history
+            .unseen(seen)
+            .into_iter()
+            .find_map(|change| match change {
+                Change::RenamedTable(former) if is_replicated(&former) && !is_replicated(label) => {
+                    Some(former)
+                }
+                _ => None,
+            });
+        let local = self.local(label).or_else(|| self.local(former.as_ref()?));
+        match local {
+            // A joining table that does not fit has been checked to be empty.
+            Some(local) if self.head.lineage.is_none() => {
+                let fits = local.skip.is_none() && local.obstacle(target).is_none();
+                step.rows = if fits { Rows::Keep } else { Rows::Replace };
+            }
+            Some(local) if theirs.epoch == epoch || former.is_some() => {
+                (step.rows, step.former) = (Rows::Keep, former);
+                self.combine(&mut step, local, theirs, header)
+                    .map_err(|cause| {
+                        let message = format!("it differs from a peer's: {cause}");
+                        Error::new(Code::SchemaConflict, message).table(label)
+                    })?;
+            }
+            _ => {}
+        }
+        Ok(Some(step))
+    }
+
+    /// Adds to a step what this node has changed at the same time. The error says what conflicts.
+    fn combine(
+        &self,
+        step: &mut Step,
+        local: &Table,
+        theirs: &Entry,
+        header: &Header,
+    ) -> Result<(), String> {
+        let (Some(table), sender) = (theirs.replicated(), &header.head.vector) else {
+            return Ok(());
+        };
+        let own = self.schema.get(step.former.as_ref().unwrap_or(&step.label));
+        step.history = own.map(|own| own.history.clone()).unwrap_or_default();
+        step.changes = theirs.history.unseen(&self.head.vector);
+        let own_changes = step.history.unseen(sender);
+        step.history.merge(&theirs.history, &self.head.vector);
+        if let Some(clash) = history::clash((local, &own_changes), (table, &step.changes)) {
+            return Err(clash);
+        }
+        let base = history::replayed(local, &step.changes, table);
+        let mut target = history::replayed(table, &own_changes, local);
+        if let Some(own) = own.filter(|own| !sender.contains(own.dot)) {
+            target.union(&base, own.dot > theirs.dot);
+            step.dot = step.dot.filter(|_| target == *table);
+        }
+        let obstacle = base
+            .obstacle(&target)
+            .or_else(|| local.skip.clone().map(String::from));
+        step.target = Some(target);
+        obstacle.map_or(Ok(()), Err)
+    }
+
+    /// Has the next inspection replace these tables everywhere with this node's.
+    pub(super) fn overrule(&mut self, tables: &BTreeMap<String, Epoch>) -> Result<()> {
+        if tables.is_empty() {
+            return Ok(());
+        }
+        for (label, epoch) in tables {
+            let entry = self.schema.entry(label.clone()).or_default();
+            (entry.epoch, entry.is_overruled) = (*epoch, true);
+        }
+        self.inspected = false;
+        self.save_schema()
     }
 
     /// Checks every fragment of a peer's table that the local table does not already have.
@@ -125,14 +225,23 @@ impl Replica {
     pub(super) fn prepare_migration(
         &mut self,
         steps: &[Step],
+        with_extensions: bool,
     ) -> Result<Option<std::path::PathBuf>> {
-        for table in steps.iter().filter_map(|step| step.target.as_ref()) {
-            self.ddl(&self.db.prerequisites(table))
-                .map_err(|error| error.table(&table.label()))?;
+        for step in steps {
+            let Some(mut table) = step.target.clone() else {
+                continue;
+            };
+            table.extensions.retain(|_| with_extensions);
+            let local = self.local(step.former.as_ref().unwrap_or(&step.label));
+            let relabel = local.map(|local| self.db.rename_labels(local, &table, &step.changes));
+            self.ddl(&[relabel.unwrap_or_default(), self.db.prerequisites(&table)].concat())
+                .map_err(|error| error.table(&step.label))?;
         }
+        let is_renamed =
+            |label: &String| steps.iter().any(|step| step.former.as_ref() == Some(label));
         let replaced: Vec<_> = steps
             .iter()
-            .filter(|step| step.rows != Rows::Keep)
+            .filter(|step| step.rows != Rows::Keep && !is_renamed(&step.label))
             .map(|step| &step.label)
             .collect();
         if replaced.is_empty() {
@@ -143,16 +252,45 @@ impl Replica {
     }
 
     /// Makes the tables ready for the rows. Adds a step for each table that loses a foreign key on the way.
-    pub(super) fn expand(&mut self, steps: &mut Vec<Step>, work: &mut Work) -> Result<()> {
+    pub(super) fn expand(
+        &mut self,
+        steps: &mut Vec<Step>,
+        work: &mut Work,
+        has_all_rows: bool,
+    ) -> Result<()> {
         if steps.is_empty() {
             return Ok(());
         }
-        for step in steps.iter().filter(|step| step.rows != Rows::Keep) {
-            self.tables.remove(&table_id(&step.label));
+        let before = self.catalog.tables.clone();
+        for step in steps.iter() {
+            self.rename_table(step)
+                .map_err(|error| error.table(&step.label))?;
+            self.schema.entry(step.label.clone()).or_default().history = step.history.clone();
+        }
+        self.index_tables();
+        for step in steps.iter() {
+            // MySQL may have committed a part of the step before.
+            match self
+                .local(&step.label)
+                .filter(|_| step.rows == Rows::Keep)
+                .cloned()
+            {
+                Some(local) => self.tables.insert(local.id(), Arc::new(local)),
+                None => self.tables.remove(&table_id(&step.label)),
+            };
         }
         self.drain()?;
+        for step in steps.iter_mut() {
+            let old = self.schema.get(&step.label).and_then(Entry::replicated);
+            if let Some(old) = old.filter(|_| step.changes.iter().any(Change::discards)) {
+                self.save_records(&old.clone())?;
+            }
+            self.reshape(step, has_all_rows)
+                .map_err(|error| error.table(&step.label))?;
+        }
+        self.read_catalog()?;
         // All drops come first, as MySQL refuses a table whose type differs from an old child's.
-        let (before, mut statements) = (self.catalog.tables.clone(), Vec::new());
+        let mut statements = Vec::new();
         for step in steps.iter_mut() {
             statements.push(
                 self.make_way(step)
@@ -172,7 +310,14 @@ impl Replica {
                 .get(&step.label)
                 .filter(|local| local.table.skip.is_none());
             let local = local.ok_or_else(|| exclusions_differ(&step.label))?.clone();
-            if !local.is_captured() {
+            // The triggers name the key's columns.
+            let old = self.schema.get(&step.label).and_then(Entry::replicated);
+            let is_rekeyed =
+                step.rows == Rows::Keep && old.is_some_and(|old| old.key != target.key);
+            if is_rekeyed {
+                self.head.unchecked.insert(step.label.clone(), Trust::All);
+            }
+            if is_rekeyed || !local.is_captured() {
                 self.ddl(&self.trigger_statements(&local))
                     .map_err(|error| error.table(&step.label))?;
             }
@@ -197,7 +342,10 @@ impl Replica {
             && self.head.lineage.is_some()
             && self.head.migrating.is_some()
             && !work.fails_on_collision
-            && steps.iter().all(|step| step.rows == Rows::Keep)
+            && steps
+                .iter()
+                .all(|step| step.rows == Rows::Keep && step.changes.is_empty())
+            && !self.lacks_objects()
             && steps.iter().any(is_widened)
         {
             self.commit()?;
@@ -216,31 +364,23 @@ impl Replica {
                 _ => self.forget_table(id)?,
             }
         }
-        for (label, old) in before {
-            let detached = self
-                .local(&label)
-                .is_some_and(|now| now.parts.len() < old.table.parts.len());
-            if detached && steps.iter().all(|step| step.label != label) {
-                let (epoch, dot) = (
-                    self.head.epoch(&label),
-                    self.schema.get(&label).map(|entry| entry.dot),
-                );
-                if dot.is_some()
-                    && old
-                        .table
-                        .foreign_keys
-                        .iter()
-                        .all(|key| self.local(&key.parent).is_some())
-                {
-                    steps.push(Step {
-                        label,
-                        target: Some(old.table),
-                        epoch,
-                        dot,
-                        rows: Rows::Keep,
-                        last_id: 0,
-                    });
-                }
+        let references = |table: &Table| {
+            table
+                .parts
+                .iter()
+                .filter(|part| part.kind == PartKind::ForeignKey)
+                .count()
+        };
+        for (label, entry) in &self.schema {
+            if let Some((old, now)) = entry.table.as_ref().zip(self.local(label))
+                && references(now) < references(old)
+                && old
+                    .foreign_keys
+                    .iter()
+                    .all(|key| self.local(&key.parent).is_some())
+                && steps.iter().all(|step| step.label != *label)
+            {
+                steps.push(Step::to(label, entry));
             }
         }
         Ok(())
@@ -275,7 +415,10 @@ impl Replica {
                     }
                     return Ok(alter);
                 }
-                create.extend(local.app_triggers().map(|(_, sql)| sql.clone()));
+                let triggers = local
+                    .app_triggers()
+                    .filter(|trigger| !self.is_copied(&trigger.name));
+                create.extend(triggers.map(|trigger| trigger.sql.clone()));
             }
         }
         if step.rows == Rows::Keep {
@@ -287,6 +430,7 @@ impl Replica {
     }
 
     pub(super) fn drop_table(&mut self, table: &Table) -> Result<()> {
+        self.drop_dependents(&table.name)?;
         let mut statements = self.db.detach(table)?;
         statements.push(format!("DROP TABLE {}", self.dialect.table(table)));
         self.ddl(&statements)
@@ -294,15 +438,16 @@ impl Replica {
 
     /// Completes the tables once the rows are in, and records the new schema.
     pub(super) fn constrain(&mut self, steps: &[Step]) -> Result<()> {
-        if steps.is_empty() {
-            return Ok(());
-        }
         self.complete_tables(
             &steps
                 .iter()
                 .filter_map(|step| step.target.as_ref())
                 .collect::<Vec<_>>(),
         )?;
+        if !steps.is_empty() {
+            self.restore_objects();
+        }
+        self.follow_objects(Pass::AfterRows)?;
         for step in steps {
             let local = self.catalog.tables.get(&step.label).cloned();
             let old = self
@@ -327,6 +472,8 @@ impl Replica {
                     dot,
                     table,
                     storage: storage.unwrap_or_default(),
+                    history: step.history.clone(),
+                    is_overruled: false,
                 },
             );
         }
@@ -351,6 +498,7 @@ impl Replica {
     pub(super) fn create_tables<'t>(
         &mut self,
         tables: impl IntoIterator<Item = &'t Table>,
+        is_foreign: bool,
     ) -> Result<()> {
         let missing: Vec<_> = tables
             .into_iter()
@@ -360,7 +508,9 @@ impl Replica {
             return Ok(());
         }
         for table in &missing {
-            self.validate(table)?;
+            if is_foreign {
+                self.validate(table)?;
+            }
             self.ddl(&self.db.prerequisites(table))?;
         }
         self.transaction(Mode::Apply, |this| {
@@ -371,97 +521,5 @@ impl Replica {
             this.read_catalog()?;
             this.complete_tables(&missing)
         })
-    }
-
-    /// Creates and drops unreplicated tables like a peer. They are recorded under the peer's dot,
-    /// because a change of this node's own would bring a dropped table back to the peer.
-    pub(super) fn follow_node_local_tables(
-        &mut self,
-        header: &Header,
-        is_joining: bool,
-    ) -> Result<()> {
-        let missing: Vec<_> = header
-            .schema
-            .keys()
-            .filter(|label| self.local(label).is_none())
-            .collect();
-        self.create_node_local_tables(header);
-        let mut followed: Vec<_> = missing
-            .into_iter()
-            .filter(|label| self.local(label).is_some())
-            .collect();
-        self.scratch
-            .retain(|_, created| created.elapsed() < SCRATCH_AGE_MAX);
-        if !is_joining {
-            self.scratch.extend(
-                followed
-                    .iter()
-                    .map(|label| ((*label).clone(), Instant::now())),
-            );
-        }
-        for (label, theirs) in &header.schema {
-            let is_seen = self
-                .schema
-                .get(label)
-                .is_some_and(|own| header.head.vector.contains(own.dot));
-            if let Some(table) = self
-                .local(label)
-                .filter(|table| table.skip.is_some())
-                .cloned()
-                && theirs.table.is_none()
-                && is_seen
-                && self.scratch.contains_key(label)
-                && !self.excludes(label)
-                && self.count_rows(&table)? == 0
-            {
-                self.ddl(&[format!("DROP TABLE {}", self.dialect.table(&table))])?;
-                followed.push(label);
-            }
-        }
-        if followed.is_empty() {
-            return Ok(());
-        }
-        self.read_catalog()?;
-        self.transaction(Mode::Capture, |this| {
-            for label in followed {
-                let local = this.catalog.tables.get(label).cloned();
-                if local
-                    .as_ref()
-                    .is_none_or(|local| local.table.skip.is_some())
-                {
-                    let (table, storage) = local.map(|local| (local.table, local.storage)).unzip();
-                    let entry = Entry {
-                        table,
-                        storage: storage.unwrap_or_default(),
-                        epoch: this.head.epoch(label),
-                        ..header.schema[label].clone()
-                    };
-                    this.schema.insert(label.clone(), entry);
-                }
-            }
-            this.save_schema()
-        })
-    }
-
-    /// The application needs its unreplicated tables on every node. A failure must not stop replication.
-    pub(super) fn create_node_local_tables(&mut self, header: &Header) {
-        for table in header
-            .schema
-            .values()
-            .filter_map(|entry| entry.table.as_ref())
-        {
-            // A copy must not turn out replicable, as that of a partitioned table would.
-            let stays_local = table.key.is_empty()
-                || table.options.contains("ENGINE=MyISAM")
-                || table
-                    .skip
-                    .as_ref()
-                    .is_some_and(|reason| reason.contains(" type "));
-            if (stays_local || self.excludes(&table.label()))
-                && let Err(error) = self.create_tables([table])
-            {
-                tracing::warn!(%error, "could not create an unreplicated table; create it on this node");
-            }
-        }
     }
 }

@@ -11,17 +11,24 @@ mod clashes;
 mod conflicts;
 mod counters;
 mod delta;
+mod follow;
 mod inspect;
 mod install;
 mod join;
 mod merge;
 mod migrate;
+mod node_local;
+mod objects;
 mod overwritten;
 mod progress;
+mod publish;
 mod recent;
+mod rejoin;
+mod reshape;
 mod resolve;
 mod restore;
 mod rows;
+mod saved;
 mod shadow;
 mod upkeep;
 
@@ -39,17 +46,19 @@ pub(crate) use changes::read_table;
 pub use changes::{RowChange, RowChanges, TableCursor};
 pub use clashes::Clash;
 pub(crate) use delta::{Delta, Digests, export};
+pub(crate) use follow::{Policy, WriterTables};
 pub use install::{Plan, plan, uninstall};
 pub(crate) use merge::Merge;
 pub(crate) use overwritten::Journal;
 pub use overwritten::{Loss, Overwritten};
 pub(crate) use recent::Recent;
+pub(crate) use rejoin::Former;
 pub use resolve::{Conflict, Conflicts, Resolution};
 
-use crate::engine::{self, Dialect, Engine, Mode, Sql};
+use crate::engine::{self, Attempt, Dialect, Engine, Mode, Sql};
 use crate::error::{Code, Error, Result};
 use crate::record::Stamp;
-use crate::schema::{Catalog, Epoch, Schema, Table};
+use crate::schema::{Catalog, Epoch, Schema, Table, table_id};
 use crate::spool::{Pages, Spool};
 use crate::value::Value;
 use crate::vector::{Dot, Vector};
@@ -74,6 +83,11 @@ pub(crate) struct Replica {
     schema: Schema,
     /// The replicated tables by id.
     tables: BTreeMap<u64, Arc<Table>>,
+    /// The id of each renamed table, by its former id.
+    renamed: BTreeMap<u64, u64>,
+    objects: objects::Objects,
+    pub(crate) policy: Policy,
+    unrest: Option<follow::Unrest>,
     pub(crate) catalog: Catalog,
     fingerprint: String,
     /// Whether the schema has been reconciled with `catalog`.
@@ -124,14 +138,20 @@ pub(crate) struct Head {
     checkpoint: (u64, Vector),
     /// A summary of the schema: its dots, its epochs above zero, and the tables not replicated.
     schema_dots: Vector,
-    epochs: BTreeMap<String, Epoch>,
+    pub(crate) epochs: BTreeMap<String, Epoch>,
     skipped: BTreeSet<String>,
     /// The vector of a delta whose schema change has been committed in part.
     pub(crate) migrating: Option<Vector>,
     drifted: BTreeSet<String>,
+    /// The tables whose rows a migration may have changed, with the differences that are to be captured.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    unchecked: BTreeMap<String, audit::Trust>,
+    /// The objects of a linked cluster.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    unlinked_objects: BTreeSet<String>,
     counters: counters::Counters,
-    /// No agent of the cluster is too old for the bytes of a value in a legacy character set.
-    keeps_legacy_bytes: bool,
+    /// Every agent of the cluster knows histories, objects and the bytes of legacy character sets.
+    is_upgraded: bool,
 }
 
 /// Identifies a history. Databases of different lineages never merge: the lower rank must rejoin.
@@ -200,6 +220,10 @@ impl Replica {
             stored: Default::default(),
             schema: Schema::new(),
             tables: BTreeMap::new(),
+            renamed: BTreeMap::new(),
+            objects: Default::default(),
+            policy: Policy::default(),
+            unrest: None,
             catalog: Catalog::default(),
             fingerprint: String::new(),
             inspected: false,
@@ -268,22 +292,23 @@ impl Replica {
         })
     }
 
-    /// Declares that every agent can apply the bytes of a value in a legacy character set.
-    pub(crate) fn keep_legacy_bytes(&mut self) -> Result<()> {
-        if self.head.keeps_legacy_bytes || self.dialect != Dialect::Mysql {
+    /// Declares that the cluster has no agent of an older version.
+    pub(crate) fn note_upgraded(&mut self) -> Result<()> {
+        if self.head.is_upgraded {
             return Ok(());
         }
         self.transaction(Mode::Capture, |this| {
-            this.head.keeps_legacy_bytes = true;
+            (this.head.is_upgraded, this.inspected) = (true, false);
             Ok(())
         })
     }
 
     fn reload(&mut self) -> Result<()> {
-        (self.stored, self.schema) = Default::default();
+        (self.stored, self.schema, self.objects.registers) = Default::default();
         if self.db.is_installed()? {
             self.stored = Head::read(&mut *self.db, self.dialect)?;
             (self.schema, self.installation) = read_state(&mut *self.db, self.dialect, "schema")?;
+            self.objects.registers = read_state(&mut *self.db, self.dialect, "objects")?.0;
         }
         self.head = self.stored.0.clone();
         *lock(&self.recent) = Recent::default();
@@ -297,6 +322,27 @@ impl Replica {
         self.tables = tables
             .map(|table| (table.id(), Arc::new(table.clone())))
             .collect();
+        self.renamed.clear();
+        for (label, entry) in &self.schema {
+            let former = entry.history.former_labels().map(|label| table_id(label));
+            let former = former.filter(|id| !self.tables.contains_key(id));
+            self.renamed.extend(former.map(|id| (id, table_id(label))));
+        }
+    }
+
+    /// The replicated table that has this id, or had it before a rename.
+    fn table(&self, id: u64) -> Option<&Arc<Table>> {
+        self.tables
+            .get(&id)
+            .or_else(|| self.tables.get(self.renamed.get(&id)?))
+    }
+
+    /// The columns whose values a record may have under a former name, as old and new id.
+    fn moved_cells(&self, table: &Table) -> Vec<(u32, u32)> {
+        let entry = self.schema.get(&table.label());
+        entry
+            .map(|entry| entry.history.moved_cells(table))
+            .unwrap_or_default()
     }
 
     /// Runs `work` in a transaction. After a failure, the state is again what the database holds.
@@ -348,7 +394,9 @@ impl Replica {
         // SQLite may have rolled back by itself. A broken connection fails in `reload`.
         let _ = self.db.batch("ROLLBACK");
         let revision = self.stored.1;
-        if self.reload().is_ok() && self.stored.1 == revision {
+        // What a database held before it lost the agent's tables is needed to join again.
+        let is_intact = self.stored.0.lineage.is_none() || self.db.is_installed() == Ok(true);
+        if is_intact && self.reload().is_ok() && self.stored.1 == revision {
             Ok(())
         } else {
             Err(replaced())
@@ -387,15 +435,42 @@ impl Replica {
                 self.head.skipped.insert(label.clone());
             }
         }
+        for register in self.objects.registers.values() {
+            self.head.schema_dots.insert(register.dot);
+        }
         self.index_tables();
         let mut sql = self.dialect.sql(format!(
             "UPDATE {} SET content = ",
             self.dialect.own("state")
         ));
         sql.bind(Value::blob(&serde_json::to_vec(&self.schema)?));
-        self.db
-            .execute(sql.push(" WHERE name = 'schema'"))
-            .map(drop)
+        self.db.execute(sql.push(" WHERE name = 'schema'"))?;
+        let objects = Value::blob(&serde_json::to_vec(&self.objects.registers)?);
+        self.upsert(
+            "state",
+            "name",
+            &["content"],
+            &[vec!["objects".into(), 0.into(), objects]],
+        )
+    }
+
+    /// Like [`Replica::ddl`], but a refusal is returned and leaves the transaction usable.
+    fn try_ddl(&mut self, statements: &[String]) -> Result<Option<Error>> {
+        if statements.is_empty() {
+            return Ok(None);
+        }
+        let Attempt { begin, undo, end } = self.db.attempt();
+        let all = [begin, statements.to_vec(), end].concat();
+        let Err(error) = self.ddl(&all) else {
+            return Ok(None);
+        };
+        if error.code != Code::Connection {
+            self.db.batch(&undo)?;
+        }
+        match error.code {
+            Code::Busy | Code::Connection | Code::Full | Code::ReadOnly => Err(error),
+            _ => Ok(Some(error)),
+        }
     }
 
     /// Runs DDL, with the installation credentials where no transaction ties it to this connection.
@@ -408,8 +483,8 @@ impl Replica {
         (self.fingerprint, self.inspected) = (String::new(), false);
         if let Some(mode) = self.mode.filter(|_| self.dialect == Dialect::Mysql) {
             self.commit()?;
-            self.ddl(statements)?;
-            return self.begin(mode);
+            let result = self.ddl(statements);
+            return self.begin(mode).and(result);
         }
         let url = self
             .config

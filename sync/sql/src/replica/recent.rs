@@ -9,7 +9,7 @@ use super::delta::Header;
 use super::shadow::table_of;
 use crate::Config;
 use crate::error::Result;
-use crate::schema::Schema;
+
 use crate::value::Value;
 use crate::vector::{Dot, Vector};
 
@@ -71,7 +71,7 @@ impl Recent {
                 .rev()
                 .flat_map(|(_, written)| &written.records),
         );
-        let mut delta = Header::start(config, self.head.clone(), Schema::new())?;
+        let mut delta = Header::new(config, self.head.clone()).start(config)?;
         for (id, (dot, record)) in records
             .into_iter()
             .filter(|(_, (dot, _))| !base.contains(*dot))

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::conflicts::OnConflict;
 use super::migrate::{Rows, Step};
+use super::objects::Pass;
 use super::shadow::STAGED;
 use super::{Delta, Merge, Outcome, Replica, now_micros};
 use crate::engine::Mode;
@@ -14,6 +15,7 @@ use crate::value::Key;
 impl Replica {
     /// Writes the rows of a backup in one transaction, and creates the tables that are missing.
     pub(crate) fn restore(&mut self, mut backup: Delta, delete_newer: bool) -> Result<Outcome> {
+        backup.header.is_foreign = true;
         self.inspect()?;
         let tables = backup.header.schema.values().filter_map(Entry::replicated);
         let tables: Vec<_> = tables
@@ -25,10 +27,11 @@ impl Replica {
                 parts: Vec::new(),
                 ..table.clone()
             };
-            if let Some(obstacle) = self
-                .local(&table.label())
-                .and_then(|local| columns.obstacle(local).or_else(|| local.skip.clone()))
-            {
+            if let Some(obstacle) = self.local(&table.label()).and_then(|local| {
+                columns
+                    .obstacle(local)
+                    .or_else(|| local.skip.clone().map(String::from))
+            }) {
                 let error = Error::new(
                     Code::SchemaConflict,
                     format!("since the backup, {obstacle}"),
@@ -47,7 +50,7 @@ impl Replica {
             .clone()
             .without_resets(&self.head.counters);
         self.follow_sequences(&counters)?;
-        self.create_tables(&tables)?;
+        self.create_tables(&tables, true)?;
         self.create_node_local_tables(&backup.header);
         self.inspect()?;
         self.transaction(Mode::Apply, |this| {
@@ -122,12 +125,8 @@ impl Replica {
         })?;
         self.index_tables();
         let step = |(label, entry): (&String, &Entry)| Step {
-            label: label.clone(),
-            target: entry.table.clone(),
-            epoch: entry.epoch,
-            dot: Some(entry.dot),
             rows: Rows::Refill,
-            last_id: entry.last_id,
+            ..Step::to(label, entry)
         };
         let mut steps: Vec<_> = self
             .schema
@@ -135,11 +134,13 @@ impl Replica {
             .filter(|(label, _)| tables.contains(*label))
             .map(step)
             .collect();
-        let saved = self.prepare_migration(&steps)?;
+        let saved = self.prepare_migration(&steps, false)?;
         self.transaction(Mode::Apply, |this| {
             // A write made while a row was missing may have taken its unique key.
             let mut work = this.work(OnConflict::Withhold);
-            this.expand(&mut steps, &mut work)?;
+            this.restore_objects();
+            this.follow_objects(Pass::BeforeTables)?;
+            this.expand(&mut steps, &mut work, true)?;
             this.settle(&mut work)?;
             this.constrain(&steps)?;
             this.head.drifted.clear();

@@ -1,11 +1,8 @@
 //! Reading and writing the application's rows, in pages of bounded size.
 
 use std::collections::BTreeMap;
-use std::io::{BufWriter, Seek, Write};
-use std::ops::Range;
-use std::path::PathBuf;
 
-use serde_json::json;
+use std::ops::Range;
 
 use super::shadow::{Shadow, record_id};
 use super::{Replica, grouped};
@@ -179,6 +176,11 @@ impl Replica {
             &[],
         );
         Ok(count.map_err(|error| error.table(&table.label()))?.number())
+    }
+
+    pub(super) fn has_rows(&mut self, table: &Table) -> Result<bool> {
+        let sql = format!("SELECT 1 FROM {} LIMIT 1", self.dialect.table(table));
+        Ok(!self.db.query(&sql, &[])?.is_empty())
     }
 
     /// Deletes the rows with these keys, or all of them.
@@ -362,70 +364,5 @@ impl Replica {
             .table(label)),
             None => Ok(()),
         }
-    }
-
-    /// Saves the triggers, the withheld rows and optionally all rows of tables to a private JSON Lines file.
-    /// The file is named after its content, so a retry does not add another.
-    pub(super) fn save_tables<'l>(
-        &mut self,
-        labels: impl IntoIterator<Item = &'l String>,
-        with_rows: bool,
-    ) -> Result<Option<PathBuf>> {
-        let mut file = BufWriter::new(tempfile::NamedTempFile::new_in(&self.config.directory)?);
-        let mut hasher = blake3::Hasher::new();
-        for label in labels {
-            let mut line = |field: &str, value: serde_json::Value| -> Result<()> {
-                let line = format!("{}\n", json!({ "table": label, field: value }));
-                hasher.update(line.as_bytes());
-                Ok(file.write_all(line.as_bytes())?)
-            };
-            if let Some(local) = self.catalog.tables.get(label).filter(|_| with_rows) {
-                local
-                    .app_triggers()
-                    .try_for_each(|(_, sql)| line("trigger", json!(sql)))?;
-                let columns: Vec<_> = local.table.stored().collect();
-                let sql = self.dialect.select(&local.table, &columns).text + "1=1";
-                self.db.stream(&sql, &[], &mut |values| {
-                    line(
-                        "row",
-                        columns
-                            .iter()
-                            .zip(values)
-                            .map(|(column, value)| (&column.name, value.json()))
-                            .collect(),
-                    )
-                })?;
-            }
-            if let Some(table) = self
-                .schema
-                .get(label)
-                .and_then(|entry| entry.replicated())
-                .cloned()
-            {
-                self.records(table.id(), None, "", |record| {
-                    let mut withheld = record
-                        .instances
-                        .iter()
-                        .filter(|instance| instance.withheld.is_some());
-                    withheld.try_for_each(|instance| {
-                        line("withheld", row_json(&table, &instance.row()))
-                    })
-                })?;
-            }
-        }
-        if file.stream_position()? == 0 {
-            return Ok(None);
-        }
-        let file = file.into_inner().map_err(|error| error.into_error())?;
-        let path = self
-            .config
-            .directory
-            .join(format!("rows-{}.jsonl", &hasher.finalize().to_hex()[..16]));
-        file.persist(&path)
-            .map_err(|error| error.error)?
-            .sync_all()?;
-        std::fs::File::open(&self.config.directory)?.sync_all()?;
-        tracing::info!(file = %path.display(), "saved rows before replacing them");
-        Ok(Some(path))
     }
 }

@@ -283,6 +283,48 @@ impl Replica {
             .map(drop)
     }
 
+    pub(super) fn count_records(&mut self, table: &Table) -> Result<u64> {
+        let shadow = self.dialect.own("shadow");
+        let mut sql = self.dialect.sql(format!(
+            "SELECT COUNT(*) FROM {shadow} WHERE state = {LIVE} AND "
+        ));
+        range(&mut sql, "id", &prefix(table.id()), &[]);
+        Ok(self.db.scalar(&sql.text, &sql.params)?.number())
+    }
+
+    /// Moves the records of a renamed table. With a dot, they are a local write.
+    pub(super) fn move_records(
+        &mut self,
+        old: &Table,
+        new: &Table,
+        dot: Option<Dot>,
+    ) -> Result<()> {
+        let (mut ids, none) = (self.spool(), Record::default());
+        self.records(old.id(), None, "", |record| {
+            ids.push(&record_id(old.id(), &record.key))
+        })?;
+        let mut ids = ids.pages()?;
+        while let Some(page) = ids.page::<Vec<u8>>()? {
+            self.in_portions(
+                &page,
+                |this, ids| this.shadows(ids.iter().cloned()),
+                |this, shadows| {
+                    let moved = |shadow: Shadow| {
+                        (
+                            &none,
+                            Shadow {
+                                dot: dot.unwrap_or(shadow.dot),
+                                ..shadow
+                            },
+                        )
+                    };
+                    this.store(new, &Vec::from_iter(shadows.into_values().map(moved)))
+                },
+            )?;
+        }
+        self.forget_table(old.id())
+    }
+
     /// Marks every row of a table that has just been emptied as staged.
     pub(super) fn stage_table(&mut self, table: u64) -> Result<()> {
         let mut sql = self.dialect.sql(format!(
@@ -332,7 +374,7 @@ impl Replica {
         self.upsert("links", "link", &["link"], &rows)
     }
 
-    fn upsert(
+    pub(super) fn upsert(
         &mut self,
         table: &str,
         key: &str,

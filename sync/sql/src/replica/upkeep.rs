@@ -61,7 +61,7 @@ impl Replica {
         }
         if let Some(name) = self
             .catalog
-            .objects
+            .object_names
             .iter()
             .find(|name| name.starts_with("sequence "))
         {

@@ -16,9 +16,6 @@ fn settle(nodes: &mut [Node]) {
 }
 
 pub(super) fn pragmas_follow(server: &Server) {
-    if server.dialect != Dialect::Sqlite {
-        return;
-    }
     let mut nodes = server.cluster("PRAGMA user_version = 2; PRAGMA application_id = -7");
     let sql = "SELECT * FROM pragma_user_version, pragma_application_id";
     assert_eq!(nodes[2].query(sql), "2,-7");
@@ -34,9 +31,6 @@ pub(super) fn pragmas_follow(server: &Server) {
 }
 
 pub(super) fn sequences_follow(server: &Server) {
-    if server.dialect != Dialect::Postgres && !server.is_mariadb() {
-        return;
-    }
     let next = |node: &mut Node, name: &str| {
         let quote = server.pick("", "'", "");
         node.query(&format!("SELECT nextval({quote}{name}{quote})"))

@@ -2,12 +2,8 @@
 
 use super::lab::{Server, converge, pull};
 use crate::Code;
-use crate::engine::Dialect;
 
 pub(super) fn unprintable_labels_and_defaults_are_copied(server: &Server) {
-    if server.dialect != Dialect::Mysql {
-        return;
-    }
     let mut nodes = server.cluster(
         "CREATE TABLE t (id AUTO, e ENUM('?', '👍', '👎') NOT NULL DEFAULT '👎', s SET('a', 'b', '🙂'), v VARCHAR(8) NOT NULL DEFAULT '🙂?',
         plain VARCHAR(8) DEFAULT 'a?', b VARBINARY(4) DEFAULT x'ff00', l VARCHAR(4) CHARACTER SET cp1251 DEFAULT x'98') COLLATE utf8mb4_bin",
@@ -32,9 +28,6 @@ pub(super) fn unprintable_labels_and_defaults_are_copied(server: &Server) {
 }
 
 pub(super) fn encryption_covers_copies_and_the_shadow(server: &Server) {
-    if !server.is_mariadb() {
-        return;
-    }
     let create = "CREATE TABLE cards (id AUTO, n INT)";
     let options = "encrypted=yes encryption_key_id=2";
     for (first, later) in [
@@ -53,9 +46,6 @@ pub(super) fn encryption_covers_copies_and_the_shadow(server: &Server) {
 }
 
 pub(super) fn an_identity_outside_the_key_is_updated(server: &Server) {
-    if server.dialect != Dialect::Postgres {
-        return;
-    }
     let mut nodes = server.cluster("CREATE TABLE t (id INT PRIMARY KEY, revision INT GENERATED ALWAYS AS IDENTITY); INSERT INTO t VALUES (1)");
     for at in 0..2 {
         nodes[at].sql("UPDATE t SET revision = DEFAULT");
@@ -65,9 +55,6 @@ pub(super) fn an_identity_outside_the_key_is_updated(server: &Server) {
 }
 
 pub(super) fn create_statements_keep_their_wording(server: &Server) {
-    if server.dialect != Dialect::Sqlite {
-        return;
-    }
     let mut nodes = server.cluster(
         "CREATE TABLE `note` (\n  `id` INTEGER PRIMARY KEY, -- it's the key\n  [title] TEXT NULL, 'body' TEXT, n INT, UNIQUE (n)) strict;
         create index `by_title` on Note(title desc) where n > 0",

@@ -19,6 +19,7 @@ use crate::{Config, Conflict};
 
 pub(super) struct Server {
     pub(super) dialect: Dialect,
+    is_mariadb: bool,
     directory: TempDir,
     process: Option<Child>,
     url: String,
@@ -53,11 +54,28 @@ pub(crate) fn config(url: &str, directory: &Path) -> Config {
 }
 
 impl Server {
-    pub(super) fn start(dialect: Dialect) -> Self {
+    pub(super) fn mysql() -> Self {
+        Self::start(Dialect::Mysql, std::env::var_os("MYSQLD").is_none())
+    }
+
+    pub(super) fn mariadb() -> Self {
+        Self::start(Dialect::Mysql, true)
+    }
+
+    pub(super) fn postgres() -> Self {
+        Self::start(Dialect::Postgres, false)
+    }
+
+    pub(super) fn sqlite() -> Self {
+        Self::start(Dialect::Sqlite, false)
+    }
+
+    fn start(dialect: Dialect, is_mariadb: bool) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let url = format!("sqlite:{}", directory.path().display());
         let mut server = Self {
             dialect,
+            is_mariadb,
             directory,
             process: None,
             url,
@@ -123,7 +141,7 @@ impl Server {
     }
 
     pub(super) fn is_mariadb(&self) -> bool {
-        self.dialect == Dialect::Mysql && std::env::var_os("MYSQLD").is_none()
+        self.is_mariadb
     }
 
     /// The variant for MySQL, PostgreSQL or SQLite.
@@ -172,6 +190,69 @@ impl Server {
         nodes
     }
 
+    /// Like [`Server::cluster`], but they follow migrations. The first is the writer.
+    #[track_caller]
+    pub(super) fn following(&self, sql: &str) -> [Node; 3] {
+        let mut nodes = self.cluster(sql);
+        for (index, node) in nodes.iter_mut().enumerate() {
+            node.replica.policy.follows = true;
+            node.replica.policy.writer = (index > 0).then(Default::default);
+        }
+        nodes
+    }
+
+    /// The application's schema according to the engine's own tool, in sorted lines.
+    pub(super) fn schema_dump(&self, node: &Node) -> Vec<String> {
+        let url = &node.config.url;
+        let (port, name) = (url.port.to_string(), url.name.as_str());
+        let text = match self.dialect {
+            Dialect::Mysql => output(
+                "mariadb-dump",
+                &[
+                    "--no-defaults",
+                    "-h127.0.0.1",
+                    "-uroot",
+                    "-P",
+                    &port,
+                    "--no-data",
+                    "--routines",
+                    "--compact",
+                    name,
+                ],
+            ),
+            Dialect::Postgres => output(
+                "pg_dump",
+                &[
+                    "-h127.0.0.1",
+                    "-Upostgres",
+                    "-p",
+                    &port,
+                    "--schema-only",
+                    name,
+                ],
+            ),
+            Dialect::Sqlite => {
+                let rows = engine::connect(url)
+                    .unwrap()
+                    .query("SELECT sql FROM sqlite_master", &[]);
+                joined(rows.unwrap().concat(), "\n", |sql| sql.text())
+            }
+        };
+        let is_own = |line: &&str| {
+            line.contains("_basic_agent")
+                || line.starts_with(['\\', '-'])
+                || line.contains("AUTO_INCREMENT=")
+        };
+        let mut lines: Vec<_> = text
+            .lines()
+            .filter(|line| !is_own(line))
+            .map(|line| line.replace(name, ""))
+            .collect();
+        lines.sort();
+        lines.dedup();
+        lines
+    }
+
     fn admin(&self) -> Result<Box<dyn Engine>> {
         engine::connect(&format!("{}/{}", self.url, self.dialect.as_str()).parse()?)
     }
@@ -188,6 +269,16 @@ impl Drop for Server {
             process.wait().unwrap();
         }
     }
+}
+
+fn output(program: &str, arguments: &[&str]) -> String {
+    let output = Command::new(program)
+        .args(arguments)
+        .stderr(Stdio::inherit())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{program} failed");
+    String::from_utf8(output.stdout).unwrap()
 }
 
 /// An ordinary connection, in another time zone than the agent's. `AUTO` stands for a generated key.
@@ -297,7 +388,17 @@ impl Node {
     }
 
     pub(super) fn restart(&mut self) {
+        let policy = self.replica.policy.clone();
         self.replica = Replica::open(self.config.clone()).unwrap();
+        self.replica.policy = policy;
+    }
+
+    /// The content of all files with saved rows.
+    pub(super) fn saved(&self) -> String {
+        let files = std::fs::read_dir(&self.config.directory).unwrap();
+        files
+            .map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap())
+            .collect()
     }
 
     pub(super) fn conflicts(&mut self) -> Vec<Conflict> {
@@ -367,6 +468,12 @@ impl Node {
             self.conflicts()
                 .iter()
                 .map(|conflict| format!("{conflict:?}")),
+        );
+        lines.extend(self.replica.catalog.objects.keys().cloned());
+        assert!(
+            !self.replica.lacks_objects(),
+            "{:#?}",
+            self.replica.problems()
         );
         lines.sort();
         lines

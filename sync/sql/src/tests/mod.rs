@@ -1,7 +1,7 @@
-//! One suite of scenarios, run on every engine against real databases.
+//! Scenarios against real databases. Each is one test for each of its engines, with a server of its own.
 //!
-//! `SQL_CASE` selects scenarios by name, and `SQL_SEEDS` sets the number of simulation seeds.
-//! With `MYSQLD` set, that MySQL server takes MariaDB's place.
+//! `SQL_SEEDS` sets the number of simulation seeds. With `MYSQLD` set, the tests named `mysql` use that
+//! server instead of MariaDB.
 
 mod conflicts;
 mod copies;
@@ -9,98 +9,89 @@ mod counters;
 mod definitions;
 mod lab;
 mod lifecycle;
+mod migrations;
 mod model;
 mod neighbours;
+mod objects;
 mod schemas;
 mod simulation;
 mod unseen;
 mod values;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
-use lab::Server;
 pub(crate) use lab::config;
 
-use crate::engine::Dialect;
-
 macro_rules! scenarios {
-    ($($scenario:path),* $(,)?) => { [$((stringify!($scenario), $scenario as fn(&Server))),*] };
+    ($($module:ident::$scenario:ident: $($engine:ident),+;)*) => {$(
+        mod $scenario {$(
+            #[test]
+            fn $engine() {
+                super::$module::$scenario(&super::lab::Server::$engine());
+            }
+        )+}
+    )*};
 }
 
-fn suite(dialect: Dialect) {
-    let scenarios = scenarios![
-        values::every_ordinary_type_arrives_exactly,
-        values::keys_of_any_type_and_odd_names_work,
-        values::large_values_and_transactions_arrive,
-        values::unsupported_tables_are_named,
-        values::an_open_transaction_is_neither_seen_nor_lost,
-        schemas::a_job_platform_replicates_with_its_cascades,
-        schemas::additions_follow,
-        schemas::concurrent_additions_merge,
-        schemas::destructive_changes_pause_until_accepted,
-        schemas::copies_and_rebuilds_never_reuse_an_id,
-        schemas::a_new_unique_key_withholds_a_concurrent_duplicate,
-        schemas::the_apps_triggers_fire_once,
-        schemas::excluded_tables_stay_local,
-        conflicts::columns_merge_and_deletes_win,
-        conflicts::the_younger_claim_is_withheld_with_its_children,
-        conflicts::colliding_ids_withhold_both_rows,
-        conflicts::a_merged_row_that_fails_a_check_is_withheld,
-        conflicts::one_writer_never_conflicts,
-        lifecycle::only_equal_rows_join_without_adopt,
-        lifecycle::drift_pauses_and_is_repaired,
-        lifecycle::a_backup_restores_as_new_writes,
-        lifecycle::collected_tombstones_block_an_outdated_replica,
-        lifecycle::a_dropped_outbox_is_replaced,
-        lifecycle::uninstall_leaves_the_schema_as_it_was,
-        copies::entries_in_a_dump_are_captured_once,
-        copies::a_capture_that_a_crash_undid_is_repeated,
-        copies::a_postdated_row_loses_its_keys,
-        unseen::the_replica_role_is_captured,
-        unseen::statements_that_bypass_triggers_pause,
-        unseen::a_cascade_from_an_excluded_table_is_captured_or_named,
-        definitions::unprintable_labels_and_defaults_are_copied,
-        definitions::encryption_covers_copies_and_the_shadow,
-        definitions::an_identity_outside_the_key_is_updated,
-        definitions::create_statements_keep_their_wording,
-        counters::pragmas_follow,
-        counters::sequences_follow,
-        counters::id_counters_follow_their_options_and_jumps,
-        copies::a_restore_is_not_undone,
-        neighbours::installing_triggers_causes_no_deadlock,
-        neighbours::server_limits_do_not_apply_to_the_agent,
-        neighbours::a_key_that_the_stride_fills_is_named,
-        neighbours::vacuum_causes_no_comparison,
-        neighbours::a_new_column_is_committed_before_its_rows,
-        neighbours::dumps_and_publications_work,
-        neighbours::a_dropped_scratch_table_stays_dropped,
-        values::legacy_bytes_wait_for_older_agents,
-        simulation::random_sql_with_partitions_converges,
-    ];
-    let (server, filter) = (
-        Server::start(dialect),
-        std::env::var("SQL_CASE").unwrap_or_default(),
-    );
-    let mut failed = Vec::new();
-    for (name, scenario) in scenarios.iter().filter(|(name, _)| name.contains(&filter)) {
-        if catch_unwind(AssertUnwindSafe(|| scenario(&server))).is_err() {
-            failed.push(name);
-        }
-    }
-    assert!(failed.is_empty(), "{failed:#?}");
-}
-
-#[test]
-fn scenarios_pass_on_sqlite() {
-    suite(Dialect::Sqlite);
-}
-
-#[test]
-fn scenarios_pass_on_mariadb_or_mysql() {
-    suite(Dialect::Mysql);
-}
-
-#[test]
-fn scenarios_pass_on_postgres() {
-    suite(Dialect::Postgres);
+scenarios! {
+    conflicts::columns_merge_and_deletes_win: mysql, postgres, sqlite;
+    conflicts::the_younger_claim_is_withheld_with_its_children: mysql, postgres, sqlite;
+    conflicts::colliding_ids_withhold_both_rows: mysql, postgres, sqlite;
+    conflicts::a_merged_row_that_fails_a_check_is_withheld: mysql, postgres, sqlite;
+    conflicts::one_writer_never_conflicts: mysql, postgres, sqlite;
+    copies::entries_in_a_dump_are_captured_once: mysql, postgres, sqlite;
+    copies::a_capture_that_a_crash_undid_is_repeated: mysql, postgres, sqlite;
+    copies::a_postdated_row_loses_its_keys: mysql, postgres, sqlite;
+    copies::a_restore_is_not_undone: mysql, postgres, sqlite;
+    counters::pragmas_follow: sqlite;
+    counters::sequences_follow: mariadb, postgres;
+    counters::id_counters_follow_their_options_and_jumps: mysql, postgres, sqlite;
+    definitions::unprintable_labels_and_defaults_are_copied: mysql;
+    definitions::encryption_covers_copies_and_the_shadow: mariadb;
+    definitions::an_identity_outside_the_key_is_updated: postgres;
+    definitions::create_statements_keep_their_wording: sqlite;
+    lifecycle::only_equal_rows_join_without_adopt: mysql, postgres, sqlite;
+    lifecycle::drift_pauses_and_is_repaired: mysql, postgres, sqlite;
+    lifecycle::a_backup_restores_as_new_writes: mysql, postgres, sqlite;
+    lifecycle::collected_tombstones_block_an_outdated_replica: mysql, postgres, sqlite;
+    lifecycle::uninstall_leaves_the_schema_as_it_was: mysql, postgres, sqlite;
+    lifecycle::a_dropped_outbox_is_replaced: mysql, postgres, sqlite;
+    migrations::drops_and_renames_follow: mysql, postgres, sqlite;
+    migrations::conversions_follow: mysql, postgres, sqlite;
+    migrations::referenced_keys_are_widened: mysql, postgres;
+    migrations::constraints_and_labels_follow: postgres;
+    migrations::truncated_and_rebuilt_tables_follow: mysql, postgres, sqlite;
+    migrations::concurrent_writes_survive_a_migration: mysql, postgres, sqlite;
+    migrations::only_conflicting_changes_stop: mysql, postgres, sqlite;
+    migrations::a_new_key_waits_for_the_writer: mysql, postgres, sqlite;
+    migrations::a_wipe_is_not_replicated: mysql, postgres, sqlite;
+    migrations::a_deposed_writers_drop_is_overruled: mysql, postgres, sqlite;
+    migrations::a_migration_survives_the_loss_of_the_agents_tables: mysql, postgres, sqlite;
+    migrations::a_table_under_alter_is_not_taken_for_dropped: mysql;
+    neighbours::installing_triggers_causes_no_deadlock: mariadb;
+    neighbours::server_limits_do_not_apply_to_the_agent: mysql;
+    neighbours::a_key_that_the_stride_fills_is_named: mysql, postgres;
+    neighbours::vacuum_causes_no_comparison: sqlite;
+    neighbours::a_new_column_is_committed_before_its_rows: postgres;
+    neighbours::dumps_and_publications_work: postgres;
+    neighbours::a_dropped_scratch_table_stays_dropped: mysql, postgres, sqlite;
+    objects::a_film_catalogue_gives_equal_dumps: mysql, postgres, sqlite;
+    objects::an_object_that_fails_is_named_and_rows_go_on: mysql, postgres, sqlite;
+    objects::a_link_runs_no_statement_of_the_other_cluster: mysql, postgres, sqlite;
+    schemas::a_job_platform_replicates_with_its_cascades: mysql, postgres, sqlite;
+    schemas::additions_follow: mysql, postgres, sqlite;
+    schemas::concurrent_additions_merge: mysql, postgres, sqlite;
+    schemas::destructive_changes_pause_until_accepted: mysql, postgres, sqlite;
+    schemas::the_apps_triggers_fire_once: mysql, postgres, sqlite;
+    schemas::excluded_tables_stay_local: mysql, postgres, sqlite;
+    schemas::copies_and_rebuilds_never_reuse_an_id: mysql, postgres, sqlite;
+    schemas::a_new_unique_key_withholds_a_concurrent_duplicate: mysql, postgres, sqlite;
+    simulation::random_sql_with_partitions_converges: mysql, postgres, sqlite;
+    unseen::the_replica_role_is_captured: postgres;
+    unseen::statements_that_bypass_triggers_pause: mysql, postgres;
+    unseen::a_cascade_from_an_excluded_table_is_captured_or_named: mysql, postgres, sqlite;
+    values::every_ordinary_type_arrives_exactly: mysql, postgres, sqlite;
+    values::keys_of_any_type_and_odd_names_work: mysql, postgres, sqlite;
+    values::large_values_and_transactions_arrive: mysql, postgres, sqlite;
+    values::unsupported_tables_are_named: mysql, postgres, sqlite;
+    values::an_open_transaction_is_neither_seen_nor_lost: mysql, postgres, sqlite;
+    values::legacy_bytes_wait_for_older_agents: mysql;
 }

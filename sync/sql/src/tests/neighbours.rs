@@ -4,14 +4,10 @@ use std::time::Duration;
 
 use super::lab::{Server, app, converge, pull};
 use crate::Code;
-use crate::engine::Dialect;
 
 const TABLE: &str = "CREATE TABLE t (id AUTO, n INT); INSERT INTO t (n) VALUES (1), (2)";
 
 pub(super) fn installing_triggers_causes_no_deadlock(server: &Server) {
-    if !server.is_mariadb() {
-        return;
-    }
     let mut node = server.node("");
     node.replica.found(0).unwrap();
     node.sql(TABLE);
@@ -26,9 +22,6 @@ pub(super) fn installing_triggers_causes_no_deadlock(server: &Server) {
 }
 
 pub(super) fn server_limits_do_not_apply_to_the_agent(server: &Server) {
-    if server.dialect != Dialect::Mysql {
-        return;
-    }
     let mut node = server.node(TABLE);
     let time = if server.is_mariadb() {
         "max_statement_time"
@@ -64,9 +57,6 @@ fn an_old_server_is_named() {
 }
 
 pub(super) fn a_key_that_the_stride_fills_is_named(server: &Server) {
-    if server.dialect == Dialect::Sqlite {
-        return;
-    }
     let key = server.pick("TINYINT AUTO_INCREMENT", "SMALLSERIAL", "");
     let mut node = server.node(&format!("CREATE TABLE colour (id {key} PRIMARY KEY)"));
     node.replica.found(0).unwrap();
@@ -76,9 +66,6 @@ pub(super) fn a_key_that_the_stride_fills_is_named(server: &Server) {
 }
 
 pub(super) fn vacuum_causes_no_comparison(server: &Server) {
-    if server.dialect != Dialect::Sqlite {
-        return;
-    }
     let mut node = server.node(&format!(
         "CREATE TABLE gap (n INT); {TABLE}; DROP TABLE gap"
     ));
@@ -93,9 +80,6 @@ pub(super) fn vacuum_causes_no_comparison(server: &Server) {
 }
 
 pub(super) fn a_new_column_is_committed_before_its_rows(server: &Server) {
-    if server.dialect != Dialect::Postgres {
-        return;
-    }
     let mut nodes = server.cluster(TABLE);
     nodes[0].sql("ALTER TABLE t ADD m INT; UPDATE t SET m = n");
     nodes[0].capture().unwrap();
@@ -110,9 +94,6 @@ pub(super) fn a_new_column_is_committed_before_its_rows(server: &Server) {
 }
 
 pub(super) fn dumps_and_publications_work(server: &Server) {
-    if server.dialect != Dialect::Postgres {
-        return;
-    }
     let mut node = server.node(TABLE);
     node.replica.found(0).unwrap();
     node.sql(&format!(

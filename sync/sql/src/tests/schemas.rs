@@ -137,29 +137,15 @@ pub(super) fn the_apps_triggers_fire_once(server: &Server) {
         "CREATE TRIGGER welcome AFTER INSERT ON users FOR EACH ROW",
         "INSERT INTO posts (user_id) VALUES (NEW.id);",
     );
-    for node in &mut nodes {
-        node.sql(&match server.dialect {
-            Dialect::Postgres => format!("CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN {body} RETURN NULL; END'; {head} EXECUTE FUNCTION f()"),
-            _ => format!("{head} BEGIN {body} END"),
-        });
-    }
+    nodes[2].sql(&match server.dialect {
+        Dialect::Postgres => format!("CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN {body} RETURN NULL; END'; {head} EXECUTE FUNCTION f()"),
+        _ => format!("{head} BEGIN {body} END"),
+    });
     converge(&mut nodes);
     nodes[0].sql("INSERT INTO users (name) VALUES ('cy')");
-    if server.dialect == Dialect::Mysql {
-        nodes[0].capture().unwrap();
-        assert_eq!(
-            [pull(&mut nodes, 1, 0).unwrap_err()],
-            nodes[1].replica.problems()[..]
-        );
-        for node in &mut nodes {
-            node.sql(&format!(
-                "DROP TRIGGER welcome; {head} IF @basic_agent_applying IS NULL THEN {body} END IF"
-            ));
-        }
-    }
     converge(&mut nodes);
     assert_eq!(
-        nodes[1].query("SELECT user_id FROM posts ORDER BY 1"),
+        nodes[2].query("SELECT user_id FROM posts ORDER BY 1"),
         "1 2 3"
     );
 }

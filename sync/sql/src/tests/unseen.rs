@@ -2,12 +2,8 @@
 
 use super::lab::{Server, converge};
 use crate::Code;
-use crate::engine::Dialect;
 
 pub(super) fn the_replica_role_is_captured(server: &Server) {
-    if server.dialect != Dialect::Postgres {
-        return;
-    }
     let mut nodes = server.cluster("CREATE TABLE t (id AUTO, n INT); INSERT INTO t VALUES (1, 0)");
     let table = nodes[0].replica.catalog.tables["t"].table.clone();
     // An installation by an older agent lacks the trigger, and a tool may change its mode.
@@ -41,9 +37,7 @@ pub(super) fn statements_that_bypass_triggers_pause(server: &Server) {
         ),
         ("", &[][..]),
     );
-    if changes.is_empty() {
-        return;
-    }
+
     let mut node = server.node(&format!(
         "{schema}; INSERT INTO t (id, n) VALUES (1, 1), (2, 2)"
     ));

@@ -236,13 +236,9 @@ pub(super) fn an_open_transaction_is_neither_seen_nor_lost(server: &Server) {
 }
 
 pub(super) fn legacy_bytes_wait_for_older_agents(server: &Server) {
-    if server.dialect != Dialect::Mysql {
-        return;
-    }
     let mut nodes = server.cluster("CREATE TABLE t (id AUTO, v VARCHAR(9) CHARACTER SET cp1251)");
-    nodes[0].sql(
-        "UPDATE _basic_agent_state SET content = REPLACE(content, 'keeps_legacy_bytes', 'unknown')",
-    );
+    nodes[0]
+        .sql("UPDATE _basic_agent_state SET content = REPLACE(content, 'is_upgraded', 'unknown')");
     nodes[0].restart();
     nodes[0].sql("INSERT INTO t VALUES (1, x'd098')");
     for expected in ["D03F", "D098"] {
@@ -253,7 +249,7 @@ pub(super) fn legacy_bytes_wait_for_older_agents(server: &Server) {
             .unwrap();
         super::lab::pull(&mut nodes, 1, 0).unwrap();
         assert_eq!(nodes[1].query("SELECT HEX(v) FROM t"), expected);
-        nodes[0].replica.keep_legacy_bytes().unwrap();
+        nodes[0].replica.note_upgraded().unwrap();
     }
     converge(&mut nodes);
 }

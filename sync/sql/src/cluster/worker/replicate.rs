@@ -10,10 +10,11 @@ use tracing::warn;
 use super::{Ids, Worker};
 use crate::cluster::lifecycle::{Event, Failure, GRACE, Stage, pauses};
 use crate::error::{Code, Result};
-use crate::replica::Merge;
+use crate::replica::{Merge, Policy, WriterTables};
 
 /// How long SQLite's writer postpones its work for a request in flight.
 const YIELD_MAX: Duration = Duration::from_secs(2);
+const QUIET_PERIOD: Duration = Duration::from_millis(500);
 const SCAN_BUDGET: Duration = Duration::from_millis(5);
 /// A node that takes no writes ignores smaller jumps of an id counter, as MySQL follows them with DDL.
 const ID_TOLERANCE: u64 = 10_000;
@@ -51,6 +52,40 @@ impl Worker {
         }))
     }
 
+    pub(super) fn update_policy(&mut self) -> Result<()> {
+        let view = self.database.view();
+        let tables = |writer: &str| {
+            let Some(status) = view.status(writer) else {
+                return WriterTables::default();
+            };
+            let unreplicated = status
+                .unreplicated
+                .iter()
+                .filter(|(_, has_rows)| **has_rows);
+            WriterTables {
+                epochs: status.epochs.clone(),
+                unreplicated: unreplicated.map(|(label, _)| label.clone()).collect(),
+            }
+        };
+        let policy = Policy {
+            follows: !view.pauses_on_migrations,
+            quiet_period: QUIET_PERIOD,
+            writer: view.own.writer().filter(|_| !view.is_writer()).map(tables),
+        };
+        drop(view);
+        self.replica()?.policy = policy;
+        Ok(())
+    }
+
+    /// No trigger reports a write to a table that is not replicated.
+    fn check_unreplicated(&mut self) -> Result<()> {
+        if !self.database.0.config.shared {
+            let session = self.session()?;
+            session.unreplicated = session.replica.unreplicated_tables()?;
+        }
+        Ok(())
+    }
+
     /// Any commit makes SQLite refuse the first write of a deferred transaction that has already
     /// read. So the writer leaves the database alone until a request in flight asks for a capture.
     fn yields_to_request(&self) -> bool {
@@ -78,6 +113,7 @@ impl Worker {
         }
         if let Some(began) = self.schedule.inspection.start(self.now()) {
             self.replica()?.inspect()?;
+            self.check_unreplicated()?;
             self.schedule.inspection.finish(began, self.now());
         }
         if changed {
@@ -99,6 +135,7 @@ impl Worker {
         if requested {
             // The peers apply meanwhile.
             self.replica()?.inspect_quickly()?;
+            self.check_unreplicated()?;
             self.publish();
             self.database.update(|view| view.captured = ticket);
         }
@@ -256,11 +293,11 @@ impl Worker {
         let others = others
             .map(|node| Some(view.peers.get(node)?.vector.clone()))
             .collect();
-        let is_upgraded = view.membership.others.keys().all(|node| {
-            view.peers
-                .get(node)
-                .is_some_and(|peer| peer.knows_legacy_bytes)
-        });
+        let is_upgraded = view
+            .membership
+            .others
+            .keys()
+            .all(|node| view.peers.get(node).is_some_and(|peer| peer.is_upgraded));
         let (link, is_writer) = (view.link.clone(), view.own.open);
         let tolerance = if view.config.writes_anywhere {
             0
@@ -270,8 +307,9 @@ impl Worker {
         drop(view);
         let replica = self.replica()?;
         if is_upgraded {
-            replica.keep_legacy_bytes()?;
+            replica.note_upgraded()?;
         }
+        replica.retry_objects()?;
         replica.scan(SCAN_BUDGET)?;
         replica.avoid_withheld_ids()?;
         if is_writer {

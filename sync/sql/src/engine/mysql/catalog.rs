@@ -2,23 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use super::{Mysql, SQL, literals};
-use crate::engine::{Engine, joined};
+use super::{Mysql, SQL, literals, objects};
+use crate::engine::{Engine, Select, joined};
 use crate::error::{Code, Error, Result};
 use crate::fragment::{self, Class, Token};
 use crate::schema::{
     Catalog, Column, ForeignKey, Kind, Local, PREFIX, Part, PartKind, Sequence, SequenceOptions,
-    Table, Unique,
+    Skip, Table, Unique,
 };
 use crate::value::Value;
 
-const TRIGGERS: &str = "SELECT event_object_table, trigger_name, created FROM information_schema.triggers \
-    WHERE event_object_schema = DATABASE() ORDER BY 1, action_order, 2";
 const COLUMNS: &str = "SELECT column_name, data_type, column_type, collation_name, is_nullable, column_default, \
     extra, generation_expression FROM information_schema.columns \
     WHERE table_schema = DATABASE() AND table_name = ? ORDER BY ordinal_position";
-const ROUTINES: &str =
-    "SELECT routine_name FROM information_schema.routines WHERE routine_schema = DATABASE()";
 
 pub(super) fn fingerprint(db: &mut Mysql) -> Result<String> {
     let flags = db.query("SELECT @@global.read_only, @@global.innodb_read_only", &[])?;
@@ -29,56 +25,43 @@ pub(super) fn fingerprint(db: &mut Mysql) -> Result<String> {
     {
         return Err(Error::new(Code::ReadOnly, "the database is read-only"));
     }
-    let lists = [db.query(TRIGGERS, &[])?, db.query(ROUTINES, &[])?];
-    let lists = joined(lists.iter().flatten().flatten(), ",", Value::text);
-    Ok(format!("{:?}{:?}{lists}", definitions(db)?, storage(db)?))
+    Ok(format!(
+        "{:?}{:?}{}",
+        definitions(db)?,
+        storage(db)?,
+        objects::fingerprint(db)?
+    ))
 }
 
 pub(super) fn read(db: &mut Mysql) -> Result<Catalog> {
     let mut catalog = Catalog::default();
-    let (storage, all_triggers) = (storage(db)?, db.query(TRIGGERS, &[])?);
+    let (storage, triggers) = (storage(db)?, objects::triggers(db)?);
     for (name, definition) in definitions(db)? {
         let Some(definition) = definition else {
-            catalog.objects.insert(format!("view {name}"));
+            objects::read_view(db, name, &mut catalog)?;
             continue;
         };
         if definition.starts_with("CREATE SEQUENCE") {
-            catalog.objects.insert(format!("sequence {name}"));
+            catalog.object_names.insert(format!("sequence {name}"));
             catalog
                 .sequences
                 .insert(name.clone(), sequence(name, &definition));
             continue;
         }
-        let mut triggers = Vec::new();
-        for row in all_triggers.iter().filter(|row| row[0].text() == name) {
-            let (trigger, mut sql) = (row[1].text(), String::new());
-            if !trigger.starts_with(PREFIX) {
-                sql = db
-                    .query(&format!("SHOW CREATE TRIGGER {}", SQL.quote(&trigger)), &[])?
-                    .concat()[2]
-                    .text();
-            }
-            triggers.push((trigger, sql));
-        }
-        let columns = db.query(COLUMNS, &[name.as_str().into()])?;
+        let columns = db.list(COLUMNS, &[name.as_str().into()])?;
         let storage = storage.get(&folded(&name)).cloned().unwrap_or_default();
         let mut local = Local {
             table: table(name, &definition, &columns),
             storage,
-            triggers,
             ..Local::default()
         };
+        objects::read_triggers(db, &triggers, &mut local, &mut catalog)?;
         literals::restore(db, &mut local)?;
         catalog.insert(local);
     }
     db.is_encrypted =
         db.is_installed()? && encryption(&show_create(db, "_basic_agent_shadow")?).is_some();
-    let routines = db.query(ROUTINES, &[])?;
-    catalog.objects.extend(
-        routines
-            .iter()
-            .map(|row| format!("routine {}", row[0].text())),
-    );
+    objects::read_routines(db, &mut catalog)?;
     Ok(catalog)
 }
 
@@ -126,19 +109,21 @@ pub(super) fn encryption(text: &str) -> Option<String> {
 
 pub(super) fn show_create(db: &mut Mysql, table: &str) -> Result<String> {
     let sql = format!("SHOW CREATE TABLE {}", SQL.quote(table));
-    Ok(db.query(&sql, &[])?.concat()[1].text())
+    let [_, create] = db.select_one(&sql, &[])?;
+    Ok(create.text())
 }
 
 /// The CREATE statement of each table and sequence, without its id counter. A view has none.
 fn definitions(db: &mut Mysql) -> Result<BTreeMap<String, Option<String>>> {
     let mut found = BTreeMap::new();
-    for row in db.query("SHOW FULL TABLES", &[])? {
-        let name = row[0].text();
-        if row[1].text() == "VIEW" {
+    for [name, kind] in db.list("SHOW FULL TABLES", &[])? {
+        let (name, kind) = (name.text(), kind.text());
+        if kind == "VIEW" {
             found.insert(name, None);
-        } else if row[1].text() == "SEQUENCE" {
-            let create = db.query(&format!("SHOW CREATE SEQUENCE {}", SQL.quote(&name)), &[])?;
-            found.insert(name, Some(create.concat()[1].text()));
+        } else if kind == "SEQUENCE" {
+            let [_, create] =
+                db.select_one(&format!("SHOW CREATE SEQUENCE {}", SQL.quote(&name)), &[])?;
+            found.insert(name, Some(create.text()));
         } else if !name.starts_with(PREFIX) {
             let mut text = show_create(db, &name)?;
             if let Some(end) = text.rfind("\n) ENGINE=")
@@ -169,20 +154,20 @@ fn storage(db: &mut Mysql) -> Result<BTreeMap<String, String>> {
             "innodb_tables"
         }
     );
-    let rows = match db.query(&sql, &[]) {
+    let rows = match db.select(&sql, &[]) {
         Err(error) if error.code == Code::Privilege => Vec::new(),
         rows => rows?,
     };
     let mut found = BTreeMap::<_, String>::new();
-    for row in rows {
-        let path = row[0].text();
+    for [path, id, database] in rows {
+        let path = path.text();
         // The partition follows a `#`.
         let mut names = path
             .split(['/', '#'])
             .map(|name| folded(&from_file_name(name)));
-        if names.next() == Some(folded(&row[2].text())) {
+        if names.next() == Some(folded(&database.text())) {
             let ids = found.entry(names.next().unwrap_or_default()).or_default();
-            ids.extend([if ids.is_empty() { "" } else { "," }, &row[1].text()]);
+            ids.extend([if ids.is_empty() { "" } else { "," }, &id.text()]);
         }
     }
     Ok(found)
@@ -239,7 +224,7 @@ fn sequence(name: String, definition: &str) -> Option<Sequence> {
     })
 }
 
-fn table(name: String, definition: &str, columns: &[Vec<Value>]) -> Table {
+fn table(name: String, definition: &str, columns: &[[Value; 8]]) -> Table {
     let definition = fragment::uncommented(SQL, definition);
     let (items, rest) = fragment::list(SQL, &definition);
     let mut table = Table {
@@ -248,24 +233,35 @@ fn table(name: String, definition: &str, columns: &[Vec<Value>]) -> Table {
         ..Table::default()
     };
     for (row, item) in columns.iter().zip(&items) {
-        let (name, kind) = (row[0].text(), kind(&row[1].text()));
+        let [
+            name,
+            family,
+            data_type,
+            collation,
+            nullable,
+            default,
+            extra,
+            expression,
+        ] = row;
+        let (name, kind) = (name.text(), kind(&family.text()));
         if kind.is_none() {
-            table.skip = Some(format!(
+            table.skip = Some(Skip::ColumnType(format!(
                 "column {name} has the unsupported type {}",
-                row[2].text()
-            ));
+                data_type.text()
+            )));
         }
-        let collation = row[3].optional().map(|name| format!(" COLLATE {name}"));
+        let collation = collation.optional().map(|name| format!(" COLLATE {name}"));
         table.columns.push(Column {
             name,
             kind: kind.unwrap_or_default(),
-            data_type: fragment::uncommented(SQL, &row[2].text()) + &collation.unwrap_or_default(),
+            data_type: fragment::uncommented(SQL, &data_type.text())
+                + &collation.unwrap_or_default(),
             definition: fragment::after_name(SQL, item).to_owned(),
-            nullable: row[4].text() == "YES",
+            nullable: nullable.text() == "YES",
             // Only compared, never executed. MySQL prints it unquoted, which is no valid fragment.
-            default: row[5].optional().map(hex::encode),
-            auto: row[6].text().contains("auto_increment"),
-            computed: !row[7].bytes().is_empty(),
+            default: default.optional().map(hex::encode),
+            auto: extra.text().contains("auto_increment"),
+            computed: !expression.bytes().is_empty(),
             ..Column::default()
         });
     }
@@ -278,21 +274,23 @@ fn table(name: String, definition: &str, columns: &[Vec<Value>]) -> Table {
         .iter()
         .find(|column| column.kind == Kind::Real)
     {
-        table.skip = Some(format!(
+        table.skip = Some(Skip::ColumnType(format!(
             "key column {} has the inexact type {}",
             column.name, column.data_type
-        ));
+        )));
     }
     if rest.contains("WITH SYSTEM VERSIONING") {
-        table.skip = Some("system-versioned tables are not supported".to_owned());
+        table.skip = Some(Skip::Feature(
+            "system-versioned tables are not supported".to_owned(),
+        ));
     } else if let Some(engine) = rest
         .split(' ')
         .next()
         .filter(|engine| *engine != "ENGINE=InnoDB")
     {
-        table.skip = Some(format!(
+        table.skip = Some(Skip::Feature(format!(
             "it is not transactional ({engine}); convert it to InnoDB"
-        ));
+        )));
     }
     table
 }

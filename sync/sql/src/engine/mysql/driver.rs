@@ -12,15 +12,20 @@ use crate::url::DatabaseUrl;
 use crate::value::Value;
 
 /// The lock timeouts are short because a waiting statement stalls the application behind it.
-const SESSION: &str = "SET NAMES utf8mb4; SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ; \
-    SET @basic_agent_applying = 1, time_zone = '+00:00', foreign_key_checks = 0, autocommit = 1, \
-    sql_mode = 'STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', sql_safe_updates = 0, \
+const SESSION: &str = "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ; \
+    SET @basic_agent_applying = 1, time_zone = '+00:00', foreign_key_checks = 0, autocommit = 1, sql_safe_updates = 0, \
     sql_quote_show_create = 1, lock_wait_timeout = 1, innodb_lock_wait_timeout = 2, \
     sql_select_limit = 18446744073709551615, sql_big_selects = 1, sql_auto_is_null = 0, completion_type = 0, \
     wait_timeout = 28800";
 const MARIADB_TIMEOUTS: &str = "SET max_statement_time = 0, idle_transaction_timeout = 0, \
     idle_readonly_transaction_timeout = 0, idle_write_transaction_timeout = 0";
+/// The settings that the definition of a view, routine or trigger replaces with its own.
+pub(super) const TEXT_SETTINGS: &str = "SET NAMES utf8mb4; SET sql_mode = 'STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES'";
 const BINARY_CHARSET: u16 = 63;
+/// Codes of warnings.
+pub(super) const NO_SUCH_USER: u64 = 1449;
+pub(super) const INVALID_VIEW: u64 = 1356;
+pub(super) const OMITTED_TABLE: [u64; 3] = [1205, 1213, 1684];
 
 impl Mysql {
     pub(in crate::engine) fn connect(url: &DatabaseUrl) -> Result<Self> {
@@ -60,7 +65,7 @@ impl Mysql {
             check_version("MySQL", &version, [8, 0])?;
             db.batch("SET max_execution_time = 0")?;
         }
-        db.batch(SESSION)?;
+        db.batch(&format!("{TEXT_SETTINGS}; {SESSION}"))?;
         db.grants = grants(
             url,
             &db.scalar("SELECT SUBSTRING_INDEX(CURRENT_USER(), '@', -1)", &[])?
@@ -74,8 +79,8 @@ impl Mysql {
 
 fn grants(url: &DatabaseUrl, host: &str) -> Vec<String> {
     let account = format!("{}@{}", SQL.quote(&url.user), SQL.quote(host));
-    let privileges =
-        "SELECT, INSERT, UPDATE, DELETE, CREATE, ALTER, DROP, INDEX, REFERENCES, TRIGGER";
+    let privileges = "SELECT, INSERT, UPDATE, DELETE, CREATE, ALTER, DROP, INDEX, REFERENCES, TRIGGER, \
+        LOCK TABLES, CREATE VIEW, SHOW VIEW, CREATE ROUTINE, ALTER ROUTINE, EXECUTE";
     vec![
         format!(
             "GRANT {privileges} ON {}.* TO {account}",

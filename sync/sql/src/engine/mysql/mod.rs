@@ -3,15 +3,16 @@
 mod catalog;
 mod driver;
 mod literals;
+mod objects;
 
 use std::time::{Duration, Instant};
 
 use mysql_async::Conn;
 
-use super::{Blocking, Dialect, Engine, Event, Phase, Sink, joined};
-use crate::error::{Code, Result};
+use super::{Attempt, Blocking, Dialect, Edits, Engine, Event, Phase, Select, Sink, joined};
+use crate::error::{Code, Error, Result};
 use crate::schema::{
-    Catalog, Column, Kind, Local, PartKind, Reading, Sequence, SequenceOptions, Table,
+    Catalog, Column, Kind, Local, Part, PartKind, Reading, Sequence, SequenceOptions, Table,
 };
 use crate::value::Value;
 
@@ -40,18 +41,17 @@ impl Engine for Mysql {
     /// A transaction that has read a table and then writes it loses a deadlock to DDL that waits for
     /// the table. MySQL cannot decline to wait, and an ALTER would have to repeat its work.
     fn batch_yielding(&mut self, sql: &str) -> Result<()> {
-        if !self.mariadb || !(sql.starts_with("CREATE TRIGGER") || sql.starts_with("DROP TRIGGER"))
-        {
-            return self.batch(sql);
+        if !self.mariadb || !sql.splitn(6, ' ').any(|word| word == "TRIGGER") {
+            return self.define(sql);
         }
         self.batch("SET @lock_wait = @@lock_wait_timeout, lock_wait_timeout = 0")?;
         let deadline = Instant::now() + Duration::from_secs(1);
-        let mut result = self.batch(sql);
+        let mut result = self.define(sql);
         while result.as_ref().is_err_and(|error| error.code == Code::Busy)
             && Instant::now() < deadline
         {
             std::thread::sleep(Duration::from_millis(1));
-            result = self.batch(sql);
+            result = self.define(sql);
         }
         self.batch("SET lock_wait_timeout = @lock_wait").and(result)
     }
@@ -86,11 +86,14 @@ impl Engine for Mysql {
     }
 
     fn may_have_run_ddl(&mut self) -> Result<bool> {
-        let counters = self.query(r"SHOW GLOBAL STATUS LIKE 'Com\_%\_table'", &[])?;
+        let is_ddl = |name: &str| {
+            name == "Com_truncate" || (name.ends_with("_table") && !name.contains("show"))
+        };
+        let counters = self.select(r"SHOW GLOBAL STATUS LIKE 'Com\_%t%e'", &[])?;
         let count = counters
             .iter()
-            .filter(|row| !row[0].text().contains("show"))
-            .map(|row| row[1].number())
+            .filter(|[name, _]| is_ddl(&name.text()))
+            .map(|[_, count]| count.number())
             .sum();
         if count != self.ddl.0 {
             self.ddl = (count, Instant::now());
@@ -245,11 +248,78 @@ impl Engine for Mysql {
         })
     }
 
+    fn reshape(&self, from: &Table, to: &Table, edits: &Edits<'_>) -> Option<Vec<String>> {
+        let drop_part = |part: &&Part| {
+            let what = match part.kind {
+                PartKind::Index | PartKind::UniqueIndex => "INDEX",
+                PartKind::ForeignKey => "FOREIGN KEY",
+                PartKind::Constraint => "CONSTRAINT",
+            };
+            format!("DROP {what} {}", SQL.quote(&part.name))
+        };
+        let mut clauses: Vec<_> = edits.parts.iter().map(drop_part).collect();
+        clauses.extend(
+            edits
+                .dropped
+                .iter()
+                .map(|column| format!("DROP COLUMN {}", SQL.quote(&column.name))),
+        );
+        let mut position = "FIRST".to_owned();
+        for new in &to.columns {
+            let Some(old) = from
+                .column(&new.name)
+                .filter(|old| !edits.dropped.contains(old))
+            else {
+                continue;
+            };
+            let name = SQL.quote(&new.name);
+            if edits.redefined.contains(&old) {
+                clauses.push(format!(
+                    "MODIFY COLUMN {name} {} {position}",
+                    new.definition
+                ));
+            }
+            position = format!("AFTER {name}");
+        }
+        if from.options != to.options {
+            clauses.push(catalog::options(&to.options));
+        }
+        let statement = format!("ALTER TABLE {} {}", SQL.table(to), clauses.join(", "));
+        Some(Vec::from_iter((!clauses.is_empty()).then_some(statement)))
+    }
+
+    /// Nothing can be undone, but a definition may have changed the session.
+    fn attempt(&self) -> Attempt {
+        let reset = format!("UNLOCK TABLES; {}", driver::TEXT_SETTINGS);
+        Attempt {
+            begin: Vec::new(),
+            end: vec![reset.clone()],
+            undo: reset,
+        }
+    }
+
+    fn detach(&mut self, table: &Table) -> Result<Vec<String>> {
+        let sql = "SELECT table_name, constraint_name FROM information_schema.referential_constraints \
+            WHERE constraint_schema = DATABASE() AND CAST(? AS BINARY) IN (table_name, referenced_table_name)";
+        let drop = |[table, name]: [Value; 2]| {
+            format!(
+                "ALTER TABLE {} DROP FOREIGN KEY {}",
+                SQL.quote(&table.text()),
+                SQL.quote(&name.text())
+            )
+        };
+        Ok(self
+            .select(sql, &[table.name.as_str().into()])?
+            .into_iter()
+            .map(drop)
+            .collect())
+    }
+
     fn unguarded_trigger<'a>(&self, local: &'a Local) -> Option<&'a str> {
         let unguarded = local
             .app_triggers()
-            .find(|(_, sql)| !sql.to_ascii_lowercase().contains(GUARD));
-        unguarded.map(|(name, _)| name.as_str())
+            .find(|trigger| !is_guarded(&trigger.sql));
+        unguarded.map(|trigger| trigger.name.as_str())
     }
 
     fn stride(&mut self, _: &[&Table], step: u32, offset: u32) -> Result<Option<Vec<String>>> {
@@ -352,6 +422,42 @@ impl Engine for Mysql {
             SQL.sequence(sequence)
         ))
     }
+}
+
+impl Mysql {
+    /// Runs DDL. The server accepts a definer that does not exist, and fails only when the object is used.
+    fn define(&mut self, sql: &str) -> Result<()> {
+        self.batch(sql)?;
+        match self.warning(&[driver::NO_SUCH_USER])? {
+            Some(message) => Err(Error::new(Code::Other, message)),
+            None => Ok(()),
+        }
+    }
+
+    /// The message of the last statement's warning, if it has one of these codes.
+    fn warning(&mut self, codes: &[u64]) -> Result<Option<String>> {
+        if self.conn.get_warnings() == 0 {
+            return Ok(None);
+        }
+        let mut warnings = self.select("SHOW WARNINGS", &[])?.into_iter();
+        Ok(warnings
+            .find(|[_, code, _]| codes.contains(&code.number()))
+            .map(|[_, _, message]| message.text()))
+    }
+
+    /// Reads the catalog. A session that holds a lock is not made to wait for a table under ALTER:
+    /// the server omits the table, with a warning.
+    fn list<const N: usize>(&mut self, sql: &str, params: &[Value]) -> Result<Vec<[Value; N]>> {
+        let rows = self.select(sql, params)?;
+        match self.warning(&driver::OMITTED_TABLE)? {
+            Some(message) => Err(Error::new(Code::Busy, message)),
+            None => Ok(rows),
+        }
+    }
+}
+
+fn is_guarded(trigger: &str) -> bool {
+    trigger.to_ascii_lowercase().contains(GUARD)
 }
 
 /// One value of an outbox key, independent of the session's time zone and character set.

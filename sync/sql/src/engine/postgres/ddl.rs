@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::SQL;
-use crate::engine::{Phase, joined};
-use crate::schema::{Column, Kind, Part, PartKind, Sequence, SequenceOptions, Table};
+use crate::engine::{Edits, Phase, joined};
+use crate::schema::{Column, EnumType, Kind, Part, PartKind, Sequence, SequenceOptions, Table};
 
 type Roles = BTreeSet<String>;
 
@@ -56,25 +56,125 @@ pub(super) fn prerequisites(table: &Table, roles: &Roles) -> Vec<String> {
     statements.extend(
         extensions.map(|name| format!("CREATE EXTENSION IF NOT EXISTS {}", SQL.quote(name))),
     );
-    for (namespace, name, labels) in table
+    for kind in table
         .columns
         .iter()
         .filter_map(|column| column.labels.as_ref())
     {
-        let name = format!("{}.{}", SQL.quote(namespace), SQL.quote(name));
+        let name = enum_name(kind);
         let create = format!(
             "BEGIN CREATE TYPE {name} AS ENUM (); ALTER TYPE {name} OWNER TO {owner}; EXCEPTION WHEN duplicate_object THEN NULL; END"
         );
-        statements.extend([schema(namespace), format!("DO {}", literal(&create))]);
-        let mut position = String::new();
-        for label in labels.iter().rev().map(|label| literal(label)) {
-            statements.push(format!(
-                "ALTER TYPE {name} ADD VALUE IF NOT EXISTS {label}{position}"
-            ));
-            position = format!(" BEFORE {label}");
-        }
+        statements.extend([schema(&kind.namespace), format!("DO {}", literal(&create))]);
+        statements.extend(add_labels(kind));
     }
     statements
+}
+
+fn enum_name(kind: &EnumType) -> String {
+    format!("{}.{}", SQL.quote(&kind.namespace), SQL.quote(&kind.name))
+}
+
+fn add_labels(kind: &EnumType) -> Vec<String> {
+    let (name, mut position) = (enum_name(kind), String::new());
+    let add = |label: &String| {
+        let label = literal(label);
+        let position = std::mem::replace(&mut position, format!(" BEFORE {label}"));
+        format!("ALTER TYPE {name} ADD VALUE IF NOT EXISTS {label}{position}")
+    };
+    kind.labels.iter().rev().map(add).collect()
+}
+
+/// Renames each vanished label to the new one in its place.
+pub(super) fn rename_labels(old: &EnumType, new: &EnumType) -> Vec<String> {
+    let is_renamed = |(was, now): &(&String, &String)| {
+        enum_name(old) == enum_name(new) && !new.labels.contains(was) && !old.labels.contains(now)
+    };
+    let rename = |(was, now): (&String, &String)| {
+        let block = format!(
+            "BEGIN ALTER TYPE {} RENAME VALUE {} TO {}; EXCEPTION WHEN invalid_parameter_value OR duplicate_object THEN NULL; END",
+            enum_name(old),
+            literal(was),
+            literal(now)
+        );
+        format!("DO {}", literal(&block))
+    };
+    old.labels
+        .iter()
+        .zip(&new.labels)
+        .filter(is_renamed)
+        .map(rename)
+        .collect()
+}
+
+/// Creates an enum type or gives it these labels. A label cannot be removed, so the columns then
+/// move to a new type of the same name.
+pub(super) fn define_enum(kind: &EnumType) -> String {
+    let (name, labels) = (
+        enum_name(kind),
+        joined(&kind.labels, ", ", |label| literal(label)),
+    );
+    let (text, namespace) = (literal(&name), SQL.quote(&kind.namespace));
+    let additions = joined(add_labels(kind), "", |statement| statement + ";");
+    let block = format!(
+        "DECLARE old regtype := to_regtype({text}); moves text; BEGIN \
+        IF old IS NULL THEN CREATE TYPE {name} AS ENUM ({labels}); \
+        ELSIF ARRAY(SELECT enumlabel::text FROM pg_enum WHERE enumtypid = old) <@ ARRAY[{labels}]::text[] THEN {additions} \
+        ELSE moves := (SELECT string_agg(format('ALTER TABLE %s ALTER %2$I DROP DEFAULT, ALTER %2$I TYPE %3$s USING %2$I::text::%3$s%4$s', \
+        attrelid::regclass, attname, atttypid::regtype, ', ALTER ' || quote_ident(attname) || ' SET DEFAULT ' || pg_get_expr(adbin, adrelid)), '; ') \
+        FROM pg_attribute JOIN pg_class c ON c.oid = attrelid AND relkind = 'r' LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum) \
+        WHERE atttypid IN (old, (SELECT typarray FROM pg_type WHERE oid = old))); \
+        ALTER TYPE {name} RENAME TO _basic_agent_old; CREATE TYPE {name} AS ENUM ({labels}); \
+        EXECUTE coalesce(moves, ''); DROP TYPE {namespace}._basic_agent_old; END IF; END"
+    );
+    format!("DO {}", literal(&block))
+}
+
+pub(super) fn reshape(from: &Table, to: &Table, edits: &Edits<'_>) -> Option<Vec<String>> {
+    // Columns can only be appended.
+    let kept = from
+        .columns
+        .iter()
+        .filter(|column| !edits.dropped.contains(column));
+    if !kept.zip(&to.columns).all(|(old, new)| old.name == new.name) {
+        return None;
+    }
+    let (table, namespace) = (
+        SQL.table(to),
+        SQL.quote(to.namespace.as_deref().unwrap_or("public")),
+    );
+    let drop_part = |part: &&Part| match (part.kind, SQL.quote(&part.name)) {
+        (PartKind::Index | PartKind::UniqueIndex, name) => format!("DROP INDEX {namespace}.{name}"),
+        (_, name) => format!("ALTER TABLE {table} DROP CONSTRAINT {name}"),
+    };
+    let mut statements: Vec<_> = edits.parts.iter().map(drop_part).collect();
+    for column in &edits.dropped {
+        statements.push(format!(
+            "ALTER TABLE {table} DROP COLUMN {}",
+            SQL.quote(&column.name)
+        ));
+    }
+    for old in &edits.redefined {
+        let (new, name) = (to.column(&old.name)?, SQL.quote(&old.name));
+        if old.default.is_some() {
+            statements.push(format!("ALTER TABLE {table} ALTER {name} DROP DEFAULT"));
+        }
+        // Every type converts from text. A string is not cast, which spares a widening the rewrite.
+        let cast = if old.data_type.starts_with("character varying") {
+            ""
+        } else {
+            "::text"
+        };
+        let declared = new.definition.split(" GENERATED ").next()?;
+        statements.push(format!(
+            "ALTER TABLE {table} ALTER {name} TYPE {declared} USING {name}{cast}::{}",
+            new.data_type
+        ));
+        let widened = sequence(old).filter(|_| new.kind == Kind::Int);
+        statements
+            .extend(widened.map(|name| format!("ALTER SEQUENCE {name} AS {}", new.data_type)));
+    }
+    Some(statements)
 }
 
 pub(super) fn create(table: &Table, roles: &Roles) -> Vec<String> {

@@ -22,7 +22,7 @@ use crate::value::Value;
 /// Sequential scans are off because statistics lag behind a table that one transaction fills.
 const SESSION: &str = "SET search_path = public; SET standard_conforming_strings = on; SET lock_timeout = '500ms'; \
     SET statement_timeout = 0; SET idle_in_transaction_session_timeout = 0; SET row_security = off; \
-    SET enable_seqscan = off; SET jit = off; SET client_min_messages = error; \
+    SET enable_seqscan = off; SET jit = off; SET check_function_bodies = off; SET client_min_messages = error; \
     SELECT set_config(name, '0', false) FROM pg_settings WHERE name IN ('idle_session_timeout', 'transaction_timeout')";
 /// The statement cache is emptied when its SQL text exceeds this size.
 const CACHE_BYTES_MAX: usize = 256 << 10;
@@ -69,6 +69,7 @@ impl Postgres {
             url: url.clone(),
             roles,
             owners,
+            snapshot: String::new(),
         };
         db.batch(&format!("{SESSION}; {}", FORMATS.join("; ")))?;
         Ok(db)
@@ -250,7 +251,7 @@ impl From<tokio_postgres::Error> for Error {
         );
         match state {
             "42704" | "42883" => error.next("create that type, collation or function on this node"),
-            "2BP01" | "42703" => error.next("drop the table's views and own triggers on this node, and create them again afterwards"),
+            "2BP01" | "0A000" => error.next("drop the table's excluded views and triggers on this node, and create them again afterwards"),
             _ => error,
         }
     }

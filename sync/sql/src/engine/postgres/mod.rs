@@ -7,8 +7,10 @@ use std::collections::{BTreeSet, HashMap};
 
 use tokio_postgres::{Client, Statement};
 
-use super::{Blocking, Dialect, Engine, Event, Phase, Sink, joined};
+use super::{Blocking, Dialect, Edits, Engine, Event, Phase, Select, Sink, joined};
 use crate::error::{Code, Error, Result};
+use crate::history::Change;
+use crate::object::Object;
 use crate::schema::{Catalog, Column, Kind, Local, Reading, Sequence, Table};
 use crate::url::DatabaseUrl;
 use crate::value::Value;
@@ -25,15 +27,23 @@ const FORMATS: [&str; 6] = [
 ];
 /// Users' objects have ids from 16384. `pg_relation_filenode` ignores the snapshot, so it shows a
 /// rewrite that makes a table look empty to the current transaction.
-const FINGERPRINT: &str = "WITH own AS (SELECT oid, xmin FROM pg_class WHERE oid >= 16384 AND relpersistence <> 't') \
+const FINGERPRINT: &str = "WITH own AS (SELECT oid, xmin, relkind FROM pg_class WHERE oid >= 16384 AND relpersistence <> 't') \
     SELECT current_setting('transaction_read_only'), concat_ws(',', \
     (SELECT sum(xmin::text::int8) || '/' || sum(pg_relation_filenode(oid)::int8) FROM own), \
     (SELECT sum(a.xmin::text::int8) FROM pg_attribute a JOIN own ON own.oid = attrelid WHERE attrelid >= 16384), \
     (SELECT sum(i.xmin::text::int8 + indisvalid::int) FROM pg_index i JOIN own ON own.oid = indexrelid), \
     (SELECT sum(c.xmin::text::int8) FROM pg_constraint c JOIN own ON own.oid = conrelid), \
     (SELECT sum(xmin::text::int8) FROM pg_trigger), (SELECT sum(xmin::text::int8) FROM pg_enum), \
-    (SELECT sum(xmin::text::int8) FROM pg_sequence), (SELECT count(*) FROM pg_proc WHERE oid >= 16384))";
-const OBJECTS: &str = "SELECT label FROM (\
+    (SELECT sum(xmin::text::int8) FROM pg_sequence), (SELECT sum(xmin::text::int8) FROM pg_description WHERE objoid >= 16384), \
+    (SELECT sum(xmin::text::int8) FROM (SELECT xmin FROM pg_proc WHERE oid >= 16384 \
+    UNION ALL SELECT xmin FROM pg_type WHERE oid >= 16384 AND typrelid = 0 AND typelem = 0 \
+    UNION ALL SELECT xmin FROM pg_constraint WHERE contypid >= 16384 \
+    UNION ALL SELECT xmin FROM pg_rewrite WHERE oid >= 16384 UNION ALL SELECT xmin FROM pg_extension \
+    UNION ALL SELECT xmin FROM pg_collation WHERE oid >= 16384 UNION ALL SELECT xmin FROM pg_operator WHERE oid >= 16384 \
+    UNION ALL SELECT xmin FROM pg_cast WHERE oid >= 16384 UNION ALL SELECT xmin FROM pg_ts_config WHERE oid >= 16384 \
+    UNION ALL SELECT xmin FROM pg_ts_dict WHERE oid >= 16384 UNION ALL SELECT xmin FROM pg_namespace WHERE nspname !~ '^pg_') o), \
+    (SELECT sum(pg_stat_get_tuples_inserted(oid) + pg_stat_get_tuples_deleted(oid)) FROM own WHERE relkind = 'm'))";
+const OBJECT_NAMES: &str = "SELECT label FROM (\
     SELECT oid, relnamespace, CASE relkind WHEN 'S' THEN 'sequence ' ELSE 'view ' END || oid::regclass::text \
     FROM pg_class WHERE oid >= 16384 AND relkind IN ('v', 'm', 'S') AND relpersistence <> 't' \
     UNION ALL SELECT oid, pronamespace, 'routine ' || proname FROM pg_proc WHERE oid >= 16384) o(id, namespace, label) \
@@ -49,6 +59,8 @@ pub(super) struct Postgres {
     /// The roles that exist here, and the owners of the tables, as of the last catalog.
     roles: BTreeSet<String>,
     owners: BTreeSet<String>,
+    /// Which transactions had ended at the last quick test for DDL.
+    snapshot: String,
 }
 
 impl Engine for Postgres {
@@ -89,6 +101,14 @@ impl Engine for Postgres {
         }
     }
 
+    /// DDL is a transaction that writes, so there was none if the snapshot is the same.
+    fn may_have_run_ddl(&mut self) -> Result<bool> {
+        let snapshot = self
+            .scalar("SELECT txid_current_snapshot()::text", &[])?
+            .text();
+        Ok(std::mem::replace(&mut self.snapshot, snapshot) != self.snapshot)
+    }
+
     fn catalog(&mut self) -> Result<Catalog> {
         // The types of their parameters may have changed.
         self.statements.clear();
@@ -116,7 +136,16 @@ impl Engine for Postgres {
                 .sequences
                 .insert(sequence.label(), (row[1].number() == 1).then_some(sequence));
         }
-        catalog.objects.extend(self.texts(OBJECTS, &[])?);
+        catalog.object_names.extend(self.texts(OBJECT_NAMES, &[])?);
+        for [label, object, labels] in self.select(include_str!("objects.sql"), &[])? {
+            let mut object: Object = serde_json::from_slice(object.bytes())?;
+            if let Some(labels) = labels.optional() {
+                object
+                    .create
+                    .insert(0, ddl::define_enum(&serde_json::from_str(&labels)?));
+            }
+            catalog.objects.insert(label.text(), object);
+        }
         self.roles = self
             .texts(
                 "SELECT rolname::text FROM pg_roles UNION SELECT 'public'",
@@ -213,9 +242,9 @@ impl Engine for Postgres {
             local.table.trigger("replica"),
             replica_trigger(&local.table),
         );
-        match local.triggers.iter().find(|(own, _)| *own == name) {
+        match local.triggers.iter().find(|trigger| trigger.name == name) {
             None => vec![format!("{create}; {enable}")],
-            Some((_, mode)) if mode != "R" => vec![enable],
+            Some(trigger) if trigger.sql != "R" => vec![enable],
             Some(_) => Vec::new(),
         }
     }
@@ -232,9 +261,25 @@ impl Engine for Postgres {
         ddl::alter(from, to, phase, &self.roles)
     }
 
+    fn reshape(&self, from: &Table, to: &Table, edits: &Edits<'_>) -> Option<Vec<String>> {
+        ddl::reshape(from, to, edits)
+    }
+
+    fn rename_labels(&self, from: &Table, to: &Table, changes: &[Change]) -> Vec<String> {
+        let is_named = |column: &&Column| changes.contains(&Change::Column(column.name.clone()));
+        let types = from.columns.iter().filter(is_named).filter_map(|old| {
+            old.labels
+                .as_ref()
+                .zip(to.column(&old.name)?.labels.as_ref())
+        });
+        types
+            .flat_map(|(old, new)| ddl::rename_labels(old, new))
+            .collect()
+    }
+
     fn detach(&mut self, table: &Table) -> Result<Vec<String>> {
         let sql = "SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname) \
-            FROM pg_constraint WHERE confrelid = to_regclass($1)";
+            FROM pg_constraint WHERE contype = 'f' AND conparentid = 0 AND to_regclass($1) IN (confrelid, conrelid)";
         self.texts(sql, &[SQL.table(table).as_str().into()])
     }
 

@@ -1,10 +1,13 @@
 //! Reads SQLite's tables from their CREATE statements and the pragmas.
 
 use super::{SQL, Sqlite};
-use crate::engine::{Engine, joined};
+use crate::engine::{Engine, Select, joined};
 use crate::error::Result;
 use crate::fragment;
-use crate::schema::{Catalog, Column, ForeignKey, Local, PREFIX, Part, PartKind, Table, Unique};
+use crate::object::Object;
+use crate::schema::{
+    Catalog, Column, ForeignKey, Local, PREFIX, Part, PartKind, Skip, Table, Trigger, Unique,
+};
 use crate::value::Value;
 
 pub(super) fn read(db: &mut Sqlite) -> Result<Catalog> {
@@ -19,10 +22,12 @@ pub(super) fn read(db: &mut Sqlite) -> Result<Catalog> {
         match row[1].text().as_str() {
             _ if table.name.starts_with(PREFIX) => continue,
             "view" => {
-                catalog.objects.insert(format!("view {}", table.name));
+                catalog.object_names.insert(format!("view {}", table.name));
                 continue;
             }
-            "virtual" => table.skip = Some("virtual tables are not supported".to_owned()),
+            "virtual" => {
+                table.skip = Some(Skip::Feature("virtual tables are not supported".to_owned()))
+            }
             _ => {
                 columns(db, &mut table, &fragment::uncommented(SQL, &row[2].text()))?;
                 table.wording.0.push(row[2].text());
@@ -34,7 +39,10 @@ pub(super) fn read(db: &mut Sqlite) -> Result<Catalog> {
         let triggers = db
             .query(sql, &row[..1])?
             .iter()
-            .map(|row| (row[0].text(), row[1].text()))
+            .map(|row| Trigger {
+                name: row[0].text(),
+                sql: row[1].text(),
+            })
             .collect();
         catalog.insert(Local {
             table,
@@ -42,6 +50,20 @@ pub(super) fn read(db: &mut Sqlite) -> Result<Catalog> {
             storage: row[3].text(),
             ..Local::default()
         });
+    }
+    let sql = "SELECT type, name, sql FROM sqlite_master WHERE type IN ('view', 'trigger') AND name NOT GLOB '_basic_agent*'";
+    for [kind, name, create] in db.select(sql, &[])? {
+        let (kind, name) = (kind.text(), name.text());
+        let object = Object {
+            is_dependent: true,
+            create: vec![create.text()],
+            drop: format!("DROP {kind} IF EXISTS {}", SQL.quote(&name)),
+            name,
+            ..Object::default()
+        };
+        catalog
+            .objects
+            .insert(format!("{kind} {}", object.name), object);
     }
     Ok(catalog)
 }

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use rusqlite::Connection;
 
-use super::{Dialect, Engine, Event, Phase, Sink, joined};
+use super::{Dialect, Edits, Engine, Event, Phase, Sink, joined};
 use crate::error::{Code, Error, Result};
 use crate::fragment::{self, Class, Token};
 use crate::schema::{Catalog, Column, Part, PartKind, Table};
@@ -192,6 +192,21 @@ impl Engine for Sqlite {
             statements.extend(added.into_iter().map(|part| index(to, part)));
         }
         Some(statements)
+    }
+
+    /// Only indexes: a table that is recreated has the original's wording.
+    fn reshape(&self, _: &Table, _: &Table, edits: &Edits<'_>) -> Option<Vec<String>> {
+        let drop = |part: &&Part| {
+            (part.kind != PartKind::Constraint)
+                .then(|| format!("DROP INDEX {}", SQL.quote(&part.name)))
+        };
+        let keeps_columns = edits.dropped.is_empty() && edits.redefined.is_empty();
+        edits
+            .parts
+            .iter()
+            .map(drop)
+            .collect::<Option<_>>()
+            .filter(|_| keeps_columns)
     }
 
     fn stride(&mut self, tables: &[&Table], _: u32, _: u32) -> Result<Option<Vec<String>>> {

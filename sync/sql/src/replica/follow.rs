@@ -1,0 +1,283 @@
+//! Decides whether peers may follow a local change that is not an addition, or whether this node pauses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use super::audit::Trust;
+use super::{Replica, now_micros};
+use crate::engine::Mode;
+use crate::error::{Code, Error, Result};
+use crate::history::{Change, Rename, possible_renames};
+use crate::schema::{Column, Entry, Epoch, Local, Table};
+use crate::value::Value;
+
+/// A schema that never stops changing is followed after this many quiet periods.
+const QUIET_PERIODS_MAX: u32 = 10;
+/// The rows whose values tell a renamed column from one that was replaced.
+const SAMPLE_ROWS: usize = 100;
+
+/// How a replica treats the application's migrations.
+#[derive(Clone, Default)]
+pub(crate) struct Policy {
+    /// Otherwise only additions are replicated without an operator.
+    pub(crate) follows: bool,
+    /// How long the schema must rest after a drop, so that a rebuild or a wipe is seen whole.
+    pub(crate) quiet_period: Duration,
+    /// `None` on the writer.
+    pub(crate) writer: Option<WriterTables>,
+}
+
+/// What another node needs to know of the writer's tables.
+#[derive(Clone, Default)]
+pub(crate) struct WriterTables {
+    pub(crate) epochs: BTreeMap<String, Epoch>,
+    /// Those with rows that are not replicated.
+    pub(crate) unreplicated: BTreeSet<String>,
+}
+
+/// A migration that is under way.
+pub(super) struct Unrest {
+    fingerprint: String,
+    began: Instant,
+    changed: Instant,
+}
+
+impl Replica {
+    /// Agents of older versions would refuse the changes.
+    pub(super) fn follows_migrations(&self) -> bool {
+        self.policy.follows && self.head.is_upgraded
+    }
+
+    /// Returns the tables that start a new epoch, as their records cannot be kept.
+    pub(super) fn judge_changes(&mut self) -> Result<BTreeMap<String, Epoch>> {
+        if self.follows_migrations() && self.may_have_lost_data() {
+            self.await_rest()?;
+            self.check_not_wiped()?;
+            self.record_renamed_tables()?;
+        } else if !self.follows_migrations()
+            && let Some((label, reason)) = self.broken_tables().pop_first()
+        {
+            return Err(Error::new(Code::SchemaChanged, reason).table(&label));
+        }
+        let mut replaced = BTreeMap::new();
+        for (label, entry) in self
+            .schema
+            .iter()
+            .filter(|(label, _)| !self.excludes(label))
+        {
+            let epoch = match (entry.replicated(), self.local(label)) {
+                _ if entry.is_overruled => entry.epoch.next(now_micros()),
+                (Some(_), None) => entry.epoch.next(now_micros()),
+                (Some(old), Some(new)) if new.skip.is_some() || !old.keeps_keys(new) => {
+                    self.epoch_for_new_key(label, entry)?
+                }
+                (None, Some(new)) if new.skip.is_none() && self.writer_has_rows(label, entry) => {
+                    self.epoch_for_new_key(label, entry)?
+                }
+                _ => continue,
+            };
+            replaced.insert(label.clone(), epoch);
+        }
+        Ok(replaced)
+    }
+
+    /// The columns of `old` that `new` has under another name.
+    pub(super) fn renamed_columns(&mut self, old: &Table, new: &Table) -> Result<Vec<Rename>> {
+        let mut renames = Vec::new();
+        for (was, now) in possible_renames(old, new) {
+            let is_key = |table: &Table, column: &Column| table.key.contains(&column.name);
+            if is_key(old, was) && is_key(new, now) || self.has_moved(new, was, now)? {
+                let (from, to) = (was.name.clone(), now.name.clone());
+                renames.push(Rename { from, to });
+            }
+        }
+        Ok(renames)
+    }
+
+    /// Fails with [`Code::Busy`] until the schema has been at rest for the quiet period.
+    pub(super) fn await_rest(&mut self) -> Result<()> {
+        let (now, quiet) = (Instant::now(), self.policy.quiet_period);
+        let unrest = self.unrest.get_or_insert_with(|| Unrest {
+            fingerprint: String::new(),
+            began: now,
+            changed: now,
+        });
+        if unrest.fingerprint != self.fingerprint {
+            (unrest.fingerprint, unrest.changed) = (self.fingerprint.clone(), now);
+        }
+        if now < (unrest.changed + quiet).min(unrest.began + quiet * QUIET_PERIODS_MAX) {
+            return Err(Error::new(Code::Busy, "the schema is changing"));
+        }
+        Ok(())
+    }
+
+    fn may_have_lost_data(&self) -> bool {
+        let is_intact = |(table, entry): (&Table, &Entry)| {
+            self.catalog
+                .tables
+                .get(&table.label())
+                .is_some_and(|local| {
+                    local.is_captured()
+                        && local.table.skip.is_none()
+                        && local.storage == entry.storage
+                })
+        };
+        let is_dropped = |label: &String| !self.catalog.objects.contains_key(label);
+        !self.replicated_entries().all(is_intact) || self.changed_objects().iter().any(is_dropped)
+    }
+
+    fn replicated_entries(&self) -> impl Iterator<Item = (&Table, &Entry)> {
+        let entries = self
+            .schema
+            .iter()
+            .filter(|(label, _)| !self.excludes(label));
+        entries.filter_map(|(_, entry)| Some((entry.replicated()?, entry)))
+    }
+
+    /// Pauses until an operator decides, if every table was dropped, emptied or loaded from an older dump.
+    fn check_not_wiped(&mut self) -> Result<()> {
+        let is_kept = |old: &Table| {
+            self.catalog
+                .tables
+                .values()
+                .any(|local| local.captures(old))
+        };
+        let is_touched = |(old, entry): &(&Table, &Entry)| {
+            let local = self.catalog.tables.get(&old.label());
+            local.is_none_or(|local| !local.is_captured() || local.storage != entry.storage)
+        };
+        let touched = self.replicated_entries().filter(is_touched);
+        let touched: Vec<_> = touched.map(|(old, _)| old.clone()).collect();
+        let all_dropped = !self.replicated_entries().any(|(old, _)| is_kept(old));
+        let (tables, mut is_empty): (Vec<_>, _) = (self.replicable().cloned().collect(), true);
+        for table in &tables {
+            is_empty = is_empty && !self.has_rows(table)?;
+        }
+        // A database that is joining has lost its triggers along with the agent's tables.
+        if touched.is_empty() || !(all_dropped || is_empty) || self.head.lineage.is_none() {
+            return Ok(());
+        }
+        let recorded = touched.iter().map(|old| self.count_records(old));
+        let recorded: Vec<_> = recorded.collect::<Result<_>>()?;
+        let filled = recorded.iter().filter(|count| **count > 0).count();
+        let is_wiped = match all_dropped {
+            false => filled > 1,
+            true if is_empty => filled > 0 || tables.is_empty(),
+            true => touched.len() > 1 && self.size()?.0 < recorded.iter().sum(),
+        };
+        if !is_wiped {
+            return Ok(());
+        }
+        self.head.drifted.extend(touched.iter().map(Table::label));
+        self.save_head()?;
+        Err(super::audit::drift(&touched[0].label()))
+    }
+
+    /// A renamed table still has the triggers of its old name. Its records move with it, so that
+    /// concurrent writes to the old name merge.
+    fn record_renamed_tables(&mut self) -> Result<()> {
+        let successor = |old: &Table| {
+            let is_new = |local: &&Local| {
+                let known = self.schema.get(&local.table.label());
+                known.is_none_or(|entry| entry.table.is_none())
+            };
+            let mut locals = self.catalog.tables.values().filter(is_new);
+            let new = &locals.find(|local| local.captures(old))?.table;
+            (new.skip.is_none() && new.namespace == old.namespace).then(|| new.name.clone())
+        };
+        let renamed: Vec<_> = self
+            .replicated_entries()
+            .filter(|(old, _)| self.local(&old.label()).is_none())
+            .filter_map(|(old, entry)| Some((old.clone(), entry.clone(), successor(old)?)))
+            .collect();
+        if renamed.is_empty() {
+            return Ok(());
+        }
+        self.transaction(Mode::Capture, |this| {
+            for (old, mut entry, name) in renamed {
+                let (dot, now) = (this.dot(), now_micros());
+                let new = Table {
+                    name,
+                    ..old.clone()
+                };
+                this.move_records(&old, &new, Some(dot))?;
+                let dropped = Entry {
+                    dot,
+                    epoch: entry.epoch.next(now),
+                    ..Entry::default()
+                };
+                this.schema.insert(old.label(), dropped);
+                let reused = this.schema.get(&new.label());
+                entry.epoch = reused
+                    .map(|entry| entry.epoch.next(now))
+                    .unwrap_or_default();
+                entry.history.add(dot, Change::RenamedTable(old.label()));
+                this.head.unchecked.insert(new.label(), Trust::All);
+                this.schema.insert(
+                    new.label(),
+                    Entry {
+                        dot,
+                        table: Some(new),
+                        ..entry
+                    },
+                );
+            }
+            this.save_schema()
+        })
+    }
+
+    /// A new epoch discards concurrent writes, so only the writer's may win.
+    fn epoch_for_new_key(&self, label: &str, entry: &Entry) -> Result<Epoch> {
+        match &self.policy.writer {
+            None => Ok(entry.epoch.next(now_micros())),
+            Some(writer) if writer.epochs.get(label) > Some(&entry.epoch) => {
+                Ok(entry.epoch.next(u64::MAX))
+            }
+            Some(_) => {
+                let message = "its key has changed on a node other than the writer";
+                let next = "run the migration on the writer too, or run `basic-agent database schema apply --from NODE`";
+                Err(Error::new(Code::SchemaChanged, message)
+                    .table(label)
+                    .next(next))
+            }
+        }
+    }
+
+    fn writer_has_rows(&self, label: &str, entry: &Entry) -> bool {
+        self.policy.writer.as_ref().is_some_and(|writer| {
+            writer.unreplicated.contains(label) || writer.epochs.get(label) > Some(&entry.epoch)
+        })
+    }
+
+    /// Whether most rows have in `now` what their records have in `was`.
+    fn has_moved(&mut self, table: &Table, was: &Column, now: &Column) -> Result<bool> {
+        let mut keys = Vec::new();
+        self.records(
+            table.id(),
+            None,
+            &format!("LIMIT {SAMPLE_ROWS}"),
+            |record| {
+                keys.push(record.key);
+                Ok(())
+            },
+        )?;
+        let (mut same, mut different) = (0, 0);
+        let count = |_: &mut Self, pairs: Vec<super::rows::Pair>| {
+            for pair in &pairs {
+                let old = pair
+                    .shadow
+                    .record
+                    .visible()
+                    .and_then(|row| row.value(was.id));
+                match old.zip(pair.row.as_ref().and_then(|row| row.get(&now.id))) {
+                    None | Some((Value::Null, Value::Null)) => {}
+                    Some((old, new)) if old == new => same += 1,
+                    Some(_) => different += 1,
+                }
+            }
+            Ok(())
+        };
+        self.in_portions(&keys, |this, keys| this.pairs(table, keys), count)?;
+        Ok(same > different || (same == different && was.data_type == now.data_type))
+    }
+}
