@@ -22,8 +22,8 @@ pub(crate) struct Object {
     /// It needs tables and no table needs it, so it can be dropped and created again at any time.
     pub(crate) is_dependent: bool,
     /// A node serves without it, as without a comment.
-pub(crate) is_optional: bool,
-/// Creates it, and replaces it if the engine can. Empty if it cannot be copied.
+    pub(crate) is_optional: bool,
+    /// Creates it, and replaces it if the engine can. Empty if it cannot be copied.
     pub(crate) create: Vec<String>,
     pub(crate) drop: String,
     /// Its position among the triggers of one event, on MySQL.
@@ -56,7 +56,11 @@ impl Object {
 impl Register {
     /// Whether the application may miss it.
     pub(crate) fn is_lacking(&self) -> bool {
-        self.is_pending && !self.wanted.as_ref().is_some_and(|wanted| wanted.is_optional)
+        self.is_pending
+            && !self
+                .wanted
+                .as_ref()
+                .is_some_and(|wanted| wanted.is_optional)
     }
 }
 

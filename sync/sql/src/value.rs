@@ -48,12 +48,22 @@ impl Value {
         (*self != Self::Null).then(|| self.text())
     }
 
-    /// The value as a count, or zero.
-    pub(crate) fn number(&self) -> u64 {
+    /// `None` for NULL, a negative number and anything that is no number.
+    pub(crate) fn unsigned(&self) -> Option<u64> {
         match self {
-            Self::Int(number) => u64::try_from(*number).unwrap_or(0),
-            _ => self.text().parse().unwrap_or(0),
+            Self::Int(number) => u64::try_from(*number).ok(),
+            _ => self.text().parse().ok(),
         }
+    }
+
+    pub(crate) fn number(&self) -> Result<u64> {
+        let invalid = || Error::new(Code::Other, "a count is not an unsigned 64-bit integer");
+        self.unsigned().ok_or_else(invalid)
+    }
+
+    /// An SQL condition, where NULL is false.
+    pub(crate) fn is_true(&self) -> bool {
+        self.unsigned().is_some_and(|number| number != 0)
     }
 
     pub(crate) fn signed(&self) -> Result<i64> {

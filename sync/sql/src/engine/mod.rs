@@ -305,13 +305,13 @@ impl Drop for Blocking {
     }
 }
 
-/// Reads the integer `columns` of each sequence in one statement. Each row starts with its index.
+/// Reads two integer `columns` of each sequence in one statement.
 fn select_sequences(
     db: &mut dyn Engine,
     dialect: Dialect,
     columns: &str,
     sequences: &[&Sequence],
-) -> Result<Vec<Vec<i64>>> {
+) -> Result<Vec<[i64; 2]>> {
     let selects = joined(
         sequences.iter().enumerate(),
         " UNION ALL ",
@@ -322,9 +322,9 @@ fn select_sequences(
             )
         },
     );
-    let rows = db.query(&format!("{selects} ORDER BY 1"), &[])?;
+    let rows = db.select(&format!("{selects} ORDER BY 1"), &[])?;
     rows.iter()
-        .map(|row| row.iter().map(Value::signed).collect())
+        .map(|[_, first, second]| Ok([first.signed()?, second.signed()?]))
         .collect()
 }
 

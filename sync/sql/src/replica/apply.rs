@@ -342,7 +342,7 @@ impl Replica {
                     None => record.instances.first()?.value(column.id),
                 }
             });
-            if let Some(id) = ids.map(Value::number).max()
+            if let Some(id) = ids.filter_map(Value::unsigned).max()
                 && self.db.advance_ids(table, column, id)?.is_some()
             {
                 let inserted = |(_, shadow): &(_, Shadow)| {

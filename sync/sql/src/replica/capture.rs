@@ -14,7 +14,7 @@ use super::Replica;
 use super::rows::Pair;
 use super::shadow::{Shadow, Topic, project, reference_topic};
 use crate::codec;
-use crate::engine::{Dialect, Event, Mode};
+use crate::engine::{Dialect, Event, Mode, columns};
 use crate::error::{Code, Error, Result};
 use crate::record::{INSERT_ORIGINS_MAX, Record, Stamp};
 use crate::schema::Table;
@@ -99,28 +99,28 @@ impl Replica {
         let sql =
             format!("SELECT {id}, tbl, row_key, event, micros FROM {outbox} ORDER BY {order}");
         self.db
-            .stream(&sql, &[], &mut |entry| entries.push(&entry))?;
+            .stream(&sql, &[], &mut |entry| entries.push(&columns::<5>(entry)?))?;
         self.drained += entries.count;
         let (mut entries, mut suspicious) = (entries.pages()?, false);
         let (mut changes, mut bytes) = (BTreeMap::<u64, BTreeMap<Key, Change>>::new(), 0);
-        while let Some(page) = entries.page::<Vec<Value>>()? {
-            for entry in &page {
-                let Some(table) = self.table(entry[1].number()) else {
+        while let Some(page) = entries.page::<[Value; 5]>()? {
+            for [_, table, text, event, micros] in &page {
+                let Some(table) = self.table(table.number()?) else {
                     continue;
                 };
-                let key = parse_key(entry[2].bytes())
+                let key = parse_key(text.bytes())
                     .ok_or_else(|| codec::corrupt().table(&table.label()))?;
                 let of_table = changes.entry(table.id()).or_default();
                 let change = of_table.entry(key).or_insert_with(|| {
-                    bytes += CHANGE_BYTES + entry[2].bytes().len();
+                    bytes += CHANGE_BYTES + text.bytes().len();
                     Change::default()
                 });
-                change.add(entry[3].number(), entry[4].number());
+                change.add(event.number()?, micros.number()?);
             }
             self.db.execute(
                 &self
                     .dialect
-                    .delete_entries(page.iter().map(|entry| entry[0].clone())),
+                    .delete_entries(page.iter().map(|[id, ..]| id.clone())),
             )?;
             if bytes > CHANGES_BYTES_MAX {
                 suspicious |= self.capture_tables(std::mem::take(&mut changes))?;

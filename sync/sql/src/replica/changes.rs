@@ -6,7 +6,7 @@ use serde_json::{Map, Value as Json};
 use super::shadow::record_id;
 use super::{Delta, read_state};
 use crate::codec;
-use crate::engine::{Dialect, Engine};
+use crate::engine::{Dialect, Engine, Select};
 use crate::error::{Code, Error, Result};
 use crate::record::Record;
 use crate::schema::{Column, Epoch, Schema, Table};
@@ -72,9 +72,9 @@ impl RowChange {
             dialect.own("shadow")
         ));
         sql.bind(Value::blob(&hex::decode(id).unwrap_or_default()));
-        let rows = db.query(&sql.text, &sql.params)?;
+        let rows = db.select(&sql.text, &sql.params)?;
         rows.first()
-            .map(|row| Ok(Self::new(table, &codec::decode(row[0].bytes())?)))
+            .map(|[record]| Ok(Self::new(table, &codec::decode(record.bytes())?)))
             .transpose()
     }
 

@@ -215,7 +215,7 @@ impl Replica {
             }
             if last > recorded && table.generated_key() == Some(column) {
                 self.records(table.id(), None, "ORDER BY id DESC LIMIT 1", |record| {
-                    highest = record.key.first().map_or(0, |id| id.number());
+                    highest = record.key.first().and_then(|id| id.unsigned()).unwrap_or(0);
                     Ok(())
                 })?;
             }

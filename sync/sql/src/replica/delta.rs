@@ -11,7 +11,7 @@ use tempfile::SpooledTempFile;
 
 use super::shadow::{prefix, range, table_of};
 use super::{Head, Lineage, read_state};
-use crate::engine::{Dialect, Engine, Mode};
+use crate::engine::{Dialect, Engine, Mode, columns};
 use crate::error::{Code, Error, Result};
 use crate::object::Registers;
 use crate::record::Record;
@@ -59,7 +59,7 @@ pub(crate) fn export(
 ) -> Result<SpooledTempFile> {
     let engine = config.url.dialect;
     db.batch(engine.begin(Mode::Read))?;
-    let head = Head::read(db, engine)?.0;
+    let head = Head::read(db, engine)?.head;
     // A peer that has the whole migration may still pull, and so withhold a row that blocks it.
     if head.lineage.is_none()
         || head
@@ -96,13 +96,14 @@ pub(crate) fn export(
     }
     .start(config)?;
     let mut push = |row: Vec<Value>| {
+        let [id, origin, seq, record] = columns(row)?;
         let dot = Dot {
-            origin: row[1].number(),
-            seq: row[2].number(),
+            origin: origin.number()?,
+            seq: seq.number()?,
         };
-        match table_of(row[0].bytes()) {
+        match table_of(id.bytes()) {
             id if table.is_some_and(|wanted| wanted != id) => Ok(()),
-            id => delta.push(&(id, dot, row[3].bytes())),
+            id => delta.push(&(id, dot, record.bytes())),
         }
     };
     if base.total() == 0 {

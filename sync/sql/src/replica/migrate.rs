@@ -89,7 +89,7 @@ impl Replica {
                     return Err(collision().table(label));
                 }
                 Merge::RollBack if removes => {
-                    drop(migration.overruled.insert(step.label, step.epoch))
+                    migration.overruled.insert(step.label, step.epoch);
                 }
                 _ => migration.steps.push(step),
             }

@@ -55,7 +55,7 @@ pub(crate) use recent::Recent;
 pub(crate) use rejoin::Former;
 pub use resolve::{Conflict, Conflicts, Resolution};
 
-use crate::engine::{self, Attempt, Dialect, Engine, Mode, Sql};
+use crate::engine::{self, Attempt, Dialect, Engine, Mode, Select, Sql};
 use crate::error::{Code, Error, Result};
 use crate::record::Stamp;
 use crate::schema::{Catalog, Epoch, Schema, Table, table_id};
@@ -78,8 +78,7 @@ pub(crate) struct Replica {
     /// When the agent's tables were created. A dump or a clone keeps it.
     installation: u64,
     pub(crate) head: Head,
-    /// The head as stored, and a counter that reveals writes by anyone else.
-    stored: (Head, u64),
+    stored: Stored,
     schema: Schema,
     /// The replicated tables by id.
     tables: BTreeMap<u64, Arc<Table>>,
@@ -115,6 +114,14 @@ pub(crate) struct Replica {
     pub(crate) postdates_inserts: bool,
     /// The number of withheld rows, unless it has changed since it was counted.
     conflict_count: Option<u64>,
+}
+
+/// The head as the database has it.
+#[derive(Clone, Default)]
+struct Stored {
+    head: Head,
+    /// Reveals writes by anyone else.
+    revision: u64,
 }
 
 /// The state that commits with every transaction.
@@ -183,10 +190,10 @@ impl Lineage {
 }
 
 impl Head {
-    fn read(db: &mut dyn Engine, dialect: Dialect) -> Result<(Self, u64)> {
+    fn read(db: &mut dyn Engine, dialect: Dialect) -> Result<Stored> {
         let (head, revision) = read_state::<Self>(db, dialect, "head")?;
         head.check_format()?;
-        Ok((head, revision))
+        Ok(Stored { head, revision })
     }
 
     fn check_format(&self) -> Result<()> {
@@ -277,8 +284,10 @@ impl Replica {
         let sql = format!(
             "SELECT revision, (SELECT event FROM {outbox} LIMIT 1) FROM {state} WHERE name = 'head'"
         );
-        match self.db.query(&sql, &[]).map(|rows| rows.concat()) {
-            Ok(row) if row.first() == Some(&self.stored.1.into()) => Ok(row[1] != Value::Null),
+        match self.db.select_one(&sql, &[]) {
+            Ok([revision, event]) if revision == self.stored.revision.into() => {
+                Ok(event != Value::Null)
+            }
             Err(error) if error.code != Code::Other => Err(error),
             _ => Err(replaced()),
         }
@@ -310,7 +319,7 @@ impl Replica {
             (self.schema, self.installation) = read_state(&mut *self.db, self.dialect, "schema")?;
             self.objects.registers = read_state(&mut *self.db, self.dialect, "objects")?.0;
         }
-        self.head = self.stored.0.clone();
+        self.head = self.stored.head.clone();
         *lock(&self.recent) = Recent::default();
         (self.inspected, self.conflict_count) = (false, None);
         self.index_tables();
@@ -382,7 +391,7 @@ impl Replica {
         self.db
             .batch("COMMIT")
             .inspect_err(|_| self.stored = before.clone())?;
-        lock(&self.recent).commit(before.0, std::mem::take(&mut self.written), &self.head);
+        lock(&self.recent).commit(before.head, std::mem::take(&mut self.written), &self.head);
         Ok(())
     }
 
@@ -393,10 +402,10 @@ impl Replica {
         }
         // SQLite may have rolled back by itself. A broken connection fails in `reload`.
         let _ = self.db.batch("ROLLBACK");
-        let revision = self.stored.1;
+        let revision = self.stored.revision;
         // What a database held before it lost the agent's tables is needed to join again.
-        let is_intact = self.stored.0.lineage.is_none() || self.db.is_installed() == Ok(true);
-        if is_intact && self.reload().is_ok() && self.stored.1 == revision {
+        let is_intact = self.stored.head.lineage.is_none() || self.db.is_installed() == Ok(true);
+        if is_intact && self.reload().is_ok() && self.stored.revision == revision {
             Ok(())
         } else {
             Err(replaced())
@@ -404,7 +413,7 @@ impl Replica {
     }
 
     fn save_head(&mut self) -> Result<()> {
-        if self.head == self.stored.0 {
+        if self.head == self.stored.head {
             return Ok(());
         }
         self.head.format = FORMAT;
@@ -415,12 +424,15 @@ impl Replica {
         sql.bind(Value::blob(&serde_json::to_vec(&self.head)?));
         if self.db.execute(
             sql.push(" WHERE name = 'head' AND revision = ")
-                .bind(self.stored.1),
+                .bind(self.stored.revision),
         )? != 1
         {
             return Err(replaced());
         }
-        self.stored = (self.head.clone(), self.stored.1 + 1);
+        self.stored = Stored {
+            head: self.head.clone(),
+            revision: self.stored.revision + 1,
+        };
         Ok(())
     }
 
@@ -521,7 +533,7 @@ impl Replica {
     /// A stamp after those of this origin's earlier transactions.
     fn stamp(&self, micros: u64) -> Stamp {
         Stamp {
-            micros: micros.max(self.stored.0.clocks.of(self.origin) + 1),
+            micros: micros.max(self.stored.head.clocks.of(self.origin) + 1),
             origin: self.origin,
         }
     }
@@ -576,8 +588,10 @@ fn read_state<T: Default + serde::de::DeserializeOwned>(
         "SELECT content, revision FROM {} WHERE name = '{name}'",
         dialect.own("state")
     );
-    match db.query(&sql, &[])?.first() {
-        Some(row) => Ok((serde_json::from_slice(row[0].bytes())?, row[1].number())),
+    match db.select(&sql, &[])?.first() {
+        Some([content, revision]) => {
+            Ok((serde_json::from_slice(content.bytes())?, revision.number()?))
+        }
         None => Ok(Default::default()),
     }
 }

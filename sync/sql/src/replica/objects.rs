@@ -109,9 +109,13 @@ impl Replica {
                 match self.define_object(&label, may_drop_others)? {
                     Some(error) => drop(self.objects.failures.insert(label, error)),
                     None => {
- self.objects.registers.entry(label.clone()).or_default().is_pending = false;
- done.push(label);
-}
+                        self.objects
+                            .registers
+                            .entry(label.clone())
+                            .or_default()
+                            .is_pending = false;
+                        done.push(label);
+                    }
                 }
             }
             self.read_catalog()?;
@@ -188,7 +192,9 @@ impl Replica {
     }
 
     pub(super) fn object_problems(&self) -> Vec<Error> {
-        let pending = self.registers().filter(|(_, register)| register.is_lacking());
+        let pending = self
+            .registers()
+            .filter(|(_, register)| register.is_lacking());
         let pending = pending.filter_map(|(label, _)| {
             let cause = self.objects.failures.get(label)?;
             let message =
@@ -209,8 +215,10 @@ impl Replica {
 
     /// Notes which objects another cluster has, without running its statements.
     pub(super) fn note_unlinked_objects(&mut self, theirs: &Registers) {
-        let is_needed = |label: &String| (theirs[label].wanted.as_ref()).is_some_and(|wanted| !wanted.is_optional);
-let (present, dropped): (BTreeSet<_>, _) = theirs.keys().cloned().partition(is_needed);
+        let is_needed = |label: &String| {
+            (theirs[label].wanted.as_ref()).is_some_and(|wanted| !wanted.is_optional)
+        };
+        let (present, dropped): (BTreeSet<_>, _) = theirs.keys().cloned().partition(is_needed);
         self.head.unlinked_objects = &(&self.head.unlinked_objects | &present) - &dropped;
     }
 

@@ -30,8 +30,8 @@ impl Replica {
             .iter()
             .filter(|(_, entry)| entry.replicated().is_some());
         Some(Former {
-            lineage: self.stored.0.lineage?,
-            vector: self.stored.0.vector.clone(),
+            lineage: self.stored.head.lineage?,
+            vector: self.stored.head.vector.clone(),
             storage: tables
                 .map(|(label, entry)| (label.clone(), entry.storage.clone()))
                 .collect(),

@@ -175,7 +175,7 @@ impl Replica {
             &format!("SELECT COUNT(*) FROM {}", self.dialect.table(table)),
             &[],
         );
-        Ok(count.map_err(|error| error.table(&table.label()))?.number())
+        count.map_err(|error| error.table(&table.label()))?.number()
     }
 
     pub(super) fn has_rows(&mut self, table: &Table) -> Result<bool> {

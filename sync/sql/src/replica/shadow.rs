@@ -12,7 +12,7 @@ use unicode_normalization::char::is_combining_mark;
 use super::rows::chunks;
 use super::{Replica, now_micros};
 use crate::codec;
-use crate::engine::{Dialect, Sql};
+use crate::engine::{Dialect, Select, Sql, columns};
 use crate::error::Result;
 use crate::record::Record;
 use crate::schema::{Column, ForeignKey, Table};
@@ -128,23 +128,23 @@ impl Replica {
             self.dialect.own("shadow")
         ));
         sql.values(ids.into_iter().map(|id| Value::blob(&id)));
-        let shadow = |row: Vec<Value>| {
-            let record: Record = codec::decode(row[3].bytes())?;
+        let shadow = |[origin, seq, state, record]: [Value; 4]| {
+            let record: Record = codec::decode(record.bytes())?;
             let dot = Dot {
-                origin: row[0].number(),
-                seq: row[1].number(),
+                origin: origin.number()?,
+                seq: seq.number()?,
             };
             Ok((
                 record.key.clone(),
                 Shadow {
                     dot,
                     record,
-                    staged: row[2].number() == STAGED,
+                    staged: state.number()? == STAGED,
                 },
             ))
         };
         self.db
-            .query(&sql.text, &sql.params)?
+            .select(&sql.text, &sql.params)?
             .into_iter()
             .map(shadow)
             .collect()
@@ -253,10 +253,10 @@ impl Replica {
             self.dialect.own("links")
         ));
         range(&mut sql, "link", &topic, after).push(&format!(" ORDER BY link LIMIT {PAGE_ROWS}"));
-        let rows = self.db.query(&sql.text, &sql.params)?;
+        let rows = self.db.select(&sql.text, &sql.params)?;
         Ok(rows
             .iter()
-            .map(|row| row[0].bytes()[topic.len()..].to_vec())
+            .map(|[link]| link.bytes()[topic.len()..].to_vec())
             .collect())
     }
 
@@ -278,7 +278,8 @@ impl Replica {
             .push(clauses);
         self.db
             .stream(&sql.text, &sql.params, &mut |row| {
-                each(codec::decode(row[0].bytes())?)
+                let [record] = columns(row)?;
+                each(codec::decode(record.bytes())?)
             })
             .map(drop)
     }
@@ -289,7 +290,7 @@ impl Replica {
             "SELECT COUNT(*) FROM {shadow} WHERE state = {LIVE} AND "
         ));
         range(&mut sql, "id", &prefix(table.id()), &[]);
-        Ok(self.db.scalar(&sql.text, &sql.params)?.number())
+        self.db.scalar(&sql.text, &sql.params)?.number()
     }
 
     /// Moves the records of a renamed table. With a dot, they are a local write.

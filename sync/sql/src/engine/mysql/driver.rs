@@ -122,9 +122,11 @@ async fn read(mut result: QueryResult<'_, '_, impl Protocol>, sink: Sink<'_>) ->
 fn to_wire(value: &Value) -> Wire {
     match value {
         Value::Null => Wire::NULL,
-        Value::Int(number) => {
-            i64::try_from(*number).map_or_else(|_| Wire::UInt(value.number()), Wire::Int)
-        }
+        Value::Int(number) => match (i64::try_from(*number), value.unsigned()) {
+            (Ok(signed), _) => Wire::Int(signed),
+            (_, Some(unsigned)) => Wire::UInt(unsigned),
+            _ => Wire::Bytes(value.text().into_bytes()),
+        },
         Value::Real(bits) => Wire::Double(f64::from_bits(*bits)),
         Value::Text(bytes) | Value::Blob(bytes) => Wire::Bytes(bytes.to_vec()),
     }

@@ -65,7 +65,7 @@ impl Engine for Mysql {
 
     fn lock(&mut self) -> Result<bool> {
         let sql = "SELECT GET_LOCK(CONCAT('basic_agent_', LEFT(SHA2(DATABASE(), 256), 32)), 0)";
-        Ok(self.scalar(sql, &[])?.number() == 1)
+        Ok(self.scalar(sql, &[])?.is_true())
     }
 
     fn is_installed(&mut self) -> Result<bool> {
@@ -94,7 +94,7 @@ impl Engine for Mysql {
             .iter()
             .filter(|[name, _]| is_ddl(&name.text()))
             .map(|[_, count]| count.number())
-            .sum();
+            .sum::<Result<_>>()?;
         if count != self.ddl.0 {
             self.ddl = (count, Instant::now());
         }
@@ -323,15 +323,13 @@ impl Engine for Mysql {
     }
 
     fn stride(&mut self, _: &[&Table], step: u32, offset: u32) -> Result<Option<Vec<String>>> {
-        let current = self
-            .query(
-                "SELECT @@global.auto_increment_increment, @@global.auto_increment_offset",
-                &[],
-            )?
-            .concat();
+        let [own_step, own_offset] = self.select_one(
+            "SELECT @@global.auto_increment_increment, @@global.auto_increment_offset",
+            &[],
+        )?;
         let known = self.stride.filter(|(known, _)| *known == offset);
-        if current[0].number() == u64::from(step) {
-            if current[1].number() == u64::from(offset) {
+        if own_step.number()? == u64::from(step) {
+            if own_offset.number()? == u64::from(offset) {
                 self.stride = known.or(Some((offset, 0)));
                 return Ok(Some(Vec::new()));
             }
@@ -341,7 +339,7 @@ impl Engine for Mysql {
             }
         }
         let last = self.scalar("SELECT MAX(id) FROM information_schema.processlist", &[])?;
-        self.stride = Some((offset, last.number()));
+        self.stride = Some((offset, last.number()?));
         Ok(Some(vec![format!(
             "SET GLOBAL auto_increment_increment = {step}, GLOBAL auto_increment_offset = {offset}"
         )]))
@@ -353,7 +351,7 @@ impl Engine for Mysql {
         };
         let sql = "SELECT COUNT(*) FROM information_schema.processlist \
             WHERE db = DATABASE() AND id <= ? AND IS_USED_LOCK(CONCAT('basic_agent_connection_', id)) IS NULL";
-        let count = self.scalar(sql, &[last.into()])?.number();
+        let count = self.scalar(sql, &[last.into()])?.number()?;
         self.stride = Some((offset, if count == 0 { 0 } else { last }));
         Ok(count)
     }
@@ -405,9 +403,9 @@ impl Engine for Mysql {
     fn read_sequences(&mut self, sequences: &[&Sequence]) -> Result<Vec<Reading>> {
         let columns = "next_not_cached_value, LEAST(GREATEST(next_not_cached_value, minimum_value), maximum_value)";
         let rows = super::select_sequences(self, SQL, columns, sequences)?;
-        let reading = |row: &Vec<i64>| Reading {
-            value: row[2],
-            used: row[1] != row[2],
+        let reading = |&[next, value]: &[i64; 2]| Reading {
+            value,
+            used: next != value,
         };
         Ok(rows.iter().map(reading).collect())
     }
@@ -441,7 +439,7 @@ impl Mysql {
         }
         let mut warnings = self.select("SHOW WARNINGS", &[])?.into_iter();
         Ok(warnings
-            .find(|[_, code, _]| codes.contains(&code.number()))
+            .find(|[_, code, _]| code.unsigned().is_some_and(|code| codes.contains(&code)))
             .map(|[_, _, message]| message.text()))
     }
 

@@ -76,7 +76,7 @@ impl Engine for Postgres {
 
     fn lock(&mut self) -> Result<bool> {
         let sql = "SELECT pg_try_advisory_lock(hashtextextended('basic_agent', 0))::int";
-        Ok(self.scalar(sql, &[])?.number() == 1)
+        Ok(self.scalar(sql, &[])?.is_true())
     }
 
     fn is_installed(&mut self) -> Result<bool> {
@@ -113,11 +113,11 @@ impl Engine for Postgres {
         // The types of their parameters may have changed.
         self.statements.clear();
         let mut catalog = Catalog::default();
-        for row in self.query(
+        for [local] in self.select(
             include_str!("catalog.sql"),
             &[u64::from(crate::ID_STRIDE).into()],
         )? {
-            let mut local: Local = serde_json::from_slice(row[0].bytes())?;
+            let mut local: Local = serde_json::from_slice(local.bytes())?;
             let goes_down = |column: &&Column| {
                 column.increment.is_some_and(i64::is_negative)
                     || column.sequence_options.is_some_and(|options| options.cycle)
@@ -130,11 +130,12 @@ impl Engine for Postgres {
             }
             catalog.insert(local);
         }
-        for row in self.query(include_str!("sequences.sql"), &[])? {
-            let sequence: Sequence = serde_json::from_slice(row[0].bytes())?;
-            catalog
-                .sequences
-                .insert(sequence.label(), (row[1].number() == 1).then_some(sequence));
+        for [sequence, is_replicated] in self.select(include_str!("sequences.sql"), &[])? {
+            let sequence: Sequence = serde_json::from_slice(sequence.bytes())?;
+            catalog.sequences.insert(
+                sequence.label(),
+                is_replicated.is_true().then_some(sequence),
+            );
         }
         catalog.object_names.extend(self.texts(OBJECT_NAMES, &[])?);
         for [label, object, labels] in self.select(include_str!("objects.sql"), &[])? {
@@ -295,9 +296,8 @@ impl Engine for Postgres {
             let check = format!(
                 "SELECT seqincrement, ((last_value - {offset}) % {step} = 0)::int FROM {name}, pg_sequence WHERE seqrelid = {literal}::regclass"
             );
-            let found = self.query(&check, &[])?.concat();
-            let increment = found[0].number();
-            if increment != u64::from(step) || found[1].number() == 0 {
+            let [increment, is_aligned] = self.select_one(&check, &[])?;
+            if increment.signed()? != i64::from(step) || !is_aligned.is_true() {
                 // One transaction, in which ALTER SEQUENCE blocks nextval().
                 statements.push(format!(
                     "ALTER SEQUENCE {name} INCREMENT BY {step}; \
@@ -334,7 +334,8 @@ impl Engine for Postgres {
                 &format!("SELECT last_value - (NOT is_called)::int FROM {name}"),
                 &[],
             )?
-            .number())
+            .unsigned()
+            .unwrap_or(0))
     }
 
     fn define_sequence(&self, sequence: &Sequence, restart: Option<i64>) -> Vec<String> {
@@ -343,9 +344,9 @@ impl Engine for Postgres {
 
     fn read_sequences(&mut self, sequences: &[&Sequence]) -> Result<Vec<Reading>> {
         let rows = super::select_sequences(self, SQL, "last_value, is_called::int", sequences)?;
-        let reading = |row: &Vec<i64>| Reading {
-            value: row[1],
-            used: row[2] == 1,
+        let reading = |&[value, is_called]: &[i64; 2]| Reading {
+            value,
+            used: is_called == 1,
         };
         Ok(rows.iter().map(reading).collect())
     }

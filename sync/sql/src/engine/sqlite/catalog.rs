@@ -14,12 +14,12 @@ pub(super) fn read(db: &mut Sqlite) -> Result<Catalog> {
     let mut catalog = Catalog::default();
     let sql = "SELECT m.name, l.type, m.sql, m.rowid || '/' || m.rootpage FROM sqlite_master m JOIN pragma_table_list l USING (name) \
         WHERE m.type IN ('table', 'view') AND l.type <> 'shadow' AND m.name NOT GLOB 'sqlite_*'";
-    for row in db.query(sql, &[])? {
+    for [name, kind, create, storage] in db.select(sql, &[])? {
         let mut table = Table {
-            name: row[0].text(),
+            name: name.text(),
             ..Table::default()
         };
-        match row[1].text().as_str() {
+        match kind.text().as_str() {
             _ if table.name.starts_with(PREFIX) => continue,
             "view" => {
                 catalog.object_names.insert(format!("view {}", table.name));
@@ -29,25 +29,25 @@ pub(super) fn read(db: &mut Sqlite) -> Result<Catalog> {
                 table.skip = Some(Skip::Feature("virtual tables are not supported".to_owned()))
             }
             _ => {
-                columns(db, &mut table, &fragment::uncommented(SQL, &row[2].text()))?;
-                table.wording.0.push(row[2].text());
+                columns(db, &mut table, &fragment::uncommented(SQL, &create.text()))?;
+                table.wording.0.push(create.text());
                 indexes(db, &mut table)?;
                 foreign_keys(db, &mut table)?;
             }
         }
         let sql = "SELECT name, sql FROM sqlite_master WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE";
         let triggers = db
-            .query(sql, &row[..1])?
+            .select(sql, &[name])?
             .iter()
-            .map(|row| Trigger {
-                name: row[0].text(),
-                sql: row[1].text(),
+            .map(|[name, sql]| Trigger {
+                name: name.text(),
+                sql: sql.text(),
             })
             .collect();
         catalog.insert(Local {
             table,
             triggers,
-            storage: row[3].text(),
+            storage: storage.text(),
             ..Local::default()
         });
     }
@@ -90,20 +90,20 @@ fn columns(db: &mut Sqlite, table: &mut Table, create: &str) -> Result<()> {
     table.key = primary_key(db, &table.name)?;
     let sql =
         "SELECT name, lower(type), \"notnull\", dflt_value, hidden FROM pragma_table_xinfo(?)";
-    for (row, item) in db
-        .query(sql, &[table.name.as_str().into()])?
+    for ([name, data_type, is_required, default, is_hidden], item) in db
+        .select(sql, &[table.name.as_str().into()])?
         .iter()
         .zip(&items)
     {
         table.columns.push(Column {
-            name: row[0].text(),
-            data_type: row[1].text(),
+            name: name.text(),
+            data_type: data_type.text(),
             definition: fragment::after_name(SQL, item).to_owned(),
-            nullable: row[2].number() == 0,
-            default: row[3].optional(),
-            computed: row[4].number() != 0,
-            auto: table.key == [row[0].text()]
-                && row[1].text() == "integer"
+            nullable: !is_required.is_true(),
+            default: default.optional(),
+            computed: is_hidden.is_true(),
+            auto: table.key == [name.text()]
+                && data_type.text() == "integer"
                 && !table.options.contains("ROWID"),
             ..Column::default()
         });
@@ -127,39 +127,39 @@ fn columns(db: &mut Sqlite, table: &mut Table, create: &str) -> Result<()> {
 fn indexes(db: &mut Sqlite, table: &mut Table) -> Result<()> {
     let sql = "SELECT l.name, l.\"unique\", m.sql FROM pragma_index_list(?) l \
         LEFT JOIN sqlite_master m ON m.name = l.name AND m.type = 'index' ORDER BY 1";
-    for row in db.query(sql, &[table.name.as_str().into()])? {
-        let create = fragment::uncommented(SQL, &row[2].text());
+    for [name, is_unique, written] in db.select(sql, &[table.name.as_str().into()])? {
+        let create = fragment::uncommented(SQL, &written.text());
         let (terms, rest) = fragment::list(SQL, &create);
-        let kind = if row[1].number() == 1 {
+        let kind = if is_unique.is_true() {
             PartKind::UniqueIndex
         } else {
             PartKind::Index
         };
         if !terms.is_empty() {
-            table.wording.0.push(row[2].text());
+            table.wording.0.push(written.text());
             let definition = format!("({}) {rest}", terms.join(", ")).trim().to_owned();
             table.parts.push(Part {
-                name: row[0].text(),
+                name: name.text(),
                 kind,
                 definition,
             });
         }
         if kind == PartKind::UniqueIndex {
-            let columns = db.query(
+            let columns = db.select(
                 "SELECT name, coll FROM pragma_index_xinfo(?) WHERE key",
-                &row[..1],
+                &[name],
             )?;
-            let term = |(at, column): (usize, &Vec<Value>)| match column[0].optional() {
+            let term = |(at, [column, collation]): (usize, &[Value; 2])| match column.optional() {
                 Some(name) => format!(
                     "{} COLLATE {}",
                     SQL.quote(&name),
-                    SQL.quote(&column[1].text())
+                    SQL.quote(&collation.text())
                 ),
                 None => fragment::unordered(SQL, terms.get(at).unwrap_or(&"NULL")).to_owned(),
             };
             let predicate = (!rest.is_empty()).then(|| fragment::after_name(SQL, rest).to_owned());
             if predicate.is_none() {
-                table.offer_key(columns.iter().map(|column| column[0].text()).collect());
+                table.offer_key(columns.iter().map(|[column, _]| column.text()).collect());
             }
             table.uniques.push(Unique {
                 terms: columns.iter().enumerate().map(term).collect(),
@@ -175,15 +175,16 @@ fn foreign_keys(db: &mut Sqlite, table: &mut Table) -> Result<()> {
     let sql = "SELECT k.id, m.name, k.\"from\", k.\"to\" FROM pragma_foreign_key_list(?) k \
         JOIN sqlite_master m ON m.type = 'table' AND m.name = k.\"table\" COLLATE NOCASE ORDER BY k.id, k.seq";
     for rows in db
-        .query(sql, &[table.name.as_str().into()])?
-        .chunk_by(|a, b| a[0] == b[0])
+        .select(sql, &[table.name.as_str().into()])?
+        .chunk_by(|[one, ..], [other, ..]| one == other)
     {
-        let parent = rows[0][1].text();
-        let parent_columns = match rows.iter().map(|row| row[3].optional()).collect() {
+        let [_, parent, _, _] = &rows[0];
+        let parent = parent.text();
+        let parent_columns = match rows.iter().map(|[.., to]| to.optional()).collect() {
             Some(named) => named,
             None => primary_key(db, &parent)?,
         };
-        let columns = rows.iter().map(|row| row[2].text()).collect();
+        let columns = rows.iter().map(|[.., from, _]| from.text()).collect();
         table.foreign_keys.push(ForeignKey {
             columns,
             parent,

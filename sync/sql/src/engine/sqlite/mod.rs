@@ -238,7 +238,8 @@ impl Engine for Sqlite {
                 "SELECT seq FROM sqlite_sequence WHERE name = ?",
                 &[table.name.as_str().into()],
             )?
-            .number())
+            .unsigned()
+            .unwrap_or(0))
     }
 }
 
