@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 from history import SCHEMA, History
-from nodes import AGENT
+from nodes import AGENT, ITEMS
 from support import wait
 
 
@@ -27,7 +27,10 @@ def test_rolling_upgrade_and_back(hosts):
     history, released = History(), Path(os.environ["RELEASED_AGENT"])
     for host in hosts:
         host.binary = released
-    hosts.start(*SCHEMA)
+    hosts.start(*SCHEMA, *ITEMS, "CREATE VIEW names AS SELECT name FROM items")
     roll(hosts, history, AGENT)
+    hosts.wait_rows("SELECT name FROM names", [("apple",), ("pear",)])
+    hosts[1].db.sql("ALTER TABLE items RENAME COLUMN amount TO stock")
+    hosts.wait_rows("SELECT name, stock FROM items", [("apple", 1), ("pear", 2)])
     wait(lambda: all(host.status()["failover"]["fenced"] for host in hosts))
     roll(hosts, history, released)

@@ -150,9 +150,7 @@ def test_rows_keep_their_types_and_a_rebuilt_table_loses_no_deletion(cluster):
         assert ann["version"] < updated["version"] < deleted["version"]
 
         sql("ALTER TABLE users DROP COLUMN phone")
-        node.wait_state("paused")
         sql(f"DELETE FROM users WHERE id = {bob['user_id']}")
-        node.cli("database schema apply --from n1")
         receiver.wait_keys([eve["user_id"]])
 
 

@@ -118,6 +118,12 @@ impl Traffic {
             )
         };
         let (database, replicating) = database.map(open).unzip();
+        if let Some(database) = database
+            .as_ref()
+            .filter(|_| application.pauses_on_migrations)
+        {
+            database.pause_on_migrations();
+        }
         let directories = directories::settings(config, application)
             .map(|settings| directories::open(&settings, cluster, &core.rpc, records.clone()))
             .transpose()

@@ -25,6 +25,8 @@ pub struct ApplicationConfig {
     pub run_on: RunOn,
     /// The user of the app and the jobs.
     pub user: Option<String>,
+    /// Whether `[database] migrations` is `pause`.
+    pub pauses_on_migrations: bool,
     /// The jobs, by name.
     pub jobs: BTreeMap<String, JobSettings>,
 }

@@ -109,6 +109,19 @@ impl Choice for Writes {
         &[("preferred", Self::Preferred), ("anywhere", Self::Anywhere)];
 }
 
+/// The values of `[database] migrations`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
+pub(crate) enum Migrations {
+    Follow,
+    Pause,
+}
+
+impl Choice for Migrations {
+    const EXPECTED: &'static str = "\"follow\" or \"pause\"";
+    const CHOICES: &'static [(&'static str, Self)] =
+        &[("follow", Self::Follow), ("pause", Self::Pause)];
+}
+
 /// A connection string. `Debug` and `Display` hide its password.
 #[derive(Clone, PartialEq, Eq, PartialOrd)]
 pub struct DatabaseUrl {

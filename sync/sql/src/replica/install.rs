@@ -32,6 +32,32 @@ pub struct Plan {
     pub problems: Vec<Error>,
 }
 
+impl Plan {
+    /// What the application can notice once the statements have run.
+    pub fn side_effects(&self) -> Vec<&'static str> {
+        let engine = self
+            .database
+            .split(':')
+            .next()
+            .filter(|_| !self.statements.is_empty());
+        let ids = "unless [database] id_stride = false, ids advance in steps of 16, which breaks seed scripts and, on MySQL, GORM's batch Create and Sequelize's bulkCreate";
+        match engine {
+            Some("mysql") => vec![
+                ids,
+                "an insert that generates no id can report the id of the agent's outbox entry as its insert id",
+                "LOCK TABLES ... WRITE also locks the outbox, and so blocks writes to all other tables",
+            ],
+            Some("postgres") => vec![ids],
+            Some("sqlite") => vec![
+                "a table without an INTEGER PRIMARY KEY has different rowids on each node",
+                "full-text indexes are not replicated",
+                "the agent is a second writer, so the app needs a busy timeout and BEGIN IMMEDIATE",
+            ],
+            _ => Vec::new(),
+        }
+    }
+}
+
 /// Examines a database and changes nothing. Blocks. Unless this node's agent is `running`, it also
 /// checks that no other agent uses the database.
 ///

@@ -108,6 +108,13 @@ impl Server {
             .arg(engine)
             .arg(server.directory.path())
             .args([&address.port().to_string(), option]);
+        command.env(
+            "DATABASE_TEMPLATES",
+            concat!(
+                env!("CARGO_MANIFEST_DIR"),
+                "/../../target/tmp/database-templates"
+            ),
+        );
         if server.is_mariadb() {
             std::fs::write(&keys, format!("1;{0}\n2;{0}\n", "ab".repeat(32))).unwrap();
             command.arg("--plugin-load-add=file_key_management");

@@ -3,7 +3,7 @@
 use super::lab::{Node, Server, converge, pull};
 use super::schemas::BLOG;
 use crate::Code;
-use crate::engine::{Dialect, joined};
+use crate::engine::joined;
 use crate::replica::{Merge, WriterTables};
 use crate::vector::Vector;
 
@@ -168,10 +168,7 @@ pub(super) fn truncated_and_rebuilt_tables_follow(server: &Server) {
         nodes[2].query("SELECT title, (SELECT COUNT(*) FROM other) FROM notes"),
         "c,0"
     );
-    assert_eq!(
-        nodes[2].saved().contains("precious"),
-        server.dialect != Dialect::Sqlite
-    );
+    assert!(nodes[2].saved().contains("precious"));
 }
 
 /// In a rolling upgrade, another node migrates while the writer's application uses the old schema.
@@ -234,7 +231,7 @@ pub(super) fn a_new_key_waits_for_the_writer(server: &Server) {
     nodes[1].sql(migration);
     assert_eq!(nodes[1].capture().unwrap_err().code, Code::SchemaChanged);
     nodes[0].sql(&format!(
-        "INSERT INTO notes (title) VALUES ('late'); {migration}"
+        "INSERT INTO notes (id, title) VALUES (3, 'late'); {migration}"
     ));
     nodes[0].capture().unwrap();
     let epochs = nodes[0].replica.head.epochs.clone();

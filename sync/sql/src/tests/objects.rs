@@ -75,7 +75,7 @@ pub(super) fn an_object_that_fails_is_named_and_rows_go_on(server: &Server) {
     let object = server.pick(
         "CREATE TABLE m (id INT PRIMARY KEY) ENGINE=Aria; CREATE VIEW v AS SELECT id FROM m",
         "CREATE TEXT SEARCH CONFIGURATION v (COPY = simple)",
-        "CREATE VIRTUAL TABLE m USING fts5(a); CREATE VIEW w AS SELECT 1; CREATE TRIGGER v AFTER INSERT ON m_content BEGIN SELECT 1; END",
+        "CREATE VIRTUAL TABLE m USING fts5(a); CREATE TRIGGER v AFTER INSERT ON m_content BEGIN SELECT 1; END",
     );
     let object = object.replace(
         "Aria",

@@ -49,6 +49,9 @@ impl Render for Plan {
                 .iter()
                 .map(|problem| line(format!("-- {problem}; {}", problem.next))),
         );
+        for effect in self.side_effects() {
+            text += &line(format!("-- side effect: {effect}"));
+        }
         if !self.grants.is_empty() {
             text += &format!("\n-- Run as an administrator:\n{}", sql(&self.grants));
         }

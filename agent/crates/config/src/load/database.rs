@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use super::Reader;
 use crate::application::RunOn;
-use crate::database::{DatabaseConfig, DatabaseUrl, PrimaryConfig, Topology, TopologyName, Writes};
+use crate::database::{
+    DatabaseConfig, DatabaseUrl, Migrations, PrimaryConfig, Topology, TopologyName, Writes,
+};
 use crate::origin::Origin;
 use crate::problem::Problem;
 use crate::schema::{KeyId, database as keys};
@@ -68,6 +70,8 @@ impl Reader {
             ),
             _ => {}
         }
+        self.application.pauses_on_migrations =
+            self.required(&keys::MIGRATIONS) == Migrations::Pause;
         self.has_pages = config.replicates_pages();
         if self.application.needs_writer() {
             self.fence_writer(&mut config);

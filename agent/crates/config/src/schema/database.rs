@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 
 use super::{AnyKey, Initial, Key, KeyId};
-use crate::database::{DatabaseUrl, TablePatterns, TopologyName, Writes};
+use crate::database::{DatabaseUrl, Migrations, TablePatterns, TopologyName, Writes};
 use crate::hook::CommandLine;
 
 pub(super) static KEYS: &[&dyn AnyKey] = &[
@@ -15,6 +15,7 @@ pub(super) static KEYS: &[&dyn AnyKey] = &[
     &PASSWORD_FILE,
     &TOPOLOGY,
     &EXCLUDE,
+    &MIGRATIONS,
     &WRITES,
     &APPLY_WAIT,
     &REQUIRE_MAJORITY,
@@ -68,7 +69,13 @@ pub(crate) static TOPOLOGY: Key<TopologyName> = Key::new(
 pub(crate) static EXCLUDE: Key<TablePatterns> = Key::new(
     id("exclude"),
     Initial::Default(""),
-    "Node-local tables that are not replicated, such as [\"cache_*\"].",
+    "Node-local tables, views, routines and triggers that are not replicated, such as [\"cache_*\"].",
+);
+
+pub(crate) static MIGRATIONS: Key<Migrations> = Key::new(
+    id("migrations"),
+    Initial::Default("follow"),
+    "Topology per-node: follow (the other nodes follow every schema change made here) or pause (anything but an addition waits for database schema apply).",
 );
 
 pub(crate) static WRITES: Key<Writes> = Key::new(

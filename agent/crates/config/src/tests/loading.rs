@@ -60,6 +60,7 @@ install_url = "postgres://owner@db/app"
 password_file = "password"
 topology = "primary"
 exclude = ["cache_*"]
+migrations = "pause"
 writes = "anywhere"
 apply_wait = "2s"
 require_majority = true
