@@ -38,6 +38,14 @@ impl Change {
         matches!(self, Self::Column(name) if table.column(name).is_some())
     }
 
+    fn mentions(&self, column: &str) -> bool {
+        match self {
+            Self::Column(name) => name == column,
+            Self::RenamedColumn(Rename { from, to }) => from == column || to == column,
+            _ => false,
+        }
+    }
+
     /// Whether it may discard values.
     pub(crate) fn discards(&self) -> bool {
         !matches!(self, Self::RenamedTable(_) | Self::Part(_))
@@ -75,31 +83,38 @@ impl History {
 
     /// Whether records may hold values from another definition of this column.
     pub(crate) fn mentions(&self, column: &str) -> bool {
-        self.0.iter().any(|(_, change)| match change {
-            Change::Column(name) => name == column,
-            Change::RenamedColumn(Rename { from, to }) => from == column || to == column,
-            _ => false,
-        })
+        self.0.iter().any(|(_, change)| change.mentions(column))
     }
 
-    /// The old and new ids of the renamed columns, unless the old name is in use again.
+    /// The old and new ids of the renamed columns, unless the old name was used again.
     pub(crate) fn moved_cells(&self, table: &Table) -> Vec<(u32, u32)> {
-        let moved = self.0.iter().filter_map(|(_, change)| match change {
-            Change::RenamedColumn(Rename { from, to }) if table.column(from).is_none() => {
-                Some((column_id(from), column_id(to)))
-            }
-            _ => None,
-        });
+        let is_reused = |name: &str, at: usize| {
+            table.column(name).is_some()
+                || self.0[at + 1..]
+                    .iter()
+                    .any(|(_, later)| later.mentions(name))
+        };
+        let moved = self
+            .0
+            .iter()
+            .enumerate()
+            .filter_map(|(at, (_, change))| match change {
+                Change::RenamedColumn(Rename { from, to }) if !is_reused(from, at) => {
+                    Some((column_id(from), column_id(to)))
+                }
+                _ => None,
+            });
         moved.collect()
     }
 
     /// The changes that lead from `old` to `new`.
     pub(crate) fn diff(&self, old: &Table, new: &Table, renames: &[Rename]) -> Vec<Change> {
         let mut changes: Vec<_> = renames.iter().cloned().map(Change::RenamedColumn).collect();
-        let old = replayed(old, &changes, new);
+        let (original, old) = (old, replayed(old, &changes, new));
         let is_redefined =
             |was: &&Column| new.column(&was.name).is_none_or(|now| was.converts(now));
-        let is_reused = |now: &&Column| old.column(&now.name).is_none() && self.mentions(&now.name);
+        let is_reused =
+            |now: &&Column| original.column(&now.name).is_none() && self.mentions(&now.name);
         let moved = shared(new, &old)
             .zip(shared(&old, new))
             .filter(|(now, was)| now.name != was.name)

@@ -374,6 +374,16 @@ impl Column {
 }
 
 impl Catalog {
+    pub(crate) fn table(&self, label: &str) -> Option<&Table> {
+        self.tables.get(label).map(|local| &local.table)
+    }
+
+    /// The tables that can be replicated.
+    pub(crate) fn replicable(&self) -> impl Iterator<Item = &Table> {
+        let tables = self.tables.values().map(|local| &local.table);
+        tables.filter(|table| table.skip.is_none())
+    }
+
     pub(crate) fn insert(&mut self, mut local: Local) {
         let table = &mut local.table;
         let mut ids = BTreeSet::new();
@@ -399,11 +409,7 @@ impl Catalog {
 
     /// Cascades that fire no trigger are found through the parent's changes, so it must be replicated.
     pub(crate) fn note_unseen_cascades(&mut self) {
-        let replicated = self
-            .tables
-            .iter()
-            .filter(|(_, local)| local.table.skip.is_none());
-        let replicated: BTreeSet<_> = replicated.map(|(label, _)| label.clone()).collect();
+        let replicated: BTreeSet<_> = self.replicable().map(Table::label).collect();
         for local in self.tables.values_mut() {
             let is_unseen = |key: &&ForeignKey| key.silent && !replicated.contains(&key.parent);
             if let Some(key) = local.table.foreign_keys.iter().find(is_unseen) {

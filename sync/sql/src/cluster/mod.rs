@@ -325,7 +325,7 @@ impl Database {
         let mut idle = None;
         loop {
             sleep(Duration::from_secs(1)).await;
-            if self.0.config.url.dialect == engine::Dialect::Sqlite {
+            if self.0.config.url.dialect.is_embedded() {
                 return std::future::pending().await;
             }
             let (config, db) = (self.0.config.clone(), idle.take());

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use super::fencing::{Fencing, Vote};
 use super::writer::{Claim, Election};
 use crate::Config;
-use crate::engine::Dialect;
 use crate::error::Error;
 use crate::replica::Lineage;
 use crate::schema::Epoch;
@@ -244,7 +243,7 @@ impl View {
         if self.config.shared {
             return;
         }
-        self.own.writing = self.config.url.dialect == Dialect::Sqlite
+        self.own.writing = self.config.url.dialect.is_embedded()
             && self.in_flight.values().any(|count| *count > 0);
         if self
             .uncaptured

@@ -214,7 +214,7 @@ impl Worker {
 
     fn disconnect(&mut self) {
         if let Some(session) = self.session.take() {
-            self.former = session.replica.former();
+            self.former = session.replica.former().or(self.former.take());
         }
     }
 
@@ -236,7 +236,7 @@ impl Worker {
         config.create_directory()?;
         lock(&self.database.0.readers).clear();
         let mut replica = Replica::open(config.clone())?;
-        replica.only.clone_from(&self.sink_tables);
+        replica.policy.only.clone_from(&self.sink_tables);
         if !config.shared {
             replica.claim()?;
             let has_remnants = replica.remove_remnants()?;
@@ -337,7 +337,7 @@ impl Worker {
                     return Err(error);
                 }
                 Err(error) => {
-                    warn!(%error, "the database cannot keep its changes, and joins like a new one")
+                    warn!(%error, "the database cannot keep its changes, and joins like a new one");
                 }
                 Ok(_) => {
                     self.former = None;
@@ -483,7 +483,7 @@ impl Worker {
             status.unreplicated.clone_from(unreplicated);
             status.lacks_objects = replica.lacks_objects();
             status.size = size.filter(|_| head.lineage.is_none());
-            status.tables = replica.replicable().count();
+            status.tables = replica.catalog.replicable().count();
             // If the count fails, so does the next round, which reports it.
             status.conflicts = status
                 .lineage

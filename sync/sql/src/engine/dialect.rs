@@ -172,6 +172,28 @@ impl Dialect {
         ))
     }
 
+    /// An INSERT up to its rows, which takes every value as it is and fails on any conflict.
+    pub(crate) fn insert(self, table: &Table, columns: &[&Column]) -> Sql {
+        let target = format!("INTO {} ({})", self.table(table), self.names(columns));
+        self.sql(match self {
+            Self::Mysql => format!("INSERT {target} "),
+            Self::Postgres => format!("INSERT {target} OVERRIDING SYSTEM VALUE "),
+            Self::Sqlite => format!("INSERT OR ABORT {target} "),
+        })
+    }
+
+    /// Selects the id, table, key, event and time of every outbox entry, oldest first.
+    pub(crate) fn select_entries(self) -> String {
+        let (id, order) = match self {
+            Self::Postgres => ("ctid::text", "micros"),
+            _ => ("id", "id"),
+        };
+        format!(
+            "SELECT {id}, tbl, row_key, event, micros FROM {} ORDER BY {order}",
+            self.own("outbox")
+        )
+    }
+
     /// Turns an INSERT into an update of `columns` where `key` exists. The names are quoted.
     pub(crate) fn upsert(self, key: &str, columns: &[String]) -> String {
         match self {
@@ -249,6 +271,17 @@ impl Sql {
                 .push(decimal)
                 .push(")"),
             _ => self.value(column, value),
+        }
+    }
+
+    /// Binds a value in an expression that does not tell its type.
+    pub(crate) fn typed(&mut self, column: &Column, value: &Value) -> &mut Self {
+        match self.dialect {
+            Dialect::Postgres => self
+                .push("CAST(")
+                .bind(value.clone())
+                .push(&format!(" AS {})", column.data_type)),
+            _ => self.operand(column, value),
         }
     }
 

@@ -1,5 +1,6 @@
 //! The seam between replication and the database engines.
 
+mod behaviour;
 mod dialect;
 mod mysql;
 mod postgres;
@@ -80,7 +81,7 @@ impl<'t> Edits<'t> {
             match to.column(&old.name) {
                 None => dropped.push(old),
                 Some(new) if (old.computed || new.computed) && old.converts(new) => {
-                    dropped.push(old)
+                    dropped.push(old);
                 }
                 Some(new) if old.data_type != new.data_type || !is_ordered => redefined.push(old),
                 Some(_) => {}
@@ -133,6 +134,16 @@ pub(crate) trait Engine: Send {
     }
     fn catalog(&mut self) -> Result<Catalog>;
 
+    /// Frees the space of deleted entries, where the engine is slow to.
+    fn vacuum_outbox(&mut self, _truncate: bool) -> Result<()> {
+        Ok(())
+    }
+    /// Runs an INSERT that was refused as `error` again, if a session without strict checks could have
+    /// stored its values. The caller must then check what was stored.
+    fn insert_leniently(&mut self, _sql: &Sql, _error: &Error) -> Option<Result<u64>> {
+        None
+    }
+
     /// The privileges that the agent needs.
     fn grants(&self) -> Vec<String>;
     /// Creates the agent's tables.
@@ -167,6 +178,10 @@ pub(crate) trait Engine: Send {
             undo: "ROLLBACK TO ddl; RELEASE ddl".to_owned(),
             end: vec!["RELEASE ddl".to_owned()],
         }
+    }
+    /// Keeps the application from writing to a table until the transaction ends, where that needs a statement.
+    fn lock_table(&mut self, _table: &Table) -> Result<()> {
+        Ok(())
     }
     /// Removes the foreign keys from and to a table, which would prevent dropping or converting it.
     fn detach(&mut self, _table: &Table) -> Result<Vec<String>> {

@@ -44,7 +44,7 @@ impl Replica {
         self.check_not_restored(theirs)?;
         if own.migrating.is_some() {
             self.read_catalog()?;
-        } else if !self.inspected || delta.header.changes_schema() {
+        } else if !self.inspection.is_current || delta.header.changes_schema() {
             self.inspect()?;
         }
         match self.merge_delta(&mut delta, merge) {
@@ -72,7 +72,9 @@ impl Replica {
         let has_objects = !delta.header.objects.is_empty() && !delta.header.is_foreign;
         let migrates = !steps.is_empty() || has_objects;
         self.transaction(Mode::Apply, |this| {
-            this.head.is_upgraded |= theirs.is_upgraded && !delta.header.is_foreign;
+            if theirs.is_upgraded && !this.head.is_upgraded && !delta.header.is_foreign {
+                (this.head.is_upgraded, this.inspection.is_current) = (true, false);
+            }
             if delta.header.is_foreign {
                 this.note_unlinked_objects(&delta.header.objects);
             }
@@ -93,23 +95,23 @@ impl Replica {
                 sender: &theirs,
                 lost: this.spool(),
             };
-            let has_all_rows = theirs.vector.covers(&this.head.vector);
-            this.expand(&mut steps, &mut work, has_all_rows)?;
+            this.expand(&mut steps, &mut work, &theirs.vector)?;
             this.check_exclusions(
                 &theirs,
                 theirs
                     .skipped
                     .iter()
-                    .filter(|label| this.tables.contains_key(&table_id(label))),
+                    .filter(|label| this.schema.tables.contains_key(&table_id(label))),
             )?;
             while let Some(page) = delta.page()? {
                 let unwanted = |label: &&String| {
                     let id = table_id(label);
-                    !this.tables.contains_key(&id) && page.iter().any(|(table, _)| *table == id)
+                    !this.schema.tables.contains_key(&id)
+                        && page.iter().any(|(table, _)| *table == id)
                 };
                 this.check_exclusions(&theirs, this.head.skipped.iter().filter(unwanted))?;
                 for (id, records) in grouped(page) {
-                    let Some(table) = this.table(id).cloned() else {
+                    let Some(table) = this.schema.table(id).cloned() else {
                         continue;
                     };
                     let label = table.label();
@@ -160,6 +162,7 @@ impl Replica {
         let label = table.label();
         let unseen = self
             .schema
+            .entries
             .get(&label)
             .map(|entry| entry.history.unseen(&sender.vector));
         if unseen.iter().flatten().any(|change| change.converts(table)) {
@@ -169,7 +172,7 @@ impl Replica {
 
     fn capture_converted(&mut self) -> Result<()> {
         for (label, trust) in self.head.unchecked.clone() {
-            if let Some(table) = self.tables.get(&table_id(&label)).cloned() {
+            if let Some(table) = self.schema.tables.get(&table_id(&label)).cloned() {
                 self.drain()?;
                 self.backfill(&table, trust)?;
             }
@@ -210,7 +213,7 @@ impl Replica {
         work: &mut Work,
         mut change: impl FnMut(&mut Shadow, &Head) -> Option<Dot>,
     ) -> Result<()> {
-        let moved = self.moved_cells(table);
+        let moved = self.schema.moved_cells(table);
         let is_unchecked = self.head.unchecked.contains_key(&table.label());
         let edited = self.in_portions(
             keys,
@@ -351,9 +354,14 @@ impl Replica {
                         .visible()
                         .is_some_and(|row| row.value(column.id) == Some(&id.into()))
                 };
-                let known = self.uninserted.get(&table.id()).copied().unwrap_or(0);
+                let known = self
+                    .upkeep
+                    .uninserted
+                    .get(&table.id())
+                    .copied()
+                    .unwrap_or(0);
                 if id > known && !edits.iter().any(inserted) {
-                    self.uninserted.insert(table.id(), id);
+                    self.upkeep.uninserted.insert(table.id(), id);
                 }
             }
         }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::capture::Change;
 use super::rows::Pair;
 use super::{Replica, now_micros};
-use crate::engine::{Dialect, Mode};
+use crate::engine::Mode;
 use crate::error::{Code, Error, Result};
 use crate::schema::{Kind, Table, table_id};
 use crate::spool::PAGE_ROWS;
@@ -97,8 +97,8 @@ impl Replica {
     pub(crate) fn scan(&mut self, budget: Duration) -> Result<()> {
         self.inspect_if_stale()?;
         // On SQLite, a drain here could disturb a request.
-        let idle_only = self.dialect == Dialect::Sqlite;
-        let tables: Vec<_> = self.tables.values().cloned().collect();
+        let idle_only = self.dialect.is_embedded();
+        let tables: Vec<_> = self.schema.tables.values().cloned().collect();
         self.transaction(Mode::Read, |this| {
             if idle_only && this.has_changes()? {
                 return Ok(());
@@ -106,13 +106,18 @@ impl Replica {
             this.drain()?;
             let deadline = Instant::now() + budget;
             for _ in tables.iter().take_while(|_| Instant::now() < deadline) {
-                this.scan.turn = (this.scan.turn + 1) % tables.len();
-                let table = &tables[this.scan.turn];
-                let mut cursor = this.scan.cursors.remove(&table.id()).unwrap_or_default();
+                this.upkeep.scan.turn = (this.upkeep.scan.turn + 1) % tables.len();
+                let table = &tables[this.upkeep.scan.turn];
+                let mut cursor = this
+                    .upkeep
+                    .scan
+                    .cursors
+                    .remove(&table.id())
+                    .unwrap_or_default();
                 if this.next_page(table, &mut cursor, SCAN_ROWS, |this, pairs| {
                     this.audit_pairs(table, pairs, Trust::Replace)
                 })? {
-                    this.scan.cursors.insert(table.id(), cursor);
+                    this.upkeep.scan.cursors.insert(table.id(), cursor);
                 }
             }
             Ok(())
@@ -121,7 +126,7 @@ impl Replica {
 
     /// Compares a whole table. The outbox must have been drained in this snapshot.
     pub(super) fn backfill(&mut self, table: &Table, trust: Trust) -> Result<()> {
-        self.scan.cursors.remove(&table.id());
+        self.upkeep.scan.cursors.remove(&table.id());
         let mut cursor = Cursor::default();
         while self.next_page(table, &mut cursor, PAGE_ROWS, |this, pairs| {
             this.audit_pairs(table, pairs, trust)
@@ -143,6 +148,7 @@ impl Replica {
         {
             let entry = self
                 .schema
+                .entries
                 .get(&table.label())
                 .filter(|_| trust == Trust::Redefined);
             let is_redefined =
@@ -183,7 +189,7 @@ impl Replica {
     pub(crate) fn audit(&mut self, audit: &mut Audit, budget: Duration) -> Result<()> {
         self.read_catalog()?;
         for (label, reason) in self.broken_tables() {
-            self.tables.remove(&table_id(&label));
+            self.schema.tables.remove(&table_id(&label));
             audit.note(Difference::new(&self.config.node, &label, reason));
         }
         let compared = self
@@ -216,6 +222,7 @@ impl Replica {
         // A paused replica drains its whole backlog again each time.
         let budget = budget.max(began.elapsed() * 10);
         while let Some(table) = self
+            .schema
             .tables
             .range(audit.table..)
             .next()
@@ -277,7 +284,7 @@ impl Replica {
             );
             keys = self.db.query(&sql.text, &sql.params).map_err(named)?;
         } else {
-            self.records(
+            self.shadow().records(
                 table.id(),
                 cursor.after.as_ref(),
                 &format!("ORDER BY id LIMIT {limit}"),

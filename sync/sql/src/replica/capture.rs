@@ -14,7 +14,7 @@ use super::Replica;
 use super::rows::Pair;
 use super::shadow::{Shadow, Topic, project, reference_topic};
 use crate::codec;
-use crate::engine::{Dialect, Event, Mode, columns};
+use crate::engine::{Event, Mode, columns};
 use crate::error::{Code, Error, Result};
 use crate::record::{INSERT_ORIGINS_MAX, Record, Stamp};
 use crate::schema::Table;
@@ -83,29 +83,21 @@ impl Replica {
     /// Captures every committed change, and returns the number of outbox entries.
     pub(crate) fn capture(&mut self) -> Result<u64> {
         self.inspect_if_stale()?;
-        let before = self.drained;
+        let before = self.upkeep.drained;
         self.transaction(Mode::Capture, Self::drain)?;
-        Ok(self.drained - before)
+        Ok(self.upkeep.drained - before)
     }
 
     pub(super) fn drain(&mut self) -> Result<()> {
-        let outbox = self.dialect.own("outbox");
-        let (id, order) = if self.dialect == Dialect::Postgres {
-            ("ctid::text", "micros")
-        } else {
-            ("id", "id")
-        };
-        let mut entries = self.spool();
-        let sql =
-            format!("SELECT {id}, tbl, row_key, event, micros FROM {outbox} ORDER BY {order}");
+        let (mut entries, sql) = (self.spool(), self.dialect.select_entries());
         self.db
             .stream(&sql, &[], &mut |entry| entries.push(&columns::<5>(entry)?))?;
-        self.drained += entries.count;
+        self.upkeep.drained += entries.count;
         let (mut entries, mut suspicious) = (entries.pages()?, false);
         let (mut changes, mut bytes) = (BTreeMap::<u64, BTreeMap<Key, Change>>::new(), 0);
         while let Some(page) = entries.page::<[Value; 5]>()? {
             for [_, table, text, event, micros] in &page {
-                let Some(table) = self.table(table.number()?) else {
+                let Some(table) = self.schema.table(table.number()?) else {
                     continue;
                 };
                 let key = parse_key(text.bytes())
@@ -137,7 +129,7 @@ impl Replica {
     }
 
     fn capture_tables(&mut self, changes: BTreeMap<u64, BTreeMap<Key, Change>>) -> Result<bool> {
-        let mut tables = self.by_table(changes.into_iter().collect());
+        let mut tables = self.schema.by_table(changes.into_iter().collect());
         // A child whose key contains its parent's goes first. Otherwise the search for cascades
         // would find its new rows before their own entries do.
         tables.sort_by_key(|(table, _)| {
@@ -147,7 +139,7 @@ impl Replica {
         });
         let mut suspicious = false;
         for (table, changes) in tables {
-            self.drained_tables.insert(table.label());
+            self.upkeep.drained_tables.insert(table.label());
             let mut changes = changes.into_iter().flatten().peekable();
             while changes.peek().is_some() {
                 let page = changes.by_ref().take(PAGE_ROWS).collect();
@@ -191,7 +183,7 @@ impl Replica {
         change: &dyn Fn(&Key) -> Change,
     ) -> Result<()> {
         let (mut writes, mut replaced) = (Vec::new(), Vec::new());
-        let moved = self.moved_cells(table);
+        let moved = self.schema.moved_cells(table);
         for pair in pairs {
             let (old, change) = (&pair.shadow.record, change(pair.key()));
             if pair.shadow.staged {
@@ -224,7 +216,7 @@ impl Replica {
             .collect();
         let mut rivals = Vec::new();
         for topic in self.rival_topics(table, written.iter().copied()) {
-            if !self.linked(topic, &[])?.is_empty() {
+            if !self.shadow().linked(topic, &[])?.is_empty() {
                 rivals.push(topic);
             }
         }
@@ -282,7 +274,7 @@ impl Replica {
         if inserted.is_some_and(|micros| micros < change.micros) {
             record.mark_updated(stamp);
         }
-        if is_new && self.postdates_inserts {
+        if is_new && self.policy.postdates_inserts {
             record.postdate(self.stamp(super::now_micros()));
         }
         record
@@ -295,7 +287,7 @@ impl Replica {
         written: &[(&Record, &Record)],
         change: &dyn Fn(&Key) -> Change,
     ) -> Result<()> {
-        for (child, index) in self.children(parent) {
+        for (child, index) in self.schema.children(parent) {
             let key = &child.foreign_keys[index];
             let columns = parent.named(&key.parent_columns);
             for (old, new) in written.iter().filter(|_| key.silent) {
@@ -339,10 +331,10 @@ impl Replica {
     fn capture_linked(&mut self, table: &Table, topic: Topic, micros: u64) -> Result<()> {
         let mut after = Vec::new();
         loop {
-            let ids = self.linked(topic, &after)?;
+            let ids = self.shadow().linked(topic, &after)?;
             self.in_portions(
                 &ids,
-                |this, ids| this.shadows(ids.iter().cloned()),
+                |this, ids| this.shadow().get(ids.iter().cloned()),
                 |this, shadows| {
                     let changes = shadows
                         .into_keys()

@@ -54,7 +54,7 @@ impl Replica {
         key: &Key,
         instance: &Instance,
     ) -> Result<Vec<Clash>> {
-        let shadows = self.shadows([record_id(table.id(), key)])?;
+        let shadows = self.shadow().get([record_id(table.id(), key)])?;
         let others = shadows
             .values()
             .flat_map(|shadow| &shadow.record.instances)
@@ -71,7 +71,7 @@ impl Replica {
     fn foreign_key_clashes(&mut self, table: &Table, instance: &Instance) -> Result<Vec<Clash>> {
         let mut clashes = Vec::new();
         for key in &table.foreign_keys {
-            let Some(parent) = self.tables.get(&table_id(&key.parent)).cloned() else {
+            let Some(parent) = self.schema.tables.get(&table_id(&key.parent)).cloned() else {
                 continue;
             };
             let (columns, targets) = (table.named(&key.columns), parent.named(&key.parent_columns));

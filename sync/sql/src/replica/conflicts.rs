@@ -11,7 +11,7 @@ use std::slice::from_ref;
 use super::merge::collision;
 use super::shadow::{Shadow, project};
 use super::{Replica, grouped};
-use crate::engine::{Dialect, Sql, joined};
+use crate::engine::{Sql, joined};
 use crate::error::{Code, Error, Result};
 use crate::fragment;
 use crate::record::{Instance, Reason, Record};
@@ -82,7 +82,7 @@ impl Replica {
         for (index, key) in table.foreign_keys.iter().enumerate() {
             note(table, index, &key.columns, true)?;
         }
-        let children = self.children(table);
+        let children = self.schema.children(table);
         children.iter().try_for_each(|(child, index)| {
             note(
                 child,
@@ -98,7 +98,7 @@ impl Replica {
         for one_by_one in [false, true] {
             let mut staged = mem::replace(&mut work.staged, self.spool()).pages()?;
             while let Some(page) = staged.page::<(u64, Key)>()? {
-                for (table, keys) in self.by_table(page) {
+                for (table, keys) in self.schema.by_table(page) {
                     let keys: Vec<_> = BTreeSet::from_iter(keys).into_iter().collect();
                     if one_by_one {
                         keys.iter()
@@ -113,7 +113,7 @@ impl Replica {
         while work.references.count > 0 {
             let mut references = mem::replace(&mut work.references, self.spool()).pages()?;
             while let Some(page) = references.page::<(u64, (usize, Key))>()? {
-                for (child, references) in self.by_table(page) {
+                for (child, references) in self.schema.by_table(page) {
                     for (index, values) in grouped(references) {
                         self.withhold_orphans(&child, index, values.into_iter().collect(), work)?;
                     }
@@ -238,13 +238,7 @@ impl Replica {
         for (span, column) in self.mentions(table, expression) {
             let value = instance.value(column.id).unwrap_or(&Value::Null);
             sql.push(&expression[done..span.start]);
-            match self.dialect {
-                Dialect::Postgres => sql
-                    .push("CAST(")
-                    .bind(value.clone())
-                    .push(&format!(" AS {})", column.data_type)),
-                _ => sql.operand(column, value),
-            };
+            sql.typed(column, value);
             done = span.end;
         }
         sql.push(&expression[done..]).push(")")
@@ -293,7 +287,7 @@ impl Replica {
         work: &mut Work,
     ) -> Result<()> {
         let (dialect, key) = (self.dialect, &child.foreign_keys[index]);
-        let Some(parent) = self.tables.get(&table_id(&key.parent)).cloned() else {
+        let Some(parent) = self.schema.tables.get(&table_id(&key.parent)).cloned() else {
             return Ok(());
         };
         let (columns, parent_columns) =

@@ -113,7 +113,7 @@ impl Replica {
         }
         self.capture_pragmas()?;
         // An apply has already moved the sequences, and records them when it ends.
-        if self.mode == Some(Mode::Apply) {
+        if self.open.mode == Some(Mode::Apply) {
             return Ok(());
         }
         self.capture_sequences()
@@ -148,7 +148,7 @@ impl Replica {
             }
             self.db.advance_sequence(sequence, position.reading)?;
         }
-        if self.fingerprint.is_empty() {
+        if self.inspection.fingerprint.is_empty() {
             self.read_catalog()?;
         }
         Ok(())
@@ -200,8 +200,8 @@ impl Replica {
     pub(crate) fn capture_ids(&mut self, budget: Duration) -> Result<()> {
         let (columns, deadline) = (self.id_columns(), Instant::now() + budget);
         for _ in columns.iter().take_while(|_| Instant::now() < deadline) {
-            self.scan.id_turn = (self.scan.id_turn + 1) % columns.len();
-            let (name, table, column) = &columns[self.scan.id_turn];
+            self.upkeep.scan.id_turn = (self.upkeep.scan.id_turn + 1) % columns.len();
+            let (name, table, column) = &columns[self.upkeep.scan.id_turn];
             let (last, old) = (
                 self.db.last_id(table, column)?,
                 self.head.counters.ids.get(name).copied(),
@@ -214,10 +214,11 @@ impl Replica {
                 continue;
             }
             if last > recorded && table.generated_key() == Some(column) {
-                self.records(table.id(), None, "ORDER BY id DESC LIMIT 1", |record| {
-                    highest = record.key.first().and_then(|id| id.unsigned()).unwrap_or(0);
-                    Ok(())
-                })?;
+                self.shadow()
+                    .records(table.id(), None, "ORDER BY id DESC LIMIT 1", |record| {
+                        highest = record.key.first().and_then(|id| id.unsigned()).unwrap_or(0);
+                        Ok(())
+                    })?;
             }
             if let Ok(value) = i64::try_from(last)
                 && (is_hidden || last < recorded || last.saturating_sub(highest) > JUMP_MIN)
@@ -266,7 +267,7 @@ impl Replica {
             };
             columns.map(named).collect::<Vec<_>>()
         };
-        self.tables.values().flat_map(of_table).collect()
+        self.schema.tables.values().flat_map(of_table).collect()
     }
 
     fn capture_pragmas(&mut self) -> Result<()> {
@@ -343,7 +344,7 @@ impl Replica {
 
     /// Older agents copied a MariaDB sequence as an empty table.
     fn drop_sequence_table(&mut self, label: &str) -> Result<()> {
-        match self.local(label).cloned() {
+        match self.catalog.table(label).cloned() {
             Some(table)
                 if table.column("next_not_cached_value").is_some()
                     && self.count_rows(&table)? == 0 =>

@@ -13,18 +13,25 @@ use crate::value::Value;
 
 /// A schema that never stops changing is followed after this many quiet periods.
 const QUIET_PERIODS_MAX: u32 = 10;
+/// It is a wipe too if most tables, and at least this many, lose rows within the window.
+const WIPE_TABLES_MIN: usize = 5;
+const WIPE_WINDOW: Duration = Duration::from_secs(60);
 /// The rows whose values tell a renamed column from one that was replaced.
 const SAMPLE_ROWS: usize = 100;
 
-/// How a replica treats the application's migrations.
+/// What the worker tells a replica about its role.
 #[derive(Clone, Default)]
 pub(crate) struct Policy {
-    /// Otherwise only additions are replicated without an operator.
+    /// Peers may follow migrations. Otherwise only additions are replicated without an operator.
     pub(crate) follows: bool,
     /// How long the schema must rest after a drop, so that a rebuild or a wipe is seen whole.
     pub(crate) quiet_period: Duration,
     /// `None` on the writer.
     pub(crate) writer: Option<WriterTables>,
+    /// If set, every other table is excluded.
+    pub(crate) only: Option<BTreeSet<String>>,
+    /// Date new rows by their capture, so that they lose a unique key to any row inserted meanwhile.
+    pub(crate) postdates_inserts: bool,
 }
 
 /// What another node needs to know of the writer's tables.
@@ -62,12 +69,25 @@ impl Replica {
         let mut replaced = BTreeMap::new();
         for (label, entry) in self
             .schema
+            .entries
             .iter()
             .filter(|(label, _)| !self.excludes(label))
         {
-            let epoch = match (entry.replicated(), self.local(label)) {
+            let epoch = match (entry.replicated(), self.catalog.table(label)) {
                 _ if entry.is_overruled => entry.epoch.next(now_micros()),
                 (Some(_), None) => entry.epoch.next(now_micros()),
+                // Peers would have to drop it, and with it the foreign keys. Often its key returns in a moment.
+                (
+                    Some(old),
+                    Some(Table {
+                        skip: Some(skip), ..
+                    }),
+                ) if !self.schema.children(old).is_empty() => {
+                    let message = format!(
+                        "other tables refer to it, and it can no longer be replicated: {skip}"
+                    );
+                    return Err(Error::new(Code::SchemaChanged, message).table(label));
+                }
                 (Some(old), Some(new)) if new.skip.is_some() || !old.keeps_keys(new) => {
                     self.epoch_for_new_key(label, entry)?
                 }
@@ -97,13 +117,13 @@ impl Replica {
     /// Fails with [`Code::Busy`] until the schema has been at rest for the quiet period.
     pub(super) fn await_rest(&mut self) -> Result<()> {
         let (now, quiet) = (Instant::now(), self.policy.quiet_period);
-        let unrest = self.unrest.get_or_insert_with(|| Unrest {
+        let unrest = self.inspection.unrest.get_or_insert_with(|| Unrest {
             fingerprint: String::new(),
             began: now,
             changed: now,
         });
-        if unrest.fingerprint != self.fingerprint {
-            (unrest.fingerprint, unrest.changed) = (self.fingerprint.clone(), now);
+        if unrest.fingerprint != self.inspection.fingerprint {
+            (unrest.fingerprint, unrest.changed) = (self.inspection.fingerprint.clone(), now);
         }
         if now < (unrest.changed + quiet).min(unrest.began + quiet * QUIET_PERIODS_MAX) {
             return Err(Error::new(Code::Busy, "the schema is changing"));
@@ -129,48 +149,65 @@ impl Replica {
     fn replicated_entries(&self) -> impl Iterator<Item = (&Table, &Entry)> {
         let entries = self
             .schema
+            .entries
             .iter()
             .filter(|(label, _)| !self.excludes(label));
         entries.filter_map(|(_, entry)| Some((entry.replicated()?, entry)))
     }
 
-    /// Pauses until an operator decides, if every table was dropped, emptied or loaded from an older dump.
+    /// Pauses until an operator decides, if the database was dropped, emptied or loaded from an older dump.
     fn check_not_wiped(&mut self) -> Result<()> {
-        let is_kept = |old: &Table| {
-            self.catalog
+        // A database that is joining has lost its triggers along with the agent's tables.
+        if self.head.lineage.is_none() {
+            return Ok(());
+        }
+        let entries = self.replicated_entries();
+        let entries: Vec<_> = entries
+            .map(|(old, entry)| (old.clone(), entry.storage.clone()))
+            .collect();
+        let (now, mut shrunk, mut all_dropped) = (Instant::now(), Vec::new(), !entries.is_empty());
+        let (mut filled, mut touched) = (0, Vec::new());
+        for (old, storage) in &entries {
+            let renamed = self
+                .catalog
                 .tables
                 .values()
-                .any(|local| local.captures(old))
-        };
-        let is_touched = |(old, entry): &(&Table, &Entry)| {
-            let local = self.catalog.tables.get(&old.label());
-            local.is_none_or(|local| !local.is_captured() || local.storage != entry.storage)
-        };
-        let touched = self.replicated_entries().filter(is_touched);
-        let touched: Vec<_> = touched.map(|(old, _)| old.clone()).collect();
-        let all_dropped = !self.replicated_entries().any(|(old, _)| is_kept(old));
-        let (tables, mut is_empty): (Vec<_>, _) = (self.replicable().cloned().collect(), true);
-        for table in &tables {
-            is_empty = is_empty && !self.has_rows(table)?;
+                .find(|local| local.captures(old));
+            all_dropped &= renamed.is_none();
+            if let Some(local) = renamed.filter(|local| local.storage == *storage) {
+                filled += usize::from(self.has_rows(&local.table.clone())?);
+                continue;
+            }
+            let local = renamed
+                .map(|local| &local.table)
+                .or(self.catalog.table(&old.label()));
+            let rows = local
+                .cloned()
+                .map_or(Ok(0), |local| self.count_rows(&local))?;
+            let recorded = self.shadow().count(old)?;
+            filled += usize::from(recorded > 0);
+            shrunk.extend((rows < recorded).then(|| (old.label(), now)));
+            touched.push(old.label());
         }
-        // A database that is joining has lost its triggers along with the agent's tables.
-        if touched.is_empty() || !(all_dropped || is_empty) || self.head.lineage.is_none() {
+        let losses = &mut self.inspection.losses;
+        losses.retain(|label, at| now < *at + WIPE_WINDOW && !touched.contains(label));
+        let (earlier, lost) = (losses.len(), losses.len() + shrunk.len());
+        let mut has_rows = false;
+        for table in self.catalog.replicable().cloned().collect::<Vec<_>>() {
+            has_rows = has_rows || self.has_rows(&table)?;
+        }
+        let is_wiped = (lost >= WIPE_TABLES_MIN && 2 * lost > filled + earlier)
+            || (shrunk.len() > 1 && !has_rows)
+            || (all_dropped && !shrunk.is_empty() && (entries.len() > 1 || !has_rows))
+            || (all_dropped && self.catalog.tables.is_empty());
+        self.inspection.losses.extend(shrunk);
+        let Some(first) = touched.first().filter(|_| is_wiped) else {
             return Ok(());
-        }
-        let recorded = touched.iter().map(|old| self.count_records(old));
-        let recorded: Vec<_> = recorded.collect::<Result<_>>()?;
-        let filled = recorded.iter().filter(|count| **count > 0).count();
-        let is_wiped = match all_dropped {
-            false => filled > 1,
-            true if is_empty => filled > 0 || tables.is_empty(),
-            true => touched.len() > 1 && self.size()?.0 < recorded.iter().sum(),
         };
-        if !is_wiped {
-            return Ok(());
-        }
-        self.head.drifted.extend(touched.iter().map(Table::label));
+        self.inspection.losses.clear();
+        self.head.drifted.extend(touched.iter().cloned());
         self.save_head()?;
-        Err(super::audit::drift(&touched[0].label()))
+        Err(super::audit::drift(first))
     }
 
     /// A renamed table still has the triggers of its old name. Its records move with it, so that
@@ -178,7 +215,7 @@ impl Replica {
     fn record_renamed_tables(&mut self) -> Result<()> {
         let successor = |old: &Table| {
             let is_new = |local: &&Local| {
-                let known = self.schema.get(&local.table.label());
+                let known = self.schema.entries.get(&local.table.label());
                 known.is_none_or(|entry| entry.table.is_none())
             };
             let mut locals = self.catalog.tables.values().filter(is_new);
@@ -187,7 +224,7 @@ impl Replica {
         };
         let renamed: Vec<_> = self
             .replicated_entries()
-            .filter(|(old, _)| self.local(&old.label()).is_none())
+            .filter(|(old, _)| self.catalog.table(&old.label()).is_none())
             .filter_map(|(old, entry)| Some((old.clone(), entry.clone(), successor(old)?)))
             .collect();
         if renamed.is_empty() {
@@ -206,14 +243,14 @@ impl Replica {
                     epoch: entry.epoch.next(now),
                     ..Entry::default()
                 };
-                this.schema.insert(old.label(), dropped);
-                let reused = this.schema.get(&new.label());
+                this.schema.entries.insert(old.label(), dropped);
+                let reused = this.schema.entries.get(&new.label());
                 entry.epoch = reused
                     .map(|entry| entry.epoch.next(now))
                     .unwrap_or_default();
                 entry.history.add(dot, Change::RenamedTable(old.label()));
                 this.head.unchecked.insert(new.label(), Trust::All);
-                this.schema.insert(
+                this.schema.entries.insert(
                     new.label(),
                     Entry {
                         dot,
@@ -252,7 +289,7 @@ impl Replica {
     /// Whether most rows have in `now` what their records have in `was`.
     fn has_moved(&mut self, table: &Table, was: &Column, now: &Column) -> Result<bool> {
         let mut keys = Vec::new();
-        self.records(
+        self.shadow().records(
             table.id(),
             None,
             &format!("LIMIT {SAMPLE_ROWS}"),

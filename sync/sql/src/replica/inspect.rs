@@ -1,21 +1,37 @@
 //! Reads the catalog, and notices local schema changes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::ops::Range;
+use std::time::{Duration, Instant};
 
 use wildmatch::WildMatch;
 
 use super::audit::{Audit, drift};
 use super::{Outcome, Replica, now_micros};
-use crate::engine::Dialect;
 use crate::error::{Code, Error, Result};
 use crate::schema::{Catalog, Column, Entry, Local, Skip, Table};
+
+/// What is known about recent schema changes.
+#[derive(Default)]
+pub(super) struct Inspection {
+    /// The engine's, when the catalog was read.
+    pub(super) fingerprint: String,
+    /// Whether the replicated schema has been reconciled with the catalog.
+    pub(super) is_current: bool,
+    pub(super) unrest: Option<super::follow::Unrest>,
+    /// When each table last lost rows without a trigger.
+    pub(super) losses: BTreeMap<String, Instant>,
+    /// When this connection copied each of a peer's new unreplicated tables.
+    pub(super) scratch: BTreeMap<String, Instant>,
+    /// From the first to the last of the recent times that DDL found a table locked.
+    pub(super) ddl_blocked: Option<Range<Instant>>,
+}
 
 impl Replica {
     pub(crate) fn inspect(&mut self) -> Result<()> {
         self.has_changes()?;
         self.read_catalog()?;
-        if self.inspected {
+        if self.inspection.is_current {
             return Ok(());
         }
         self.check_not_migrating()?;
@@ -28,7 +44,7 @@ impl Replica {
     }
 
     pub(super) fn inspect_if_stale(&mut self) -> Result<()> {
-        if self.inspected {
+        if self.inspection.is_current {
             Ok(())
         } else {
             self.inspect()
@@ -90,24 +106,19 @@ impl Replica {
         problems.chain(gaps).chain(self.object_problems()).collect()
     }
 
-    /// The local tables that can be replicated.
-    pub(crate) fn replicable(&self) -> impl Iterator<Item = &Table> {
-        self.catalog
-            .tables
-            .values()
-            .map(|local| &local.table)
-            .filter(|table| table.skip.is_none())
-    }
-
     pub(super) fn excludes(&self, label: &str) -> bool {
         let mut patterns = self.config.exclude.iter();
         patterns.any(|pattern| WildMatch::new(pattern).matches(label))
-            || self.only.as_ref().is_some_and(|only| !only.contains(label))
+            || self
+                .policy
+                .only
+                .as_ref()
+                .is_some_and(|only| !only.contains(label))
     }
 
     pub(crate) fn read_catalog(&mut self) -> Result<()> {
         let fingerprint = self.db.fingerprint()?;
-        if fingerprint == self.fingerprint {
+        if fingerprint == self.inspection.fingerprint {
             return Ok(());
         }
         let mut catalog = self.db.catalog()?;
@@ -122,11 +133,13 @@ impl Replica {
             sequence.take_if(|_| self.excludes(label));
         }
         catalog.note_unseen_cascades();
-        let rows_are_intact = self.db.rules_out_rebuild(&self.fingerprint, &fingerprint);
+        let rows_are_intact = self
+            .db
+            .rules_out_rebuild(&self.inspection.fingerprint, &fingerprint);
         let before = std::mem::replace(&mut self.catalog, catalog);
-        (self.fingerprint, self.inspected) = (fingerprint, false);
+        (self.inspection.fingerprint, self.inspection.is_current) = (fingerprint, false);
         self.check_fingerprint()
-            .inspect_err(|_| self.fingerprint.clear())?;
+            .inspect_err(|_| self.inspection.fingerprint.clear())?;
         if rows_are_intact {
             self.accept_storage(&before)?;
         }
@@ -136,7 +149,7 @@ impl Replica {
     /// Spares the tables that have only moved a comparison, which would block SQLite's writers.
     fn accept_storage(&mut self, before: &Catalog) -> Result<()> {
         let mut has_moved = false;
-        for (label, entry) in &mut self.schema {
+        for (label, entry) in &mut self.schema.entries {
             if let Some((old, new)) = before.tables.get(label).zip(self.catalog.tables.get(label))
                 && old.storage == entry.storage
                 && new.storage != entry.storage
@@ -153,7 +166,7 @@ impl Replica {
     }
 
     pub(super) fn check_fingerprint(&mut self) -> Result<()> {
-        if self.db.fingerprint()? != self.fingerprint {
+        if self.db.fingerprint()? != self.inspection.fingerprint {
             return Err(Error::new(Code::Busy, "the schema is changing"));
         }
         Ok(())
@@ -191,7 +204,7 @@ impl Replica {
                 .map(|part| &part.name)
                 .or(column.map(|column| &column.name));
             // SQLite migrations add columns by copying the table. The backfill checks the copy.
-            let copied = self.dialect == Dialect::Sqlite && old != new;
+            let copied = self.dialect.alters_by_copying() && old != new;
             old.obstacle(new)
                 .or_else(|| new.skip.clone().map(String::from))
                 .or_else(|| redefined.map(|name| format!("the definition of {name} changed")))
@@ -210,6 +223,7 @@ impl Replica {
         };
         let tables = self
             .schema
+            .entries
             .values()
             .filter_map(Entry::replicated)
             .filter(|table| !self.excludes(&table.label()));

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{Outcome, Replica, now_micros};
-use crate::engine::Dialect;
 use crate::error::{Error, Result};
 use crate::schema::{Local, PREFIX};
 use crate::value::Value;
@@ -65,7 +64,7 @@ impl Plan {
 /// If the database cannot be read.
 pub fn plan(config: Arc<Config>, running: bool) -> Result<Plan> {
     let (database, shared) = (config.url.to_string(), config.shared);
-    if config.url.dialect == Dialect::Sqlite && !std::fs::exists(&config.url.name)? {
+    if config.url.dialect.is_embedded() && !std::fs::exists(&config.url.name)? {
         let error = Error::new(
             crate::Code::NotFound,
             format!("{database} does not exist yet"),
@@ -74,7 +73,7 @@ pub fn plan(config: Arc<Config>, running: bool) -> Result<Plan> {
     }
     let mut replica = Replica::open(config)?;
     replica.read_catalog()?;
-    let tables: Vec<_> = replica.replicable().cloned().collect();
+    let tables: Vec<_> = replica.catalog.replicable().cloned().collect();
     let (mut statements, mut problems) = (replica.db.install(), replica.problems());
     statements.extend(replica.db.complete_install());
     statements.extend(tables.iter().flat_map(|table| replica.db.triggers(table)));
@@ -121,7 +120,7 @@ fn advice(replica: &Replica) -> Option<Error> {
                 .cloned(),
         )
         .collect();
-    if missed.is_empty() || replica.dialect == Dialect::Sqlite {
+    if missed.is_empty() || replica.dialect.is_embedded() {
         return None;
     }
     let mut names = missed[..missed.len().min(ADVICE_NAMES_MAX)].join(", ");
@@ -191,7 +190,12 @@ impl Replica {
     /// The triggers go first, because the application's writes would fail without the outbox.
     fn remove(&mut self) -> Result<Outcome> {
         self.read_catalog()?;
-        let tables: BTreeSet<_> = self.tables.values().map(|table| table.label()).collect();
+        let tables: BTreeSet<_> = self
+            .schema
+            .tables
+            .values()
+            .map(|table| table.label())
+            .collect();
         let saved = self.save_tables(&tables, false)?;
         let triggers = self
             .catalog

@@ -11,7 +11,7 @@ impl Replica {
     /// The number of rows and tables. The largest database founds the cluster.
     pub(crate) fn size(&mut self) -> Result<(u64, usize)> {
         self.read_catalog()?;
-        let tables: Vec<_> = self.replicable().cloned().collect();
+        let tables: Vec<_> = self.catalog.replicable().cloned().collect();
         Ok((
             tables
                 .iter()
@@ -38,7 +38,7 @@ impl Replica {
             });
             this.capture_counters()?;
             Ok(Outcome {
-                tables: this.replicable().map(Table::label).collect(),
+                tables: this.catalog.replicable().map(Table::label).collect(),
                 saved: None,
             })
         })
@@ -65,7 +65,7 @@ impl Replica {
         self.transaction(Mode::Apply, |this| {
             for table in tables
                 .iter()
-                .filter_map(|label| this.local(label))
+                .filter_map(|label| this.catalog.table(label))
                 .cloned()
                 .collect::<Vec<_>>()
             {

@@ -13,12 +13,12 @@ use super::merge::collision;
 use super::objects::Pass;
 use super::shadow::STAGED;
 use super::{Merge, Replica};
-use crate::engine::{Dialect, Mode, Phase};
+use crate::engine::{Mode, Phase};
 use crate::error::{Code, Error, Result};
 use crate::fragment;
 use crate::history::{self, Change, History};
 use crate::schema::{Entry, Epoch, PREFIX, PartKind, Table, table_id};
-use crate::vector::Dot;
+use crate::vector::{Dot, Vector};
 
 /// What a delta means for the local tables.
 #[derive(Default)]
@@ -82,7 +82,7 @@ impl Replica {
                 self.validate(target)?;
             }
             let removes = !step.changes.is_empty()
-                || (step.rows == Rows::Replace && self.local(label).is_some());
+                || (step.rows == Rows::Replace && self.catalog.table(label).is_some());
             match merge {
                 // It could discard writes that this writer has acknowledged since.
                 Merge::Arbitrate if removes && !header.head.vector.covers(&self.head.vector) => {
@@ -113,8 +113,7 @@ impl Replica {
         if self.excludes(label) {
             return Err(exclusions_differ(label));
         }
-        let is_replicated =
-            |label: &str| self.schema.get(label).and_then(Entry::replicated).is_some();
+        let is_replicated = |label: &str| self.schema.recorded(label).is_some();
         let former = theirs
             .history
             .unseen(seen)
@@ -125,7 +124,14 @@ impl Replica {
                 }
                 _ => None,
             });
-        let local = self.local(label).or_else(|| self.local(former.as_ref()?));
+        let is_refilling = self.head.refilling.contains(label);
+        let local = match is_refilling {
+            true => self.schema.recorded(former.as_deref().unwrap_or(label)),
+            false => self
+                .catalog
+                .table(label)
+                .or_else(|| self.catalog.table(former.as_ref()?)),
+        };
         match local {
             // A joining table that does not fit has been checked to be empty.
             Some(local) if self.head.lineage.is_none() => {
@@ -133,7 +139,12 @@ impl Replica {
                 step.rows = if fits { Rows::Keep } else { Rows::Replace };
             }
             Some(local) if theirs.epoch == epoch || former.is_some() => {
-                (step.rows, step.former) = (Rows::Keep, former);
+                step.rows = if is_refilling {
+                    Rows::Refill
+                } else {
+                    Rows::Keep
+                };
+                step.former = former;
                 self.combine(&mut step, local, theirs, header)
                     .map_err(|cause| {
                         let message = format!("it differs from a peer's: {cause}");
@@ -156,7 +167,10 @@ impl Replica {
         let (Some(table), sender) = (theirs.replicated(), &header.head.vector) else {
             return Ok(());
         };
-        let own = self.schema.get(step.former.as_ref().unwrap_or(&step.label));
+        let own = self
+            .schema
+            .entries
+            .get(step.former.as_ref().unwrap_or(&step.label));
         step.history = own.map(|own| own.history.clone()).unwrap_or_default();
         step.changes = theirs.history.unseen(&self.head.vector);
         let own_changes = step.history.unseen(sender);
@@ -183,10 +197,10 @@ impl Replica {
             return Ok(());
         }
         for (label, epoch) in tables {
-            let entry = self.schema.entry(label.clone()).or_default();
+            let entry = self.schema.entries.entry(label.clone()).or_default();
             (entry.epoch, entry.is_overruled) = (*epoch, true);
         }
-        self.inspected = false;
+        self.inspection.is_current = false;
         self.save_schema()
     }
 
@@ -201,7 +215,12 @@ impl Replica {
             columns.chain(table.parts.iter().map(|part| &part.definition))
         }
         let label = table.label();
-        let known: Vec<_> = self.local(&label).into_iter().flat_map(fragments).collect();
+        let known: Vec<_> = self
+            .catalog
+            .table(&label)
+            .into_iter()
+            .flat_map(fragments)
+            .collect();
         let mut new = fragments(table).filter(|text| !known.contains(text));
         let refused = match label.starts_with(PREFIX) {
             true => Some("a reserved name".to_owned()),
@@ -217,10 +236,6 @@ impl Replica {
         }
     }
 
-    pub(super) fn local(&self, label: &str) -> Option<&Table> {
-        self.catalog.tables.get(label).map(|local| &local.table)
-    }
-
     /// Does what must precede the transaction: creates types, and saves the rows to be replaced.
     pub(super) fn prepare_migration(
         &mut self,
@@ -232,7 +247,9 @@ impl Replica {
                 continue;
             };
             table.extensions.retain(|_| with_extensions);
-            let local = self.local(step.former.as_ref().unwrap_or(&step.label));
+            let local = self
+                .catalog
+                .table(step.former.as_ref().unwrap_or(&step.label));
             let relabel = local.map(|local| self.db.rename_labels(local, &table, &step.changes));
             self.ddl(&[relabel.unwrap_or_default(), self.db.prerequisites(&table)].concat())
                 .map_err(|error| error.table(&step.label))?;
@@ -256,7 +273,7 @@ impl Replica {
         &mut self,
         steps: &mut Vec<Step>,
         work: &mut Work,
-        has_all_rows: bool,
+        sender: &Vector,
     ) -> Result<()> {
         if steps.is_empty() {
             return Ok(());
@@ -265,27 +282,32 @@ impl Replica {
         for step in steps.iter() {
             self.rename_table(step)
                 .map_err(|error| error.table(&step.label))?;
-            self.schema.entry(step.label.clone()).or_default().history = step.history.clone();
+            self.schema
+                .entries
+                .entry(step.label.clone())
+                .or_default()
+                .history = step.history.clone();
         }
-        self.index_tables();
+        self.schema.index();
         for step in steps.iter() {
             // MySQL may have committed a part of the step before.
             match self
-                .local(&step.label)
+                .catalog
+                .table(&step.label)
                 .filter(|_| step.rows == Rows::Keep)
                 .cloned()
             {
-                Some(local) => self.tables.insert(local.id(), Arc::new(local)),
-                None => self.tables.remove(&table_id(&step.label)),
+                Some(local) => self.schema.tables.insert(local.id(), Arc::new(local)),
+                None => self.schema.tables.remove(&table_id(&step.label)),
             };
         }
         self.drain()?;
         for step in steps.iter_mut() {
-            let old = self.schema.get(&step.label).and_then(Entry::replicated);
+            let old = self.schema.recorded(&step.label);
             if let Some(old) = old.filter(|_| step.changes.iter().any(Change::discards)) {
                 self.save_records(&old.clone())?;
             }
-            self.reshape(step, has_all_rows)
+            self.reshape(step, sender)
                 .map_err(|error| error.table(&step.label))?;
         }
         self.read_catalog()?;
@@ -311,7 +333,7 @@ impl Replica {
                 .filter(|local| local.table.skip.is_none());
             let local = local.ok_or_else(|| exclusions_differ(&step.label))?.clone();
             // The triggers name the key's columns.
-            let old = self.schema.get(&step.label).and_then(Entry::replicated);
+            let old = self.schema.recorded(&step.label);
             let is_rekeyed =
                 step.rows == Rows::Keep && old.is_some_and(|old| old.key != target.key);
             if is_rekeyed {
@@ -330,7 +352,7 @@ impl Replica {
                 .cloned()
                 .collect();
             table.foreign_keys.extend(added);
-            self.tables.insert(table.id(), Arc::new(table));
+            self.schema.tables.insert(table.id(), Arc::new(table));
         }
         self.read_catalog()?;
         // A new column resends every row, and until a commit PostgreSQL's lock would block all reads.
@@ -338,7 +360,7 @@ impl Replica {
             let old = before.get(&step.label).zip(step.target.as_ref());
             old.is_some_and(|(old, new)| old.table.columns.len() < new.columns.len())
         };
-        if self.dialect == Dialect::Postgres
+        if self.dialect.ddl_blocks_reads()
             && self.head.lineage.is_some()
             && self.head.migrating.is_some()
             && !work.fails_on_collision
@@ -356,10 +378,13 @@ impl Replica {
             match (step.rows, &step.target) {
                 (Rows::Keep, _) => {}
                 (Rows::Refill, Some(table)) => {
-                    self.stage_table(id)?;
-                    self.records(id, None, &format!("AND state = {STAGED}"), |record| {
-                        work.stage(table, &record.key)
-                    })?;
+                    self.shadow().stage_table(id)?;
+                    self.shadow().records(
+                        id,
+                        None,
+                        &format!("AND state = {STAGED}"),
+                        |record| work.stage(table, &record.key),
+                    )?;
                 }
                 _ => self.forget_table(id)?,
             }
@@ -371,16 +396,21 @@ impl Replica {
                 .filter(|part| part.kind == PartKind::ForeignKey)
                 .count()
         };
-        for (label, entry) in &self.schema {
-            if let Some((old, now)) = entry.table.as_ref().zip(self.local(label))
+        for (label, entry) in &self.schema.entries {
+            if let Some((old, now)) = entry.table.as_ref().zip(self.catalog.table(label))
                 && references(now) < references(old)
-                && old
-                    .foreign_keys
-                    .iter()
-                    .all(|key| self.local(&key.parent).is_some())
                 && steps.iter().all(|step| step.label != *label)
             {
-                steps.push(Step::to(label, entry));
+                // A key whose parent is gone here stays lost, but must not count as a local change.
+                let has_parents = old
+                    .foreign_keys
+                    .iter()
+                    .all(|key| self.catalog.table(&key.parent).is_some());
+                let target = Some(if has_parents { old } else { now }.clone());
+                steps.push(Step {
+                    target,
+                    ..Step::to(label, entry)
+                });
             }
         }
         Ok(())
@@ -408,7 +438,7 @@ impl Replica {
                 if let Some(alter) = self
                     .db
                     .alter(table, target, Phase::Expand)
-                    .filter(|_| step.rows == Rows::Keep || same)
+                    .filter(|_| step.rows == Rows::Keep || (same && step.changes.is_empty()))
                 {
                     if step.rows != Rows::Keep {
                         self.delete_rows(table, None)?;
@@ -424,9 +454,30 @@ impl Replica {
         if step.rows == Rows::Keep {
             step.rows = Rows::Refill;
         }
+        if step.rows == Rows::Refill && self.schema.tables.contains_key(&table.id()) {
+            self.head.refilling.insert(step.label.clone());
+            // Writes since the last drain would be lost with the table.
+            self.db.lock_table(table)?;
+            self.drain_table(table)?;
+        }
         step.last_id = step.last_id.max(self.last_id(table)?);
         self.drop_table(table)?;
         Ok(create)
+    }
+
+    /// Drains with the table as it is now, but with the key that its triggers record.
+    fn drain_table(&mut self, table: &Table) -> Result<()> {
+        let mut table = table.clone();
+        if let Some(known) = self
+            .schema
+            .tables
+            .get(&table.id())
+            .filter(|known| !table.named(&known.key).is_empty())
+        {
+            table.key.clone_from(&known.key);
+        }
+        self.schema.tables.insert(table.id(), Arc::new(table));
+        self.drain()
     }
 
     pub(super) fn drop_table(&mut self, table: &Table) -> Result<()> {
@@ -452,8 +503,7 @@ impl Replica {
             let local = self.catalog.tables.get(&step.label).cloned();
             let old = self
                 .schema
-                .get(&step.label)
-                .and_then(Entry::replicated)
+                .recorded(&step.label)
                 .filter(|_| step.rows != Rows::Replace)
                 .cloned();
             if let Some((old, local)) = old.zip(local.as_ref()) {
@@ -464,7 +514,7 @@ impl Replica {
             }
             let (table, storage) = local.map(|local| (local.table, local.storage)).unzip();
             let dot = step.dot.unwrap_or_else(|| self.dot());
-            self.schema.insert(
+            self.schema.entries.insert(
                 step.label.clone(),
                 Entry {
                     epoch: step.epoch,
@@ -477,6 +527,7 @@ impl Replica {
                 },
             );
         }
+        self.head.refilling.clear();
         self.save_schema()
     }
 
@@ -484,7 +535,8 @@ impl Replica {
         for phase in [Phase::Constrain, Phase::Reference] {
             for target in targets {
                 let statements = self
-                    .local(&target.label())
+                    .catalog
+                    .table(&target.label())
                     .and_then(|local| self.db.alter(local, target, phase));
                 self.ddl(&statements.unwrap_or_default())
                     .map_err(|error| error.table(&target.label()))?;
@@ -502,7 +554,7 @@ impl Replica {
     ) -> Result<()> {
         let missing: Vec<_> = tables
             .into_iter()
-            .filter(|table| self.local(&table.label()).is_none())
+            .filter(|table| self.catalog.table(&table.label()).is_none())
             .collect();
         if missing.is_empty() {
             return Ok(());

@@ -10,6 +10,7 @@ mod changes;
 mod clashes;
 mod conflicts;
 mod counters;
+mod ddl;
 mod delta;
 mod follow;
 mod inspect;
@@ -24,6 +25,7 @@ mod progress;
 mod publish;
 mod recent;
 mod rejoin;
+mod replicated;
 mod reshape;
 mod resolve;
 mod restore;
@@ -34,9 +36,9 @@ mod upkeep;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
@@ -46,7 +48,8 @@ pub(crate) use changes::read_table;
 pub use changes::{RowChange, RowChanges, TableCursor};
 pub use clashes::Clash;
 pub(crate) use delta::{Delta, Digests, export};
-pub(crate) use follow::{Policy, WriterTables};
+use follow::Policy;
+pub(crate) use follow::WriterTables;
 pub use install::{Plan, plan, uninstall};
 pub(crate) use merge::Merge;
 pub(crate) use overwritten::Journal;
@@ -55,10 +58,10 @@ pub(crate) use recent::Recent;
 pub(crate) use rejoin::Former;
 pub use resolve::{Conflict, Conflicts, Resolution};
 
-use crate::engine::{self, Attempt, Dialect, Engine, Mode, Select, Sql};
+use crate::engine::{self, Dialect, Engine, Mode, Select, Sql};
 use crate::error::{Code, Error, Result};
 use crate::record::Stamp;
-use crate::schema::{Catalog, Epoch, Schema, Table, table_id};
+use crate::schema::{Catalog, Epoch};
 use crate::spool::{Pages, Spool};
 use crate::value::Value;
 use crate::vector::{Dot, Vector};
@@ -66,54 +69,37 @@ use crate::{Config, lock};
 
 /// The version of the agent's tables and of deltas.
 const FORMAT: u32 = 1;
-/// How long DDL yields to the application before it queues for its lock. A busy table is never free.
-const DDL_YIELD_MAX: Duration = Duration::from_secs(20);
 
 pub(crate) struct Replica {
     db: Box<dyn Engine>,
     dialect: Dialect,
     config: Arc<Config>,
+    pub(crate) policy: Policy,
     /// New for each connection, so that a restored or cloned database never reuses a dot.
     pub(crate) origin: u64,
     /// When the agent's tables were created. A dump or a clone keeps it.
     installation: u64,
     pub(crate) head: Head,
     stored: Stored,
-    schema: Schema,
-    /// The replicated tables by id.
-    tables: BTreeMap<u64, Arc<Table>>,
-    /// The id of each renamed table, by its former id.
-    renamed: BTreeMap<u64, u64>,
+    /// What the cluster has, and what the database has.
+    schema: replicated::Replicated,
     objects: objects::Objects,
-    pub(crate) policy: Policy,
-    unrest: Option<follow::Unrest>,
     pub(crate) catalog: Catalog,
-    fingerprint: String,
-    /// Whether the schema has been reconciled with `catalog`.
-    inspected: bool,
-    /// The open transaction, and its dot once it has made a change.
+    inspection: inspect::Inspection,
+    open: Transaction,
+    pub(crate) recent: Arc<Mutex<Recent>>,
+    pub(crate) upkeep: upkeep::Upkeep,
+    progress: progress::Progress,
+}
+
+/// The open transaction.
+#[derive(Default)]
+struct Transaction {
+    /// `None` if there is none.
     mode: Option<Mode>,
+    /// Set once it has made a change.
     dot: Option<Dot>,
     written: recent::Written,
-    pub(crate) recent: Arc<Mutex<Recent>>,
-    /// If set, every other table is excluded.
-    pub(crate) only: Option<BTreeSet<String>>,
-    scan: audit::Scan,
-    progress: progress::Progress,
-    /// When this connection copied each of a peer's new unreplicated tables.
-    scratch: BTreeMap<String, Instant>,
-    /// From the first to the last of the recent times that DDL found a table locked.
-    ddl_blocked: Option<Range<Instant>>,
-    /// By table, the highest id that arrived already withheld or deleted.
-    uninserted: BTreeMap<u64, u64>,
-    /// Outbox entries deleted since the last VACUUM.
-    drained: u64,
-    /// The tables that they were about, until the worker takes them.
-    pub(crate) drained_tables: BTreeSet<String>,
-    /// Date new rows by their capture, so that they lose a unique key to any row inserted meanwhile.
-    pub(crate) postdates_inserts: bool,
-    /// The number of withheld rows, unless it has changed since it was counted.
-    conflict_count: Option<u64>,
 }
 
 /// The head as the database has it.
@@ -153,6 +139,9 @@ pub(crate) struct Head {
     /// The tables whose rows a migration may have changed, with the differences that are to be captured.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     unchecked: BTreeMap<String, audit::Trust>,
+    /// The tables that an unfinished migration fills from the shadow. MySQL may have emptied them for good.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    refilling: BTreeSet<String>,
     /// The objects of a linked cluster.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     unlinked_objects: BTreeSet<String>,
@@ -225,29 +214,15 @@ impl Replica {
             installation: 0,
             head: Head::default(),
             stored: Default::default(),
-            schema: Schema::new(),
-            tables: BTreeMap::new(),
-            renamed: BTreeMap::new(),
-            objects: Default::default(),
             policy: Policy::default(),
-            unrest: None,
+            schema: Default::default(),
+            objects: Default::default(),
             catalog: Catalog::default(),
-            fingerprint: String::new(),
-            inspected: false,
-            mode: None,
-            dot: None,
-            scan: audit::Scan::default(),
-            progress: Default::default(),
-            ddl_blocked: None,
-            scratch: BTreeMap::new(),
-            uninserted: BTreeMap::new(),
-            drained: 0,
-            written: Default::default(),
+            inspection: Default::default(),
+            open: Transaction::default(),
             recent: Arc::default(),
-            only: None,
-            drained_tables: BTreeSet::new(),
-            postdates_inserts: false,
-            conflict_count: None,
+            upkeep: Default::default(),
+            progress: Default::default(),
         };
         replica.reload()?;
         replica.load_progress()?;
@@ -307,51 +282,24 @@ impl Replica {
             return Ok(());
         }
         self.transaction(Mode::Capture, |this| {
-            (this.head.is_upgraded, this.inspected) = (true, false);
+            (this.head.is_upgraded, this.inspection.is_current) = (true, false);
             Ok(())
         })
     }
 
     fn reload(&mut self) -> Result<()> {
-        (self.stored, self.schema, self.objects.registers) = Default::default();
+        (self.stored, self.schema.entries, self.objects.registers) = Default::default();
         if self.db.is_installed()? {
             self.stored = Head::read(&mut *self.db, self.dialect)?;
-            (self.schema, self.installation) = read_state(&mut *self.db, self.dialect, "schema")?;
+            (self.schema.entries, self.installation) =
+                read_state(&mut *self.db, self.dialect, "schema")?;
             self.objects.registers = read_state(&mut *self.db, self.dialect, "objects")?.0;
         }
         self.head = self.stored.head.clone();
         *lock(&self.recent) = Recent::default();
-        (self.inspected, self.conflict_count) = (false, None);
-        self.index_tables();
+        (self.inspection.is_current, self.upkeep.conflict_count) = (false, None);
+        self.schema.index();
         Ok(())
-    }
-
-    fn index_tables(&mut self) {
-        let tables = self.schema.values().filter_map(|entry| entry.replicated());
-        self.tables = tables
-            .map(|table| (table.id(), Arc::new(table.clone())))
-            .collect();
-        self.renamed.clear();
-        for (label, entry) in &self.schema {
-            let former = entry.history.former_labels().map(|label| table_id(label));
-            let former = former.filter(|id| !self.tables.contains_key(id));
-            self.renamed.extend(former.map(|id| (id, table_id(label))));
-        }
-    }
-
-    /// The replicated table that has this id, or had it before a rename.
-    fn table(&self, id: u64) -> Option<&Arc<Table>> {
-        self.tables
-            .get(&id)
-            .or_else(|| self.tables.get(self.renamed.get(&id)?))
-    }
-
-    /// The columns whose values a record may have under a former name, as old and new id.
-    fn moved_cells(&self, table: &Table) -> Vec<(u32, u32)> {
-        let entry = self.schema.get(&table.label());
-        entry
-            .map(|entry| entry.history.moved_cells(table))
-            .unwrap_or_default()
     }
 
     /// Runs `work` in a transaction. After a failure, the state is again what the database holds.
@@ -380,25 +328,32 @@ impl Replica {
     }
 
     fn begin(&mut self, mode: Mode) -> Result<()> {
-        (self.mode, self.dot, self.written) = (Some(mode), None, Default::default());
+        self.open = Transaction {
+            mode: Some(mode),
+            ..Transaction::default()
+        };
         self.db.batch(self.dialect.begin(mode))
     }
 
     fn commit(&mut self) -> Result<()> {
         let before = self.stored.clone();
         self.save_head()?;
-        self.mode = None;
+        self.open.mode = None;
         self.db
             .batch("COMMIT")
             .inspect_err(|_| self.stored = before.clone())?;
-        lock(&self.recent).commit(before.head, std::mem::take(&mut self.written), &self.head);
+        lock(&self.recent).commit(
+            before.head,
+            std::mem::take(&mut self.open.written),
+            &self.head,
+        );
         Ok(())
     }
 
     fn rollback(&mut self) -> Result<()> {
-        if self.mode.take() == Some(Mode::Apply) {
+        if self.open.mode.take() == Some(Mode::Apply) {
             // The catalog may show DDL that is about to be undone.
-            self.fingerprint.clear();
+            self.inspection.fingerprint.clear();
         }
         // SQLite may have rolled back by itself. A broken connection fails in `reload`.
         let _ = self.db.batch("ROLLBACK");
@@ -438,7 +393,7 @@ impl Replica {
 
     fn save_schema(&mut self) -> Result<()> {
         self.head.skipped.clear();
-        for (label, entry) in &self.schema {
+        for (label, entry) in &self.schema.entries {
             self.head.schema_dots.insert(entry.dot);
             if entry.epoch != Epoch::default() {
                 self.head.epochs.insert(label.clone(), entry.epoch);
@@ -450,73 +405,20 @@ impl Replica {
         for register in self.objects.registers.values() {
             self.head.schema_dots.insert(register.dot);
         }
-        self.index_tables();
+        self.schema.index();
         let mut sql = self.dialect.sql(format!(
             "UPDATE {} SET content = ",
             self.dialect.own("state")
         ));
-        sql.bind(Value::blob(&serde_json::to_vec(&self.schema)?));
+        sql.bind(Value::blob(&serde_json::to_vec(&self.schema.entries)?));
         self.db.execute(sql.push(" WHERE name = 'schema'"))?;
         let objects = Value::blob(&serde_json::to_vec(&self.objects.registers)?);
-        self.upsert(
+        self.shadow().upsert(
             "state",
             "name",
             &["content"],
             &[vec!["objects".into(), 0.into(), objects]],
         )
-    }
-
-    /// Like [`Replica::ddl`], but a refusal is returned and leaves the transaction usable.
-    fn try_ddl(&mut self, statements: &[String]) -> Result<Option<Error>> {
-        if statements.is_empty() {
-            return Ok(None);
-        }
-        let Attempt { begin, undo, end } = self.db.attempt();
-        let all = [begin, statements.to_vec(), end].concat();
-        let Err(error) = self.ddl(&all) else {
-            return Ok(None);
-        };
-        if error.code != Code::Connection {
-            self.db.batch(&undo)?;
-        }
-        match error.code {
-            Code::Busy | Code::Connection | Code::Full | Code::ReadOnly => Err(error),
-            _ => Ok(Some(error)),
-        }
-    }
-
-    /// Runs DDL, with the installation credentials where no transaction ties it to this connection.
-    /// MySQL has no transactional DDL, so there the open transaction commits and a new one begins.
-    fn ddl(&mut self, statements: &[String]) -> Result<()> {
-        if statements.is_empty() {
-            return Ok(());
-        }
-        // Within one transaction, PostgreSQL's fingerprint misses a second change to an object.
-        (self.fingerprint, self.inspected) = (String::new(), false);
-        if let Some(mode) = self.mode.filter(|_| self.dialect == Dialect::Mysql) {
-            self.commit()?;
-            let result = self.ddl(statements);
-            return self.begin(mode).and(result);
-        }
-        let url = self
-            .config
-            .install_url
-            .as_ref()
-            .filter(|_| self.mode.is_none());
-        let mut installer = url.map(engine::connect).transpose()?;
-        let db = installer.as_mut().unwrap_or(&mut self.db);
-        self.ddl_blocked
-            .take_if(|blocked| blocked.end.elapsed() > DDL_YIELD_MAX);
-        let since = self.ddl_blocked.as_ref().map(|blocked| blocked.start);
-        let yields = since.is_none_or(|since| since.elapsed() < DDL_YIELD_MAX);
-        let result = statements.iter().try_for_each(|statement| match yields {
-            true => db.batch_yielding(statement),
-            false => db.batch(statement),
-        });
-        if result.as_ref().is_err_and(|error| error.code == Code::Busy) {
-            self.ddl_blocked = Some(since.unwrap_or_else(Instant::now)..Instant::now());
-        }
-        result
     }
 
     /// The dot of the open transaction.
@@ -525,7 +427,7 @@ impl Replica {
             origin: self.origin,
             seq: self.head.vector.of(self.origin) + 1,
         };
-        let dot = *self.dot.get_or_insert(next);
+        let dot = *self.open.dot.get_or_insert(next);
         self.head.vector.insert(dot);
         dot
     }
@@ -548,26 +450,6 @@ impl Replica {
         self.db
             .stream(&sql.text, &sql.params, &mut |row| rows.push(&row))?;
         rows.pages()
-    }
-
-    /// The tables that refer to `parent`, each with the index of the foreign key.
-    fn children(&self, parent: &Table) -> Vec<(Arc<Table>, usize)> {
-        let label = parent.label();
-        let keys = self
-            .tables
-            .values()
-            .flat_map(|child| (0..child.foreign_keys.len()).map(move |index| (child, index)));
-        keys.filter(|(child, index)| child.foreign_keys[*index].parent == label)
-            .map(|(child, index)| (child.clone(), index))
-            .collect()
-    }
-
-    /// Groups items by table, leaving out those of tables that are not replicated.
-    fn by_table<T>(&self, items: Vec<(u64, T)>) -> Vec<(Arc<Table>, Vec<T>)> {
-        let groups = grouped(items).into_iter();
-        groups
-            .filter_map(|(id, items)| Some((self.tables.get(&id)?.clone(), items)))
-            .collect()
     }
 }
 

@@ -44,17 +44,18 @@ impl Replica {
         let missing: Vec<_> = header
             .schema
             .keys()
-            .filter(|label| self.local(label).is_none())
+            .filter(|label| self.catalog.table(label).is_none())
             .collect();
         self.create_node_local_tables(header);
         let mut followed: Vec<_> = missing
             .into_iter()
-            .filter(|label| self.local(label).is_some())
+            .filter(|label| self.catalog.table(label).is_some())
             .collect();
-        self.scratch
+        self.inspection
+            .scratch
             .retain(|_, created| created.elapsed() < SCRATCH_AGE_MAX);
         if !is_joining {
-            self.scratch.extend(
+            self.inspection.scratch.extend(
                 followed
                     .iter()
                     .map(|label| ((*label).clone(), Instant::now())),
@@ -63,15 +64,17 @@ impl Replica {
         for (label, theirs) in &header.schema {
             let is_seen = self
                 .schema
+                .entries
                 .get(label)
                 .is_some_and(|own| header.head.vector.contains(own.dot));
             if let Some(table) = self
-                .local(label)
+                .catalog
+                .table(label)
                 .filter(|table| table.skip.is_some())
                 .cloned()
                 && theirs.table.is_none()
                 && is_seen
-                && self.scratch.contains_key(label)
+                && self.inspection.scratch.contains_key(label)
                 && !self.excludes(label)
                 && self.count_rows(&table)? == 0
             {
@@ -97,7 +100,7 @@ impl Replica {
                         epoch: this.head.epoch(label),
                         ..header.schema[label].clone()
                     };
-                    this.schema.insert(label.clone(), entry);
+                    this.schema.entries.insert(label.clone(), entry);
                 }
             }
             this.save_schema()

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::Replica;
 use super::saved::SavedFile;
-use crate::engine::{Dialect, Mode};
+use crate::engine::Mode;
 use crate::error::{Code, Error, Result};
 use crate::object::{Object, Register, Registers, digest};
 
@@ -58,11 +58,13 @@ impl Replica {
     pub(super) fn record_objects(&mut self) {
         for label in self.changed_objects() {
             let (dot, local) = (self.dot(), self.object(&label).cloned());
+            // Of concurrent changes, the writer's wins.
+            let step = if self.is_writer() { 2 } else { 1 };
             let register = self.objects.registers.entry(label).or_default();
             if let Some(object) = &local {
                 register.name.clone_from(&object.name);
             }
-            (register.version, register.dot) = (register.version + 1, dot);
+            (register.version, register.dot) = (register.version + step, dot);
             (register.found, register.wanted) = (digest(local.as_ref()), local);
         }
     }
@@ -76,6 +78,17 @@ impl Replica {
                 continue;
             }
             let local = self.object(label);
+            if own.is_none() && local.is_some() && self.is_writer() {
+                // Until an upgrade, each node had its own. The next inspection publishes the writer's.
+                let register = Register {
+                    found: None,
+                    is_pending: false,
+                    ..theirs.clone()
+                };
+                self.objects.registers.insert(label.clone(), register);
+                self.inspection.is_current = false;
+                continue;
+            }
             let register = Register {
                 found: digest(local),
                 is_pending: local != theirs.wanted.as_ref(),
@@ -94,7 +107,9 @@ impl Replica {
     /// Marks the objects that a change to their tables has altered, so that they are created again.
     pub(super) fn restore_objects(&mut self) {
         for label in self.changed_objects() {
-            if let Some(register) = self.objects.registers.get_mut(&label) {
+            if let Some(register) = self.objects.registers.get_mut(&label)
+                && register.found.is_some()
+            {
                 register.is_pending = true;
             }
         }
@@ -151,7 +166,7 @@ impl Replica {
     /// Drops the views and triggers that mention `name` until they are restored, because PostgreSQL
     /// refuses to change what they use.
     pub(super) fn drop_dependents(&mut self, name: &str) -> Result<()> {
-        if self.dialect != Dialect::Postgres {
+        if !self.dialect.tracks_dependencies() {
             return Ok(());
         }
         let (mut dependents, mut names) = (BTreeMap::new(), vec![name]);
@@ -227,6 +242,10 @@ impl Replica {
         registers.filter(|(_, register)| !self.excludes(&register.name))
     }
 
+    fn is_writer(&self) -> bool {
+        self.head.lineage.is_some() && self.policy.writer.is_none()
+    }
+
     fn object(&self, label: &str) -> Option<&Object> {
         self.catalog.objects.get(label)
     }
@@ -248,35 +267,52 @@ impl Replica {
 
     /// Returns why the database refuses, if it does.
     fn define_object(&mut self, label: &str, may_drop_others: bool) -> Result<Option<Error>> {
-        let wanted = self.objects.registers[label].wanted.clone();
         let local = self.object(label).cloned();
-        let create = match wanted {
-            Some(wanted) if wanted.create.is_empty() => {
-                let message = "the agent cannot read or copy its definition; create it by hand";
-                return Ok(local
-                    .is_none()
-                    .then(|| Error::new(Code::Unsupported, message)));
-            }
-            Some(wanted) => wanted.create,
-            None => Vec::new(),
+        let Some(wanted) = self.objects.registers[label].wanted.clone() else {
+            return local.map_or(Ok(None), |local| {
+                self.replace_object(label, &local, &[], may_drop_others)
+            });
         };
-        let Some(local) = local else {
-            return self.try_ddl(&create);
-        };
-        if !create.is_empty() && self.try_ddl(&create)?.is_none() {
-            return Ok(None);
+        if wanted.create.is_empty() {
+            let message = "the agent cannot read or copy its definition; create it by hand";
+            return Ok(local
+                .is_none()
+                .then(|| Error::new(Code::Unsupported, message)));
         }
-        if may_drop_others {
+        let refusal = match (self.try_ddl(&wanted.create)?, &local) {
+            (Some(error), _) if error.code == Code::Privilege => return Ok(Some(error)),
+            (Some(_), Some(local)) => {
+                self.replace_object(label, local, &wanted.create, may_drop_others)?
+            }
+            (result, _) => result,
+        };
+        if refusal.is_some() && self.dialect.commits_ddl() {
+            // Nothing was rolled back, and an object with a missing definer would break the application.
+            let before = local.map(|local| local.create).unwrap_or_default();
+            self.try_ddl(&[vec![wanted.drop], before].concat())?;
+        }
+        Ok(refusal)
+    }
+
+    /// Drops an object that `create` could not replace, or that is no longer wanted.
+    fn replace_object(
+        &mut self,
+        label: &str,
+        local: &Object,
+        create: &[String],
+        may_drop_others: bool,
+    ) -> Result<Option<Error>> {
+        if may_drop_others && self.dialect.tracks_dependencies() {
             // A view uses a type through a table's column, and so does not mention it.
             self.drop_dependents(if label.starts_with("type ") {
                 ""
             } else {
                 &local.name
             })?;
-            if !create.is_empty() && self.try_ddl(&create)?.is_none() {
+            if !create.is_empty() && self.try_ddl(create)?.is_none() {
                 return Ok(None);
             }
         }
-        self.try_ddl(&[vec![local.drop], create].concat())
+        self.try_ddl(&[std::slice::from_ref(&local.drop), create].concat())
     }
 }

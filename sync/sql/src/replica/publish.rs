@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::audit::Trust;
 use super::{Replica, now_micros};
-use crate::engine::{Dialect, Mode};
+use crate::engine::Mode;
 use crate::error::{Code, Error, Result};
 use crate::history::Change;
 use crate::schema::{Entry, Epoch, Local, Table, table_id};
@@ -31,7 +31,13 @@ impl Replica {
     /// `replaced` has the tables that start a new epoch.
     pub(super) fn publish(&mut self, replaced: &BTreeMap<String, Epoch>) -> Result<()> {
         let locals = self.catalog.tables.clone();
-        let labels: BTreeSet<_> = self.schema.keys().chain(locals.keys()).cloned().collect();
+        let labels: BTreeSet<_> = self
+            .schema
+            .entries
+            .keys()
+            .chain(locals.keys())
+            .cloned()
+            .collect();
         let mut updates = Vec::new();
         for label in labels {
             let (local, epoch) = (locals.get(&label), replaced.get(&label).copied());
@@ -55,8 +61,8 @@ impl Replica {
             return Err(Error::new(Code::Busy, "the schema is changing"));
         }
         if updates.is_empty() && self.head.drifted.is_empty() && self.changed_objects().is_empty() {
-            self.inspected = storage(&locals) == storage(&self.catalog.tables);
-            self.unrest = None;
+            self.inspection.is_current = storage(&locals) == storage(&self.catalog.tables);
+            self.inspection.unrest = None;
             return Ok(());
         }
         // Creating triggers changes the storage. These tables are about to be read in full anyway.
@@ -71,7 +77,7 @@ impl Replica {
         }
         // The next inspection confirms that nothing else changed while the triggers were created.
         self.transaction(Mode::Capture, |this| this.record_updates(updates))?;
-        self.unrest = None;
+        self.inspection.unrest = None;
         Ok(())
     }
 
@@ -81,7 +87,7 @@ impl Replica {
         local: Option<&Local>,
         epoch: Option<Epoch>,
     ) -> Result<Option<Update>> {
-        let old = self.schema.get(&label).cloned();
+        let old = self.schema.entries.get(&label).cloned();
         let mut new = Entry {
             table: local.map(|local| local.table.clone()),
             storage: local.map(|local| local.storage.clone()).unwrap_or_default(),
@@ -126,10 +132,9 @@ impl Replica {
             return self.ddl(&self.db.complete_capture(local));
         }
         if self.follows_migrations() {
-            // An online schema change on MySQL copies through triggers, which replicated rows bypass.
-            let may_be_stale = self.dialect == Dialect::Mysql
-                && self.policy.writer.is_some()
-                && !local.is_captured();
+            // The copy of a table misses the rows that were applied to the original meanwhile. SQLite locks both.
+            let may_be_stale =
+                !self.dialect.is_embedded() && self.policy.writer.is_some() && !local.is_captured();
             let trust = if may_be_stale {
                 Trust::Redefined
             } else {
@@ -187,14 +192,14 @@ impl Replica {
                     fresh.extend(table);
                 }
             }
-            self.schema.insert(update.label, update.new);
+            self.schema.entries.insert(update.label, update.new);
         }
         self.record_objects();
         self.head.drifted.clear();
-        self.index_tables();
+        self.schema.index();
         // The outbox entries of a new table are redundant, and may have the keys of an older one.
         for table in &fresh {
-            self.tables.remove(&table.id());
+            self.schema.tables.remove(&table.id());
         }
         self.drain()?;
         for table in &fresh {
@@ -219,7 +224,7 @@ impl Replica {
         if is_saved {
             self.save_records(&before)?;
         }
-        let converts = update.changes.iter().any(|change| change.converts(&table));
+
         for change in update.changes.drain(..) {
             update.new.history.add(update.new.dot, change);
         }
@@ -230,8 +235,8 @@ impl Replica {
         let has_moved = update.old.storage != update.new.storage;
         let trust = match self.head.unchecked.remove(&update.label) {
             Some(trust) => trust,
-            None if self.follows_migrations() && (has_moved || converts) => Trust::All,
-            None if has_moved && self.dialect == Dialect::Sqlite && before != table => {
+            None if self.follows_migrations() && (has_moved || is_saved) => Trust::All,
+            None if has_moved && self.dialect.alters_by_copying() && before != table => {
                 Trust::Present
             }
             None if has_moved || table.stored().any(|new| before.column(&new.name).is_none()) => {
@@ -262,7 +267,7 @@ impl Replica {
                 unchanged => return unchanged,
             }
             let dot = self.dot();
-            let entry = self.schema.entry(table.label()).or_default();
+            let entry = self.schema.entries.entry(table.label()).or_default();
             entry.dot = dot;
             entry.history.add(dot, Change::Rows);
         }

@@ -3,12 +3,12 @@
 //! A peer's copy restores the shadow. Rows that changed elsewhere meanwhile are the cluster's, and
 //! every other difference is a local change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::audit::Trust;
 use super::shadow::Shadow;
 use super::{Delta, Lineage, Merge, Replica};
-use crate::engine::{Dialect, Mode};
+use crate::engine::Mode;
 use crate::error::{Code, Error, Result};
 use crate::object::digest;
 use crate::record::Record;
@@ -21,15 +21,24 @@ pub(crate) struct Former {
     vector: Vector,
     /// The storage of each replicated table.
     storage: BTreeMap<String, String>,
+    /// The objects that it had not been able to create.
+    pending: BTreeSet<String>,
 }
 
 impl Replica {
     pub(crate) fn former(&self) -> Option<Former> {
         let tables = self
             .schema
+            .entries
             .iter()
             .filter(|(_, entry)| entry.replicated().is_some());
+        let pending = self
+            .objects
+            .registers
+            .iter()
+            .filter(|(_, register)| register.is_pending);
         Some(Former {
+            pending: pending.map(|(label, _)| label.clone()).collect(),
             lineage: self.stored.head.lineage?,
             vector: self.stored.head.vector.clone(),
             storage: tables
@@ -46,7 +55,7 @@ impl Replica {
             !storage.is_empty() && local.is_some_and(|local| file(&local.storage) == file(storage))
         };
         // Another SQLite file may well have the same pages.
-        self.dialect != Dialect::Sqlite && former.storage.iter().any(is_same)
+        !self.dialect.is_embedded() && former.storage.iter().any(is_same)
     }
 
     /// Fails with [`Code::DifferentRows`] if the database must join like any other.
@@ -60,8 +69,9 @@ impl Replica {
             return refusal("the cluster cannot follow its migration");
         }
         let (schema, mut registers) = (header.schema.clone(), header.objects.clone());
-        for register in registers.values_mut() {
-            (register.found, register.is_pending) = (digest(register.wanted.as_ref()), false);
+        for (label, register) in &mut registers {
+            register.found = digest(register.wanted.as_ref());
+            register.is_pending = former.pending.contains(label);
         }
         self.read_catalog()?;
         self.await_rest()?;
@@ -69,20 +79,23 @@ impl Replica {
         // The cluster may know dots of this origin that this delta lacks.
         self.origin += 1;
         let recorded = self.transaction(Mode::Capture, |this| {
-            (this.schema, this.objects.registers) = (schema, registers);
+            (this.schema.entries, this.objects.registers) = (schema, registers);
             this.head.vector = former.vector.clone();
             this.head.vector.meet(&theirs.vector);
             this.head.counters = theirs.counters.only_pragmas();
             (this.head.term, this.head.is_upgraded) = (theirs.term, true);
             this.save_schema()?;
             let tables = this
+                .schema
                 .tables
                 .values()
                 .map(|table| (table.label(), Trust::All));
             this.head.unchecked = tables.collect();
             this.store_known_records(&mut delta)
         })?;
-        if self.size()?.0 * 2 < recorded || self.replicable().count() * 2 < self.tables.len() {
+        if self.size()?.0 * 2 < recorded
+            || self.catalog.replicable().count() * 2 < self.schema.tables.len()
+        {
             return refusal("it has lost most of its tables or rows");
         }
         self.inspect()?;
@@ -93,7 +106,7 @@ impl Replica {
     fn store_known_records(&mut self, delta: &mut Delta) -> Result<u64> {
         let (mut rows, none) = (0, Record::default());
         while let Some(page) = delta.page()? {
-            for (table, records) in self.by_table(page) {
+            for (table, records) in self.schema.by_table(page) {
                 let known = records
                     .into_iter()
                     .filter(|(dot, _)| self.head.vector.contains(*dot));

@@ -3,10 +3,11 @@
 use super::Replica;
 use super::audit::Trust;
 use super::migrate::{Rows, Step};
-use crate::engine::{Dialect, Edits};
+use crate::engine::Edits;
 use crate::error::{Code, Error, Result};
 use crate::history::{Change, Rename};
 use crate::schema::{Entry, PartKind, Table};
+use crate::vector::Vector;
 
 impl Replica {
     /// Gives a table and its records their new name.
@@ -14,7 +15,7 @@ impl Replica {
         let former = step
             .former
             .as_ref()
-            .and_then(|label| self.schema.get(label));
+            .and_then(|label| self.schema.entries.get(label));
         let Some((old, target)) = former
             .and_then(Entry::replicated)
             .cloned()
@@ -28,19 +29,23 @@ impl Replica {
         };
         self.head.unchecked.insert(step.label.clone(), Trust::All);
         self.move_records(&old, &new, None)?;
-        if self.local(&step.label).is_none() {
+        if self.catalog.table(&step.label).is_none() && self.catalog.table(&old.label()).is_some() {
             let (old, new) = (self.dialect.table(&old), self.dialect.quote(&new.name));
             self.ddl(&[format!("ALTER TABLE {old} RENAME TO {new}")])?;
             self.read_catalog()?;
         }
-        self.schema.entry(old.label()).or_default().table = None;
-        self.schema.entry(step.label.clone()).or_default().table = Some(new);
+        self.schema.entries.entry(old.label()).or_default().table = None;
+        self.schema
+            .entries
+            .entry(step.label.clone())
+            .or_default()
+            .table = Some(new);
         Ok(())
     }
 
     /// Leaves it to [`Rows::Refill`] if the engine cannot do it, or refuses. MySQL shows the emptied
-    /// table to the application meanwhile, so there it needs `has_all_rows`: that the sender has them.
-    pub(super) fn reshape(&mut self, step: &mut Step, has_all_rows: bool) -> Result<()> {
+    /// table to the application meanwhile, so there the node must take no writes, and `sender` must have its rows.
+    pub(super) fn reshape(&mut self, step: &mut Step, sender: &Vector) -> Result<()> {
         let Some(target) = step.target.clone().filter(|_| step.rows == Rows::Keep) else {
             return Ok(());
         };
@@ -50,8 +55,19 @@ impl Replica {
                 .entry(step.label.clone())
                 .or_insert(Trust::Redefined);
         }
-        match self.alter_in_place(&target, &step.changes)? {
-            Some(refusal) if self.dialect == Dialect::Mysql && !has_all_rows => {
+        let mut refusal = self.alter_in_place(&target, &step.changes)?;
+        self.read_catalog()?;
+        if !step.changes.is_empty()
+            && self
+                .catalog
+                .table(&step.label)
+                .is_some_and(|local| local.key != target.key)
+        {
+            refusal.get_or_insert_with(|| Error::new(Code::Unsupported, "it has lost its key"));
+        }
+        let may_refill = self.policy.writer.is_some() && sender.covers(&self.head.vector);
+        match refusal {
+            Some(refusal) if self.dialect.commits_ddl() && !may_refill => {
                 let message = format!("its rows do not fit a peer's migration: {refusal}");
                 return Err(Error::new(Code::SchemaConflict, message));
             }
@@ -69,7 +85,7 @@ impl Replica {
         let label = target.label();
         for change in changes {
             if let Change::RenamedColumn(Rename { from, to }) = change
-                && let Some(local) = self.local(&label)
+                && let Some(local) = self.catalog.table(&label)
                 && local.column(from).is_some()
                 && local.column(to).is_none()
             {
@@ -82,7 +98,7 @@ impl Replica {
                 self.read_catalog()?;
             }
         }
-        let Some(mut local) = self.local(&label).cloned() else {
+        let Some(mut local) = self.catalog.table(&label).cloned() else {
             return Ok(None);
         };
         let edits = Edits::between(&local, target, changes);
@@ -96,7 +112,7 @@ impl Replica {
             let statements = self.db.detach(&local)?;
             self.ddl(&statements)?;
             self.read_catalog()?;
-            local = self.local(&label).cloned().unwrap_or(local);
+            local = self.catalog.table(&label).cloned().unwrap_or(local);
         }
         match self
             .db

@@ -75,15 +75,18 @@ impl Replica {
     pub(crate) fn conflicts(&mut self, after: &str) -> Result<Conflicts> {
         let after =
             hex::decode(after).map_err(|_| Error::new(Code::Invalid, "the cursor is malformed"))?;
-        let ids = self.linked(CONFLICTS, &after)?;
+        let ids = self.shadow().linked(CONFLICTS, &after)?;
         let mut page = Conflicts {
             items: Vec::new(),
             next: ids.get(PAGE_ROWS - 1).map(hex::encode),
         };
-        for (table, ids) in self.by_table(ids.into_iter().map(|id| (table_of(&id), id)).collect()) {
+        for (table, ids) in self
+            .schema
+            .by_table(ids.into_iter().map(|id| (table_of(&id), id)).collect())
+        {
             self.in_portions(
                 &ids,
-                |this, ids| this.shadows(ids.iter().cloned()),
+                |this, ids| this.shadow().get(ids.iter().cloned()),
                 |_, shadows| {
                     for (key, shadow) in shadows {
                         page.items.extend(
@@ -102,7 +105,7 @@ impl Replica {
     }
 
     pub(crate) fn count_conflicts(&mut self) -> Result<u64> {
-        if let Some(count) = self.conflict_count {
+        if let Some(count) = self.upkeep.conflict_count {
             return Ok(count);
         }
         let (mut count, mut next) = (0, Some(String::new()));
@@ -110,7 +113,7 @@ impl Replica {
             let page = self.conflicts(&after)?;
             (count, next) = (count + page.items.len() as u64, page.next);
         }
-        Ok(*self.conflict_count.insert(count))
+        Ok(*self.upkeep.conflict_count.insert(count))
     }
 
     pub(crate) fn conflict(&mut self, id: &str) -> Result<Conflict> {
@@ -195,17 +198,16 @@ impl Replica {
         id: &str,
     ) -> Result<(Conflict, Arc<Table>, Key, Instance)> {
         let record = hex::decode(id.split('-').next().unwrap_or_default()).unwrap_or_default();
-        let table = self.tables.get(&table_of(&record)).cloned();
-        let found =
-            table
-                .zip(self.shadows([record])?.pop_first())
-                .and_then(|(table, (key, shadow))| {
-                    shadow.record.instances.into_iter().find_map(|instance| {
-                        let conflict = Conflict::new(&table, &key, &instance)
-                            .filter(|conflict| conflict.id == id)?;
-                        Some((conflict, table.clone(), key.clone(), instance))
-                    })
-                });
+        let table = self.schema.tables.get(&table_of(&record)).cloned();
+        let found = table
+            .zip(self.shadow().get([record])?.pop_first())
+            .and_then(|(table, (key, shadow))| {
+                shadow.record.instances.into_iter().find_map(|instance| {
+                    let conflict = Conflict::new(&table, &key, &instance)
+                        .filter(|conflict| conflict.id == id)?;
+                    Some((conflict, table.clone(), key.clone(), instance))
+                })
+            });
         found.ok_or_else(|| {
             Error::new(Code::NotFound, "there is no such conflict")
                 .next("see `basic-agent database conflicts list`")

@@ -27,7 +27,7 @@ impl Replica {
                 parts: Vec::new(),
                 ..table.clone()
             };
-            if let Some(obstacle) = self.local(&table.label()).and_then(|local| {
+            if let Some(obstacle) = self.catalog.table(&table.label()).and_then(|local| {
                 columns
                     .obstacle(local)
                     .or_else(|| local.skip.clone().map(String::from))
@@ -61,10 +61,10 @@ impl Replica {
             this.dot();
             for table in emptied {
                 this.delete_rows(table, None)?;
-                this.stage_table(table.id())?;
+                this.shadow().stage_table(table.id())?;
             }
             while let Some(page) = backup.page()? {
-                for (table, records) in this.by_table(page) {
+                for (table, records) in this.schema.by_table(page) {
                     let rows: BTreeMap<_, _> = records
                         .iter()
                         .filter_map(|(_, record)| {
@@ -86,13 +86,14 @@ impl Replica {
             // What is still staged is not in the backup.
             let mut newer = this.spool();
             for id in emptied.iter().map(Table::id) {
-                this.records(id, None, &format!("AND state = {STAGED}"), |record| {
-                    newer.push(&(id, record.key))
-                })?;
+                this.shadow()
+                    .records(id, None, &format!("AND state = {STAGED}"), |record| {
+                        newer.push(&(id, record.key))
+                    })?;
             }
             let mut newer = newer.pages()?;
             while let Some(page) = newer.page::<(u64, Key)>()? {
-                for (table, keys) in this.by_table(page) {
+                for (table, keys) in this.schema.by_table(page) {
                     this.edit(&table, &keys, &mut work, |record| {
                         record.write(None, stamp);
                         None
@@ -117,19 +118,20 @@ impl Replica {
                 .iter()
                 .filter(|label| !keep_writes || broken.contains_key(*label))
             {
-                this.tables.remove(&table_id(label));
+                this.schema.tables.remove(&table_id(label));
             }
             // An interrupted repair leaves the replica paused.
             this.head.drifted.extend(tables.iter().cloned());
             this.drain()
         })?;
-        self.index_tables();
+        self.schema.index();
         let step = |(label, entry): (&String, &Entry)| Step {
             rows: Rows::Refill,
             ..Step::to(label, entry)
         };
         let mut steps: Vec<_> = self
             .schema
+            .entries
             .iter()
             .filter(|(label, _)| tables.contains(*label))
             .map(step)
@@ -140,7 +142,7 @@ impl Replica {
             let mut work = this.work(OnConflict::Withhold);
             this.restore_objects();
             this.follow_objects(Pass::BeforeTables)?;
-            this.expand(&mut steps, &mut work, true)?;
+            this.expand(&mut steps, &mut work, &this.head.vector.clone())?;
             this.settle(&mut work)?;
             this.constrain(&steps)?;
             this.head.drifted.clear();

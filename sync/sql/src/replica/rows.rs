@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use super::shadow::{Shadow, record_id};
 use super::{Replica, grouped};
-use crate::engine::{Dialect, Mode, Sql, joined};
+use crate::engine::{Mode, Sql, joined};
 use crate::error::{Code, Error, Result};
 use crate::record::Record;
 use crate::schema::{Column, Kind, Table};
@@ -132,7 +132,7 @@ impl Replica {
                 format!(" OR {} IS NULL", self.dialect.quote(&column.name))
             }));
         }
-        if self.mode == Some(Mode::Apply) {
+        if self.open.mode == Some(Mode::Apply) {
             sql.push(self.dialect.for_update());
         }
         let keyed = |values: Vec<Value>| {
@@ -157,7 +157,9 @@ impl Replica {
     /// One pair for each of these distinct keys.
     pub(super) fn pairs(&mut self, table: &Table, keys: &[Key]) -> Result<Vec<Pair>> {
         let (mut rows, id) = (self.rows(table, keys)?, table.id());
-        let mut shadows = self.shadows(keys.iter().map(|key| record_id(id, key)))?;
+        let mut shadows = self
+            .shadow()
+            .get(keys.iter().map(|key| record_id(id, key)))?;
         let unknown = |key: &Key| Shadow {
             dot: Dot::default(),
             record: Record::new(key.clone()),
@@ -228,17 +230,8 @@ impl Replica {
                         .collect()
                 })
                 .collect();
-            let target = format!(
-                "INTO {} ({})",
-                dialect.table(table),
-                dialect.names(&columns)
-            );
             for chunk in chunks(&values) {
-                let mut sql = dialect.sql(match dialect {
-                    Dialect::Mysql => format!("INSERT {target} "),
-                    Dialect::Postgres => format!("INSERT {target} OVERRIDING SYSTEM VALUE "),
-                    Dialect::Sqlite => format!("INSERT OR ABORT {target} "),
-                });
+                let mut sql = dialect.insert(table, &columns);
                 for (index, row) in values[chunk.clone()].iter().enumerate() {
                     sql.push(if index == 0 { "VALUES " } else { "," });
                     sql.list(columns.iter().zip(row), ",", |sql, (column, value)| {
@@ -271,24 +264,15 @@ impl Replica {
         sql: &Sql,
         rows: &[(usize, Row)],
     ) -> Result<Option<Error>> {
-        let savepoint = self.dialect == Dialect::Postgres;
+        let savepoint = self.dialect.aborts_on_error();
         if savepoint {
             self.db.batch("SAVEPOINT attempt")?;
         }
         let mut result = self.db.execute(sql);
-        // An application without strict mode can store values that strict mode refuses, such as an empty enum.
-        if self.dialect == Dialect::Mysql
-            && result.as_ref().is_err_and(|error| {
-                ["Data truncated", "Truncated"]
-                    .iter()
-                    .any(|start| error.message.starts_with(start))
-            })
+        if let Err(error) = &result
+            && let Some(lenient) = self.db.insert_leniently(sql, error)
         {
-            self.db.batch(
-                "SET @strict = @@sql_mode, sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES'",
-            )?;
-            result = self.db.execute(sql);
-            self.db.batch("SET sql_mode = @strict")?;
+            result = lenient;
             if result.is_ok() {
                 self.check_stored(table, rows)?;
             }

@@ -116,7 +116,7 @@ impl Replica {
                     file.add(&json!({ "table": label, "row": row_json(&local.table, &row) }))
                 })?;
             }
-            if let Some(table) = self.schema.get(label).and_then(|entry| entry.replicated()) {
+            if let Some(table) = self.schema.recorded(label) {
                 self.add_records(&mut file, &table.clone(), false)?;
             }
         }
@@ -132,7 +132,7 @@ impl Replica {
 
     fn add_records(&mut self, file: &mut SavedFile, table: &Table, with_rows: bool) -> Result<()> {
         let label = table.label();
-        self.records(table.id(), None, "", |record| {
+        self.shadow().records(table.id(), None, "", |record| {
             for instance in &record.instances {
                 let field = match instance.withheld {
                     Some(_) => "withheld",

@@ -12,7 +12,7 @@ use unicode_normalization::char::is_combining_mark;
 use super::rows::chunks;
 use super::{Replica, now_micros};
 use crate::codec;
-use crate::engine::{Dialect, Select, Sql, columns};
+use crate::engine::{Dialect, Engine, Select, Sql, columns};
 use crate::error::Result;
 use crate::record::Record;
 use crate::schema::{Column, ForeignKey, Table};
@@ -118,8 +118,14 @@ pub(super) fn range<'s>(
         .bind(Value::blob(&[prefix, &[0xff; 7]].concat()))
 }
 
-impl Replica {
-    pub(super) fn shadows(
+/// The statements on the agent's tables.
+pub(super) struct ShadowTable<'db> {
+    db: &'db mut dyn Engine,
+    dialect: Dialect,
+}
+
+impl ShadowTable<'_> {
+    pub(super) fn get(
         &mut self,
         ids: impl IntoIterator<Item = Vec<u8>>,
     ) -> Result<BTreeMap<Key, Shadow>> {
@@ -147,102 +153,6 @@ impl Replica {
             .select(&sql.text, &sql.params)?
             .into_iter()
             .map(shadow)
-            .collect()
-    }
-
-    /// Replaces records, given as old and new.
-    pub(super) fn store(&mut self, table: &Table, changes: &[(&Record, Shadow)]) -> Result<()> {
-        let (table_id, uniques) = (table.id(), self.replaceable(table));
-        let (mut rows, mut added, mut removed) = (Vec::new(), Vec::new(), Vec::new());
-        for (
-            old,
-            Shadow {
-                dot,
-                record,
-                staged,
-            },
-        ) in changes
-        {
-            let id = record_id(table_id, &record.key);
-            let state = if *staged {
-                STAGED
-            } else if record.instances.is_empty() {
-                TOMBSTONE
-            } else {
-                LIVE
-            };
-            let encoded = Value::Blob(codec::encode(record).into());
-            self.written.add(&id, *dot, &encoded);
-            if dot.origin == self.origin {
-                self.head.clocks.insert(Dot {
-                    origin: self.origin,
-                    seq: record.latest(self.origin),
-                });
-            }
-            rows.push(vec![
-                Value::blob(&id),
-                dot.origin.into(),
-                dot.seq.into(),
-                state.into(),
-                encoded,
-            ]);
-            let (before, after) = (
-                topics(table, &uniques, old),
-                topics(table, &uniques, record),
-            );
-            let link = |topic: &Topic| Value::blob(&[&topic[..], &id].concat());
-            added.extend(after.difference(&before).map(link));
-            removed.extend(before.difference(&after).map(link));
-            if before.contains(&CONFLICTS) || after.contains(&CONFLICTS) {
-                self.conflict_count = None;
-            }
-            if let Some(lineage) = &mut self.head.lineage {
-                lineage.populated.get_or_insert_with(now_micros);
-            }
-        }
-        self.upsert("shadow", "id", &["origin", "seq", "state", "record"], &rows)?;
-        for links in removed.chunks(PAGE_ROWS) {
-            let mut sql = self.dialect.sql(format!(
-                "DELETE FROM {} WHERE link IN ",
-                self.dialect.own("links")
-            ));
-            self.db.execute(sql.values(links.iter().cloned()))?;
-        }
-        self.link(added)
-    }
-
-    /// Adds the links that a table's new keys need.
-    pub(super) fn relink(&mut self, old: &Table, table: &Table) -> Result<()> {
-        let uniques = self.replaceable(table);
-        let is_new = |key: &ForeignKey| key.silent && !old.foreign_keys.contains(key);
-        if !table.foreign_keys.iter().any(is_new) && uniques == self.replaceable(old) {
-            return Ok(());
-        }
-        let mut links = self.spool();
-        self.records(table.id(), None, "", |record| {
-            let id = record_id(table.id(), &record.key);
-            topics(table, &uniques, &record)
-                .iter()
-                .try_for_each(|topic| links.push(&[&topic[..], &id].concat()))
-        })?;
-        let mut links = links.pages()?;
-        while let Some(page) = links.page::<Vec<u8>>()? {
-            self.link(page.iter().map(|link| Value::blob(link)).collect())?;
-        }
-        Ok(())
-    }
-
-    /// The topics of the rows that SQLite's REPLACE may have deleted to make room for `records`.
-    pub(super) fn rival_topics<'r>(
-        &self,
-        table: &Table,
-        records: impl Iterator<Item = (&'r Record, &'r Record)>,
-    ) -> Vec<Topic> {
-        let uniques = self.replaceable(table);
-        let claimed = |(old, new)| &topics(table, &uniques, new) - &topics(table, &uniques, old);
-        records
-            .filter(|_| !uniques.is_empty())
-            .flat_map(claimed)
             .collect()
     }
 
@@ -284,46 +194,13 @@ impl Replica {
             .map(drop)
     }
 
-    pub(super) fn count_records(&mut self, table: &Table) -> Result<u64> {
+    pub(super) fn count(&mut self, table: &Table) -> Result<u64> {
         let shadow = self.dialect.own("shadow");
         let mut sql = self.dialect.sql(format!(
             "SELECT COUNT(*) FROM {shadow} WHERE state = {LIVE} AND "
         ));
         range(&mut sql, "id", &prefix(table.id()), &[]);
         self.db.scalar(&sql.text, &sql.params)?.number()
-    }
-
-    /// Moves the records of a renamed table. With a dot, they are a local write.
-    pub(super) fn move_records(
-        &mut self,
-        old: &Table,
-        new: &Table,
-        dot: Option<Dot>,
-    ) -> Result<()> {
-        let (mut ids, none) = (self.spool(), Record::default());
-        self.records(old.id(), None, "", |record| {
-            ids.push(&record_id(old.id(), &record.key))
-        })?;
-        let mut ids = ids.pages()?;
-        while let Some(page) = ids.page::<Vec<u8>>()? {
-            self.in_portions(
-                &page,
-                |this, ids| this.shadows(ids.iter().cloned()),
-                |this, shadows| {
-                    let moved = |shadow: Shadow| {
-                        (
-                            &none,
-                            Shadow {
-                                dot: dot.unwrap_or(shadow.dot),
-                                ..shadow
-                            },
-                        )
-                    };
-                    this.store(new, &Vec::from_iter(shadows.into_values().map(moved)))
-                },
-            )?;
-        }
-        self.forget_table(old.id())
     }
 
     /// Marks every row of a table that has just been emptied as staged.
@@ -337,40 +214,7 @@ impl Replica {
             .map(drop)
     }
 
-    /// Deletes a table's records and conflicts. Its other links only cause needless lookups.
-    pub(super) fn forget_table(&mut self, table: u64) -> Result<()> {
-        self.conflict_count = None;
-        for (name, column, topic) in [("shadow", "id", &[][..]), ("links", "link", &CONFLICTS[..])]
-        {
-            let mut sql = self
-                .dialect
-                .sql(format!("DELETE FROM {} WHERE ", self.dialect.own(name)));
-            self.db.execute(range(
-                &mut sql,
-                column,
-                &[topic, &prefix(table)].concat(),
-                &[],
-            ))?;
-        }
-        Ok(())
-    }
-
-    /// The columns of each unique key through which a row can be deleted without a trigger.
-    pub(super) fn replaceable(&self, table: &Table) -> Vec<Vec<String>> {
-        let uniques = table
-            .uniques
-            .iter()
-            .filter(|_| self.dialect == Dialect::Sqlite);
-        let names = |terms| {
-            self.mentioned(table, terms)
-                .iter()
-                .map(|column| column.name.clone())
-                .collect()
-        };
-        uniques.map(|unique| names(&unique.terms)).collect()
-    }
-
-    fn link(&mut self, links: Vec<Value>) -> Result<()> {
+    pub(super) fn link(&mut self, links: Vec<Value>) -> Result<()> {
         let rows: Vec<_> = links.into_iter().map(|link| vec![link]).collect();
         self.upsert("links", "link", &["link"], &rows)
     }
@@ -393,6 +237,179 @@ impl Replica {
             )?;
         }
         Ok(())
+    }
+}
+
+impl Replica {
+    pub(super) fn shadow(&mut self) -> ShadowTable<'_> {
+        ShadowTable {
+            db: &mut *self.db,
+            dialect: self.dialect,
+        }
+    }
+
+    /// Replaces records, given as old and new.
+    pub(super) fn store(&mut self, table: &Table, changes: &[(&Record, Shadow)]) -> Result<()> {
+        let (table_id, uniques) = (table.id(), self.replaceable(table));
+        let (mut rows, mut added, mut removed) = (Vec::new(), Vec::new(), Vec::new());
+        for (
+            old,
+            Shadow {
+                dot,
+                record,
+                staged,
+            },
+        ) in changes
+        {
+            let id = record_id(table_id, &record.key);
+            let state = if *staged {
+                STAGED
+            } else if record.instances.is_empty() {
+                TOMBSTONE
+            } else {
+                LIVE
+            };
+            let encoded = Value::Blob(codec::encode(record).into());
+            self.open.written.add(&id, *dot, &encoded);
+            if dot.origin == self.origin {
+                self.head.clocks.insert(Dot {
+                    origin: self.origin,
+                    seq: record.latest(self.origin),
+                });
+            }
+            rows.push(vec![
+                Value::blob(&id),
+                dot.origin.into(),
+                dot.seq.into(),
+                state.into(),
+                encoded,
+            ]);
+            let (before, after) = (
+                topics(table, &uniques, old),
+                topics(table, &uniques, record),
+            );
+            let link = |topic: &Topic| Value::blob(&[&topic[..], &id].concat());
+            added.extend(after.difference(&before).map(link));
+            removed.extend(before.difference(&after).map(link));
+            if before.contains(&CONFLICTS) || after.contains(&CONFLICTS) {
+                self.upkeep.conflict_count = None;
+            }
+            if let Some(lineage) = &mut self.head.lineage {
+                lineage.populated.get_or_insert_with(now_micros);
+            }
+        }
+        self.shadow()
+            .upsert("shadow", "id", &["origin", "seq", "state", "record"], &rows)?;
+        for links in removed.chunks(PAGE_ROWS) {
+            let mut sql = self.dialect.sql(format!(
+                "DELETE FROM {} WHERE link IN ",
+                self.dialect.own("links")
+            ));
+            self.db.execute(sql.values(links.iter().cloned()))?;
+        }
+        self.shadow().link(added)
+    }
+
+    /// Adds the links that a table's new keys need.
+    pub(super) fn relink(&mut self, old: &Table, table: &Table) -> Result<()> {
+        let uniques = self.replaceable(table);
+        let is_new = |key: &ForeignKey| key.silent && !old.foreign_keys.contains(key);
+        if !table.foreign_keys.iter().any(is_new) && uniques == self.replaceable(old) {
+            return Ok(());
+        }
+        let mut links = self.spool();
+        self.shadow().records(table.id(), None, "", |record| {
+            let id = record_id(table.id(), &record.key);
+            topics(table, &uniques, &record)
+                .iter()
+                .try_for_each(|topic| links.push(&[&topic[..], &id].concat()))
+        })?;
+        let mut links = links.pages()?;
+        while let Some(page) = links.page::<Vec<u8>>()? {
+            self.shadow()
+                .link(page.iter().map(|link| Value::blob(link)).collect())?;
+        }
+        Ok(())
+    }
+
+    /// The topics of the rows that SQLite's REPLACE may have deleted to make room for `records`.
+    pub(super) fn rival_topics<'r>(
+        &self,
+        table: &Table,
+        records: impl Iterator<Item = (&'r Record, &'r Record)>,
+    ) -> Vec<Topic> {
+        let uniques = self.replaceable(table);
+        let claimed = |(old, new)| &topics(table, &uniques, new) - &topics(table, &uniques, old);
+        records
+            .filter(|_| !uniques.is_empty())
+            .flat_map(claimed)
+            .collect()
+    }
+
+    /// Moves the records of a renamed table. With a dot, they are a local write.
+    pub(super) fn move_records(
+        &mut self,
+        old: &Table,
+        new: &Table,
+        dot: Option<Dot>,
+    ) -> Result<()> {
+        let (mut ids, none) = (self.spool(), Record::default());
+        self.shadow().records(old.id(), None, "", |record| {
+            ids.push(&record_id(old.id(), &record.key))
+        })?;
+        let mut ids = ids.pages()?;
+        while let Some(page) = ids.page::<Vec<u8>>()? {
+            self.in_portions(
+                &page,
+                |this, ids| this.shadow().get(ids.iter().cloned()),
+                |this, shadows| {
+                    let moved = |shadow: Shadow| {
+                        (
+                            &none,
+                            Shadow {
+                                dot: dot.unwrap_or(shadow.dot),
+                                ..shadow
+                            },
+                        )
+                    };
+                    this.store(new, &Vec::from_iter(shadows.into_values().map(moved)))
+                },
+            )?;
+        }
+        self.forget_table(old.id())
+    }
+
+    /// Deletes a table's records and conflicts. Its other links only cause needless lookups.
+    pub(super) fn forget_table(&mut self, table: u64) -> Result<()> {
+        self.upkeep.conflict_count = None;
+        for (name, column, topic) in [("shadow", "id", &[][..]), ("links", "link", &CONFLICTS[..])]
+        {
+            let mut sql = self
+                .dialect
+                .sql(format!("DELETE FROM {} WHERE ", self.dialect.own(name)));
+            self.db.execute(range(
+                &mut sql,
+                column,
+                &[topic, &prefix(table)].concat(),
+                &[],
+            ))?;
+        }
+        Ok(())
+    }
+
+    /// The columns of each unique key through which a row can be deleted without a trigger.
+    pub(super) fn replaceable(&self, table: &Table) -> Vec<Vec<String>> {
+        let uniques = table
+            .uniques
+            .iter()
+            .filter(|_| self.dialect.replaces_silently());
+        let names = |terms| {
+            self.mentioned(table, terms)
+                .iter()
+                .map(|column| column.name.clone())
+                .collect()
+        };
+        uniques.map(|unique| names(&unique.terms)).collect()
     }
 }
 

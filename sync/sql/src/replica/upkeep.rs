@@ -1,9 +1,11 @@
 //! Periodic work: the id stride and garbage collection.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::shadow::TOMBSTONE;
 use super::{Replica, now_micros};
 use crate::ID_STRIDE;
-use crate::engine::{Dialect, Mode};
+use crate::engine::Mode;
 use crate::error::{Code, Error, Result};
 use crate::schema::{Column, Table};
 use crate::vector::Vector;
@@ -12,6 +14,20 @@ use crate::vector::Vector;
 const ID_GAP: u64 = 1000;
 /// Every poll scans PostgreSQL's dead outbox entries, and autovacuum comes once a minute at best.
 const VACUUM_AFTER: u64 = 2000;
+
+/// What periodic work remembers.
+#[derive(Default)]
+pub(crate) struct Upkeep {
+    pub(super) scan: super::audit::Scan,
+    /// By table, the highest id that arrived already withheld or deleted.
+    pub(super) uninserted: BTreeMap<u64, u64>,
+    /// Outbox entries deleted since the last VACUUM.
+    pub(super) drained: u64,
+    /// The tables that they were about, until the worker takes them.
+    pub(crate) drained_tables: BTreeSet<String>,
+    /// The number of withheld rows, unless it has changed since it was counted.
+    pub(super) conflict_count: Option<u64>,
+}
 
 impl Replica {
     /// Sets the id stride. Returns whether it is in force, and what the operator should know.
@@ -34,10 +50,10 @@ impl Replica {
                 ),
             ));
         };
-        let tables: Vec<_> = self.tables.values().map(|table| &**table).collect();
+        let tables: Vec<_> = self.schema.tables.values().map(|table| &**table).collect();
         let Some(statements) = self.db.stride(&tables, ID_STRIDE, offset)? else {
-            let (cause, next) = match self.dialect {
-                Dialect::Mysql => (
+            let (cause, next) = match self.dialect.is_embedded() {
+                false => (
                     "something else changes auto_increment_offset",
                     "run one database server per node",
                 ),
@@ -55,7 +71,7 @@ impl Replica {
             }
             other => other?,
         }
-        let mut columns = self.tables.values().flat_map(|table| &table.columns);
+        let mut columns = self.schema.tables.values().flat_map(|table| &table.columns);
         if columns.any(|column| column.increment.is_some()) {
             return Ok((false, None));
         }
@@ -82,7 +98,7 @@ impl Replica {
 
     /// Names a generated column that the stride fills within a few thousand rows.
     fn small_key(&self) -> Option<Error> {
-        self.tables.values().find_map(|table| {
+        self.schema.tables.values().find_map(|table| {
             let column = table.stored().find(|column| column.auto && is_small(column))?;
             let message = format!(
                 "column {} is a {}, and ids advance in steps of {ID_STRIDE}, so they will soon run out",
@@ -123,10 +139,13 @@ impl Replica {
     }
 
     pub(crate) fn avoid_withheld_ids(&mut self) -> Result<()> {
-        for (table, ids) in self.by_table(self.uninserted.clone().into_iter().collect()) {
+        for (table, ids) in self
+            .schema
+            .by_table(self.upkeep.uninserted.clone().into_iter().collect())
+        {
             self.reserve_ids(&table, ids[0])?;
         }
-        self.uninserted.clear();
+        self.upkeep.uninserted.clear();
         Ok(())
     }
 
@@ -134,6 +153,7 @@ impl Replica {
     pub(crate) fn skip_ids(&mut self, offset: u32) -> Result<()> {
         let is_wide = |column: &Column| !is_small(column);
         for table in self
+            .schema
             .tables
             .clone()
             .values()
@@ -152,13 +172,10 @@ impl Replica {
         others: Option<Vec<Vector>>,
         released: Option<&Vector>,
     ) -> Result<()> {
-        if self.dialect == Dialect::Postgres && self.drained >= VACUUM_AFTER {
+        if self.upkeep.drained >= VACUUM_AFTER {
             // Truncation takes a lock that blocks the application, so it is kept for large backlogs.
-            let truncate = std::mem::take(&mut self.drained) > 10 * VACUUM_AFTER;
-            self.db.batch(&format!(
-                "VACUUM (SKIP_LOCKED, TRUNCATE {truncate}) {}",
-                self.dialect.own("outbox")
-            ))?;
+            let truncate = std::mem::take(&mut self.upkeep.drained) > 10 * VACUUM_AFTER;
+            self.db.vacuum_outbox(truncate)?;
         }
         let (since, mut checkpoint) = self.head.checkpoint.clone();
         released.inspect(|released| checkpoint.meet(released));

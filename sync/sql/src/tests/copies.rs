@@ -53,7 +53,7 @@ pub(super) fn a_capture_that_a_crash_undid_is_repeated(server: &Server) {
             .unwrap();
     }
     nodes[0].load(&flushed);
-    nodes[0].replica.postdates_inserts = true;
+    nodes[0].replica.policy.postdates_inserts = true;
     nodes[0].sql("UPDATE orders SET state = 'late' WHERE id = 2; DELETE FROM orders WHERE id = 3; INSERT INTO orders VALUES (4, 'other')");
     assert_orders(&mut nodes, "1,done 2,late");
     assert_eq!(nodes[0].withheld(), ["orders 4 id-collision"; 2]);
@@ -63,7 +63,7 @@ pub(super) fn a_postdated_row_loses_its_keys(server: &Server) {
     let mut nodes = server.cluster("CREATE TABLE t (id BIGINT PRIMARY KEY, n INT UNIQUE)");
     nodes[0].sql("INSERT INTO t VALUES (1, 1), (2, 2)");
     nodes[1].sql("INSERT INTO t VALUES (1, 5), (3, 2)");
-    nodes[0].replica.postdates_inserts = true;
+    nodes[0].replica.policy.postdates_inserts = true;
     converge(&mut nodes);
     assert_eq!(nodes[2].query("SELECT id, n FROM t ORDER BY 1"), "1,5 3,2");
 }

@@ -424,7 +424,7 @@ impl Node {
     /// The structure and rows of every table. Rows are not read through the agent's expressions.
     fn dump(&mut self) -> Vec<String> {
         let (dialect, mut lines) = (self.config.url.dialect, Vec::new());
-        for table in self.replica.replicable() {
+        for table in self.replica.catalog.replicable() {
             let Table { name, options, .. } = table;
             let mut columns: Vec<_> = table.columns.iter().collect();
             columns.sort_by_key(|column| &column.name);

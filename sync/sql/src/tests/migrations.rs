@@ -35,7 +35,7 @@ fn conversion(server: &Server) -> String {
 fn follow(nodes: &mut [Node]) {
     converge(nodes);
     let layout = |node: &Node| {
-        let tables = node.replica.replicable();
+        let tables = node.replica.catalog.replicable();
         joined(tables, "\n", |table| {
             let parts = joined(&table.parts, ",", |part| part.definition.clone());
             joined(&table.columns, ",", |column| column.name.clone()) + &parts
@@ -58,16 +58,21 @@ pub(super) fn drops_and_renames_follow(server: &Server) {
         server.pick("DROP INDEX one ON memos", "DROP INDEX one", "DROP INDEX one"),
         "ALTER TABLE memos ADD fresh INT; UPDATE memos SET fresh = 7; ALTER TABLE memos DROP COLUMN stars;
         ALTER TABLE memos RENAME COLUMN fresh TO stars",
-        "DROP TABLE other",
-    ] {
+        "ALTER TABLE memos ADD next INT; UPDATE memos SET next = 8",
+        "ALTER TABLE memos DROP COLUMN stars",
+        "ALTER TABLE memos RENAME COLUMN next TO stars",
+        "ALTER TABLE memos ADD title VARCHAR(30); UPDATE memos SET title = 'reused'",
+        "ALTER TABLE memos DROP COLUMN title",
+        server.pick("DO 0", "ALTER INDEX notes_pkey RENAME TO memos_pkey; ALTER SEQUENCE notes_id_seq RENAME TO memos_id_seq", "BEGIN; COMMIT"),
+        "DROP TABLE other", ] {
         nodes[0].sql(migration);
-        follow(&mut nodes);
-    }
+        follow(&mut nodes); }
+    assert!(nodes[2].replica.catalog.sequences.len() <= 1);
     nodes[2].sql("INSERT INTO memos (heading) VALUES ('a')");
     follow(&mut nodes);
     assert_eq!(
         nodes[1].query("SELECT * FROM memos ORDER BY 1"),
-        "1,a,,7 2,b,,7 3,a,,"
+        "1,a,,8 2,b,,8 3,a,,"
     );
     assert!(nodes.iter().all(|node| node.saved().contains("precious")));
 }
@@ -269,6 +274,32 @@ pub(super) fn a_wipe_is_not_replicated(server: &Server) {
             "ann bob"
         );
     }
+}
+
+pub(super) fn a_flush_that_spares_one_table_is_a_wipe(server: &Server) {
+    let each = |statement: &str| joined(0..6, ";", |n| statement.replace('#', &n.to_string()));
+    let mut nodes = server.following(&each(
+        "CREATE TABLE t# (id AUTO, n INT); INSERT INTO t# VALUES (1, 1)",
+    ));
+    nodes[0].sql("TRUNCATE t0; TRUNCATE t1");
+    converge(&mut nodes);
+    nodes[0].sql("TRUNCATE t2; TRUNCATE t3; TRUNCATE t4");
+    assert_eq!(nodes[0].capture().unwrap_err().code, Code::Drift);
+}
+
+pub(super) fn an_interrupted_rebuild_keeps_all_rows(server: &Server) {
+    let mut nodes = server.following(NOTES);
+    nodes[0].sql("UPDATE notes SET legacy = NULL; ALTER TABLE notes MODIFY legacy INT");
+    nodes[0].capture().unwrap();
+    let mut blocker = super::lab::app(&nodes[1].config);
+    blocker("BEGIN; SELECT * FROM _basic_agent_shadow FOR UPDATE").unwrap();
+    assert_eq!(pull(&mut nodes, 1, 0).unwrap_err().code, Code::Busy);
+    blocker("COMMIT").unwrap();
+    assert_eq!(nodes[1].query("SELECT id FROM notes"), "");
+    nodes[1].restart();
+    pull(&mut nodes, 1, 0).unwrap();
+    converge(&mut nodes);
+    assert_eq!(nodes[1].query("SELECT id FROM notes ORDER BY 1"), "1 2");
 }
 
 pub(super) fn a_deposed_writers_drop_is_overruled(server: &Server) {

@@ -63,6 +63,8 @@ scenarios! {
     migrations::only_conflicting_changes_stop: mysql, postgres, sqlite;
     migrations::a_new_key_waits_for_the_writer: mysql, postgres, sqlite;
     migrations::a_wipe_is_not_replicated: mysql, postgres, sqlite;
+    migrations::a_flush_that_spares_one_table_is_a_wipe: mysql, postgres;
+    migrations::an_interrupted_rebuild_keeps_all_rows: mysql;
     migrations::a_deposed_writers_drop_is_overruled: mysql, postgres, sqlite;
     migrations::a_migration_survives_the_loss_of_the_agents_tables: mysql, postgres, sqlite;
     migrations::a_table_under_alter_is_not_taken_for_dropped: mysql;
@@ -75,6 +77,7 @@ scenarios! {
     neighbours::a_dropped_scratch_table_stays_dropped: mysql, postgres, sqlite;
     objects::a_film_catalogue_gives_equal_dumps: mysql, postgres, sqlite;
     objects::an_object_that_fails_is_named_and_rows_go_on: mysql, postgres, sqlite;
+    objects::a_trigger_with_a_missing_definer_is_not_left_behind: mysql;
     objects::a_link_runs_no_statement_of_the_other_cluster: mysql, postgres, sqlite;
     schemas::a_job_platform_replicates_with_its_cascades: mysql, postgres, sqlite;
     schemas::additions_follow: mysql, postgres, sqlite;

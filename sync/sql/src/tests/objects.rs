@@ -99,6 +99,16 @@ pub(super) fn an_object_that_fails_is_named_and_rows_go_on(server: &Server) {
     assert!(!nodes[1].replica.lacks_objects());
 }
 
+pub(super) fn a_trigger_with_a_missing_definer_is_not_left_behind(server: &Server) {
+    let mut nodes = server.following("CREATE TABLE t (id AUTO, n INT)");
+    nodes[0].sql("CREATE USER gone; CREATE DEFINER = gone TRIGGER v BEFORE INSERT ON t FOR EACH ROW SET NEW.n = 1");
+    nodes[0].capture().unwrap();
+    nodes[0].sql("DROP USER gone");
+    pull(&mut nodes, 1, 0).unwrap();
+    assert!(nodes[1].replica.lacks_objects());
+    nodes[1].sql("INSERT INTO t VALUES (1, 0)");
+}
+
 pub(super) fn a_link_runs_no_statement_of_the_other_cluster(server: &Server) {
     let mut primary =
         server.node("CREATE TABLE t (id AUTO, n INT); CREATE VIEW v AS SELECT n FROM t");

@@ -165,7 +165,7 @@ pub(super) fn keys_of_any_type_and_odd_names_work(server: &Server) {
     };
     let create = each("CREATE TABLE THE (KEY_ TYPE NOT NULL UNIQUE, \"from\" INT)");
     let mut nodes = server.cluster(&format!("{}{create}", prelude(server)));
-    assert_eq!(nodes[2].replica.replicable().count(), types.len());
+    assert_eq!(nodes[2].replica.catalog.replicable().count(), types.len());
     for sql in [
         "INSERT INTO THE VALUES (ONE, 1)",
         "UPDATE THE SET KEY_ = TWO",

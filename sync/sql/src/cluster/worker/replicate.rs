@@ -10,7 +10,7 @@ use tracing::warn;
 use super::{Ids, Worker};
 use crate::cluster::lifecycle::{Event, Failure, GRACE, Stage, pauses};
 use crate::error::{Code, Result};
-use crate::replica::{Merge, Policy, WriterTables};
+use crate::replica::{Merge, WriterTables};
 
 /// How long SQLite's writer postpones its work for a request in flight.
 const YIELD_MAX: Duration = Duration::from_secs(2);
@@ -67,13 +67,11 @@ impl Worker {
                 unreplicated: unreplicated.map(|(label, _)| label.clone()).collect(),
             }
         };
-        let policy = Policy {
-            follows: !view.pauses_on_migrations,
-            quiet_period: QUIET_PERIOD,
-            writer: view.own.writer().filter(|_| !view.is_writer()).map(tables),
-        };
+        let writer = view.own.writer().filter(|_| !view.is_writer()).map(tables);
+        let follows = !view.pauses_on_migrations;
         drop(view);
-        self.replica()?.policy = policy;
+        let policy = &mut self.replica()?.policy;
+        (policy.follows, policy.quiet_period, policy.writer) = (follows, QUIET_PERIOD, writer);
         Ok(())
     }
 
@@ -106,7 +104,7 @@ impl Worker {
         }
         self.schedule.polled = now;
         let was_writer = self.database.view().was_writer;
-        self.replica()?.postdates_inserts = was_writer;
+        self.replica()?.policy.postdates_inserts = was_writer;
         let changed = self.replica()?.has_changes()?;
         if changed {
             self.schedule.note_change(requested, self.now());
@@ -120,7 +118,7 @@ impl Worker {
             let entries = self.replica()?.capture()?;
             self.schedule.note_drain(entries, self.now());
             let (tables, view) = (
-                std::mem::take(&mut self.replica()?.drained_tables),
+                std::mem::take(&mut self.replica()?.upkeep.drained_tables),
                 self.database.view(),
             );
             if view.own.writer().is_some() && !view.is_writer() && !view.config.writes_anywhere {
@@ -128,7 +126,7 @@ impl Worker {
             }
         }
         if was_writer {
-            self.replica()?.postdates_inserts = false;
+            self.replica()?.policy.postdates_inserts = false;
             self.database.update(|view| view.was_writer = false);
         }
         self.publish();

@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 
 use mysql_async::Conn;
 
-use super::{Attempt, Blocking, Dialect, Edits, Engine, Event, Phase, Select, Sink, joined};
+use super::{Attempt, Blocking, Dialect, Edits, Engine, Event, Phase, Select, Sink, Sql, joined};
 use crate::error::{Code, Error, Result};
+use crate::fragment;
 use crate::schema::{
     Catalog, Column, Kind, Local, Part, PartKind, Reading, Sequence, SequenceOptions, Table,
 };
@@ -104,6 +105,18 @@ impl Engine for Mysql {
 
     fn catalog(&mut self) -> Result<Catalog> {
         catalog::read(self)
+    }
+
+    /// Without strict mode, an application can store values such as an empty enum.
+    fn insert_leniently(&mut self, sql: &Sql, error: &Error) -> Option<Result<u64>> {
+        let is_truncated = ["Data truncated", "Truncated"]
+            .iter()
+            .any(|start| error.message.starts_with(start));
+        is_truncated.then(|| {
+            self.batch("SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES'")?;
+            let result = self.execute(sql);
+            self.batch(driver::TEXT_SETTINGS).and(result)
+        })
     }
 
     fn grants(&self) -> Vec<String> {
@@ -280,6 +293,20 @@ impl Engine for Mysql {
                 ));
             }
             position = format!("AFTER {name}");
+        }
+        // A unique index may be the key, which the rows need.
+        let is_unique = |part: &&Part| part.kind == PartKind::UniqueIndex;
+        if edits.parts.iter().any(is_unique) {
+            let renamed = to.parts.iter().filter(is_unique).filter(|new| {
+                edits.parts.iter().any(|old| {
+                    fragment::list(SQL, &old.definition) == fragment::list(SQL, &new.definition)
+                })
+            });
+            clauses.extend(
+                renamed
+                    .filter(|new| !from.has_part(new))
+                    .map(|new| format!("ADD {}", new.definition)),
+            );
         }
         if from.options != to.options {
             clauses.push(catalog::options(&to.options));

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::SQL;
 use crate::engine::{Edits, Phase, joined};
+use crate::fragment;
 use crate::schema::{Column, EnumType, Kind, Part, PartKind, Sequence, SequenceOptions, Table};
 
 type Roles = BTreeSet<String>;
@@ -143,9 +144,18 @@ pub(super) fn reshape(from: &Table, to: &Table, edits: &Edits<'_>) -> Option<Vec
         SQL.table(to),
         SQL.quote(to.namespace.as_deref().unwrap_or("public")),
     );
-    let drop_part = |part: &&Part| match (part.kind, SQL.quote(&part.name)) {
-        (PartKind::Index | PartKind::UniqueIndex, name) => format!("DROP INDEX {namespace}.{name}"),
-        (_, name) => format!("ALTER TABLE {table} DROP CONSTRAINT {name}"),
+    let drop_part = |part: &&Part| {
+        let is_renamed = |new: &&Part| {
+            (new.kind, &new.definition) == (part.kind, &part.definition) && !from.has_part(new)
+        };
+        let (name, new) = (SQL.quote(&part.name), to.parts.iter().find(is_renamed));
+        let is_index = matches!(part.kind, PartKind::Index | PartKind::UniqueIndex);
+        match (new.map(|new| SQL.quote(&new.name)), is_index) {
+            (Some(new), true) => format!("ALTER INDEX {namespace}.{name} RENAME TO {new}"),
+            (Some(new), false) => format!("ALTER TABLE {table} RENAME CONSTRAINT {name} TO {new}"),
+            (None, true) => format!("DROP INDEX {namespace}.{name}"),
+            (None, false) => format!("ALTER TABLE {table} DROP CONSTRAINT {name}"),
+        }
     };
     let mut statements: Vec<_> = edits.parts.iter().map(drop_part).collect();
     for column in &edits.dropped {
@@ -159,16 +169,20 @@ pub(super) fn reshape(from: &Table, to: &Table, edits: &Edits<'_>) -> Option<Vec
         if old.default.is_some() {
             statements.push(format!("ALTER TABLE {table} ALTER {name} DROP DEFAULT"));
         }
-        // Every type converts from text. A string is not cast, which spares a widening the rewrite.
-        let cast = if old.data_type.starts_with("character varying") {
-            ""
-        } else {
-            "::text"
+        // Every type converts from text. A cast to a string would truncate, and cost a widening a rewrite.
+        let cast = match new.data_type.starts_with("character") && !new.data_type.ends_with("[]") {
+            true => String::new(),
+            false if new.data_type == "text" => String::new(),
+            false => format!(" USING {name}::text::{}", new.data_type),
         };
-        let declared = new.definition.split(" GENERATED ").next()?;
+        let tokens = fragment::tokens(SQL, &new.definition);
+        let identity = tokens
+            .iter()
+            .find(|token| token.depth == 0 && token.is("generated"));
+        let declared =
+            &new.definition[..identity.map_or(new.definition.len(), |token| token.span.start)];
         statements.push(format!(
-            "ALTER TABLE {table} ALTER {name} TYPE {declared} USING {name}{cast}::{}",
-            new.data_type
+            "ALTER TABLE {table} ALTER {name} TYPE {declared}{cast}"
         ));
         let widened = sequence(old).filter(|_| new.kind == Kind::Int);
         statements
@@ -231,6 +245,20 @@ pub(super) fn alter(from: &Table, to: &Table, phase: Phase, roles: &Roles) -> Op
                 statements.push(format!("ALTER TABLE {table} ALTER {name} SET NOT NULL"));
             }
             Some(_) => {}
+        }
+        if let Some((was, (_, now))) = old.and_then(sequence).zip(column.sequence.as_ref())
+            && old.is_some_and(|old| old.sequence != column.sequence)
+        {
+            // Otherwise the new default would create a sequence, and leave the old one behind.
+            let block = format!(
+                "BEGIN IF pg_get_serial_sequence({}, {})::regclass = to_regclass({}) THEN ALTER SEQUENCE {was} RENAME TO {}; END IF; \
+                EXCEPTION WHEN duplicate_table THEN NULL; END",
+                literal(&table),
+                literal(&column.name),
+                literal(&was),
+                SQL.quote(now)
+            );
+            statements.push(format!("DO {}", literal(&block)));
         }
         if let Some((old, increment)) = old.zip(column.increment)
             && old.increment != column.increment

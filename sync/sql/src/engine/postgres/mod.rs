@@ -162,6 +162,13 @@ impl Engine for Postgres {
         Ok(catalog)
     }
 
+    fn vacuum_outbox(&mut self, truncate: bool) -> Result<()> {
+        self.batch(&format!(
+            "VACUUM (SKIP_LOCKED, TRUNCATE {truncate}) {}",
+            SQL.own("outbox")
+        ))
+    }
+
     fn grants(&self) -> Vec<String> {
         driver::grants(&self.url, &self.owners)
     }
@@ -276,6 +283,10 @@ impl Engine for Postgres {
         types
             .flat_map(|(old, new)| ddl::rename_labels(old, new))
             .collect()
+    }
+
+    fn lock_table(&mut self, table: &Table) -> Result<()> {
+        self.batch(&format!("LOCK TABLE {}", SQL.table(table)))
     }
 
     fn detach(&mut self, table: &Table) -> Result<Vec<String>> {

@@ -26,7 +26,7 @@ pub(super) fn read(db: &mut Sqlite) -> Result<Catalog> {
                 continue;
             }
             "virtual" => {
-                table.skip = Some(Skip::Feature("virtual tables are not supported".to_owned()))
+                table.skip = Some(Skip::Feature("virtual tables are not supported".to_owned()));
             }
             _ => {
                 columns(db, &mut table, &fragment::uncommented(SQL, &create.text()))?;
@@ -175,7 +175,7 @@ fn foreign_keys(db: &mut Sqlite, table: &mut Table) -> Result<()> {
     let sql = "SELECT k.id, m.name, k.\"from\", k.\"to\" FROM pragma_foreign_key_list(?) k \
         JOIN sqlite_master m ON m.type = 'table' AND m.name = k.\"table\" COLLATE NOCASE ORDER BY k.id, k.seq";
     for rows in db
-        .select(sql, &[table.name.as_str().into()])?
+        .select::<4>(sql, &[table.name.as_str().into()])?
         .chunk_by(|[one, ..], [other, ..]| one == other)
     {
         let [_, parent, _, _] = &rows[0];

@@ -2,6 +2,7 @@
 
 mod bulk;
 pub(crate) mod cluster;
+mod transactions;
 mod writes;
 
 use std::time::{Duration, Instant};
@@ -33,6 +34,10 @@ pub(crate) enum Part {
     Insert,
     /// Inserts per second from 16 writers
     Throughput,
+    /// Transactions per second of sysbench's oltp_write_only
+    Oltp,
+    /// Time until one large UPDATE is on every node
+    Rewrite,
     /// Time without writes after the writer is killed
     Failover,
     /// Initial copy: rate, memory and disk
@@ -49,6 +54,8 @@ pub(crate) async fn run(
     let wanted = |part: &Part| arguments.parts.is_empty() || arguments.parts.contains(part);
     let count = if arguments.quick { 100 } else { 1000 };
     let mut tables = writes::tables(count);
+    tables.extend(transactions::tables(count));
+    tables.sort_by_key(|(part, _)| *part == Part::Failover);
     tables.retain(|(part, _)| wanted(part));
     if arguments.wants_ours() && !tables.is_empty() {
         let mut cluster = Cluster::start(workspace.layout(OURS, NODES)?, false).await?;
@@ -107,6 +114,8 @@ async fn measure(
                 Part::Latency => load.latency().await?,
                 Part::Insert => load.insert().await?,
                 Part::Throughput => load.throughput().await?,
+                Part::Oltp => transactions::oltp(cluster, count).await?,
+                Part::Rewrite => transactions::rewrite(cluster, count).await?,
                 _ => load.failover().await?,
             };
             figures.add_round(table.columns, &round);

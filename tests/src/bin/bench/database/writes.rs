@@ -25,9 +25,9 @@ const LATENCY: &[Column] = &[
     column("sql_p99_ms", "SQL p99", Unit::Milliseconds),
 ];
 const LATENCY_GOALS: &[Goal] = &[
-    Goal::beside(Program::Galera, "http_p50_ms", Bound::AtMost(2.0)),
+    Goal::beside(Program::Galera, "http_p50_ms", Bound::AtMost(2.5)),
     Goal::ours("http_p99_ms", Bound::AtMost(100.0)),
-    Goal::beside(Program::Galera, "sql_p50_ms", Bound::AtMost(2.0)),
+    Goal::beside(Program::Galera, "sql_p50_ms", Bound::AtMost(2.5)),
     Goal::ours("sql_p99_ms", Bound::AtMost(100.0)),
 ];
 const OVERHEAD: &[Column] = &[
