@@ -35,6 +35,8 @@ pub(super) struct Worker {
     stage: Stage,
     session: Option<Session>,
     /// What the database held when the last connection failed.
+    last_seen: Option<Former>,
+    /// The same, once it is clear that it has lost only the agent's tables.
     former: Option<Former>,
     /// Why the last delta of each peer failed.
     pull_failures: BTreeMap<String, Failure>,
@@ -73,6 +75,7 @@ impl Worker {
             fetch,
             stage: Stage::Starting,
             session: None,
+            last_seen: None,
             former: None,
             pull_failures: BTreeMap::new(),
             ids: Ids::default(),
@@ -214,7 +217,7 @@ impl Worker {
 
     fn disconnect(&mut self) {
         if let Some(session) = self.session.take() {
-            self.former = session.replica.former().or(self.former.take());
+            self.last_seen = session.replica.former();
         }
     }
 
@@ -240,9 +243,11 @@ impl Worker {
         if !config.shared {
             replica.claim()?;
             let has_remnants = replica.remove_remnants()?;
-            self.former.take_if(|former| {
-                replica.head.lineage.is_some() || !(has_remnants || replica.has_table_of(former))
-            });
+            if let Some(seen) = self.last_seen.take() {
+                let has_tables = has_remnants || replica.has_table_of(&seen);
+                self.former = Some(seen).filter(|_| has_tables && replica.head.lineage.is_none());
+            }
+            replica.policy.update(&self.database.view());
             *lock(&self.database.0.recent) = Default::default();
             replica.recent = self.database.0.recent.clone();
         }
@@ -268,7 +273,8 @@ impl Worker {
         if self.database.0.config.shared {
             return self.shared_round();
         }
-        self.update_policy()?;
+        let database = self.database.clone();
+        self.replica()?.policy.update(&database.view());
         if is_new || self.stage.state() != State::Ready {
             if self.replica()?.head.lineage.is_none() {
                 self.measure()?;

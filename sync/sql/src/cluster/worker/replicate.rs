@@ -9,8 +9,9 @@ use tracing::warn;
 
 use super::{Ids, Worker};
 use crate::cluster::lifecycle::{Event, Failure, GRACE, Stage, pauses};
+use crate::cluster::view::View;
 use crate::error::{Code, Result};
-use crate::replica::{Merge, WriterTables};
+use crate::replica::{Merge, Policy, WriterTables};
 
 /// How long SQLite's writer postpones its work for a request in flight.
 const YIELD_MAX: Duration = Duration::from_secs(2);
@@ -18,6 +19,26 @@ const QUIET_PERIOD: Duration = Duration::from_millis(500);
 const SCAN_BUDGET: Duration = Duration::from_millis(5);
 /// A node that takes no writes ignores smaller jumps of an id counter, as MySQL follows them with DDL.
 const ID_TOLERANCE: u64 = 10_000;
+
+impl Policy {
+    pub(super) fn update(&mut self, view: &View) {
+        let tables = |writer: &str| {
+            let Some(status) = view.status(writer) else {
+                return WriterTables::default();
+            };
+            let unreplicated = status
+                .unreplicated
+                .iter()
+                .filter(|(_, has_rows)| **has_rows);
+            WriterTables {
+                epochs: status.epochs.clone(),
+                unreplicated: unreplicated.map(|(label, _)| label.clone()).collect(),
+            }
+        };
+        self.writer = view.own.writer().filter(|_| !view.is_writer()).map(tables);
+        (self.follows, self.quiet_period) = (!view.pauses_on_migrations, QUIET_PERIOD);
+    }
+}
 
 impl Worker {
     pub(super) fn replicate(&mut self) -> Result<Option<Event>> {
@@ -50,29 +71,6 @@ impl Worker {
                     .record()
                     .is_none_or(|record| view.fencing.election.leads(&record.version)),
         }))
-    }
-
-    pub(super) fn update_policy(&mut self) -> Result<()> {
-        let view = self.database.view();
-        let tables = |writer: &str| {
-            let Some(status) = view.status(writer) else {
-                return WriterTables::default();
-            };
-            let unreplicated = status
-                .unreplicated
-                .iter()
-                .filter(|(_, has_rows)| **has_rows);
-            WriterTables {
-                epochs: status.epochs.clone(),
-                unreplicated: unreplicated.map(|(label, _)| label.clone()).collect(),
-            }
-        };
-        let writer = view.own.writer().filter(|_| !view.is_writer()).map(tables);
-        let follows = !view.pauses_on_migrations;
-        drop(view);
-        let policy = &mut self.replica()?.policy;
-        (policy.follows, policy.quiet_period, policy.writer) = (follows, QUIET_PERIOD, writer);
-        Ok(())
     }
 
     /// No trigger reports a write to a table that is not replicated.
