@@ -80,6 +80,8 @@ pub enum Code {
     Server,
     /// Replication works, but something deserves a look.
     Advice,
+    /// A risk of the chosen settings. It is shown, but does not count against the cluster's health.
+    Hint,
     /// The request or setting is wrong.
     Invalid,
     /// There is no such node or conflict.
@@ -147,6 +149,7 @@ impl Error {
             Code::Ids
             | Code::Redundancy
             | Code::Advice
+            | Code::Hint
             | Code::Invalid
             | Code::NotFound
             | Code::Other => "correct the cause that the message names",
@@ -188,6 +191,7 @@ impl Error {
                 | Code::Collision
                 | Code::Redundancy
                 | Code::Advice
+                | Code::Hint
         )
     }
 }

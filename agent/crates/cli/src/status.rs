@@ -75,7 +75,7 @@ fn describe(status: &Report, now: SystemTime, output: &Output) -> String {
                 .as_ref()
                 // A witness has neither.
                 .filter(|report| report.engine.is_some() || reported(&status.app).is_some())
-                .map(|report| shown(&report.to_string()).to_string()),
+                .map(database),
         ),
         ("proxy", proxy(status)),
         ("replication", replication(status)),
@@ -89,6 +89,14 @@ fn describe(status: &Report, now: SystemTime, output: &Output) -> String {
         }
     }
     text
+}
+
+fn database(report: &basic_sql::Report) -> String {
+    let problems = report.nodes.iter().flat_map(|node| &node.problems);
+    let hints = problems.filter(|problem| problem.code == basic_sql::Code::Hint);
+    let hints = hints.map(|hint| format!("hint: {hint}; {}", hint.next));
+    let lines = std::iter::once(report.to_string()).chain(hints);
+    Vec::from_iter(lines.map(|line| shown(&line).to_string())).join("\n")
 }
 
 fn verdict(status: &Report, output: &Output) -> String {

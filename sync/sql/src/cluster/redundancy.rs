@@ -169,10 +169,9 @@ impl View {
                         "set [database] require_majority = true on the nodes with a database",
                     );
                 } else if others == 1 && self.membership.others.len() == 1 {
-                    warn(
-                        "both nodes write if the network between them fails, and updates can then be lost".to_owned(),
-                        "set [database] require_majority = true, and add a witness on a third host with `basic-agent join TOKEN --witness`",
-                    );
+                    let message = "both nodes write if the network between them fails, and updates can then be lost";
+                    let next = "set [database] require_majority = true, and add a witness on a third host with `basic-agent join TOKEN --witness`";
+                    problems.push(Error::new(Code::Hint, message).next(next));
                 }
             }
             None => {}

@@ -9,6 +9,7 @@ pub(super) fn findings(report: &Report) -> impl Iterator<Item = Finding> {
     report.nodes.iter().flat_map(|node| {
         node.problems
             .iter()
+            .filter(|problem| problem.code != basic_sql::Code::Hint)
             .map(move |problem| finding(node, problem))
     })
 }
