@@ -83,9 +83,9 @@ def test_plan_and_uninstall_work_without_an_agent(cluster):
     assert "not installed" in node.cli("database plan")
 
 
-@pytest.mark.one_engine
+@pytest.mark.engines("postgres")
 def test_an_unfenced_pair_is_healthy_and_hears_of_the_witness(cluster):
-    cluster.start("CREATE TABLE tags (name VARCHAR(9) PRIMARY KEY)", nodes=2)
+    cluster.start(nodes=2)
     for node in cluster[:2]:
         wait(lambda node=node: node.get("/v1/status").json()["findings"] == [])
         assert "witness" in node.cli("status") and "witness" in node.cli("doctor", code=None)
