@@ -107,14 +107,14 @@ pub(crate) fn send(
         })),
     };
     let mut sent = 0;
-    for (count, piece) in (1..).zip(pieces) {
+    for (count, piece) in (1_usize..).zip(pieces) {
         match piece {
             Ok(piece) => {
                 if let Piece::Data(bytes) = &piece {
                     sent += bytes.len() as u64;
                 }
                 codec::write(to, &piece)?;
-                if count % FLUSH_PIECES == 0 {
+                if count.is_multiple_of(FLUSH_PIECES) {
                     to.flush()?;
                 }
             }

@@ -243,7 +243,11 @@ async fn holes_are_neither_sent_nor_filled() {
     for offset in [5 << 20, 9 << 20] {
         let edit = |root: &std::path::Path| {
             let mut options = File::options();
-            let file = options.create(true).write(true).open(root.join("sparse"))?;
+            let file = options
+                .create(true)
+                .truncate(false)
+                .write(true)
+                .open(root.join("sparse"))?;
             file.write_all_at(b"data", offset)?;
             file.set_len(16 << 20)
         };
