@@ -135,7 +135,7 @@ impl Logs {
                 let text = format!("{} {} {}: {}", line.time, line.node, line.source, line.text);
                 output.paint(colour, &Printable::plain(&text).to_string())
             };
-            output.document(text.as_bytes())?;
+            output.line(&text)?;
         }
         Ok(())
     }

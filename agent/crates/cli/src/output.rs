@@ -14,6 +14,8 @@ pub(super) struct Output {
     data: Box<dyn Write>,
     remarks: Box<dyn Write>,
     colour: bool,
+    /// Data goes to a terminal, which would act on control characters.
+    is_terminal: bool,
     progress: Option<Progress>,
 }
 
@@ -24,6 +26,10 @@ struct Progress {
 
 /// How often the progress line is redrawn.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+const ESCAPE: &str = "\u{1b}";
+/// What follows [`ESCAPE`] in a painted text.
+const COLOURS: [&str; 5] = ["[0m", "[2m", "[31m", "[32m", "[33m"];
 
 /// A colour with a meaning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,6 +60,7 @@ impl Output {
             data: Box::new(io::stdout()),
             remarks: Box::new(io::stderr()),
             colour,
+            is_terminal: io::stdout().is_terminal(),
             progress: io::stderr()
                 .is_terminal()
                 .then_some(Progress { shown: None }),
@@ -71,21 +78,43 @@ impl Output {
             data: Box::new(data),
             remarks: Box::new(remarks),
             colour,
+            is_terminal: false,
             progress: None,
         }
     }
 
-    /// Writes data verbatim and flushes it.
+    /// Writes data and flushes it: verbatim, or to a terminal with its control characters escaped.
     pub(super) fn bytes(&mut self, bytes: &[u8]) -> Result<(), CliError> {
+        match self.is_terminal {
+            true => self.write(escaped(bytes).as_bytes()),
+            false => self.write(bytes),
+        }
+    }
+
+    /// Like [`Output::bytes`], but keeps the colours of [`Output::paint`].
+    pub(super) fn text(&mut self, text: &str) -> Result<(), CliError> {
+        let mut rest = text;
+        while let Some((before, after)) = rest.split_once(ESCAPE) {
+            self.bytes(before.as_bytes())?;
+            match self.colour && COLOURS.iter().any(|code| after.starts_with(code)) {
+                true => self.write(ESCAPE.as_bytes())?,
+                false => self.bytes(ESCAPE.as_bytes())?,
+            }
+            rest = after;
+        }
+        self.bytes(rest.as_bytes())
+    }
+
+    /// Writes a text, and a line break if it does not end with one.
+    pub(super) fn line(&mut self, text: &str) -> Result<(), CliError> {
+        self.text(&format!("{}\n", text.strip_suffix('\n').unwrap_or(text)))
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Result<(), CliError> {
         self.data
             .write_all(bytes)
             .and_then(|()| self.data.flush())
             .map_err(CliError::Output)
-    }
-
-    /// Writes a text as it is.
-    pub(super) fn text(&mut self, text: &str) -> Result<(), CliError> {
-        self.bytes(text.as_bytes())
     }
 
     /// Writes data, and a line break if it does not end with one.
@@ -155,4 +184,19 @@ impl Output {
 /// Text from the agent, with control characters escaped.
 pub(super) fn shown(text: &str) -> String {
     Printable::plain(text).to_string()
+}
+
+/// Keeps line breaks and tabs. The escapes are JSON's, so a document keeps its meaning.
+fn escaped(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().replace("\r\n", "\n").chars() {
+            match Printable::is_unprintable(character) && !matches!(character, '\n' | '\t') {
+                true => text += &format!("\\u{:04x}", u32::from(character)),
+                false => text.push(character),
+            }
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
 }

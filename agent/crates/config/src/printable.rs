@@ -42,6 +42,11 @@ impl<'a> Printable<'a> {
             chars_max: SHOWN_MAX,
         }
     }
+
+    /// Whether it is a control character, or a mark that reverses the direction of the text after it.
+    pub fn is_unprintable(c: char) -> bool {
+        c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    }
 }
 
 impl fmt::Display for Printable<'_> {
@@ -51,7 +56,7 @@ impl fmt::Display for Printable<'_> {
         }
         let mut chars = self.text.chars();
         for c in chars.by_ref().take(self.chars_max) {
-            if is_unprintable(c) || (self.quotes && c == '"') {
+            if Self::is_unprintable(c) || (self.quotes && c == '"') {
                 write!(f, "{}", c.escape_default())?;
             } else {
                 f.write_char(c)?;
@@ -65,11 +70,6 @@ impl fmt::Display for Printable<'_> {
         }
         Ok(())
     }
-}
-
-/// Control characters, and the marks that reverse the direction of the text after them.
-fn is_unprintable(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 #[cfg(test)]

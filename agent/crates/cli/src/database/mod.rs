@@ -353,7 +353,7 @@ impl Database {
         } else {
             result.render(output)
         };
-        output.document(text.as_bytes())?;
+        output.line(&text)?;
         if result.is_failure() {
             Err(CliError::Attention)
         } else {
