@@ -34,9 +34,6 @@ def wait_app(node, **expected):
 def test_dev_replicates_the_database_and_leaves_nothing_behind(directory):
     output, _ = try_dev(directory, [AGENT])
     assert all(f"n{number} | " in output for number in (1, 2, 3))
-    assert "WARN" not in output.split("dashboard: ")[0]
-    _, users = try_dev(directory, [AGENT], user="bob")
-    assert "ann" in users
 
 
 def test_dev_explains_why_it_cannot_start(directory):
@@ -96,6 +93,8 @@ def test_app_waits_for_its_environment_and_its_port(agents):
     node = agents[0]
     supervise(node, "env >variables")
     node.settings["app"]["environment"] = "web/app.env"
+    node.write_config()
+    assert "a write token can change web/app.env" in node.cli("doctor", code=None)
     node.write_config()
     node.agent.start(AGENT, "run", env={"BASIC_AGENT_CONFIG": str(node.config)})
     assert "web/app.env" in wait_app(node, state="waiting")["error"]

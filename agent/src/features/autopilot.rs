@@ -69,6 +69,9 @@ fn connect_shared_files(context: &Context<'_>, tasks: &mut Tasks) {
     let Some(file) = context.config.launch.environment.clone() else {
         return;
     };
+    if let Some((fact, next)) = context.config.launch.environment_warning() {
+        tracing::warn!(next, "{fact}");
+    }
     let parse = |content: &[u8]| parse_env(content).map_err(|error| error.to_string());
     context
         .files

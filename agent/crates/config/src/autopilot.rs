@@ -20,6 +20,19 @@ pub struct LaunchConfig {
     pub restarts_max: u16,
 }
 
+impl LaunchConfig {
+    /// The risk and the remedy, if a write token can change the file of `environment`.
+    pub fn environment_warning(&self) -> Option<(String, &'static str)> {
+        let file = self.environment.as_ref()?;
+        (!matches!(file.parts(), ["default", "agent", _])).then(|| {
+            (
+                format!("a write token can change {file}, the file of [app] environment, and so run code as the app"),
+                "move it to the namespace `agent`, which only admins may write",
+            )
+        })
+    }
+}
+
 /// `[backup]`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct BackupConfig {

@@ -34,6 +34,12 @@ pub(super) fn accepted(loaded: &Loaded) -> Check {
     Check::ok(NAME, format!("valid, for cluster {cluster} ({file})"))
 }
 
+/// Warns of an environment that a write token can change.
+pub(super) fn environment(loaded: &Loaded) -> Option<Check> {
+    let (fact, next) = loaded.config.launch.environment_warning()?;
+    Some(Check::warning(NAME, fact, next))
+}
+
 /// The secret that all agents share, without showing it.
 pub(super) fn secret(loaded: &Loaded, secret: &Result<Option<PeerSecret>, SecretError>) -> Check {
     let place = &loaded.peer_secret;

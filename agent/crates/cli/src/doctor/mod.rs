@@ -100,6 +100,7 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
         configuration::accepted(&loaded),
         configuration::secret(&loaded, &secret),
     ];
+    checks.extend(configuration::environment(&loaded));
     let directory = loaded.config.node.data_dir.clone();
     let (identity, store, removed) = blocking(move || {
         let identity = data_dir::identity(&directory);
