@@ -10,7 +10,15 @@ from pathlib import Path
 import pytest
 
 pytest.register_assert_rewrite(
-    "dashboard", "engines", "history", "hosts", "managed", "nodes", "recipes", "support"
+    "dashboard",
+    "django_app",
+    "engines",
+    "history",
+    "hosts",
+    "managed",
+    "nodes",
+    "recipes",
+    "support",
 )
 
 import engines  # noqa: E402

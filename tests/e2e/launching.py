@@ -51,6 +51,7 @@ def try_dev(directory, agent, server=SERVER, user="ann"):
         for app in (port + 3, port + 13, port + 23):
             wait(lambda app=app: account(app, "login", user).expect(200))
         users = request(port + 22, "/api/v1/users").expect(200).text
+        assert "WARN" not in dev.log.read_text()
         # With --base-port, the file leads to the agents.
         run("env", "-C", directory, *agent, "doctor", "--config=basic-agent-dev/agent.toml")
         dev.kill(signal.SIGINT)

@@ -20,6 +20,7 @@ import pymysql
 import pytest
 
 import faults
+from django_app import Admin, Project
 from engines import OWN_PREFIX, SERVERS
 from history import SCHEMA, History
 from hosts import Hosts
@@ -38,7 +39,6 @@ from managed import (
 from nodes import ITEMS
 from receivers import Receiver
 from support import TIMEOUT, Process, free_ports, holds, run, wait
-from test_django import Admin, Project
 
 pytestmark = pytest.mark.engines(*SERVERS)
 postgres_only = pytest.mark.engines("postgres")

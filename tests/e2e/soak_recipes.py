@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from django_app import MODELS, Project
 from managed import kill_host
 from recipes import (
     OFTEN,
@@ -30,7 +31,6 @@ from recipes import (
     wait_job,
 )
 from support import BINARIES, repeating, run, wait
-from test_django import MODELS, Project
 from writer_app import writer_hosts
 
 GITEA_SETTINGS = f"""

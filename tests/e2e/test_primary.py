@@ -161,7 +161,8 @@ def test_adopt_backup_and_restore(managed, engine):
     joiner.db.sql("UPDATE items SET amount = 9", "CREATE TABLE newer (id INT)")
     assert "--delete-newer" in joiner.cli("restore --as-new", backup, code=1)
     assert sorted(writer.db.sql(items)) == [("apple", 9), ("pear", 9)]
-    joiner.cli("restore --as-new --delete-newer", backup)
+    assert "has tables" in joiner.cli("restore --all", backup, code=1)
+    assert "before-restore-" in joiner.cli("restore --all --force --json", backup)
     managed.wait_dump(before, pair)
 
     joiner.stop()

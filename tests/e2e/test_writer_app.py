@@ -218,3 +218,34 @@ def test_a_schedule_follows_the_clock_and_repeats_no_due_time(agents, directory)
     assert len([each for each in wait_run(DAY) if each > due[-1]]) < 15
     set_clock(60)
     wait_run(60)
+
+
+def test_sqlite_files_return_from_a_standbys_backup(hosts):
+    pair, backup = hosts[:2], hosts.directory / "all.backup"
+    for host in pair:
+        host.files = host.config.with_name("state")
+        host.files.mkdir()
+        host.settings["app"]["directories"] = [str(host.files)]
+    writer, standby = pair
+
+    def words(host, *statements):
+        with closing(sqlite3.connect(host.files / "words.db", isolation_level=None)) as connection:
+            return [connection.execute(statement).fetchall() for statement in statements][-1]
+
+    words(writer, "CREATE TABLE words AS SELECT 'tea'")
+    hosts.start(*ITEMS, nodes=2)
+    wait(lambda: (standby.files / "words.db").exists())
+    assert json.loads(standby.cli("backup --json --output", backup))["omitted"] == []
+
+    for host in pair:
+        host.kill()
+        shutil.rmtree(host.data)
+        shutil.rmtree(host.files)
+        host.db.wipe()
+    writer.settings["peer"]["seeds"] = []
+    hosts.start(nodes=1)
+    writer.cli("restore --all", backup)
+    standby.start()
+    hosts.wait_items(pair, apple=1, pear=2)
+    wait(lambda: (standby.files / "words.db").exists())
+    assert words(standby, "SELECT * FROM words") == [("tea",)]

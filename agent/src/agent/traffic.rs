@@ -147,12 +147,13 @@ impl Traffic {
             &supervisor,
             tasks,
         )?;
+        let pages = roles.primary.clone();
+        let pages = pages.filter(|_| primary::replicates_sqlite_files(config, application));
+        if let Some(directories) = &directories {
+            basic_agent_wiring::directories::sqlite::connect(config, directories, pages.clone());
+        }
         if let Some((placement, directories)) = roles.placement.as_ref().zip(directories.clone()) {
-            if let Some(pages) = roles
-                .primary
-                .clone()
-                .filter(|_| primary::replicates_sqlite_files(config, application))
-            {
+            if let Some(pages) = pages {
                 tasks.spawn(
                     "SQLite files",
                     primary::follow_sqlite_files(pages, directories.clone()),

@@ -1,10 +1,15 @@
 //! The directories as one stream, for backups.
 //!
-//! The stream is frames of [`crate::codec`]: the format's version, then an [`Item`] for each path, then `None`. A
-//! file's content follows its item as a transfer. Each file is as it was when it was read; files are not a snapshot of
-//! one moment.
+//! The stream is frames of [`crate::codec`]: the format's version, then an [`Item`] for each path, then `None`, and
+//! then the same for the SQLite databases. A file's content follows its item as a transfer. Each file is as it was
+//! when it was read; files are not a snapshot of one moment.
 
+use std::ffi::OsStr;
+use std::fs::File;
 use std::io::{self, BufWriter, PipeReader, Read, Write};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::thread::JoinHandle;
 
 use bincode::{Decode, Encode};
@@ -12,11 +17,13 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::entry::{Content, Entry, Key, display};
+use crate::install::Staged;
 use crate::transfer::{self, Received};
 use crate::tree::Tree;
-use crate::{Directories, codec};
+use crate::{Config, Directories, codec};
 
-const VERSION: u32 = 1;
+/// Version 1 ends before the databases.
+const VERSION: u32 = 2;
 const FAILURES_LISTED: usize = 100;
 
 /// The result of restoring the files of a backup.
@@ -34,6 +41,24 @@ pub struct FilesRestored {
     pub failed: u64,
     /// Up to 100 of those, each as `PATH: CAUSE`.
     pub failures: Vec<String>,
+    /// The files to which SQLite databases were saved before they were replaced.
+    #[schema(value_type = Vec<String>)]
+    pub saved: Vec<PathBuf>,
+}
+
+/// Reads and writes SQLite databases that may be in use. Blocking.
+pub trait SqliteAccess: Send + Sync {
+    /// A copy of one committed state. `name` is the directory's name, a slash and the path in there.
+    fn copy(&self, name: &str, path: &Path) -> io::Result<File>;
+    /// Replaces a database in one transaction, and returns the file to which it was saved.
+    fn replace(&self, path: &Path, new: &mut File) -> io::Result<PathBuf>;
+    /// Runs `work` if this node may change the databases.
+    fn change(&self, work: Box<dyn FnOnce() -> io::Result<()> + '_>) -> io::Result<()>;
+}
+
+pub(crate) struct Settings {
+    ignored: Vec<String>,
+    sqlite: OnceLock<Box<dyn SqliteAccess>>,
 }
 
 #[derive(Encode, Decode)]
@@ -44,18 +69,42 @@ struct Item {
 }
 
 /// Reads what a thread writes, and fails at the end if the thread did.
-struct Archive {
+#[non_exhaustive]
+pub struct Archive {
     pipe: PipeReader,
-    writer: Option<JoinHandle<io::Result<()>>>,
+    writer: Option<JoinHandle<io::Result<Vec<String>>>>,
+    /// The names of the directories.
+    pub directories: Vec<String>,
+    /// What it lacks, in words. Known once it has been read to its end.
+    pub omitted: Vec<String>,
+}
+
+impl Settings {
+    pub(crate) fn new(config: &Config) -> Self {
+        Self {
+            ignored: config.ignore.clone(),
+            sqlite: OnceLock::new(),
+        }
+    }
+
+    fn sqlite(&self) -> io::Result<&dyn SqliteAccess> {
+        let access = self.sqlite.get().map(AsRef::as_ref);
+        access.ok_or_else(|| io::Error::other("SQLite is not available"))
+    }
 }
 
 impl Directories {
-    /// Starts reading all replicated files. Reading fails if a file cannot be read.
+    /// Lets archives include the SQLite databases.
+    pub fn set_sqlite_access(&self, access: Box<dyn SqliteAccess>) {
+        self.0.archiving.sqlite.get_or_init(|| access);
+    }
+
+    /// Starts reading all files. Reading fails if a replicated file cannot be read.
     ///
     /// # Errors
     /// A directory is still being scanned or refilled.
-    pub fn archive(&self) -> io::Result<Box<dyn Read + Send>> {
-        let trees = self.0.trees.clone();
+    pub fn archive(&self) -> io::Result<Archive> {
+        let (this, trees) = (self.clone(), &self.0.trees);
         if let Some(tree) = (trees.iter()).find(|it| !it.is_scanned() || *it.is_refilling.borrow())
         {
             let name = &tree.name;
@@ -64,43 +113,98 @@ impl Directories {
             )));
         }
         let (pipe, to) = io::pipe()?;
-        let writer = std::thread::Builder::new().spawn(move || {
-            let mut to = BufWriter::new(to);
-            codec::write(&mut to, &VERSION)?;
-            trees
-                .iter()
-                .try_for_each(|tree| write_tree(tree, &mut to))?;
-            codec::write(&mut to, &None::<Item>)?;
-            to.flush()
-        })?;
-        let writer = Some(writer);
-        Ok(Box::new(Archive { pipe, writer }))
+        let writer = std::thread::Builder::new().spawn(move || this.write(BufWriter::new(to)))?;
+        Ok(Archive {
+            pipe,
+            writer: Some(writer),
+            directories: trees.iter().map(|tree| tree.name.clone()).collect(),
+            omitted: Vec::new(),
+        })
     }
 
     /// Restores the paths of an archive that the cluster knows nothing of, or with `overwrite` all of them. What is
-    /// overwritten goes to the trash. Blocks.
+    /// overwritten goes to the trash, or is saved if it is a database. Blocks.
     ///
     /// # Errors
     /// The archive is corrupt, truncated or too new. What was restored until then stays.
     pub fn restore(&self, mut archive: impl Read, overwrite: bool) -> io::Result<FilesRestored> {
-        if codec::read::<u32>(&mut archive)? != VERSION {
+        let version = codec::read::<u32>(&mut archive)?;
+        if version > VERSION {
             return Err(io::Error::other(
                 "a newer agent wrote the files of this backup",
             ));
         }
-        let mut result = FilesRestored::default();
+        let mut restore = Restore {
+            directories: self,
+            overwrite,
+            result: FilesRestored::default(),
+        };
+        restore.section(&mut archive, Restore::file)?;
+        if version > 1 {
+            restore.section(&mut archive, Restore::database)?;
+        }
+        Ok(restore.result)
+    }
+
+    /// Returns what it omits.
+    fn write(&self, mut to: impl Write) -> io::Result<Vec<String>> {
+        let (settings, mut omitted) = (&self.0.archiving, Vec::new());
+        codec::write(&mut to, &VERSION)?;
+        for tree in &self.0.trees {
+            write_tree(tree, &mut to)?;
+        }
+        codec::write(&mut to, &None::<Item>)?;
+        for tree in &self.0.trees {
+            for key in tree.databases.found() {
+                // Anything with SQLite's header gets here, and an upload must not stop all backups.
+                match copy_database(tree, &key, settings) {
+                    Ok((item, copy)) => {
+                        codec::write(&mut to, &Some(item))?;
+                        transfer::send(&mut to, Ok(copy), &[])??;
+                    }
+                    Err(error) => {
+                        let (directory, path) = (&tree.name, display(&key));
+                        omitted.push(format!("the SQLite file {directory}/{path}: {error}"));
+                    }
+                }
+            }
+        }
+        codec::write(&mut to, &None::<Item>)?;
+        if !settings.ignored.is_empty() {
+            let patterns = settings.ignored.join(", ");
+            omitted.push(format!("files that match [app] ignore: {patterns}"));
+        }
+        to.flush().map(|()| omitted)
+    }
+}
+
+/// A restore in progress.
+struct Restore<'a> {
+    directories: &'a Directories,
+    overwrite: bool,
+    result: FilesRestored,
+}
+
+impl Restore<'_> {
+    /// Passes each item up to the next `None` to `put`.
+    fn section(
+        &mut self,
+        archive: &mut impl Read,
+        put: fn(&mut Self, &Tree, &[u8], Entry, Option<Staged>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let trees = &self.directories.0.trees;
         while let Some(Item {
             directory,
             key,
             mut entry,
-        }) = codec::read(&mut archive)?
+        }) = codec::read(archive)?
         {
-            let tree = self.0.trees.iter().find(|tree| tree.name == directory);
+            let tree = trees.iter().find(|tree| tree.name == directory);
             let unknown = || io::Error::other("this node has no such directory");
             let mut staged = Ok(None);
             if matches!(entry.content, Content::File { .. }) {
                 let file = tree.ok_or_else(unknown).and_then(|tree| tree.stage());
-                staged = match transfer::receive(&mut archive, file, None)?.0 {
+                staged = match transfer::receive(archive, file, None)?.0 {
                     Received::Whole(file) => {
                         entry.content = file.content();
                         Ok(Some(*file))
@@ -109,35 +213,98 @@ impl Directories {
                     Received::Unwritable(error) => Err(error),
                 };
             }
-            let count = u64::from(entry.content.has_data());
             let restored = staged.and_then(|staged| {
                 let tree = tree.ok_or_else(unknown)?;
                 tree.pace()?;
-                let current = tree.index().get(&key)?.map(|record| record.entry);
-                match current {
-                    Some(it) if (&it.content, it.mode) == (&entry.content, entry.mode) => {
-                        result.unchanged += count;
-                    }
-                    // Directories come after their contents, which may have created them.
-                    Some(it) if !overwrite && it.stamp.time > 0 => result.superseded += count,
-                    _ => {
-                        tree.put_back(&key, entry, staged)?;
-                        result.restored += count;
-                    }
-                }
-                Ok(())
+                put(self, tree, &key, entry, staged)
             });
             if let Err(error) = restored {
-                result.failed += 1;
-                if result.failures.len() < FAILURES_LISTED {
-                    result
-                        .failures
-                        .push(format!("{directory}/{}: {error}", display(&key)));
+                self.result.failed += 1;
+                if self.result.failures.len() < FAILURES_LISTED {
+                    let failure = format!("{directory}/{}: {error}", display(&key));
+                    self.result.failures.push(failure);
                 }
             }
         }
-        Ok(result)
+        Ok(())
     }
+
+    fn file(
+        &mut self,
+        tree: &Tree,
+        key: &[u8],
+        entry: Entry,
+        staged: Option<Staged>,
+    ) -> io::Result<()> {
+        let count = u64::from(entry.content.has_data());
+        let current = tree.index().get(key)?.map(|record| record.entry);
+        match current {
+            Some(it) if (&it.content, it.mode) == (&entry.content, entry.mode) => {
+                self.result.unchanged += count;
+            }
+            // Directories come after their contents, which may have created them.
+            Some(it) if !self.overwrite && it.stamp.time > 0 => self.result.superseded += count,
+            _ => {
+                tree.put_back(key, entry, staged)?;
+                self.result.restored += count;
+            }
+        }
+        Ok(())
+    }
+
+    fn database(
+        &mut self,
+        tree: &Tree,
+        key: &[u8],
+        entry: Entry,
+        staged: Option<Staged>,
+    ) -> io::Result<()> {
+        let (staged, result) = (staged.ok_or_else(codec::corrupt)?, &mut self.result);
+        let exists = tree.root.stat_of(key)?.is_some();
+        if exists && !self.overwrite {
+            result.superseded += 1;
+            return Ok(());
+        }
+        let sqlite = self.directories.0.archiving.sqlite()?;
+        sqlite.change(Box::new(|| {
+            if exists {
+                let saved = sqlite.replace(&path_of(tree, key), &mut staged.reopen()?)?;
+                result.saved.push(saved);
+            } else {
+                tree.install_database(key, &entry, staged)?;
+            }
+            result.restored += 1;
+            Ok(())
+        }))
+    }
+}
+
+fn copy_database(tree: &Tree, key: &[u8], settings: &Settings) -> io::Result<(Item, File)> {
+    let stat = tree.root.stat_of(key)?.ok_or(io::ErrorKind::NotFound)?;
+    let name = format!("{}/{}", tree.name, String::from_utf8_lossy(key));
+    let copy = settings.sqlite()?.copy(&name, &path_of(tree, key))?;
+    let entry = Entry {
+        // A restore computes both from the content.
+        content: Content::File {
+            size: 0,
+            hash: [0; 32],
+        },
+        mode: stat.permissions(),
+        modified: stat.modified,
+        owner: tree.owners.of(&stat, &tree.root.stat()),
+        ..Entry::default()
+    };
+    let item = Item {
+        directory: tree.name.clone(),
+        key: key.to_vec(),
+        entry,
+    };
+    Ok((item, copy))
+}
+
+/// Only `key` can add symbolic links to it.
+fn path_of(tree: &Tree, key: &[u8]) -> PathBuf {
+    crate::resolve(&tree.root.path).join(OsStr::from_bytes(key))
 }
 
 fn write_tree(tree: &Tree, to: &mut impl Write) -> io::Result<()> {
@@ -177,7 +344,8 @@ impl Read for Archive {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let length = self.pipe.read(bytes)?;
         if let Some(writer) = self.writer.take_if(|_| length == 0 && !bytes.is_empty()) {
-            (writer.join()).map_err(|_| io::Error::other("reading the directories failed"))??;
+            self.omitted = (writer.join())
+                .map_err(|_| io::Error::other("reading the directories failed"))??;
         }
         Ok(length)
     }

@@ -18,7 +18,7 @@ use crate::lock;
 use crate::root::{Root, Stat};
 
 const HEADER: &[u8; 16] = b"SQLite format 3\0";
-const SUFFIXES: [&[u8]; 3] = [b"-wal", b"-shm", b"-journal"];
+pub(crate) const SUFFIXES: [&[u8]; 3] = [b"-wal", b"-shm", b"-journal"];
 
 /// SQLite databases, each as the name of its directory and its path in there.
 pub type DatabasePaths = BTreeSet<(String, PathBuf)>;

@@ -176,6 +176,30 @@ impl Tree {
         self.publish(index, key, entry.clone(), stat)
     }
 
+    /// Puts a database where nothing is. It stays out of the index.
+    pub(crate) fn install_database(
+        &self,
+        key: &[u8],
+        entry: &Entry,
+        staged: Staged,
+    ) -> io::Result<()> {
+        let place = match self.root.place(key)? {
+            Some(place) => place,
+            None => self.make_parents(&mut self.index(), key)?,
+        };
+        // SQLite would apply the log of a deleted database to this one.
+        for suffix in crate::databases::SUFFIXES {
+            let _ = fs::unlinkat(
+                &place.parent,
+                [place.name, suffix].concat(),
+                AtFlags::empty(),
+            );
+        }
+        self.set_attributes(staged.file()?, entry)?;
+        staged.file()?.sync_all()?;
+        staged.rename(&place, RenameFlags::NOREPLACE)
+    }
+
     /// Creates the missing directories above `key`, as versions that lose to any real change of them.
     fn make_parents<'a>(&self, index: &mut Index, key: &'a [u8]) -> io::Result<Place<'a>> {
         let mut above = self.root.stat();
@@ -290,6 +314,12 @@ impl Staged {
     fn note(&mut self, bytes: &[u8]) {
         self.hasher.update(bytes);
         self.progress.fetch_add(bytes.len() as u64, Relaxed);
+    }
+
+    /// Opens it for reading.
+    pub(crate) fn reopen(&self) -> io::Result<File> {
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        Ok(fs::openat(&self.root, &self.name, flags, Mode::empty())?.into())
     }
 
     fn file(&self) -> io::Result<&File> {

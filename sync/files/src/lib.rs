@@ -53,7 +53,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-pub use archive::FilesRestored;
+pub use archive::{Archive, FilesRestored, SqliteAccess};
 pub use databases::DatabasePaths;
 pub use hold::Outcome;
 pub use report::{DirectoryProblem, DirectoryReport, DirectoryStatus, NodeReport, ProblemKind};
@@ -166,6 +166,7 @@ struct Shared {
     met: Mutex<BTreeSet<String>>,
     databases: watch::Sender<DatabasePaths>,
     warns_of_databases: bool,
+    archiving: archive::Settings,
     stop: CancellationToken,
 }
 
@@ -190,6 +191,7 @@ impl Directories {
             met: Mutex::default(),
             databases,
             warns_of_databases: config.warns_of_databases,
+            archiving: archive::Settings::new(config),
             stop,
         })))
     }

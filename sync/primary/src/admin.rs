@@ -284,10 +284,10 @@ impl basic_sql::Primary for Primary {
         view.local.failure.clone().map_or(Ok(outcome), Err)
     }
 
-    async fn backup(&self, file: &File) -> Result<()> {
+    async fn backup(&self, file: &File) -> Result<Vec<String>> {
         match self.0.config.has_server() {
             true => self.dump(file).await,
-            false => self.backup_pages(self.0.store.clone(), file).await,
+            false => self.backup_pages(file).await.map(|()| Vec::new()),
         }
     }
 

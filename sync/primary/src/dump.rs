@@ -15,23 +15,20 @@ use crate::{Primary, Result};
 const TRAILER: &str = "\n-- End of the Basic Agent dump\n";
 
 impl Primary {
-    pub(crate) async fn dump(&self, mut file: &File) -> Result<()> {
+    /// Returns what the dump lacks.
+    pub(crate) async fn dump(&self, mut file: &File) -> Result<Vec<String>> {
         let (engine, session) = self.writer_session().await?;
         let mut others = session.databases().await?;
         others.remove(self.0.config.endpoint().name);
-        if !others.is_empty() {
-            tracing::warn!(
-                ?others,
-                "the backup holds only the database of [database] url"
-            );
-        }
         file.write_all(self.header().as_bytes())?;
         for tool in engine.dump()? {
             tool.spawn(Stdio::null(), file.try_clone()?)?
                 .finish()
                 .await?;
         }
-        Ok(file.write_all(TRAILER.as_bytes())?)
+        file.write_all(TRAILER.as_bytes())?;
+        let omitted = |name| format!("the database {name} on the same server");
+        Ok(others.iter().map(omitted).collect())
     }
 
     pub(crate) async fn load(&self, mut dump: File, delete_newer: bool) -> Result<Outcome> {
@@ -71,7 +68,7 @@ impl Primary {
                 "repeat the restore; the database as it was before is in {}",
                 path.display()
             )),
-            None => error.next("repeat the restore with --delete-newer"),
+            None => error.next("repeat the restore with --all --force"),
         })?;
         let tables = BTreeSet::from_iter(session.tables().await?);
         Ok(Outcome { tables, saved })
@@ -133,5 +130,5 @@ pub(crate) fn has_tables() -> Error {
         Code::Invalid,
         "a restore replaces the whole database, and this one has tables",
     )
-    .next("add --delete-newer; the current database is saved to a file first")
+    .next("use --all --force, or --as-new --delete-newer; the current database is saved to a file first")
 }

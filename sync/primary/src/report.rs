@@ -46,17 +46,6 @@ impl View {
                 ),
             );
         }
-        if self.own.leading && !self.found_files.is_empty() {
-            let names = &self.found_files[..self.found_files.len().min(10)];
-            let message = format!(
-                "these SQLite files are replicated, but backups leave them out: {}",
-                names.join(", ")
-            );
-            problems.push(
-                Error::new(Code::Advice, message)
-                    .next("back them up with a job that runs `sqlite3 FILE .backup`"),
-            );
-        }
         if local.is_saturated && self.own.leading {
             let next = "every node's app uses the writer's server, so raise max_connections on all nodes, or shrink the apps' pools";
             problems.push(

@@ -8,6 +8,7 @@
 //! From the inside out:
 //! - `value`, `vector`, `record`, `schema`, `history`, `object`, `fragment`: data and merge rules, without IO.
 //! - `engine`: everything that differs between database engines.
+//! - `dump`: whole copies made with the engines' own tools, for backups.
 //! - `replica`: capture, apply, conflicts and schema changes on one database. Blocking, no network.
 //! - `cluster`: peers, the writer and held responses, behind [`Database`].
 //!
@@ -15,6 +16,7 @@
 
 mod cluster;
 mod codec;
+mod dump;
 mod engine;
 mod error;
 mod fragment;
@@ -43,6 +45,8 @@ pub use cluster::{
     NodeReport, Permit, Position, Primary, Remembered, Report, State, Stream, TableReader,
     Topology, Transfer, Verification,
 };
+pub use cluster::{Backup, Restore, Restored};
+pub use dump::{copy_sqlite, replace_sqlite};
 pub use error::{Code, Error};
 pub use ownership::share_sqlite_files;
 pub use replica::{

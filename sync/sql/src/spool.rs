@@ -31,6 +31,17 @@ pub(crate) fn file(directory: &Path) -> SpooledTempFile {
     tempfile::spooled_tempfile_in(PAGE_BYTES, directory)
 }
 
+/// Reads past the end of a sequence.
+pub(crate) fn skip(from: &mut impl Read) -> std::io::Result<()> {
+    let mut length = [1; 4];
+    while length != [0; 4] {
+        from.read_exact(&mut length)?;
+        let mut item = from.by_ref().take(u32::from_be_bytes(length).into());
+        std::io::copy(&mut item, &mut std::io::sink())?;
+    }
+    Ok(())
+}
+
 impl Spool {
     pub(crate) fn new(directory: &Path) -> Self {
         Self {

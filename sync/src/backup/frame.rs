@@ -29,6 +29,8 @@ pub(super) const BODY_MAX: usize = CONTENT_MAX + 64 * 1024;
 pub(super) const ATTACHMENT: [u8; 4] = 0x184D_2A50_u32.to_le_bytes();
 /// The same for a chunk of the replicated directories.
 pub(super) const FILES: [u8; 4] = 0x184D_2A51_u32.to_le_bytes();
+/// The same for the notes.
+pub(super) const NOTES: [u8; 4] = 0x184D_2A52_u32.to_le_bytes();
 pub(super) type Checksum = [u8; CHECKSUM_BYTES];
 
 /// What a frame holds.
@@ -192,6 +194,15 @@ impl Frame {
     /// Whether this frame carries a chunk of the files.
     pub fn has_files(&self) -> bool {
         self.packed.starts_with(&FILES)
+    }
+
+    /// The backup's notes, if this frame carries them.
+    ///
+    /// # Errors
+    /// [`BackupError::Content`].
+    pub fn notes(&self) -> Result<Option<Vec<u8>>, BackupError> {
+        let chunk = (self.packed.get(8..)).filter(|_| self.packed.starts_with(&NOTES));
+        chunk.map(|chunk| self.unpack(chunk)).transpose()
     }
 
     /// The decompressed content.

@@ -165,6 +165,19 @@ impl Backup {
         self.attach_as(super::frame::FILES, files)
     }
 
+    /// Adds notes about the attachments as one frame, before the first [`Backup::next_bytes`].
+    ///
+    /// # Errors
+    /// If they do not fit into a frame.
+    pub fn attach_notes(&mut self, notes: &[u8]) -> Result<(), BackupError> {
+        if notes.len() > super::frame::CONTENT_MAX {
+            return Err(BackupError::TooLong);
+        }
+        let frame = self.sealer.attachment(super::frame::NOTES, notes)?;
+        self.ready.push_back(frame);
+        Ok(())
+    }
+
     fn attach_as(
         &mut self,
         magic: [u8; 4],

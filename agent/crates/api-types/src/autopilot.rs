@@ -105,12 +105,12 @@ pub struct NodeBackups {
     pub node: String,
     /// What `GET /v1/backups` returns on that node.
     #[serde(flatten)]
-    pub report: BackupSchedule,
+    pub report: BackupReport,
 }
 
 impl NodeBackups {
     /// Joins the two parts.
-    pub fn new(node: String, report: BackupSchedule) -> Self {
+    pub fn new(node: String, report: BackupReport) -> Self {
         Self { node, report }
     }
 }
@@ -135,6 +135,54 @@ pub struct BackupFile {
     pub bytes: u64,
     /// When it was taken, in RFC 3339 format.
     pub taken: String,
+}
+
+/// One node's scheduled backups, with their settings. Times are in RFC 3339 format.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct BackupReport {
+    /// Where they are stored.
+    pub directory: String,
+    /// The time between two backups.
+    pub interval_ms: u64,
+    /// How many are retained.
+    pub keep: u16,
+    /// Whether new ones are encrypted.
+    pub encrypted: bool,
+    /// When the next attempt is due, unless it is due already.
+    pub next: Option<String>,
+    /// When the newest one was taken.
+    pub last_success: Option<String>,
+    /// The latest failure since the agent started.
+    pub last_failure: Option<BackupFailure>,
+    /// Why the latest attempt failed.
+    pub error: Option<String>,
+    /// The retained backups, newest first.
+    pub files: Vec<KeptBackup>,
+}
+
+/// A failed attempt to take a scheduled backup.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct BackupFailure {
+    /// When it failed.
+    pub at: String,
+    /// The cause.
+    pub error: String,
+}
+
+/// A scheduled backup, and what it lacks.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct KeptBackup {
+    /// The file.
+    #[serde(flatten)]
+    pub file: BackupFile,
+    /// What it lacks, in words; `null` if this node has no record of it.
+    pub omitted: Option<Vec<String>>,
 }
 
 /// How many nodes the load calls for.

@@ -56,3 +56,14 @@ pub enum RollbackStage {
         refused: u64,
     },
 }
+
+/// What a backup with a database or files says about itself.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct BackupNotes {
+    /// The names of its directories.
+    pub directories: Vec<String>,
+    /// What it lacks, in words.
+    pub omitted: Vec<String>,
+}

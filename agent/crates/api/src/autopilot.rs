@@ -7,7 +7,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use basic_agent_api_types::autopilot::{
-    AppProcess, AppProcesses, AppRestart, BackupSchedule, ScalingAdvice,
+    AppProcess, AppProcesses, AppRestart, BackupReport, ScalingAdvice,
 };
 use basic_agent_autopilot::apps::{Apps, RestartError};
 use basic_agent_autopilot::backups::Backups;
@@ -66,9 +66,9 @@ async fn restart(
 }
 
 /// Lists this node's scheduled backups.
-#[utoipa::path(get, path = "/v1/backups", responses((status = 200, body = BackupSchedule)))]
-async fn list_backups(State(backups): State<Option<Arc<Backups>>>) -> Reply<BackupSchedule> {
-    Ok(Json(backups.ok_or_else(|| unset("[backup] dir"))?.status()))
+#[utoipa::path(get, path = "/v1/backups", responses((status = 200, body = BackupReport)))]
+async fn list_backups(State(backups): State<Option<Arc<Backups>>>) -> Reply<BackupReport> {
+    Ok(Json(backups.ok_or_else(|| unset("[backup] dir"))?.report()))
 }
 
 /// Returns the recommended node count.

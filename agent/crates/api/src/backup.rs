@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use axum::Json;
 use axum::body::{Body, Bytes};
@@ -11,14 +10,16 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use basic_agent_api_types::restore::{Restored, RollbackNote, RollbackStage};
-use basic_agent_api_types::{Attribution, BACKUP_TYPE, millis};
+use basic_agent_api_types::{Attribution, BACKUP_TYPE};
+use basic_agent_autopilot::backups::Contents;
+use basic_agent_config::WITNESS_LABEL;
 use basic_agent_control::maintenance::{BadUpload, Maintenance, RestoreError};
 use basic_agent_control::operations::AuditLog;
 use basic_agent_control::records::{System, Table};
 use basic_agent_rollout::files;
 use basic_directories::Directories;
 use basic_membership::Cluster;
-use basic_sync::backup::{About, Backup, BackupFailed};
+use basic_sync::backup::{About, BackupFailed};
 use basic_sync::model::Collection;
 use futures_util::{Stream, stream};
 use serde::Deserialize;
@@ -95,6 +96,8 @@ async fn backup(
         BackupFailed::Filling => Problem::new(StatusCode::SERVICE_UNAVAILABLE, failed.to_string()),
         other => Problem::internal(&other),
     })?;
+    let is_witness = cluster.metadata().labels.contains_key(WITNESS_LABEL);
+    let contents = Contents::new(backup, rows, files, is_witness);
     info!("backup started");
     let headers = [
         (header::CONTENT_TYPE, BACKUP_TYPE),
@@ -104,11 +107,7 @@ async fn backup(
             "attachment; filename=\"basic-agent.backup\"",
         ),
     ];
-    Ok((
-        headers,
-        Body::from_stream(pieces(backup, rows, files, permit)),
-    )
-        .into_response())
+    Ok((headers, Body::from_stream(pieces(contents, permit))).into_response())
 }
 
 fn collections(caller: &Caller, text: &str) -> Result<BTreeSet<Collection>, Problem> {
@@ -136,43 +135,21 @@ pub(super) fn transfer(transfers: &Arc<Semaphore>) -> Result<OwnedSemaphorePermi
 /// Streams the backup on demand. A failure aborts the body, so that the client cannot mistake it
 /// for a complete backup.
 fn pieces(
-    backup: Backup,
-    rows: Option<impl io::Read + Send + 'static>,
-    files: Option<Box<dyn io::Read + Send>>,
+    contents: Contents,
     permit: OwnedSemaphorePermit,
 ) -> impl Stream<Item = Result<Bytes, io::Error>> {
-    stream::unfold(Some((backup, (rows, files), permit)), |state| async {
-        let (mut backup, (mut rows, mut files), permit) = state?;
-        let read = tokio::task::spawn_blocking(move || {
-            let bytes = match (rows.as_mut().map(|rows| backup.attach(rows)))
-                .filter(|attached| !matches!(attached, Ok(None)))
-                .or_else(|| files.as_mut().map(|files| backup.attach_files(files)))
-            {
-                None | Some(Ok(None)) => backup
-                    .next_bytes(millis(SystemTime::now()))
-                    .map_err(broken_off),
-                Some(attached) => attached.inspect_err(|error| error!(%error, "backup aborted")),
-            };
-            (bytes, backup, (rows, files))
-        });
-        let (bytes, backup, attached) = match read.await {
-            Ok(read) => read,
-            Err(panicked) => return Some((Err(io::Error::other(panicked)), None)),
-        };
-        match bytes {
-            Ok(Some(bytes)) => Some((Ok(bytes), Some((backup, attached, permit)))),
-            Ok(None) => {
-                info!(writes = backup.totals().writes, "backup completed");
-                None
+    stream::try_unfold((contents, permit), |(mut contents, permit)| async {
+        let read = tokio::task::spawn_blocking(move || (contents.next_bytes(), contents));
+        let (bytes, contents) = read.await?;
+        match &bytes {
+            Ok(Some(_)) => {}
+            Ok(None) => info!(writes = contents.writes(), "backup completed"),
+            Err(failed) => {
+                error!(reason = %failed, source = ?std::error::Error::source(failed), "backup aborted");
             }
-            Err(failed) => Some((Err(failed), None)),
         }
+        Ok(bytes?.map(|bytes| (bytes, (contents, permit))))
     })
-}
-
-fn broken_off(failed: BackupFailed) -> io::Error {
-    error!(reason = %failed, source = ?std::error::Error::source(&failed), "backup aborted");
-    io::Error::other(failed)
 }
 
 /// Merges a backup without overwriting newer data.

@@ -65,6 +65,9 @@ struct Repair {
 struct Restore {
     #[serde(default)]
     delete_newer: bool,
+    /// Restore the whole database. One that has rows is refused, or with `delete_newer` saved and replaced.
+    #[serde(default)]
+    all: bool,
     by: Option<String>,
     why: Option<String>,
 }
@@ -273,22 +276,22 @@ async fn uninstall(admin: Admin, JsonBody(request): JsonBody<Attribution>) -> Re
     Ok(Json(admin.database.uninstall().await?))
 }
 
-/// Rolls the rows back to the database attachment of a backup. A truncated one is rejected.
+/// Restores the database attachment of a backup. A truncated one is rejected.
 #[utoipa::path(post, path = "/v1/database/restore", params(Restore),
-    request_body(content_type = BACKUP_TYPE, content = String), responses((status = 200, body = Outcome)))]
+    request_body(content_type = BACKUP_TYPE, content = String), responses((status = 200, body = basic_sql::Restored)))]
 async fn restore(
     admin: Admin,
     State(transfers): State<Arc<Semaphore>>,
     Params(query): Params<Restore>,
     body: Body,
-) -> Reply<Outcome> {
+) -> Reply<basic_sql::Restored> {
     let _permit = backup::transfer(&transfers)?;
     admin
         .record(
             "database-restore",
             query.by,
             query.why,
-            json!({ "delete_newer": query.delete_newer }),
+            json!({ "delete_newer": query.delete_newer, "all": query.all }),
         )
         .await?;
     let chunks = stream::unfold(body.into_data_stream(), |mut body| async {
@@ -297,9 +300,11 @@ async fn restore(
             body,
         ))
     });
-    Ok(Json(
-        admin.database.restore(chunks, query.delete_newer).await?,
-    ))
+    let mode = match (query.all, query.delete_newer) {
+        (true, force) => basic_sql::Restore::All { force },
+        (false, delete_newer) => basic_sql::Restore::RollBack { delete_newer },
+    };
+    Ok(Json(admin.database.restore_as(chunks, mode).await?))
 }
 
 impl FromRequestParts<Api> for Admin {

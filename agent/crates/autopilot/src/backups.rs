@@ -4,17 +4,21 @@
 //! `NODE-TIME.backup`, so it survives restarts. Old files are deleted only once a new one is durable, and only
 //! those of the same data directory and database: an empty replacement must not delete the backups of the original.
 
+mod contents;
+
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Read, Write as _};
+use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use basic_agent_api_types::autopilot::{BackupFile, BackupSchedule};
+use basic_agent_api_types::autopilot::{
+    BackupFailure, BackupFile, BackupReport, BackupSchedule, KeptBackup,
+};
 use basic_agent_api_types::finding::{Code, Finding};
-use basic_agent_api_types::millis;
 use basic_agent_config::{BackupConfig, Config, read_backup_key};
 use basic_agent_control::monitor::{Encoder, Monitored};
 use basic_agent_http::retry::RetryPolicy;
@@ -29,11 +33,15 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
-use tracing::{error, info};
+use tracing::{error, info, warn};
+
+pub use contents::Contents;
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 /// In the data directory.
 const SERIES_FILE: &str = "backups.json";
+/// In the backup directory. It is missing below an empty mount point.
+const MARKER_FILE: &str = ".basic-agent";
 const RETRY: RetryPolicy =
     RetryPolicy::unlimited(Duration::from_secs(10), Duration::from_secs(3600));
 
@@ -47,16 +55,31 @@ pub struct Backups {
     replica: Handle,
     database: Option<Database>,
     directories: OnceLock<Directories>,
+    is_witness: bool,
     status: watch::Sender<BackupSchedule>,
+    history: watch::Sender<History>,
+}
+
+/// What the directory does not show.
+#[derive(Debug, Default)]
+struct History {
+    next: Option<Timestamp>,
+    last_failure: Option<BackupFailure>,
+    omitted: BTreeMap<String, Vec<String>>,
 }
 
 /// The backups that a new one supersedes.
 #[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
 struct Series {
     /// Identifies the history of their rows.
     position: Position,
     /// Newest first.
     names: Vec<String>,
+    /// What each lacks, by name.
+    omitted: BTreeMap<String, Vec<String>>,
+    /// The directory in which the marker file was created.
+    marked: Option<PathBuf>,
 }
 
 impl Backups {
@@ -80,7 +103,9 @@ impl Backups {
             replica,
             database,
             directories: OnceLock::new(),
+            is_witness: config.node.is_witness(),
             status: watch::Sender::default(),
+            history: watch::Sender::default(),
         }))
     }
 
@@ -94,6 +119,30 @@ impl Backups {
         self.status.borrow().clone()
     }
 
+    /// The same, with the schedule and what each backup lacks.
+    pub fn report(&self) -> BackupReport {
+        let (status, history) = (self.status(), self.history.borrow());
+        let mut report = BackupReport::default();
+        report.directory = self.directory.display().to_string();
+        report.interval_ms = self
+            .config
+            .interval
+            .as_millis()
+            .try_into()
+            .unwrap_or(u64::MAX);
+        (report.keep, report.encrypted) = (self.config.keep, self.config.key_file.is_some());
+        let next = history.next.filter(|next| *next > Timestamp::now());
+        report.next = next.map(|next| format!("{next:.0}"));
+        report.last_success = status.files.first().map(|file| file.taken.clone());
+        (report.last_failure, report.error) = (history.last_failure.clone(), status.error);
+        for file in status.files {
+            let mut kept = KeptBackup::default();
+            (kept.omitted, kept.file) = (history.omitted.get(&file.name).cloned(), file);
+            report.files.push(kept);
+        }
+        report
+    }
+
     /// Takes backups for as long as the agent runs.
     pub async fn run(self: Arc<Self>, cluster: Cluster) {
         let interval = self.config.interval;
@@ -103,6 +152,8 @@ impl Backups {
             .map_or(Duration::ZERO, |age| interval.saturating_sub(age));
         let mut failures = 0;
         loop {
+            let next = Timestamp::now().checked_add(delay).ok();
+            self.history.send_modify(|history| history.next = next);
             sleep(delay).await;
             while cluster.metadata().announced != AnnouncedState::Active {
                 sleep(Duration::from_secs(1)).await;
@@ -122,9 +173,16 @@ impl Backups {
     /// Updates the status, and returns the age of the newest backup.
     async fn refresh(self: &Arc<Self>, error: Option<String>) -> Option<Duration> {
         let this = Arc::clone(self);
-        let files = spawn_blocking(move || this.files())
+        let (files, series) = spawn_blocking(move || (this.files(), this.stored_series()))
             .await
             .unwrap_or_default();
+        self.history.send_modify(|history| {
+            history.omitted = series.omitted;
+            if let Some(error) = &error {
+                let failure = history.last_failure.get_or_insert_default();
+                (failure.at, failure.error) = (format!("{:.0}", Timestamp::now()), error.clone());
+            }
+        });
         self.status.send_replace(BackupSchedule { files, error });
         Timestamp::now()
             .duration_since(self.newest()?)
@@ -148,50 +206,80 @@ impl Backups {
         spawn_blocking(move || this.store(rows, position.unwrap_or_default())).await?
     }
 
-    fn store(&self, rows: Option<impl Read>, position: Position) -> io::Result<()> {
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&self.directory)?;
+    fn store(&self, rows: Option<basic_sql::Backup>, position: Position) -> io::Result<()> {
+        let series = self.stored_series();
+        self.prepare_directory(&series)?;
         let name = self.name(Timestamp::now());
         let draft = self
             .directory
             .join(format!("{}.backup.partial", self.about.node));
         // A crash may have left one.
         let _ = fs::remove_file(&draft);
-        self.write(&draft, rows)
+        let omitted = self
+            .write(&draft, rows)
             .inspect_err(|_| drop(fs::remove_file(&draft)))?;
         fs::rename(draft, self.directory.join(&name))?;
         File::open(&self.directory)?.sync_all()?;
         info!(name, "scheduled backup completed");
-        self.rotate(name, position)
+        if !omitted.is_empty() {
+            warn!(name, ?omitted, "the scheduled backup omits some data");
+        }
+        self.rotate(series, (name, omitted), position)
     }
 
-    fn rotate(&self, newest: String, position: Position) -> io::Result<()> {
-        let stored = fs::read(&self.series)
-            .ok()
-            .and_then(|json| serde_json::from_slice::<Series>(&json).ok());
-        let known = stored
-            .filter(|series| series.position.shares_lineage(&position))
-            .unwrap_or_default();
-        let older = self.files().into_iter().map(|file| file.name);
+    /// Backups below an empty mount point would be lost with the host, unnoticed.
+    fn prepare_directory(&self, series: &Series) -> io::Result<()> {
+        let marker = self.directory.join(MARKER_FILE);
+        if fs::exists(&marker)? {
+            return Ok(());
+        } else if series.marked.as_ref() == Some(&self.directory) {
+            return Err(io::Error::other(format!(
+                "the directory is unmounted or was replaced; mount it, or create the file {} to use it as it is",
+                marker.display()
+            )));
+        }
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.directory)?;
+        File::create(marker).map(drop)
+    }
+
+    fn stored_series(&self) -> Series {
+        let json = fs::read(&self.series).unwrap_or_default();
+        serde_json::from_slice(&json).unwrap_or_default()
+    }
+
+    fn rotate(
+        &self,
+        mut series: Series,
+        (newest, omitted): (String, Vec<String>),
+        position: Position,
+    ) -> io::Result<()> {
+        let is_continued = series.position.shares_lineage(&position);
+        let is_superseded = |name: &String| is_continued && series.names.contains(name);
+        let files: Vec<_> = self.files().into_iter().map(|file| file.name).collect();
+        let older = files
+            .iter()
+            .filter(|name| **name != newest && is_superseded(name));
         let mut names = vec![newest.clone()];
-        names.extend(older.filter(|name| *name != newest && known.names.contains(name)));
+        names.extend(older.cloned());
         for expired in names.split_off(names.len().min(self.config.keep.into())) {
             fs::remove_file(self.directory.join(expired))?;
         }
-        replace(
-            &self.series,
-            &serde_json::to_vec(&Series { position, names })?,
-        )
+        series.omitted.retain(|name, _| files.contains(name));
+        series.omitted.insert(newest, omitted);
+        (series.position, series.names) = (position, names);
+        series.marked = Some(self.directory.clone());
+        replace(&self.series, &serde_json::to_vec(&series)?)
     }
 
-    fn write(&self, path: &Path, mut rows: Option<impl Read>) -> io::Result<()> {
+    /// Returns what the backup omits.
+    fn write(&self, path: &Path, rows: Option<basic_sql::Backup>) -> io::Result<Vec<String>> {
         let mut sealer = self.sealer()?;
-        let mut backup = self
-            .replica
-            .backup(self.about.clone())
-            .map_err(io::Error::other)?;
+        let documents = (self.replica.backup(self.about.clone())).map_err(io::Error::other)?;
+        let files = self.directories.get().map(Directories::archive);
+        let mut contents = Contents::new(documents, rows, files.transpose()?, self.is_witness);
         let mut file = File::options()
             .write(true)
             .create_new(true)
@@ -200,20 +288,7 @@ impl Backups {
         file.write_all(&sealer.header())?;
         // Reading the stream verifies it, and splits it into frames to encrypt.
         let mut reader = Reader::new(None);
-        let mut files = self
-            .directories
-            .get()
-            .map(Directories::archive)
-            .transpose()?;
-        while let Some(bytes) = match (rows.as_mut().map(|rows| backup.attach(rows)))
-            .filter(|attached| !matches!(attached, Ok(None)))
-            .or_else(|| files.as_mut().map(|files| backup.attach_files(files)))
-        {
-            None | Some(Ok(None)) => backup
-                .next_bytes(millis(SystemTime::now()))
-                .map_err(io::Error::other)?,
-            Some(attached) => attached?,
-        } {
+        while let Some(bytes) = contents.next_bytes()? {
             reader.push(&bytes);
             while let Some(piece) = reader.next_piece().map_err(io::Error::other)? {
                 let frame = sealer.frame(piece.frame.kind, piece.frame.packed());
@@ -221,7 +296,7 @@ impl Backups {
             }
         }
         reader.finish().map_err(io::Error::other)?;
-        file.sync_all()
+        file.sync_all().map(|()| contents.omitted().to_vec())
     }
 
     fn sealer(&self) -> io::Result<Sealer> {

@@ -3,7 +3,7 @@
 use std::future::ready;
 use std::sync::Arc;
 
-use basic_agent_api_types::autopilot::{BackupSchedule, ClusterBackupList, NodeBackups};
+use basic_agent_api_types::autopilot::{BackupReport, ClusterBackupList, NodeBackups};
 use basic_agent_api_types::series::UnreachableNode;
 use basic_agent_control::rpc::Rpc;
 
@@ -22,7 +22,7 @@ impl ClusterBackups {
     /// Serves this node's report, or the fact that it has no schedule.
     pub fn new(own: Option<Arc<Backups>>, rpc: Rpc) -> Self {
         rpc.handle(METHOD, move |()| {
-            ready(Ok(own.as_deref().map(Backups::status)))
+            ready(Ok(own.as_deref().map(Backups::report)))
         });
         Self { rpc }
     }
@@ -31,7 +31,7 @@ impl ClusterBackups {
     pub async fn list(&self) -> ClusterBackupList {
         let results = self
             .rpc
-            .call_all::<Option<BackupSchedule>>(METHOD, &(), CALL_TIMEOUT)
+            .call_all::<Option<BackupReport>>(METHOD, &(), CALL_TIMEOUT)
             .await;
         let mut list = ClusterBackupList::default();
         for (node, result) in results {

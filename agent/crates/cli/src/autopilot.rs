@@ -1,6 +1,6 @@
 //! `apps`, `backup list` and `scaling`.
 
-use basic_agent_api_types::autopilot::{AppProcesses, BackupSchedule, ScalingAdvice};
+use basic_agent_api_types::autopilot::{AppProcesses, BackupReport, ScalingAdvice};
 use basic_agent_config::{Environment, Printable};
 use basic_agent_control::host::bytes;
 use clap::Args;
@@ -56,11 +56,17 @@ pub(super) fn apps(apps: AppProcesses, output: &Output) -> String {
     table.render(output)
 }
 
-pub(super) fn backups(schedule: BackupSchedule, output: &Output) -> String {
-    let mut table = Table::new(&["FILE", "TAKEN", "SIZE"]);
-    for file in schedule.files {
+pub(super) fn backups(schedule: BackupReport, output: &Output) -> String {
+    let mut table = Table::new(&["FILE", "TAKEN", "SIZE", "OMITS"]);
+    for kept in schedule.files {
+        let omitted = match kept.omitted {
+            Some(omitted) if omitted.is_empty() => "nothing".to_owned(),
+            Some(omitted) => omitted.join("; "),
+            None => "unknown".to_owned(),
+        };
+        let file = kept.file;
         table.row(
-            [file.name, file.taken, bytes(file.bytes)]
+            [file.name, file.taken, bytes(file.bytes), omitted]
                 .map(Cell::new)
                 .into(),
         );

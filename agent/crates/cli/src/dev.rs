@@ -2,7 +2,6 @@
 
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::Path;
 use std::time::Duration;
 use std::{env, fs};
 
@@ -88,7 +87,7 @@ impl Dev {
                     .map_err(|error| LaunchError::Port(port, error))?;
             }
         }
-        let directory = Path::new(&self.dir);
+        let directory = std::path::Path::new(&self.dir);
         // Naming a file keeps the agents from reading a real node's basic-agent.toml.
         fs::create_dir_all(directory)
             .and_then(|()| {
@@ -111,11 +110,8 @@ impl Dev {
         agents: &mut Vec<Process>,
         output: &mut Output,
     ) -> Result<(), CliError> {
-        // The first app creates and seeds its database alone; the others get a copy. A node that
-        // has run before may wait for the others, so those start together.
-        let has_run = |node: &&Node| Path::new(&self.dir).join(&node.name).exists();
-        let known = nodes.iter().take_while(has_run).count();
-        for started in [&nodes[..known.max(1)], nodes] {
+        // The first app creates and seeds its database alone; the others get a copy.
+        for started in [&nodes[..1], nodes] {
             for node in &started[agents.len()..] {
                 output.remark(format!(
                     "starting {}; its app must listen on 127.0.0.1:{}",

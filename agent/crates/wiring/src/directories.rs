@@ -19,6 +19,7 @@ use tracing::error;
 use crate::database;
 
 pub mod operate;
+pub mod sqlite;
 
 const METHOD: &str = "directories.1";
 const VOTE_WAIT: Duration = Duration::from_secs(10);

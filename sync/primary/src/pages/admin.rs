@@ -49,28 +49,53 @@ impl Primary {
         .await
     }
 
-    pub(crate) async fn backup_pages(&self, store: Arc<Store>, file: &File) -> Result<()> {
-        let (state, mut file) = (self.view().own.state, file.try_clone()?);
-        if state != basic_sql::State::Ready {
-            return Err(Error::new(
+    pub(crate) async fn backup_pages(&self, file: &File) -> Result<()> {
+        self.require_ready()?;
+        let (store, file) = (self.0.store.clone(), file.try_clone()?);
+        blocking(move || copy(&store, MAIN, &file)).await
+    }
+
+    /// Copies one committed state of a replicated SQLite file to an unnamed file. `name` is a
+    /// directory's name, a slash and a path. Blocks.
+    ///
+    /// # Errors
+    /// If the file is not replicated, or this node is not up to date.
+    pub fn copy_sqlite_file(&self, name: &str) -> io::Result<File> {
+        self.require_ready().map_err(io::Error::other)?;
+        let (is_leading, found) = {
+            let view = self.view();
+            (view.own.leading, view.found_files.clone())
+        };
+        if is_leading {
+            self.0.store.capture(&found)?;
+        }
+        let mut file = tempfile::tempfile_in(&self.0.config.directory)?;
+        copy(&self.0.store, name, &file)?;
+        file.rewind().map(|()| file)
+    }
+
+    /// Runs `work`, which changes SQLite files as the app does, if this node is the writer. Blocks.
+    ///
+    /// # Errors
+    /// If it is not, or `work` fails.
+    pub fn change_sqlite_files(&self, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        if !self.view().own.leading {
+            return Err(io::Error::other(
+                "only the writer can restore a SQLite file",
+            ));
+        }
+        self.0.store.while_leading(work)
+    }
+
+    fn require_ready(&self) -> Result<()> {
+        match self.view().own.state {
+            basic_sql::State::Ready => Ok(()),
+            state => Err(Error::new(
                 Code::Busy,
                 format!("this node's database is {state}, so a backup would lack rows"),
             )
-            .next("back up another node, or see `basic-agent database status`"));
+            .next("back up another node, or see `basic-agent database status`")),
         }
-        blocking(move || {
-            let read = store.read(None, |name, _, snapshot| {
-                if name != MAIN {
-                    tracing::warn!(name, "the backup holds only the database of [database] url");
-                    return Ok(true);
-                }
-                file.set_len(0).and_then(|()| file.rewind())?;
-                write_pages(snapshot, &mut io::BufWriter::new(&file))?;
-                snapshot.is_valid()
-            });
-            read.map(drop)
-        })
-        .await
     }
 
     /// Replaces the writer's database in one transaction, which the standbys get like any other.
@@ -135,6 +160,21 @@ impl Primary {
             tables: BTreeSet::from_iter(tables),
             saved,
         })
+    }
+}
+
+fn copy(store: &Store, wanted: &str, mut file: &File) -> io::Result<()> {
+    let (_, names) = store.read(None, |name, _, snapshot| {
+        if name != wanted {
+            return Ok(true);
+        }
+        file.set_len(0).and_then(|()| file.rewind())?;
+        write_pages(snapshot, &mut io::BufWriter::new(file))?;
+        snapshot.is_valid()
+    })?;
+    match names.iter().any(|name| name == wanted) {
+        true => Ok(()),
+        false => Err(io::Error::other("it is not replicated")),
     }
 }
 

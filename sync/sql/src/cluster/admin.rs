@@ -1,12 +1,9 @@
 //! Operators' commands. Each fails with an [`Error`] that says what to do next.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read, Write};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
-use futures_util::{Stream, StreamExt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -21,7 +18,6 @@ use crate::replica::{
     self, Audit, Conflict, Conflicts, Delta, Difference, Digests, Outcome, Overwritten, Plan,
     Replica, Resolution,
 };
-use crate::spool;
 use crate::vector::Vector;
 
 /// How long `verify` holds up replication at a time.
@@ -293,51 +289,6 @@ impl Database {
         self.on_worker(|worker| worker.uninstall()).await
     }
 
-    /// The schema and every row committed so far, from one snapshot.
-    pub async fn backup(&self) -> Result<impl Read + Send + Sync + use<>> {
-        if let Some(primary) = self.primary() {
-            return self.dump(primary).await;
-        }
-        let state = self.view().own.state;
-        if state != State::Ready {
-            let error = Error::new(
-                Code::Busy,
-                format!("this node's database is {state}, so a backup would lack rows"),
-            );
-            return Err(error.next("back up another node, or see `basic-agent database status`"));
-        }
-        self.on_worker(|worker| {
-            worker
-                .member()?
-                .inspect()
-                .and_then(|()| worker.member()?.capture())
-        })
-        .await?;
-        Ok(Box::new(self.export(Vector::default()).await?) as Box<dyn Read + Send + Sync>)
-    }
-
-    /// Writes the rows of a [`Database::backup`] again, in one transaction. A truncated one changes nothing.
-    pub async fn restore(
-        &self,
-        backup: impl Stream<Item = Bytes>,
-        delete_newer: bool,
-    ) -> Result<Outcome> {
-        self.0.config.create_directory()?;
-        let (mut backup, mut file) = (
-            std::pin::pin!(backup),
-            spool::file(&self.0.config.directory),
-        );
-        while let Some(bytes) = backup.next().await {
-            file.write_all(&bytes)?;
-        }
-        if let Some(primary) = self.primary() {
-            return self.load(primary, file, delete_newer).await;
-        }
-        let backup = Delta::open(file, self.0.config.url.dialect)?;
-        self.change(move |replica| replica.restore(backup, delete_newer))
-            .await
-    }
-
     /// Handles the requests that have a single response.
     pub(super) async fn respond(&self, request: Request) -> Result<serde_json::Value> {
         Ok(match request {
@@ -378,6 +329,10 @@ impl Database {
                 });
                 json!(revert.await?)
             }
+            Request::FollowRestore { adopt } => {
+                let following = self.on_worker(move |worker| worker.follow_restore(adopt));
+                following.await.map(|()| json!(null))?
+            }
             Request::Watch | Request::Pull(_) => {
                 return Err(Error::new(Code::Invalid, "the request needs a connection"));
             }
@@ -385,7 +340,7 @@ impl Database {
     }
 
     /// Changes the replica, and gives the peers `apply_wait` to follow.
-    async fn change(
+    pub(super) async fn change(
         &self,
         change: impl FnOnce(&mut Replica) -> Result<Outcome> + Send + 'static,
     ) -> Result<Outcome> {

@@ -1,6 +1,7 @@
 //! A replica among its peers: the handle that the agent holds, and the state behind it.
 
 mod admin;
+mod backup;
 mod bootstrap;
 mod fencing;
 mod hold;
@@ -39,6 +40,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 pub use admin::{LostValues, Verification};
+pub use backup::{Backup, Restore, Restored};
 pub use hold::{Acknowledgement, Permit};
 pub use link::{Joining, Link, Position, Transfer};
 pub use primary::Primary;

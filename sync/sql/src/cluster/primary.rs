@@ -31,8 +31,8 @@ pub trait Primary: Send + Sync {
     async fn set_writer(&self, node: &str) -> Result<()>;
     async fn verify(&self) -> Verification;
     async fn adopt(&self, as_source: bool) -> Result<Outcome>;
-    /// Appends a dump to `file`.
-    async fn backup(&self, file: &File) -> Result<()>;
+    /// Appends a dump to `file`, and returns what it lacks.
+    async fn backup(&self, file: &File) -> Result<Vec<String>>;
     async fn restore(&self, dump: File, delete_newer: bool) -> Result<Outcome>;
 }
 
@@ -99,12 +99,15 @@ impl Database {
         report
     }
 
-    pub(super) async fn dump(&self, primary: &dyn Primary) -> Result<Box<dyn Read + Send + Sync>> {
+    pub(super) async fn dump(
+        &self,
+        primary: &dyn Primary,
+    ) -> Result<(Box<dyn Read + Send + Sync>, Vec<String>)> {
         self.0.config.create_directory()?;
         let mut file = tempfile::tempfile_in(&self.0.config.directory)?;
-        primary.backup(&file).await?;
+        let omitted = primary.backup(&file).await?;
         file.rewind()?;
-        Ok(Box::new(file))
+        Ok((Box::new(file), omitted))
     }
 
     pub(super) async fn load(

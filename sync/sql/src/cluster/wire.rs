@@ -33,6 +33,10 @@ pub(super) enum Request {
     Overwritten {
         clear: bool,
     },
+    /// Catch up with a restore. `adopt` allows replacing rows that differ.
+    FollowRestore {
+        adopt: bool,
+    },
     Describe,
     Verify,
     Accept,

@@ -2,6 +2,7 @@
 //! state follows.
 
 mod replicate;
+mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::SeqCst;

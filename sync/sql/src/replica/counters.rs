@@ -254,6 +254,34 @@ impl Replica {
         Ok(())
     }
 
+    /// The highest id that each column is known to have generated.
+    pub(super) fn last_ids(&mut self) -> Result<BTreeMap<String, u64>> {
+        let mut ids = BTreeMap::new();
+        for (name, table, column) in self.id_columns() {
+            let recorded = self.head.counters.ids.get(&name).map_or(0, |it| it.id());
+            ids.insert(name, self.db.last_id(&table, &column)?.max(recorded));
+        }
+        Ok(ids)
+    }
+
+    /// Keeps every node from generating ids up to those of [`Replica::last_ids`] again.
+    pub(crate) fn restore_ids(&mut self, ids: &BTreeMap<String, u64>) -> Result<()> {
+        self.transaction(Mode::Capture, |this| {
+            for (name, id) in ids {
+                let old = this.head.counters.ids.get(name).copied();
+                if let Ok(value) = i64::try_from(*id)
+                    && *id > old.map_or(0, Position::id)
+                {
+                    let new = Position::of_number(old, value);
+                    this.head.counters.ids.insert(name.clone(), new);
+                    this.dot();
+                }
+            }
+            Ok(())
+        })?;
+        self.follow_ids(0)
+    }
+
     /// The columns with generated ids, each with its name in [`Counters::ids`] and its table.
     fn id_columns(&self) -> Vec<(String, Arc<Table>, Column)> {
         let of_table = |table: &Arc<Table>| {

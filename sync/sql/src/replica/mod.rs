@@ -5,6 +5,7 @@
 
 mod apply;
 mod audit;
+mod backup;
 mod capture;
 mod changes;
 mod clashes;
@@ -44,6 +45,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use audit::Audit;
 pub use audit::Difference;
+pub(crate) use backup::Inventory;
 pub(crate) use changes::read_table;
 pub use changes::{RowChange, RowChanges, TableCursor};
 pub use clashes::Clash;

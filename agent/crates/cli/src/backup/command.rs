@@ -1,4 +1,4 @@
-//! `backup`: a consistent copy of all documents, in a file.
+//! `backup`: a copy of a node's documents, database and files, in one file.
 
 use std::path::PathBuf;
 
@@ -112,6 +112,7 @@ impl Take {
             }
             Sink::Stdout | Sink::Unnamed => "standard output".to_owned(),
         };
+        survey.print_omitted(output);
         match (&self.output, self.format.json) {
             (Some(path), _) if path.as_os_str() == "-" => {
                 output.remark(survey.line(&name));

@@ -6,16 +6,16 @@
 //! through unchanged apart from encryption. Every byte is verified in both directions, and a restore reads the
 //! whole file before sending anything. Errors are in [`error`].
 
+mod attachments;
 mod command;
 mod destination;
-mod directories;
 mod error;
 mod files;
 mod key;
 mod operation;
+mod preflight;
 mod restore;
 mod rollback;
-mod rows;
 mod sides;
 mod source;
 mod survey;

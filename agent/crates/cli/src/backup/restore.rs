@@ -2,7 +2,10 @@
 //!
 //! By default the agent merges the backup as if a peer had sent it: lost data returns with its original versions,
 //! and newer writes and deletions are kept. With `--as-new`, the backup overwrites the current data
-//! ([`super::rollback`]). Both modes verify the whole file before sending anything.
+//! ([`super::rollback`]). `--all` merges too, but only into a new cluster, and with the whole database.
+//!
+//! Every mode verifies the whole file before sending anything. The database goes first, because it is the part that
+//! the agent may refuse.
 
 use std::path::PathBuf;
 use std::pin::pin;
@@ -21,14 +24,39 @@ use super::super::client::{Client, ClientError, Response, Target};
 use super::super::flags::{ClientArgs, FormatArgs};
 use super::super::operate::user;
 use super::super::output::Output;
+use super::attachments::{Attachments, Report, Summary};
+use super::preflight::Receiver;
 use super::source::Source;
 use super::survey::Survey;
-use super::{directories, key, rollback};
+use super::{key, rollback};
 use basic_agent_api_types::BACKUP_TYPE;
 use basic_agent_config::Printable;
 
 /// The timeout for sending one frame, and for the response after the last.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// Reserved collections that no restore brings back.
+const NEVER_RESTORED: [(&str, &str); 5] = [
+    ("agent.state.tokens", "access tokens; create new ones"),
+    ("agent.state.links", "links to other clusters"),
+    ("agent.state.splits", "traffic splits"),
+    ("agent.state.silences", "alert silences"),
+    (
+        "agent.members",
+        "registered servers and operator actions on nodes",
+    ),
+];
+/// Those that only a merge brings back.
+const ONLY_MERGED: [(&str, &str); 2] = [
+    (
+        "agent.proxy",
+        "load-balancing overrides; --merge restores missing ones",
+    ),
+    (
+        "agent.tenants",
+        "tenants' limits; --merge restores missing ones",
+    ),
+];
 
 /// Flags of `restore`.
 #[derive(Debug, Args)]
@@ -39,6 +67,14 @@ pub(crate) struct Restore {
     /// The key file that the backup was encrypted with.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
+    /// Recover on new hosts: restore the whole database, the files, the configuration and the documents. Refuses a
+    /// cluster that already has data.
+    #[arg(long, conflicts_with_all = ["merge", "as_new", "delete_newer"])]
+    all: bool,
+    /// Go on although the cluster lacks a directory of the backup or, with --all, has data or another secret. Its
+    /// database and files are saved before they are replaced.
+    #[arg(long)]
+    force: bool,
     /// Merge: restore missing data without overwriting newer data (the default).
     #[arg(long, conflicts_with = "as_new")]
     merge: bool,
@@ -70,39 +106,100 @@ impl Restore {
         output: &mut Output,
     ) -> Result<(), CliError> {
         let key = self.key_file.as_deref().map(key::read).transpose()?;
-        let open = || Source::open(&self.file, key.as_ref());
-        let source = open()?;
+        let source = Source::open(&self.file, key.as_ref())?;
         let words = Attribution {
             by: self.by.clone().or_else(user),
             why: self.why.clone(),
         };
-        if self.as_new {
-            let (json, delete_newer) = (self.format.json, self.delete_newer);
-            return rollback::execute(
-                [source, open()?, open()?],
-                delete_newer,
-                &words,
-                client,
-                json,
-                output,
-            )
-            .await;
+        let (survey, unpacked) = if self.as_new {
+            let (survey, unpacked) = rollback::unpack(source, output)?;
+            (survey, Some(unpacked))
+        } else {
+            let checked = source.survey(key.is_some(), |_, source| {
+                output.progress("checked", source.position(), Some(source.length()));
+                Ok(())
+            });
+            output.end_progress();
+            (checked?, None)
+        };
+        let attachments = Attachments {
+            file: &self.file,
+            key: key.as_ref(),
+            words: &words,
+            client,
+        };
+        let mut report = Report::default();
+        if self.all || survey.database || survey.directories {
+            report = self.restore_app(&survey, &attachments, output).await?;
         }
-        let checked = source.survey(key.is_some(), |_, source| {
-            output.progress("checked", source.position(), Some(source.length()));
-            Ok(())
-        });
-        output.end_progress();
-        let survey = checked?;
-        if survey.database {
-            output.remark("the backup's database rows are not merged; --as-new restores them");
+        let skipped = NEVER_RESTORED.iter().filter(|_| self.all || self.as_new);
+        let skipped = skipped.chain(ONLY_MERGED.iter().filter(|_| self.as_new));
+        let skipped = skipped.filter(|(name, _)| survey.collections.contains_key(*name));
+        (report.omitted).extend(skipped.map(|(_, what)| (*what).to_owned()));
+        survey.print_omitted(output);
+        if let Some(unpacked) = unpacked {
+            let (manifest, delete_newer) = (&survey.manifest, self.delete_newer);
+            let done = rollback::execute(&unpacked, manifest, delete_newer, &words, client, output)
+                .await?;
+            report.print(done.summary(self.format.json), output)?;
+            done.check()?;
+        } else {
+            let sent = self.send(key.as_ref(), client, output).await;
+            output.end_progress();
+            self.print(&sent?, &survey, &report, output)?;
         }
-        let sent = self.send(key.as_ref(), client, output).await;
-        output.end_progress();
-        self.print(&sent?, &survey, output)?;
-        let has_all_files = !survey.directories
-            || directories::restore(open()?, false, &words, client, output).await?;
-        has_all_files.then_some(()).ok_or(CliError::Attention)
+        match report.files.is_some_and(|files| files.failed > 0) {
+            true => Err(CliError::Attention),
+            false => Ok(()),
+        }
+    }
+
+    /// Checks the cluster, and restores the database and the files.
+    async fn restore_app(
+        &self,
+        survey: &Survey,
+        attachments: &Attachments<'_>,
+        output: &mut Output,
+    ) -> Result<Report, CliError> {
+        let (receiver, mut report) = (Receiver::read(attachments.client).await?, Report::default());
+        if !self.force {
+            receiver.check_directories(survey)?;
+        }
+        if self.all && !self.force {
+            receiver.check_new(survey, attachments.client).await?;
+        }
+        if receiver.lacks_secret(survey) {
+            let what = "the content of secret files, which needs the old cluster's secret";
+            report.omitted.push(what.to_owned());
+        }
+        let overwrites = self.all || self.as_new;
+        if survey.database && overwrites {
+            let deletes = self.delete_newer || (self.all && self.force);
+            report.note_database(attachments.database(self.all, deletes).await?, output);
+        } else if survey.database {
+            // A merge fills an empty database, and does not fail for any other.
+            let restored = match &receiver.status.database {
+                Some(database) if database.tables == 0 => {
+                    let restored = attachments.database(true, false).await;
+                    restored.map_err(|error| error.to_string())
+                }
+                Some(_) => Err("its rows are not merged; --as-new restores them".to_owned()),
+                None => Err("this node has none".to_owned()),
+            };
+            match restored {
+                Ok(restored) => report.note_database(restored, output),
+                Err(cause) => report.omitted.push(format!("the database: {cause}")),
+            }
+        }
+        if survey.directories && receiver.directories.is_empty() {
+            (report.omitted).push("the files: this node has no directories".to_owned());
+        } else if survey.directories {
+            report.note_files(attachments.files(overwrites).await?, output);
+            if self.delete_newer {
+                output.remark("--delete-newer does not delete files in directories");
+            }
+        }
+        Ok(report)
     }
 
     /// Decrypts the file and uploads it.
@@ -151,10 +248,14 @@ impl Restore {
         &self,
         answer: &Response,
         survey: &Survey,
+        report: &Report,
         output: &mut Output,
     ) -> Result<(), CliError> {
         if self.format.json {
-            return output.document(&answer.body);
+            return report.print(
+                Summary::Json(serde_json::Value::Object(answer.json()?)),
+                output,
+            );
         }
         let Restored {
             writes,
@@ -166,10 +267,11 @@ impl Restore {
             left_out,
             ..
         } = answer.json()?;
-        output.text(&format!(
+        let text = format!(
             "{}: {writes} writes: {taken_in} restored, {known} already applied, {superseded} superseded by newer writes\n",
             Printable::plain(&self.file.to_string_lossy())
-        ))?;
+        );
+        report.print(Summary::Text(text), output)?;
         if deleted > 0 {
             output.remark(format!(
                 "{deleted} already applied writes belong to documents that were deleted since and remain deleted; --as-new restores them"
@@ -186,7 +288,7 @@ impl Restore {
                 Printable::plain(&survey.manifest.cluster)
             ));
         }
-        if taken_in == 0 && superseded == 0 && !survey.directories {
+        if taken_in == 0 && superseded == 0 && !survey.directories && report.database.is_none() {
             output.remark(
                 "nothing was changed; --as-new overwrites the current data with the backup",
             );

@@ -25,10 +25,11 @@ use super::super::CliError;
 use super::super::client::{Client, ClientError, Target};
 use super::super::output::Output;
 use super::ArchiveError;
+use super::attachments::Summary;
 use super::operation::attempts;
 use super::sides::{Now, Then, now_ms};
 use super::source::Source;
-use super::survey::moment;
+use super::survey::{Survey, moment};
 use basic_agent_api_types::access::{public_name, split_collection};
 
 /// The limits of a batch. The agent accepts 256 operations and 1.5 MiB, and a single document may
@@ -40,15 +41,13 @@ const TTL_MIN_MS: u64 = 1_000;
 
 /// What was done.
 #[derive(Debug, Default)]
-struct Done {
+pub(super) struct Done {
     written: u64,
     deleted: u64,
     same: u64,
     /// Documents created since the backup that were not deleted.
     kept: u64,
     refused: Vec<String>,
-    /// The database tables restored, if the backup has a database.
-    tables: Option<usize>,
     /// The shared files restored.
     files: usize,
 }
@@ -62,22 +61,18 @@ struct Rollback {
     done: Done,
 }
 
-/// Reads the file, then writes what differs. Directories and database rows are each sent from another reading.
-pub(super) async fn execute(
-    [source, files, again]: [Source; 3],
-    delete_newer: bool,
-    words: &Attribution,
-    client: &Client,
-    json: bool,
-    output: &mut Output,
-) -> Result<(), CliError> {
+/// The documents of a backup.
+pub(super) struct Unpacked {
+    scratch: Scratch,
+    directory: Directory,
+}
+
+/// Reads and verifies the whole file.
+pub(super) fn unpack(source: Source, output: &mut Output) -> Result<(Survey, Unpacked), CliError> {
     let directory = Directory::make()?;
-    let at = |source| ArchiveError::Scratch {
-        path: directory.0.clone(),
-        source,
-    };
+    let at = |source| directory.error(source);
     let mut scratch = Scratch::new(&directory.0).map_err(at)?;
-    let unpacked = source.survey(false, |piece, source| {
+    let survey = source.survey(false, |piece, source| {
         output.progress("unpacked", source.position(), Some(source.length()));
         match &piece.item {
             Item::Writes(writes) => scratch.take_in(writes).map_err(at),
@@ -85,32 +80,23 @@ pub(super) async fn execute(
         }
     });
     output.end_progress();
-    let survey = unpacked?;
-    let Manifest {
-        cluster,
-        node,
-        began_ms,
-        ..
-    } = survey.manifest;
-    let mut done = Done::default();
-    // First, so that no restored row refers to a file that is still missing.
-    let has_all_files = !survey.directories
-        || super::directories::restore(files, true, words, client, output).await?;
-    if survey.directories && delete_newer {
-        output.remark("--delete-newer does not delete files in directories");
-    }
-    if survey.database {
-        done.tables = Some(
-            super::rows::restore(again, delete_newer, words, client)
-                .await?
-                .tables
-                .len(),
-        );
-    }
+    Ok((survey?, Unpacked { scratch, directory }))
+}
+
+/// Writes what differs.
+pub(super) async fn execute(
+    Unpacked { scratch, directory }: &Unpacked,
+    manifest: &Manifest,
+    delete_newer: bool,
+    words: &Attribution,
+    client: &Client,
+    output: &mut Output,
+) -> Result<Done, CliError> {
+    let at = |source| directory.error(source);
     let begun = RollbackStage::Begun {
-        cluster,
-        node,
-        taken: moment(began_ms),
+        cluster: manifest.cluster.clone(),
+        node: manifest.node.clone(),
+        taken: moment(manifest.began_ms),
         delete_newer,
     };
     record(words, begun, client).await?;
@@ -119,20 +105,14 @@ pub(super) async fn execute(
         delete_newer,
         batch: Vec::new(),
         batch_bytes: 0,
-        done,
+        done: Done::default(),
     };
     let outcome = async {
-        rollback.collections(&scratch, &at, output).await?;
+        rollback.collections(scratch, &at, output).await?;
         let done = &mut rollback.done;
-        done.files = super::files::restore(
-            &scratch,
-            &at,
-            delete_newer,
-            words,
-            client,
-            &mut done.refused,
-        )
-        .await?;
+        done.files =
+            super::files::restore(scratch, &at, delete_newer, words, client, &mut done.refused)
+                .await?;
         Ok::<_, CliError>(())
     }
     .await;
@@ -156,9 +136,7 @@ pub(super) async fn execute(
             "cannot write the result of the restore to the audit log: {error}"
         ));
     }
-    outcome?;
-    rollback.done.print(json, output)?;
-    has_all_files.then_some(()).ok_or(CliError::Attention)
+    outcome.map(|()| rollback.done)
 }
 
 impl Rollback {
@@ -365,38 +343,34 @@ impl Done {
         }
     }
 
-    fn print(&self, json: bool, output: &mut Output) -> Result<(), CliError> {
+    pub(super) fn summary(&self, json: bool) -> Summary {
         let Self {
             written,
             deleted,
             same,
             kept,
             refused,
-            tables,
             files,
         } = self;
         if json {
             let mut body = json!({
                 "written": written, "deleted": deleted, "same": same, "kept": kept, "refused": refused,
             });
-            if let Some(tables) = tables {
-                body["tables"] = json!(tables);
-            }
             if *files > 0 {
                 body["files"] = json!(files);
             }
-            output.document(body.to_string().as_bytes())?;
-        } else {
-            if let Some(tables) = tables {
-                output.text(&format!("{tables} database tables restored\n"))?;
-            }
-            if *files > 0 {
-                output.text(&format!("{files} shared files restored\n"))?;
-            }
-            output.text(&format!(
-                "{written} documents rolled back, {deleted} newer deleted, {same} unchanged, {kept} newer kept\n"
-            ))?;
+            return Summary::Json(body);
         }
+        let files = (*files > 0).then(|| format!("{files} shared files restored\n"));
+        Summary::Text(format!(
+            "{}{written} documents rolled back, {deleted} newer deleted, {same} unchanged, {kept} newer kept\n",
+            files.unwrap_or_default()
+        ))
+    }
+
+    /// Fails if the agent rejected a document.
+    pub(super) fn check(&self) -> Result<(), CliError> {
+        let refused = &self.refused;
         match refused.first() {
             None => Ok(()),
             Some(first) => Err(ArchiveError::NotAll {
@@ -412,6 +386,11 @@ impl Done {
 struct Directory(PathBuf);
 
 impl Directory {
+    fn error(&self, source: ScratchError) -> ArchiveError {
+        let path = self.0.clone();
+        ArchiveError::Scratch { path, source }
+    }
+
     fn make() -> Result<Self, ArchiveError> {
         let mut random = [0; 8];
         getrandom::fill(&mut random).map_err(ArchiveError::Random)?;

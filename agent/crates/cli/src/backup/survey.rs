@@ -1,8 +1,10 @@
 //! Counts and prints the contents of a backup.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
+use basic_agent_api_types::restore::BackupNotes;
+use basic_agent_control::keys::data::DATA_KEYS;
 use basic_sync::backup::{Item, Manifest, Piece, Totals};
 use bytesize::ByteSize;
 use serde_json::json;
@@ -29,7 +31,10 @@ pub(super) struct Survey {
     pub(super) database: bool,
     /// It holds the files of replicated directories.
     pub(super) directories: bool,
-    collections: BTreeMap<String, u64>,
+    pub(super) notes: BackupNotes,
+    /// The ids of the cluster keys that decrypt its secret files.
+    pub(super) keys: BTreeSet<String>,
+    pub(super) collections: BTreeMap<String, u64>,
 }
 
 impl Survey {
@@ -46,6 +51,9 @@ impl Survey {
         self.frames += 1;
         self.database |= piece.frame.is_attachment();
         self.directories |= piece.frame.has_files();
+        if let Ok(Some(notes)) = piece.frame.notes() {
+            self.notes = serde_json::from_slice(&notes).unwrap_or_default();
+        }
         match &piece.item {
             Item::Manifest(manifest) => self.manifest = manifest.clone(),
             Item::End(totals) => self.totals = *totals,
@@ -53,6 +61,10 @@ impl Survey {
             Item::Writes(writes) => {
                 for delta in writes {
                     let name = delta.key.collection().as_str();
+                    if name == DATA_KEYS.name() && self.keys.len() < COLLECTIONS_MAX {
+                        let key = delta.key.name().split_once('/');
+                        self.keys.extend(key.map(|(_, key)| key.to_owned()));
+                    }
                     if let Some(count) = self.collections.get_mut(name) {
                         *count += 1;
                         continue;
@@ -106,9 +118,20 @@ impl Survey {
             "encrypted": self.encrypted,
             "database": self.database,
             "directories": self.directories,
+            "omitted": self.notes.omitted,
             "collections": self.collections,
         })
         .to_string()
+    }
+
+    /// Prints what the backup lacks.
+    pub(super) fn print_omitted(&self, output: &mut Output) {
+        for what in &self.notes.omitted {
+            output.remark(format_args!(
+                "not in the backup: {}",
+                Printable::plain(what)
+            ));
+        }
     }
 
     /// Prints how many writes each collection has.

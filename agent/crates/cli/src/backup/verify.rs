@@ -38,6 +38,7 @@ impl Verify {
             return output.document(survey.json(&name).as_bytes());
         }
         output.text(&format!("{}\n", survey.line(&name)))?;
+        survey.print_omitted(output);
         survey.print_collections(output)
     }
 }

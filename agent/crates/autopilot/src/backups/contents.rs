@@ -1,0 +1,83 @@
+//! Joins the parts of a backup into one stream.
+
+use std::io;
+use std::time::SystemTime;
+
+use basic_agent_api_types::millis;
+use basic_agent_api_types::restore::BackupNotes;
+use basic_directories::Archive;
+use basic_sync::backup::Backup;
+use tokio_util::bytes::Bytes;
+
+/// The omissions that a backup lists.
+const OMITTED_MAX: usize = 200;
+
+/// An unencrypted backup in progress: the database, the files, the notes, and then the documents.
+pub struct Contents {
+    documents: Backup,
+    database: Option<basic_sql::Backup>,
+    files: Option<Archive>,
+    notes: BackupNotes,
+    needs_notes: bool,
+}
+
+impl Contents {
+    /// A witness has neither the database nor the files, and its backup says so.
+    pub fn new(
+        documents: Backup,
+        database: Option<basic_sql::Backup>,
+        files: Option<Archive>,
+        is_witness: bool,
+    ) -> Self {
+        let mut notes = BackupNotes::default();
+        let witness = "the app's database and files, which a witness does not have";
+        notes.omitted.extend(is_witness.then(|| witness.to_owned()));
+        Self {
+            needs_notes: is_witness || database.is_some() || files.is_some(),
+            documents,
+            database,
+            files,
+            notes,
+        }
+    }
+
+    /// The next bytes, or `None` after the end. Blocks.
+    ///
+    /// # Errors
+    /// A part cannot be read. The bytes so far are not a complete backup.
+    pub fn next_bytes(&mut self) -> io::Result<Option<Bytes>> {
+        if let Some(database) = &mut self.database
+            && let Some(bytes) = self.documents.attach(database)?
+        {
+            return Ok(Some(bytes));
+        }
+        let omitted = &mut self.notes.omitted;
+        omitted.extend(self.database.take().into_iter().flat_map(|it| it.omitted));
+        if let Some(files) = &mut self.files
+            && let Some(bytes) = self.documents.attach_files(files)?
+        {
+            return Ok(Some(bytes));
+        }
+        if let Some(files) = self.files.take() {
+            omitted.extend(files.omitted);
+            self.notes.directories = files.directories;
+        }
+        if std::mem::take(&mut self.needs_notes) {
+            let more = omitted.split_off(omitted.len().min(OMITTED_MAX)).len();
+            omitted.extend((more > 0).then(|| format!("{more} more items")));
+            let notes = serde_json::to_vec(&self.notes)?;
+            (self.documents.attach_notes(&notes)).map_err(io::Error::other)?;
+        }
+        (self.documents.next_bytes(millis(SystemTime::now()))).map_err(io::Error::other)
+    }
+
+    /// The number of document writes so far.
+    pub fn writes(&self) -> u64 {
+        self.documents.totals().writes
+    }
+
+    /// What the backup lacks, once it has been read to its end.
+    pub fn omitted(&self) -> &[String] {
+        &self.notes.omitted
+    }
+}

@@ -1,0 +1,148 @@
+//! Sends the database and the files of a backup to the agent.
+
+use std::path::Path;
+
+use basic_agent_api_types::{Attribution, BACKUP_TYPE};
+use basic_agent_config::Printable;
+use basic_directories::FilesRestored;
+use basic_sync::backup::{BackupError, BackupKey, Frame};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::ArchiveError;
+use super::source::Source;
+use crate::CliError;
+use crate::client::{Client, Target};
+use crate::database::TIMEOUT;
+use crate::output::Output;
+
+/// A verified backup, and the agent that receives it.
+pub(super) struct Attachments<'a> {
+    pub(super) file: &'a Path,
+    pub(super) key: Option<&'a BackupKey>,
+    pub(super) words: &'a Attribution,
+    pub(super) client: &'a Client,
+}
+
+/// What a restore did apart from the documents.
+#[derive(Debug, Default)]
+pub(super) struct Report {
+    pub(super) database: Option<basic_sql::Restored>,
+    pub(super) files: Option<FilesRestored>,
+    /// What was not restored, in words.
+    pub(super) omitted: Vec<String>,
+}
+
+/// What a restore did to the documents.
+pub(super) enum Summary {
+    /// An object.
+    Json(Value),
+    Text(String),
+}
+
+impl Attachments<'_> {
+    pub(super) async fn database(
+        &self,
+        all: bool,
+        delete_newer: bool,
+    ) -> Result<basic_sql::Restored, CliError> {
+        let target = Target::new("/v1/database/restore")
+            .parameter("delete_newer", &delete_newer.to_string())
+            .optional("all", all.then_some("true"));
+        self.upload(target, Frame::attachment).await
+    }
+
+    pub(super) async fn files(&self, overwrite: bool) -> Result<FilesRestored, CliError> {
+        let target = Target::new("/v1/directories/restore");
+        let target = target.parameter("overwrite", &overwrite.to_string());
+        self.upload(target, Frame::files).await
+    }
+
+    async fn upload<T: DeserializeOwned>(
+        &self,
+        target: Target,
+        chunk_of: fn(&Frame) -> Result<Option<Vec<u8>>, BackupError>,
+    ) -> Result<T, CliError> {
+        let (client, mut source) = (self.client, Source::open(self.file, self.key)?);
+        let target = target
+            .optional("by", self.words.by.as_deref())
+            .optional("why", self.words.why.as_deref());
+        let (chunks, body) = mpsc::channel(2);
+        let send = async move {
+            while let Some(piece) = source.next_piece()? {
+                // If the connection ends, the response says why.
+                if let Some(chunk) = chunk_of(&piece.frame).map_err(ArchiveError::Stream)?
+                    && chunks.send(chunk.into()).await.is_err()
+                {
+                    break;
+                }
+            }
+            Ok::<_, CliError>(())
+        };
+        let upload = async {
+            let response = timeout(TIMEOUT, client.upload(target, BACKUP_TYPE, body)).await;
+            Ok(response.map_err(|_| client.gave_up(TIMEOUT))??.json()?)
+        };
+        Ok(tokio::try_join!(send, upload)?.1)
+    }
+}
+
+impl Report {
+    /// Notes the result, and prints at once where the old database is, in case a later step fails.
+    pub(super) fn note_database(&mut self, mut restored: basic_sql::Restored, output: &mut Output) {
+        restored.saved.iter().for_each(|path| saved(path, output));
+        self.omitted.append(&mut restored.omitted);
+        self.database = Some(restored);
+    }
+
+    pub(super) fn note_files(&mut self, files: FilesRestored, output: &mut Output) {
+        output.remark(format!(
+            "directories: {} files restored, {} unchanged, {} changed or deleted since and left so, {} failed",
+            files.restored, files.unchanged, files.superseded, files.failed
+        ));
+        for failure in &files.failures {
+            output.remark(Printable::plain(failure));
+        }
+        files.saved.iter().for_each(|path| saved(path, output));
+        self.files = Some(files);
+    }
+
+    /// Prints it together with the result for the documents.
+    pub(super) fn print(&self, documents: Summary, output: &mut Output) -> Result<(), CliError> {
+        match documents {
+            Summary::Json(mut body) => {
+                if let Some(database) = &self.database {
+                    body["tables"] = json!(database.tables.len());
+                    body["saved"] = json!(database.saved);
+                }
+                if let Some(files) = &self.files {
+                    body["directories"] = json!(files);
+                }
+                if !self.omitted.is_empty() {
+                    body["omitted"] = json!(self.omitted);
+                }
+                output.document(body.to_string().as_bytes())
+            }
+            Summary::Text(text) => {
+                if let Some(database) = &self.database {
+                    let tables = database.tables.len();
+                    output.text(&format!("{tables} database tables restored\n"))?;
+                }
+                output.text(&text)?;
+                for what in &self.omitted {
+                    output.remark(format_args!("not restored: {}", Printable::plain(what)));
+                }
+                Ok(())
+            }
+        }
+    }
+}
+
+fn saved(path: &Path, output: &mut Output) {
+    output.remark(format_args!(
+        "the replaced database was saved to {}",
+        Printable::plain(&path.to_string_lossy())
+    ));
+}
