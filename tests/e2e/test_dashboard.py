@@ -72,6 +72,7 @@ def test_the_bundle_is_small_cached_and_self_contained(agents, ui):
         "": "1 active",
         "database": "No database is configured",
         "sinks": "No sinks are configured",
+        "backups": "No scheduled backups",
         "nodes?id=n9": "not a member",
         "data": "No documents",
         "config": "No shared files",

@@ -1,5 +1,7 @@
 """The dashboard's views of the writer, its jobs and the backups."""
 
+import re
+
 from playwright.sync_api import expect
 
 from support import wait
@@ -8,9 +10,12 @@ from test_dashboard import browser, ui  # noqa: F401
 
 def test_the_writer_its_jobs_and_another_nodes_backups(agents, ui):  # noqa: F811
     node, standby, _ = agents
+    backups = agents.directory / "backups"
+    backups.mkdir()
     agents.configure("app", run_on="writer")
     agents.configure("jobs.report", command=["sh", "-c", "exit 7"], schedule="0 0 29 2 *")
     agents.configure("jobs.queue", command=["sleep", "3600"])
+    standby.settings["backup"] = {"dir": str(backups), "interval": "1s", "keep": 2}
     node.start()
     wait(lambda: node.get("/v1/writer").json()["is_writer"])
     standby.start()
@@ -30,6 +35,17 @@ def test_the_writer_its_jobs_and_another_nodes_backups(agents, ui):  # noqa: F81
     expect(ui.stat("Nodes serving")).to_have_text("1 / 2")
     expect(ui.degraded()).to_have_text(["Jobs"])
     ui.inspect("writer")
+
+    ui.link("Backups").click()
+    expect(ui.card("Schedules")).to_contain_text(
+        re.compile(f"n2succeeded{re.escape(str(backups))}")
+    )
+    expect(ui.card("Backups kept")).to_contain_text(re.compile(r"n2-\w+\.backup.*Nothing"))
+    backups.rename(agents.directory / "moved")
+    backups.write_text("not a directory")
+    expect(ui.card("Schedules").locator(".badge")).to_have_text("failed")
+    expect(ui.degraded()).to_contain_text(["Failing schedules"])
+    ui.inspect("backups")
 
     standby.kill()
     ui.link("Overview").click()

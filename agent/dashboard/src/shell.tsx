@@ -1,5 +1,6 @@
 // Navigation, connection state and the current view.
 import {
+  Archive,
   Bell,
   Braces,
   Cable,
@@ -34,6 +35,7 @@ import { Failure, Loaded } from "./ui/states";
 import { Toast } from "./ui/toast";
 import { Activity } from "./views/activity";
 import { AlertCount, Alerts, useOpenAlerts } from "./views/alerts";
+import { Backups } from "./views/backups";
 import { Charts } from "./views/charts";
 import { Configuration } from "./views/config/list";
 import { Data } from "./views/data";
@@ -65,6 +67,7 @@ const VIEWS: View[] = [
   { id: "database", title: "Database", icon: Database, OfCluster: DatabaseView },
   { id: "directories", title: "Directories", icon: FolderSync, OfCluster: Directories },
   { id: "sinks", title: "Sinks", icon: Send, OfCluster: Sinks },
+  { id: "backups", title: "Backups", icon: Archive, OfCluster: Backups },
   { id: "charts", title: "Charts", icon: ChartLine, OfCluster: Charts, section: "Monitoring" },
   { id: "alerts", title: "Alerts", icon: Bell, OfCluster: Alerts },
   { id: "logs", title: "Logs", icon: ScrollText, OfCluster: Logs },
