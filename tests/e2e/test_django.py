@@ -11,6 +11,32 @@ FURTHER_MODELS = """
 class Comment(models.Model):
     note = models.ForeignKey(Note, models.CASCADE)
 """
+FINAL_MODELS = """
+from django.db import models
+class Memo(models.Model):
+    body = models.CharField(max_length=50)
+class Comment(models.Model):
+    note = models.ForeignKey(Memo, models.CASCADE)
+"""
+FINAL_MIGRATION = """
+from django.db import migrations, models
+class Migration(migrations.Migration):
+    dependencies = [("notes", "{previous}")]
+    operations = [
+        migrations.RemoveField("note", "stars"),
+        migrations.RenameField("note", "text", "body"),
+        migrations.AlterField("note", "body", models.CharField(max_length=50)),
+        migrations.RenameModel("note", "memo"),
+    ]
+"""
+
+
+def rework(project, node):
+    """Drops, renames and converts, which makemigrations would ask about."""
+    previous = max((project.path / "notes/migrations").glob("0*.py"))
+    previous.with_name("0003_rework.py").write_text(FINAL_MIGRATION.format(previous=previous.stem))
+    (project.path / "notes/models.py").write_text(FINAL_MODELS)
+    project.manage(node, "migrate")
 
 
 @pytest.mark.engines(*SERVERS)
@@ -38,7 +64,9 @@ def test_django(cluster):
     writer.db.sql("INSERT INTO notes_comment (note_id) SELECT id FROM notes_note")
     joined = "SELECT text, stars FROM notes_note n JOIN notes_comment c ON c.note_id = n.id"
     cluster.wait_rows(joined, [("first", 3)])
-    project.manage(others[0], "migrate", "--check")
+    rework(project, others[1])
+    cluster.wait_rows("SELECT body FROM notes_memo", [("first",)])
+    wait(project.manage, writer, "migrate", "--check")
     cluster.wait_ready()
 
     writer.kill()

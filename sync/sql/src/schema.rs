@@ -134,6 +134,9 @@ pub(crate) struct Column {
     /// PostgreSQL: the schema and name of its sequence.
     pub(crate) sequence: Option<(String, String)>,
     pub(crate) labels: Option<EnumType>,
+    /// The sequence does not belong to the column, and so would outlive it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_unowned_sequence: bool,
     /// The sequence's own increment, on which an application that allocates blocks of ids relies.
     pub(crate) increment: Option<i64>,
     /// The sequence's other options, unless they are the defaults.

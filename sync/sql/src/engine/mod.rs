@@ -179,6 +179,10 @@ pub(crate) trait Engine: Send {
             end: vec!["RELEASE ddl".to_owned()],
         }
     }
+    /// Removes what a dropped table has left behind.
+    fn after_drop(&self, _table: &Table) -> Vec<String> {
+        Vec::new()
+    }
     /// Keeps the application from writing to a table until the transaction ends, where that needs a statement.
     fn lock_table(&mut self, _table: &Table) -> Result<()> {
         Ok(())

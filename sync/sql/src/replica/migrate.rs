@@ -484,6 +484,7 @@ impl Replica {
         self.drop_dependents(&table.name)?;
         let mut statements = self.db.detach(table)?;
         statements.push(format!("DROP TABLE {}", self.dialect.table(table)));
+        statements.extend(self.db.after_drop(table));
         self.ddl(&statements)
     }
 

@@ -7,7 +7,7 @@ use super::{Replica, now_micros};
 use crate::engine::Mode;
 use crate::error::{Code, Error, Result};
 use crate::history::Change;
-use crate::schema::{Entry, Epoch, Local, Table, table_id};
+use crate::schema::{Entry, Epoch, Local, PREFIX, Table, table_id};
 
 /// A local change to one table.
 struct Update {
@@ -129,7 +129,17 @@ impl Replica {
             return self.ddl(&self.trigger_statements(local));
         };
         if local.is_captured() && before.key == local.table.key {
-            return self.ddl(&self.db.complete_capture(local));
+            // A tool that copies a table may have copied its triggers onto those of the copy.
+            let own = local.table.trigger("");
+            let stale = local
+                .triggers
+                .iter()
+                .map(|trigger| &trigger.name)
+                .filter(|name| name.starts_with(PREFIX) && !name.starts_with(&own));
+            let drops = stale.map(|name| self.dialect.drop_trigger(&local.table, name));
+            return self.ddl(&Vec::from_iter(
+                drops.chain(self.db.complete_capture(local)),
+            ));
         }
         if self.follows_migrations() {
             // The copy of a table misses the rows that were applied to the original meanwhile. SQLite locks both.

@@ -253,7 +253,7 @@ impl Server {
         let mut lines: Vec<_> = text
             .lines()
             .filter(|line| !is_own(line))
-            .map(|line| line.replace(name, ""))
+            .map(|line| line.trim_end_matches(';').replace(name, ""))
             .collect();
         lines.sort();
         lines.dedup();

@@ -22,6 +22,7 @@ const POSTGRES: &str = "
     CREATE FUNCTION code() RETURNS TEXT LANGUAGE sql IMMUTABLE AS $$ SELECT 'it''s 100%' $$;
     CREATE TABLE film (id AUTO, title TEXT COLLATE plain NOT NULL, rating rating DEFAULT 'G', made year, code extra.citext DEFAULT code());
     CREATE TABLE film_text (id BIGINT PRIMARY KEY, title TEXT);
+    CREATE SEQUENCE people; CREATE TABLE actor (id INT PRIMARY KEY DEFAULT nextval('people'));
     CREATE FUNCTION ins_film() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO film_text VALUES (NEW.id, NEW.title || '12'); RETURN NULL; END $$;
     CREATE TRIGGER ins_film AFTER INSERT ON film FOR EACH ROW EXECUTE FUNCTION ins_film();
     CREATE FUNCTION rewards(rating) RETURNS SETOF film LANGUAGE sql SECURITY DEFINER AS 'SELECT * FROM film WHERE rating = $1';
@@ -48,6 +49,7 @@ pub(super) fn a_film_catalogue_gives_equal_dumps(server: &Server) {
     let changes: &[&str] = server.pick(
         &["DROP TRIGGER z_first; CREATE TRIGGER z_first BEFORE INSERT ON film FOR EACH ROW SET NEW.title = 'z'", "DROP FUNCTION price", "DROP VIEW film_list; ALTER VIEW z_list AS SELECT id FROM film"],
         &[
+            "DROP TABLE actor; DROP SEQUENCE people",
             "ALTER DOMAIN year DROP CONSTRAINT modern; UPDATE film SET made = 5",
             "DROP VIEW z_list CASCADE; CREATE VIEW z_list AS SELECT title FROM film_text; CREATE VIEW film_list AS SELECT title FROM z_list",
             "ALTER TABLE film ALTER code DROP DEFAULT; DROP FUNCTION code; ALTER TABLE film ALTER title TYPE VARCHAR(9)",

@@ -78,12 +78,16 @@ CROSS JOIN LATERAL (
       'computed', attgenerated <> '',
       'auto', sequence.name IS NOT NULL,
       'sequence', sequence.name,
+      'has_unowned_sequence', sequence.oid IS NOT NULL AND NOT EXISTS (
+        SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = sequence.oid
+          AND refobjid = c.oid AND refobjsubid = attnum AND deptype IN ('a', 'i')),
       'increment', (SELECT seqincrement FROM pg_sequence WHERE seqrelid = sequence.oid AND seqincrement NOT IN (1, $1::int8)),
       'sequence_options', (
         SELECT json_build_object(
           'bytes', typlen, 'min', seqmin, 'max', seqmax, 'start', seqstart, 'cache', seqcache, 'cycle', seqcycle)
         FROM pg_sequence JOIN pg_type ON pg_type.oid = seqtypid WHERE seqrelid = sequence.oid
-          AND (seqmin, seqmax, seqstart, seqcache, seqcycle) <> (1, ~(-1::int8 << (8 * typlen - 1)), 1, 1, false)),
+          AND (seqmin, seqmax, seqstart, seqcache, seqcycle, typlen) <> (1, ~(-1::int8 << (8 * typlen - 1)), 1, 1, false,
+            CASE WHEN t.typname IN ('int2', 'int4') THEN t.typlen ELSE 8 END)),
       'labels', CASE WHEN e.typtype = 'e' THEN json_build_array(
         (SELECT nspname FROM pg_namespace WHERE oid = e.typnamespace), e.typname,
         ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = e.oid ORDER BY enumsortorder)) END

@@ -131,6 +131,15 @@ pub(super) fn define_enum(kind: &EnumType) -> String {
     format!("DO {}", literal(&block))
 }
 
+/// Drops the sequence of a dropped column, unless another uses it. Left behind, it would count as new.
+pub(super) fn drop_unowned_sequence(column: &Column) -> Option<String> {
+    let name = sequence(column).filter(|_| column.has_unowned_sequence)?;
+    let block = format!(
+        "BEGIN DROP SEQUENCE IF EXISTS {name}; EXCEPTION WHEN dependent_objects_still_exist THEN NULL; END"
+    );
+    Some(format!("DO {}", literal(&block)))
+}
+
 pub(super) fn reshape(from: &Table, to: &Table, edits: &Edits<'_>) -> Option<Vec<String>> {
     // Columns can only be appended.
     let kept = from
@@ -163,6 +172,7 @@ pub(super) fn reshape(from: &Table, to: &Table, edits: &Edits<'_>) -> Option<Vec
             "ALTER TABLE {table} DROP COLUMN {}",
             SQL.quote(&column.name)
         ));
+        statements.extend(drop_unowned_sequence(column));
     }
     for old in &edits.redefined {
         let (new, name) = (to.column(&old.name)?, SQL.quote(&old.name));
@@ -405,10 +415,11 @@ fn set_default(table: &Table, column: &Column, owner: &str) -> String {
         "bigint"
     };
     let create = sequence(column).map(|sequence| {
-        format!(
-            "CREATE SEQUENCE IF NOT EXISTS {sequence} AS {width}; ALTER SEQUENCE {sequence} OWNER TO {owner}; \
-            ALTER SEQUENCE {sequence} OWNED BY {table}.{name}; "
-        )
+        let create = format!("CREATE SEQUENCE IF NOT EXISTS {sequence} AS {width}; ");
+        match column.has_unowned_sequence {
+            true => format!("{create}ALTER SEQUENCE {sequence} OWNER TO {owner}; "),
+            false => format!("{create}ALTER SEQUENCE {sequence} OWNER TO {owner}; ALTER SEQUENCE {sequence} OWNED BY {table}.{name}; "),
+        }
     });
     format!(
         "{}ALTER TABLE {table} ALTER {name} SET DEFAULT {default}",

@@ -285,6 +285,14 @@ impl Engine for Postgres {
             .collect()
     }
 
+    fn after_drop(&self, table: &Table) -> Vec<String> {
+        table
+            .columns
+            .iter()
+            .filter_map(ddl::drop_unowned_sequence)
+            .collect()
+    }
+
     fn lock_table(&mut self, table: &Table) -> Result<()> {
         self.batch(&format!("LOCK TABLE {}", SQL.table(table)))
     }
