@@ -186,9 +186,9 @@ impl Primary {
         }
     }
 
-    /// Whether this node's data is marked as part of a cluster, even of another one.
+    /// Whether this node's data has been marked as part of a cluster since the agent started, even of another one.
     pub fn has_joined(&self) -> bool {
-        self.view().local.member.is_some()
+        self.view().was_member
     }
 
     /// Waits until it differs from `permitted` whether an app that writes the SQLite files may run here.
@@ -240,6 +240,7 @@ impl Primary {
         self.0.view.send_modify(|view| {
             let proposal = view.election.proposal().cloned();
             result = Some(change(view));
+            view.was_member |= view.local.member.is_some();
             view.settle(Instant::now());
             publish(&self.0.status, view.own.clone());
             publish(&self.0.access, view.access());

@@ -173,6 +173,8 @@ pub(crate) struct View {
     pub(crate) term: Option<Version>,
     pub(crate) term_began: Instant,
     pub(crate) local: Local,
+    /// `local` has had a membership. It is erased when another cluster turns up.
+    pub(crate) was_member: bool,
     pub(crate) own: Status,
     pub(crate) peers: BTreeMap<String, Status>,
     /// `None` until the relay has tried to listen.
@@ -231,6 +233,7 @@ impl View {
             term: None,
             term_began: now,
             local: Local::default(),
+            was_member: false,
             own: Status::default(),
             peers: BTreeMap::new(),
             listening: None,

@@ -264,11 +264,11 @@ impl Backups {
             .filter(|name| **name != newest && is_superseded(name));
         let mut names = vec![newest.clone()];
         names.extend(older.cloned());
-        for expired in names.split_off(names.len().min(self.config.keep.into())) {
-            fs::remove_file(self.directory.join(expired))?;
-        }
         series.omitted.retain(|name, _| files.contains(name));
         series.omitted.insert(newest, omitted);
+        for expired in expire(&mut names, self.config.keep.into(), &series.omitted) {
+            fs::remove_file(self.directory.join(expired))?;
+        }
         (series.position, series.names) = (position, names);
         series.marked = Some(self.directory.clone());
         replace(&self.series, &serde_json::to_vec(&series)?)
@@ -340,6 +340,24 @@ impl Backups {
     }
 }
 
+/// Takes the backups beyond `keep` out of `names`, except the newest that omits less than all that stay.
+fn expire(
+    names: &mut Vec<String>,
+    keep: usize,
+    omitted: &BTreeMap<String, Vec<String>>,
+) -> Vec<String> {
+    let mut expired = names.split_off(names.len().min(keep));
+    let gaps = |name: &String| omitted.get(name).map(Vec::len);
+    let fewest = names.iter().filter_map(gaps).min();
+    if let Some(at) = expired
+        .iter()
+        .position(|name| gaps(name).is_some() && gaps(name) < fewest)
+    {
+        names.push(expired.remove(at));
+    }
+    expired
+}
+
 impl Monitored for Backups {
     fn findings(&self) -> Vec<Finding> {
         let status = self.status.borrow();
@@ -356,7 +374,24 @@ impl Monitored for Backups {
             .evidence(format!("{} earlier backups remain", status.files.len()))
             .next("free up space or correct [backup]; the agent retries automatically")
         });
-        failed.collect()
+        let history = self.history.borrow();
+        let mut omissions = status
+            .files
+            .iter()
+            .filter_map(|file| history.omitted.get(&file.name));
+        let newest = omissions
+            .next()
+            .filter(|newest| omissions.any(|older| older.len() < newest.len()));
+        let incomplete = newest.map(|omitted| {
+            Finding::warning(
+                Code::BackupFailed,
+                "the newest backup omits more than an earlier one",
+            )
+            .about(&self.about.node)
+            .cause(omitted.join("; "))
+            .next("remove the cause; until then the agent keeps the earlier backup")
+        });
+        failed.chain(incomplete).collect()
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
@@ -371,5 +406,24 @@ impl Monitored for Backups {
             "Whether the latest scheduled backup failed.",
             self.status.borrow().error.is_some(),
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn incomplete_backups_do_not_expire_the_last_complete_one() {
+        let mut names: Vec<_> = ["e", "d", "c", "b", "a"].map(String::from).into();
+        let gaps = |name: &String| {
+            (
+                name.clone(),
+                vec![String::new(); usize::from(name.as_str() > "b")],
+            )
+        };
+        let omitted = names.iter().map(gaps).collect();
+        assert_eq!(expire(&mut names, 2, &omitted), ["c", "a"]);
+        assert_eq!(names, ["e", "d", "b"]);
     }
 }

@@ -94,6 +94,7 @@ async fn adopt_if_new(
     };
     if has_joined || mark.exists() {
         warn!("[database] auto_adopt does not replace a database that has been part of a cluster");
+        set(mark);
         return Ok(());
     }
     info!("saving this node's data and copying the cluster's, because of [database] auto_adopt");

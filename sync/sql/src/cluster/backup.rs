@@ -25,7 +25,7 @@ use super::view::{State, View};
 use super::wire::Request;
 use super::{Database, blocking};
 use crate::dump::{self, listed};
-use crate::engine::{self, Dialect};
+use crate::engine::{self, Dialect, Select as _};
 use crate::error::{Code, Error, Result};
 use crate::replica::{Delta, Inventory, Outcome};
 use crate::vector::Vector;
@@ -200,15 +200,25 @@ impl Database {
         let mut restored = match load.await? {
             Some(Ok(loaded)) => {
                 self.await_ready().await;
-                if supplement.as_ref().is_some_and(|it| it.needs_rows) {
-                    self.change(|replica| replica.restore(parts.rows, true))
-                        .await?;
+                let mut restored = Restored::from(loaded);
+                if supplement.as_ref().is_some_and(|it| it.needs_rows)
+                    && let Err(error) = self
+                        .change(|replica| replica.restore(parts.rows, true))
+                        .await
+                {
+                    restored
+                        .omitted
+                        .push(format!("FLOAT values beyond six digits: {error}"));
                 }
-                Restored::from(loaded)
+                restored
             }
             Some(Err(error)) if is_all => return Err(error),
             unloaded => {
-                let rows = self.change(move |replica| replica.restore(parts.rows, mode.deletes()));
+                let rows = self.change(move |replica| {
+                    let saved = if force { replica.save_all()? } else { None };
+                    let outcome = replica.restore(parts.rows, mode.deletes())?;
+                    Ok(Outcome { saved, ..outcome })
+                });
                 let (mut restored, rest) = (Restored::from(rows.await?), beyond_rows(inventory));
                 let lacks_some = |it: &Inventory| !it.tables.is_empty() || !it.objects.is_empty();
                 restored.omitted.extend(match unloaded {
@@ -311,8 +321,11 @@ impl Database {
         if self.0.config.url.dialect != Dialect::Mysql {
             return Ok(Vec::new());
         }
-        let rows = (self.read(|db, _| db.query(dump::FLOAT_COLUMNS, &[]))).await?;
-        Ok((rows.iter().map(|row| (row[0].text(), row[1].text()))).collect())
+        let rows = (self.read(|db, _| db.select(dump::FLOAT_COLUMNS, &[]))).await?;
+        Ok(rows
+            .iter()
+            .map(|[table, column]| (table.text(), column.text()))
+            .collect())
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::delta::Header;
+use super::objects::Pass;
 use super::{Delta, Lineage, Merge, Outcome, Replica, grouped, now_micros};
 use crate::engine::Mode;
 use crate::error::{Code, Error, Result};
@@ -61,6 +63,7 @@ impl Replica {
             })?;
         }
         let saved = self.save_tables(&tables, true)?;
+        self.drop_superseded(&delta.header)?;
         self.install()?;
         self.transaction(Mode::Apply, |this| {
             for table in tables
@@ -80,6 +83,32 @@ impl Replica {
         self.origin += 1;
         self.merge_delta(&mut delta.rewind()?, Merge::Converge)?;
         Ok(Outcome { tables, saved })
+    }
+
+    /// A restore or `adopt --as-source` has replaced the lineage. The empty tables and the objects that
+    /// only the old one had would otherwise return from here.
+    fn drop_superseded(&mut self, header: &Header) -> Result<()> {
+        let lineages = self.head.lineage.zip(header.head.lineage);
+        if header.is_foreign || lineages.is_none_or(|(own, theirs)| own.priority >= theirs.priority)
+        {
+            return Ok(());
+        }
+        let labels = self.schema.entries.keys();
+        let labels =
+            labels.filter(|label| !header.schema.contains_key(*label) && !self.excludes(label));
+        let tables: Vec<_> = labels
+            .filter_map(|label| self.catalog.table(label))
+            .cloned()
+            .collect();
+        self.transaction(Mode::Apply, |this| {
+            this.drop_objects_except(&header.objects)?;
+            for table in &tables {
+                if !this.has_rows(table)? {
+                    this.drop_table(table)?;
+                }
+            }
+            this.follow_objects(Pass::BeforeTables)
+        })
     }
 
     /// Fails where [`Replica::join`] would need `adopt`.

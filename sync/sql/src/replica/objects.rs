@@ -104,6 +104,25 @@ impl Replica {
         saved.keep_for_a_while().map(drop)
     }
 
+    /// Saves and drops the objects that `kept` does not know.
+    pub(super) fn drop_objects_except(&mut self, kept: &Registers) -> Result<()> {
+        let others = self
+            .registers()
+            .filter(|(label, _)| !kept.contains_key(*label));
+        let dropped = |(label, own): (&String, &Register)| {
+            (
+                label.clone(),
+                Register {
+                    version: own.version + 1,
+                    wanted: None,
+                    ..own.clone()
+                },
+            )
+        };
+        self.receive_objects(&others.map(dropped).collect())?;
+        self.follow_objects(Pass::BeforeTables)
+    }
+
     /// Marks the objects that a change to their tables has altered, so that they are created again.
     pub(super) fn restore_objects(&mut self) {
         for label in self.changed_objects() {

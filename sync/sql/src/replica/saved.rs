@@ -123,6 +123,12 @@ impl Replica {
         file.keep()
     }
 
+    pub(crate) fn save_all(&mut self) -> Result<Option<PathBuf>> {
+        self.read_catalog()?;
+        let labels: Vec<_> = self.catalog.replicable().map(Table::label).collect();
+        self.save_tables(&labels, true)
+    }
+
     /// Saves the rows that the shadow has for a table which a migration changes or has changed.
     pub(super) fn save_records(&mut self, table: &Table) -> Result<()> {
         let mut file = SavedFile::new(&self.config)?;

@@ -49,6 +49,21 @@ pub(super) fn only_equal_rows_join_without_adopt(server: &Server) {
     converge(&mut [first, equal, other]);
 }
 
+pub(super) fn a_new_source_removes_what_only_the_old_lineage_had(server: &Server) {
+    let [_, mut old, _] = server.cluster(&format!(
+        "{BLOG}; CREATE TABLE later (id AUTO, n INT); CREATE VIEW v AS SELECT n FROM later"
+    ));
+    let mut source = server.node(BLOG);
+    source.replica.found(1).unwrap();
+    old.replica
+        .join(source.delta(&Vector::default()), false)
+        .unwrap();
+    let mut nodes = [source, old];
+    converge(&mut nodes);
+    let catalog = &nodes[0].replica.catalog;
+    assert_eq!((catalog.tables.len(), catalog.objects.len()), (2, 0));
+}
+
 pub(super) fn drift_pauses_and_is_repaired(server: &Server) {
     let mut nodes = server.cluster(BLOG);
     for sql in [

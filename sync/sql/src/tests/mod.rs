@@ -49,6 +49,7 @@ scenarios! {
     definitions::an_identity_outside_the_key_is_updated: postgres;
     definitions::create_statements_keep_their_wording: sqlite;
     lifecycle::only_equal_rows_join_without_adopt: mysql, postgres, sqlite;
+    lifecycle::a_new_source_removes_what_only_the_old_lineage_had: mysql, postgres, sqlite;
     lifecycle::drift_pauses_and_is_repaired: mysql, postgres, sqlite;
     lifecycle::a_backup_restores_as_new_writes: mysql, postgres, sqlite;
     lifecycle::collected_tombstones_block_an_outdated_replica: mysql, postgres, sqlite;

@@ -54,7 +54,7 @@ impl Receiver {
         match survey.notes.directories.iter().find(is_missing) {
             Some(name) => Err(Unfit {
                 cause: format!("the backup has the directory {name:?}, and this node does not"),
-                next: "add it to [app] directories, or skip it with --force",
+                next: "add it to [app] directories, or skip it with --force; with --all, that also replaces any data that the cluster has",
             }),
             None => Ok(()),
         }
@@ -83,7 +83,7 @@ impl Receiver {
                 cause:
                     "the backup has secret files, and this cluster's secret does not decrypt them"
                         .to_owned(),
-                next: "start the node with an empty data directory and the old cluster's secret, or go on without those files with --force",
+                next: "start the node with an empty data directory and the old cluster's secret, or go on without those files with --force, which also replaces any rows that the cluster has",
             }))
         } else {
             Ok(())
