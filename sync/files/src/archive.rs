@@ -190,7 +190,7 @@ impl Restore<'_> {
     fn section(
         &mut self,
         archive: &mut impl Read,
-        put: fn(&mut Self, &Tree, &[u8], Entry, Option<Staged>) -> io::Result<()>,
+        put: impl Fn(&mut Self, &Tree, &[u8], Entry, Option<Staged>) -> io::Result<()>,
     ) -> io::Result<()> {
         let trees = &self.directories.0.trees;
         while let Some(Item {

@@ -89,7 +89,7 @@ fn complete(sources: &mut Sources, output: &mut Output) {
                 agents.push(agent);
             }
             None => {
-                sources.file = Some(service::CONFIG.into()).filter(|file: &PathBuf| file.is_file())
+                sources.file = Some(service::CONFIG.into()).filter(|file: &PathBuf| file.is_file());
             }
         }
     }

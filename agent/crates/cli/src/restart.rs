@@ -72,7 +72,7 @@ impl Restart {
             }
             match response?.json::<AppProcess>()? {
                 app if is_stopped(&app) => {
-                    output.remark(format!("{name} is a standby, and has no app to restart"))
+                    output.remark(format!("{name} is a standby, and has no app to restart"));
                 }
                 app => restarted.nodes.push(app),
             }

@@ -40,7 +40,7 @@ pub fn task(
                 }
             }
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 }
 

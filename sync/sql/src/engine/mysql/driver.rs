@@ -80,7 +80,7 @@ impl Mysql {
 fn grants(url: &DatabaseUrl, host: &str) -> Vec<String> {
     let account = format!("{}@{}", SQL.quote(&url.user), SQL.quote(host));
     let privileges = "SELECT, INSERT, UPDATE, DELETE, CREATE, ALTER, DROP, INDEX, REFERENCES, TRIGGER, \
-        LOCK TABLES, CREATE VIEW, SHOW VIEW, CREATE ROUTINE, ALTER ROUTINE, EXECUTE";
+        LOCK TABLES, CREATE VIEW, SHOW VIEW, CREATE ROUTINE, ALTER ROUTINE, EXECUTE, EVENT";
     vec![
         format!(
             "GRANT {privileges} ON {}.* TO {account}",
