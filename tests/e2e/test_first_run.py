@@ -66,7 +66,7 @@ def test_plan_and_doctor_recommend_primary_for_what_rows_do_not_carry(cluster):
     node.write_config()
     commands = ("database plan", "doctor")
     assert not any(advice in node.cli(command, code=None) for command in commands)
-    node.db.sql("CREATE VIEW cheap AS SELECT name FROM items")
+    node.db.sql("CREATE TABLE cheap AS SELECT amount FROM items")
     for command in commands:
         output = node.cli(command, code=None)
         assert advice in output and "cheap" in output
