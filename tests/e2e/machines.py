@@ -22,15 +22,15 @@ BOOT = """
 mount -t tmpfs tmpfs /run
 mount -t tmpfs tmpfs /sys/fs/cgroup
 mount -t cgroup2 cgroup2 /sys/fs/cgroup
-mkdir -m 755 /run/root /run/root/home /run/root/srv
+mkdir -m 755 /run/machine /run/machine/home /run/machine/srv
 for tree in etc usr var; do
-    mkdir /run/root/$tree /run/$tree /run/$tree.work
+    mkdir /run/machine/$tree /run/$tree /run/$tree.work
     mount -t overlay -o lowerdir=/$tree,upperdir=/run/$tree,workdir=/run/$tree.work \
-        -o redirect_dir=on overlay /run/root/$tree
+        -o redirect_dir=on overlay /run/machine/$tree
 done
-cp -P /bin /lib* /sbin /run/root
-rm -f /run/root/var/lib/man-db/auto-update /run/root/etc/systemd/system/*.target.wants/*
-exec systemd-nspawn --directory=/run/root --register=no --keep-unit --link-journal=no \
+cp -P /bin /lib* /sbin /run/machine
+rm -f /run/machine/var/lib/man-db/auto-update /run/machine/etc/systemd/system/*.target.wants/*
+exec systemd-nspawn --directory=/run/machine --register=no --keep-unit --link-journal=no \
     --resolv-conf=off --capability=CAP_NET_ADMIN --console=pipe "$@" \
     --boot systemd.unit=basic.target
 """

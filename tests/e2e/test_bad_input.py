@@ -112,6 +112,14 @@ def test_database_full(cluster, engine, request):
     cluster.wait_ready()
 
 
+@pytest.mark.engines("mariadb")
+def test_a_server_that_logs_statements_can_join(cluster):
+    cluster[1].db.start("--log-bin", "--binlog-format=STATEMENT")
+    cluster.start(*ITEMS, nodes=2)
+    cluster[0].add_item("plum")
+    cluster.wait_items(cluster[:2], apple=1, pear=2, plum=0)
+
+
 def test_tls_is_verified(cluster, engine):
     node, directory = cluster[0], cluster[0].db.directory
     key, certificate = directory / "tls.key", directory / "tls.pem"

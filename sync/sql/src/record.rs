@@ -171,7 +171,9 @@ impl Record {
     }
 
     /// Copies the values of renamed columns, given as old and new id, unless the new column has a later one.
-    pub(crate) fn move_cells(&mut self, moved: &[(u32, u32)]) {
+    /// Returns whether it copied any.
+    pub(crate) fn move_cells(&mut self, moved: &[(u32, u32)]) -> bool {
+        let mut has_copied = false;
         for cells in self
             .instances
             .iter_mut()
@@ -182,9 +184,11 @@ impl Record {
                     && cells.get(to).is_none_or(|own| own.0 < cell.0)
                 {
                     cells.insert(*to, cell.clone());
+                    has_copied = true;
                 }
             }
         }
+        has_copied
     }
 
     /// Makes the row lose its keys to any row that claimed them before `stamp`.

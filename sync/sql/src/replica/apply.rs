@@ -133,7 +133,6 @@ impl Replica {
             this.merge_counters(&theirs.counters, merge)?;
             Journal::new(&this.config).append(merging.lost, merge.loss())?;
             this.head.migrating = None;
-
             this.head.term = this.term_after(merge, &theirs);
             this.head.merged_term = this.head.merged_term.max(delta.newest_term());
             this.head.vector.join(&theirs.vector);
@@ -226,10 +225,8 @@ impl Replica {
                         ..pair.shadow.clone()
                     };
                     let mut dot = change(&mut shadow, &this.head);
-                    if !moved.is_empty() {
-                        let merged = shadow.record.clone();
-                        shadow.record.move_cells(&moved);
-                        dot = dot.filter(|_| shadow.record == merged);
+                    if shadow.record.move_cells(&moved) {
+                        dot = None;
                     }
                     if shadow.record != pair.shadow.record {
                         shadow.dot = dot.unwrap_or_else(|| this.dot());

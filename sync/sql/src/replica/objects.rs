@@ -222,14 +222,11 @@ impl Replica {
     }
 
     pub(crate) fn lacks_objects(&self) -> bool {
-        self.registers().any(|(_, register)| register.is_lacking())
+        self.lacking().next().is_some()
     }
 
     pub(super) fn object_problems(&self) -> Vec<Error> {
-        let pending = self
-            .registers()
-            .filter(|(_, register)| register.is_lacking());
-        let pending = pending.filter_map(|(label, _)| {
+        let pending = self.lacking().filter_map(|label| {
             let cause = self.objects.failures.get(label)?;
             let message =
                 format!("{label} differs from the cluster's, so this node does not serve: {cause}");
@@ -259,6 +256,14 @@ impl Replica {
     fn registers(&self) -> impl Iterator<Item = (&String, &Register)> {
         let registers = self.objects.registers.iter();
         registers.filter(|(_, register)| !self.excludes(&register.name))
+    }
+
+    /// Every status asks, so it matches no pattern unless an object is pending.
+    fn lacking(&self) -> impl Iterator<Item = &String> {
+        let registers = self.objects.registers.iter();
+        let lacking = registers
+            .filter(|(_, register)| register.is_lacking() && !self.excludes(&register.name));
+        lacking.map(|(label, _)| label)
     }
 
     fn is_writer(&self) -> bool {

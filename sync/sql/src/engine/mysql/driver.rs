@@ -66,6 +66,13 @@ impl Mysql {
             db.batch("SET max_execution_time = 0")?;
         }
         db.batch(&format!("{TEXT_SETTINGS}; {SESSION}"))?;
+        // InnoDB refuses to log a write under READ COMMITTED as a statement.
+        let logs_statements =
+            db.scalar("SELECT @@log_bin AND @@binlog_format = 'STATEMENT'", &[])?;
+        if logs_statements.is_true() {
+            // Without SUPER, only an apply fails, and the server then names the setting.
+            let _ = db.batch("SET binlog_format = 'ROW'");
+        }
         db.grants = grants(
             url,
             &db.scalar("SELECT SUBSTRING_INDEX(CURRENT_USER(), '@', -1)", &[])?
