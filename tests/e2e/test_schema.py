@@ -44,6 +44,7 @@ def test_migrations_follow_and_survive_the_writer(cluster):
     writer, other, third = cluster.roles()
     other.db.sql("ALTER TABLE items RENAME COLUMN amount TO stock")
     cluster.wait_rows("SELECT name, stock FROM items", [("apple", 1), ("pear", 2)])
+    cluster.wait_identical()
     writer.db.sql(
         "ALTER TABLE items DROP COLUMN stock",
         "DROP TABLE spare",

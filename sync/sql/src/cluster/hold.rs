@@ -1,19 +1,19 @@
 //! Write requests: admission to the writer, and holding the response until it is replicated.
 
-use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use basic_writer::Version;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout, timeout_at};
 
+use super::Database;
 use super::peers::unreachable;
 use super::view::View;
 use super::wire::Request;
 use super::writer::HANDOVER_TIMEOUT;
-use super::{Database, lock};
 use crate::error::{Code, Error, Result};
 
 /// Writes that may wait for a writer.
@@ -173,17 +173,17 @@ impl Database {
     }
 
     async fn flush_peer(&self, node: &str, term: Option<Version>) -> Result<bool> {
-        let flushes = &self.link(node)?.flushes;
+        let flushes = &self.client(node)?.flushes;
         let ticket = flushes.requested.fetch_add(1, SeqCst) + 1;
         let _slot = flushes.slots.acquire().await;
         let covered = flushes.requested.load(SeqCst);
-        if matches!(*lock(&flushes.completed), (done, of) if done >= ticket && of == term) {
+        if matches!(*flushes.completed.lock(), (done, of) if done >= ticket && of == term) {
             return Ok(true);
         }
         let replicated = self
             .call(node, term.map_or(Request::Flush, Request::Acknowledge))
             .await?;
-        let mut completed = lock(&flushes.completed);
+        let mut completed = flushes.completed.lock();
         if replicated && covered > completed.0 {
             *completed = (covered, term);
         }

@@ -26,13 +26,14 @@ mod writer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use basic_writer::{Record, Voter};
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tempfile::SpooledTempFile;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
@@ -51,11 +52,11 @@ pub use view::{Member, Membership, Remembered, State};
 
 use self::view::{Isolation, Status, View};
 use self::worker::{Job, Worker};
+use crate::Config;
 use crate::engine::{self, Engine};
 use crate::error::{Code, Error, Result};
 use crate::replica::Recent;
 use crate::vector::Vector;
-use crate::{Config, lock};
 
 /// Operator commands that may wait for the worker.
 const JOBS_MAX: usize = 16;
@@ -100,7 +101,7 @@ struct Shared {
     capture_requests: AtomicU64,
     pending_responses: AtomicU64,
     queued_writes: Semaphore,
-    links: Mutex<BTreeMap<String, Arc<peers::Link>>>,
+    clients: Mutex<BTreeMap<String, Arc<peers::Client>>>,
     recent: Arc<Mutex<Recent>>,
     readers: Mutex<Vec<Box<dyn Engine>>>,
     reader_slots: Arc<Semaphore>,
@@ -137,7 +138,7 @@ impl Database {
             capture_requests: AtomicU64::new(0),
             pending_responses: AtomicU64::new(0),
             queued_writes: Semaphore::new(hold::QUEUED_WRITES_MAX),
-            links: Mutex::default(),
+            clients: Mutex::default(),
             recent: Arc::default(),
             readers: Mutex::default(),
             reader_slots: Arc::new(Semaphore::new(READERS_MAX)),
@@ -291,7 +292,7 @@ impl Database {
     }
 
     async fn export(&self, base: Vector) -> Result<SpooledTempFile> {
-        if let Some(delta) = lock(&self.0.recent).export(&self.0.config, &base)? {
+        if let Some(delta) = self.0.recent.lock().export(&self.0.config, &base)? {
             return Ok(delta);
         }
         self.read(move |db, config| crate::replica::export(db, config, &base, None))
@@ -311,10 +312,10 @@ impl Database {
             let _slot = slot;
             let read = |mut db: Box<dyn Engine>| {
                 let result = query(&mut *db, &shared.config)?;
-                lock(&shared.readers).push(db);
+                shared.readers.lock().push(db);
                 Ok(result)
             };
-            let idle = lock(&shared.readers).pop();
+            let idle = shared.readers.lock().pop();
             // An idle connection may have gone stale.
             idle.and_then(|db| read(db).ok())
                 .map_or_else(|| read(engine::connect(&shared.config.url)?), Ok)

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -12,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::hold::Flushes;
 use super::view::Status;
 use super::wire::{Connection, Request, broken};
-use super::{Database, Stream, TICK, lock};
+use super::{Database, Stream, TICK};
 use crate::error::{Code, Error, Result};
 use crate::replica::Delta;
 use crate::spool;
@@ -25,7 +26,7 @@ const IDLE_CONNECTIONS_MAX: usize = 8;
 
 /// The state of requests to one peer. It lives as long as the peer's status stream.
 #[derive(Default)]
-pub(super) struct Link {
+pub(super) struct Client {
     idle: Mutex<Vec<Connection>>,
     pub(super) flushes: Flushes,
 }
@@ -85,7 +86,7 @@ impl Database {
                     if let Err(error) = this.follow(&node).await {
                         tracing::debug!(%error, node, "no database status from a peer");
                     }
-                    if lock(&this.0.links).remove(&node).is_none() {
+                    if this.0.clients.lock().remove(&node).is_none() {
                         sleep(RECONNECT_DELAY).await;
                     }
                     this.update(|view| view.peers.remove(&node));
@@ -99,7 +100,10 @@ impl Database {
     async fn follow(&self, node: &str) -> Result<()> {
         let mut connection = self.connect(node).await?;
         connection.send(&Request::Watch).await?;
-        lock(&self.0.links).insert(node.to_owned(), Arc::default());
+        self.0
+            .clients
+            .lock()
+            .insert(node.to_owned(), Arc::default());
         while self.view().membership.others.contains_key(node) {
             let status: Status = timeout(HEARTBEAT_TIMEOUT, connection.receive())
                 .await
@@ -120,8 +124,10 @@ impl Database {
         Ok(())
     }
 
-    pub(super) fn link(&self, node: &str) -> Result<Arc<Link>> {
-        lock(&self.0.links)
+    pub(super) fn client(&self, node: &str) -> Result<Arc<Client>> {
+        self.0
+            .clients
+            .lock()
             .get(node)
             .cloned()
             .ok_or_else(|| unreachable(node))
@@ -154,8 +160,8 @@ impl Database {
         request: Request,
         file: Option<&mut tempfile::SpooledTempFile>,
     ) -> Result<serde_json::Value> {
-        let link = self.link(node)?;
-        let idle = lock(&link.idle).pop();
+        let client = self.client(node)?;
+        let idle = client.idle.lock().pop();
         let exchange = async {
             let mut connection = match idle {
                 Some(connection) => connection,
@@ -168,7 +174,7 @@ impl Database {
                     .receive_file(response.as_u64().unwrap_or(0), file)
                     .await?;
             }
-            let mut idle = lock(&link.idle);
+            let mut idle = client.idle.lock();
             idle.push(connection);
             idle.truncate(IDLE_CONNECTIONS_MAX);
             Ok(response)

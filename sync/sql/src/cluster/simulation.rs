@@ -3,10 +3,11 @@
 //! The seed decides the faults, the requests and who runs next. `SQL_SEEDS` sets the number of seeds.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
 use basic_writer::{Members, Message, Register, TICK, Version};
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rusqlite::Connection;
@@ -17,7 +18,7 @@ use super::worker::Worker;
 use super::{Database, Member, Membership};
 use crate::replica::{Delta, Loss, export};
 use crate::vector::Vector;
-use crate::{Config, engine, lock};
+use crate::{Config, engine};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const SCHEMA: &str =
@@ -109,7 +110,7 @@ impl World {
         };
         let (clock, network) = (self.clock.clone(), self.network.clone());
         let connect = Box::new(|_, _| unreachable!("the simulation carries all messages"));
-        let (database, _) = Database::with_clock(config, connect, Box::new(move || *lock(&clock)));
+        let (database, _) = Database::with_clock(config, connect, Box::new(move || *clock.lock()));
         let member = Member {
             address: ([127, 0, 0, 1], 1).into(),
             live: true,
@@ -129,11 +130,12 @@ impl World {
             remembered: None,
         });
         let fetch = move |node: &str, base: Vector| {
-            let peer = lock(&network)
+            let peer = network
+                .lock()
                 .reach(at, index(node))
                 .ok_or_else(|| unreachable(node))?;
             let config = &peer.0.config;
-            let recent = lock(&peer.0.recent).export(config, &base)?;
+            let recent = peer.0.recent.lock().export(config, &base)?;
             let file = recent.map_or_else(
                 || export(&mut *engine::connect(&config.url)?, config, &base, None),
                 Ok,
@@ -145,7 +147,7 @@ impl World {
             Register::open(NAMES[at], false, self.records[at].as_deref(), id).unwrap();
         register.set_members(members);
         database.update(|view| view.fencing.quorum = Some(register.quorum().into()));
-        lock(&self.network).running.insert(at, database.clone());
+        self.network.lock().running.insert(at, database.clone());
         self.agents[at] = Some(Agent {
             worker: Worker::new(database.clone(), Box::new(fetch)),
             database,
@@ -155,12 +157,12 @@ impl World {
     }
 
     fn kill(&mut self, at: usize) {
-        lock(&self.network).running.remove(&at);
+        self.network.lock().running.remove(&at);
         self.agents[at] = None;
     }
 
     fn cut(&mut self, one: usize, other: usize) {
-        lock(&self.network).cut.extend([(one, other), (other, one)]);
+        self.network.lock().cut.extend([(one, other), (other, one)]);
     }
 
     fn isolate(&mut self, at: usize) {
@@ -168,7 +170,7 @@ impl World {
     }
 
     fn heal(&mut self) {
-        lock(&self.network).cut.clear();
+        self.network.lock().cut.clear();
         for at in 0..3 {
             if self.agents[at].is_none() {
                 self.start(at);
@@ -187,7 +189,7 @@ impl World {
 
     fn run(&mut self, ticks: usize, load: bool) {
         for round in 0..2 * ticks {
-            *lock(&self.clock) += TICK / 2;
+            *self.clock.lock() += TICK / 2;
             for at in 0..3 {
                 if let Some(mut agent) = self.agents[at].take() {
                     self.vote(at, &mut agent, round % 2 == 0);
@@ -206,7 +208,7 @@ impl World {
     }
 
     fn vote(&mut self, at: usize, agent: &mut Agent, tick: bool) {
-        let now = *lock(&self.clock);
+        let now = *self.clock.lock();
         for (from, _, message) in self.in_flight.extract_if(.., |(_, to, _)| *to == at) {
             agent.register.receive(NAMES[from], message, now);
         }
@@ -221,7 +223,7 @@ impl World {
             *record = Some(state.to_vec());
             Ok(())
         }) {
-            if lock(&self.network).reach(at, index(&name)).is_some() {
+            if self.network.lock().reach(at, index(&name)).is_some() {
                 self.in_flight.push((at, index(&name), message));
             }
         }
@@ -235,7 +237,7 @@ impl World {
         for other in (0..3).filter(|other| *other != at) {
             let (name, peer) = (
                 NAMES[other].to_owned(),
-                lock(&self.network).reach(at, other),
+                self.network.lock().reach(at, other),
             );
             match peer.map(|peer| peer.view().own.clone()) {
                 Some(status) if self.rng.random_bool(0.8) => {

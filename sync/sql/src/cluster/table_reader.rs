@@ -1,11 +1,10 @@
 //! Follows one table on any node, in either topology.
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
 use super::Database;
 use super::view::View;
 use crate::error::{Code, Error, Result};
-use crate::lock;
 use crate::replica::{self, Delta, RowChange, RowChanges, TableCursor};
 use crate::schema::{Table, table_id};
 use crate::vector::Vector;
@@ -68,9 +67,13 @@ impl TableReader {
         } else {
             next.vector.join(&cursor.vector);
         }
-        lock(&self.table).take_if(|(version, _)| version != delta.schema_version());
+        self.table
+            .lock()
+            .take_if(|(version, _)| version != delta.schema_version());
         let table = self.structure().await?;
-        lock(&self.table).get_or_insert_with(|| (delta.schema_version().clone(), table.clone()));
+        self.table
+            .lock()
+            .get_or_insert_with(|| (delta.schema_version().clone(), table.clone()));
         Ok(RowChanges {
             cursor: next,
             rebuilt,
@@ -88,7 +91,7 @@ impl TableReader {
     }
 
     async fn structure(&self) -> Result<Table> {
-        if let Some((_, table)) = &*lock(&self.table) {
+        if let Some((_, table)) = &*self.table.lock() {
             return Ok(table.clone());
         }
         let label = self.label.clone();
@@ -99,7 +102,7 @@ impl TableReader {
 
     async fn delta(&self, base: Vector) -> Result<Delta> {
         let (shared, table) = (&self.database.0, Some(table_id(&self.label)));
-        let recent = lock(&shared.recent).export(&shared.config, &base)?;
+        let recent = shared.recent.lock().export(&shared.config, &base)?;
         let file = match recent {
             Some(file) => file,
             None => {

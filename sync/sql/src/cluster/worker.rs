@@ -11,12 +11,12 @@ use std::time::Instant;
 
 use tracing::{debug, info, warn};
 
+use super::Database;
 use super::bootstrap::Course;
 use super::lifecycle::{Event, Failure, GRACE, Size, Stage, pauses};
 use super::schedule::Schedule;
 use super::stray::StrayWrites;
 use super::view::State;
-use super::{Database, lock};
 use crate::codec;
 use crate::error::{Code, Error, Result};
 use crate::replica::{Delta, Former, Journal, Outcome, Replica};
@@ -238,7 +238,7 @@ impl Worker {
         }
         let config = &self.database.0.config;
         config.create_directory()?;
-        lock(&self.database.0.readers).clear();
+        self.database.0.readers.lock().clear();
         let mut replica = Replica::open(config.clone())?;
         replica.policy.only.clone_from(&self.sink_tables);
         if !config.shared {
@@ -249,7 +249,7 @@ impl Worker {
                 self.former = Some(seen).filter(|_| has_tables && replica.head.lineage.is_none());
             }
             replica.policy.update(&self.database.view());
-            *lock(&self.database.0.recent) = Default::default();
+            *self.database.0.recent.lock() = Default::default();
             replica.recent = self.database.0.recent.clone();
         }
         replica.upgrade_installation();

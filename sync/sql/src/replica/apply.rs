@@ -126,7 +126,7 @@ impl Replica {
             }
             this.settle(&mut work)?;
             if migrates {
-                this.constrain(&steps)?;
+                this.constrain(&mut steps)?;
             }
             this.capture_converted()?;
             this.overrule(&overruled)?;

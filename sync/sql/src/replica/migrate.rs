@@ -41,6 +41,8 @@ pub(super) struct Step {
     /// The table's history afterwards, and the part of it that is new here.
     pub(super) history: History,
     pub(super) changes: Vec<Change>,
+    /// What the application has changed while the step was under way.
+    pub(super) local_changes: Vec<Change>,
     pub(super) rows: Rows,
     /// Ids up to this one have been used.
     pub(super) last_id: u64,
@@ -65,6 +67,7 @@ impl Step {
             dot: Some(entry.dot),
             history: entry.history.clone(),
             changes: Vec::new(),
+            local_changes: Vec::new(),
             rows: Rows::Keep,
             last_id: entry.last_id,
         }
@@ -125,12 +128,12 @@ impl Replica {
                 _ => None,
             });
         let is_refilling = self.head.refilling.contains(label);
-        let local = match is_refilling {
-            true => self.schema.recorded(former.as_deref().unwrap_or(label)),
-            false => self
-                .catalog
-                .table(label)
-                .or_else(|| self.catalog.table(former.as_ref()?)),
+        let recorded = self.schema.recorded(former.as_deref().unwrap_or(label));
+        let present = (self.catalog.table(label)).or_else(|| self.catalog.table(former.as_ref()?));
+        let local = match present {
+            _ if is_refilling => recorded,
+            Some(table) if self.may_overlap() && table.skip.is_none() => recorded.or(present),
+            _ => present,
         };
         match local {
             // A joining table that does not fit has been checked to be empty.
@@ -311,6 +314,7 @@ impl Replica {
                 .map_err(|error| error.table(&step.label))?;
         }
         self.read_catalog()?;
+        self.keep_local_ddl(steps, Phase::Expand)?;
         // All drops come first, as MySQL refuses a table whose type differs from an old child's.
         let mut statements = Vec::new();
         for step in steps.iter_mut() {
@@ -489,17 +493,16 @@ impl Replica {
     }
 
     /// Completes the tables once the rows are in, and records the new schema.
-    pub(super) fn constrain(&mut self, steps: &[Step]) -> Result<()> {
-        self.complete_tables(
-            &steps
-                .iter()
-                .filter_map(|step| step.target.as_ref())
-                .collect::<Vec<_>>(),
-        )?;
+    pub(super) fn constrain(&mut self, steps: &mut [Step]) -> Result<()> {
+        for phase in [Phase::Constrain, Phase::Reference] {
+            self.keep_local_ddl(steps, phase)?;
+            self.run_phase(steps.iter().filter_map(|step| step.target.as_ref()), phase)?;
+        }
         if !steps.is_empty() {
             self.restore_objects();
         }
         self.follow_objects(Pass::AfterRows)?;
+        self.keep_local_ddl(steps, Phase::Reference)?;
         for step in steps {
             let local = self.catalog.tables.get(&step.label).cloned();
             let old = self
@@ -515,6 +518,9 @@ impl Replica {
             }
             let (table, storage) = local.map(|local| (local.table, local.storage)).unzip();
             let dot = step.dot.unwrap_or_else(|| self.dot());
+            for change in step.local_changes.drain(..) {
+                step.history.add(dot, change);
+            }
             self.schema.entries.insert(
                 step.label.clone(),
                 Entry {
@@ -532,19 +538,20 @@ impl Replica {
         self.save_schema()
     }
 
-    fn complete_tables(&mut self, targets: &[&Table]) -> Result<()> {
-        for phase in [Phase::Constrain, Phase::Reference] {
-            for target in targets {
-                let statements = self
-                    .catalog
-                    .table(&target.label())
-                    .and_then(|local| self.db.alter(local, target, phase));
-                self.ddl(&statements.unwrap_or_default())
-                    .map_err(|error| error.table(&target.label()))?;
-            }
-            self.read_catalog()?;
+    fn run_phase<'t>(
+        &mut self,
+        targets: impl Iterator<Item = &'t Table>,
+        phase: Phase,
+    ) -> Result<()> {
+        for target in targets {
+            let statements = self
+                .catalog
+                .table(&target.label())
+                .and_then(|local| self.db.alter(local, target, phase));
+            self.ddl(&statements.unwrap_or_default())
+                .map_err(|error| error.table(&target.label()))?;
         }
-        Ok(())
+        self.read_catalog()
     }
 
     /// Creates the tables that do not exist here, empty and as a local change.
@@ -572,7 +579,8 @@ impl Replica {
                     .map_err(|error| error.table(&table.label()))?;
             }
             this.read_catalog()?;
-            this.complete_tables(&missing)
+            this.run_phase(missing.iter().copied(), Phase::Constrain)?;
+            this.run_phase(missing.iter().copied(), Phase::Reference)
         })
     }
 }

@@ -21,6 +21,7 @@ mod merge;
 mod migrate;
 mod node_local;
 mod objects;
+mod overlap;
 mod overwritten;
 mod progress;
 mod publish;
@@ -38,9 +39,10 @@ mod upkeep;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use audit::Audit;
@@ -59,6 +61,7 @@ pub(crate) use recent::Recent;
 pub(crate) use rejoin::Former;
 pub use resolve::{Conflict, Conflicts, Resolution};
 
+use crate::Config;
 use crate::engine::{self, Dialect, Engine, Mode, Select, Sql};
 use crate::error::{Code, Error, Result};
 use crate::record::Stamp;
@@ -66,7 +69,6 @@ use crate::schema::{Catalog, Epoch};
 use crate::spool::{Pages, Spool};
 use crate::value::Value;
 use crate::vector::{Dot, Vector};
-use crate::{Config, lock};
 
 /// The version of the agent's tables and of deltas.
 const FORMAT: u32 = 1;
@@ -297,7 +299,7 @@ impl Replica {
             self.objects.registers = read_state(&mut *self.db, self.dialect, "objects")?.0;
         }
         self.head = self.stored.head.clone();
-        *lock(&self.recent) = Recent::default();
+        *self.recent.lock() = Recent::default();
         (self.inspection.is_current, self.upkeep.conflict_count) = (false, None);
         self.schema.index();
         Ok(())
@@ -343,7 +345,7 @@ impl Replica {
         self.db
             .batch("COMMIT")
             .inspect_err(|_| self.stored = before.clone())?;
-        lock(&self.recent).commit(
+        self.recent.lock().commit(
             before.head,
             std::mem::take(&mut self.open.written),
             &self.head,

@@ -144,7 +144,7 @@ impl Replica {
             this.follow_objects(Pass::BeforeTables)?;
             this.expand(&mut steps, &mut work, &this.head.vector.clone())?;
             this.settle(&mut work)?;
-            this.constrain(&steps)?;
+            this.constrain(&mut steps)?;
             this.head.drifted.clear();
             Ok(Outcome { tables, saved })
         })

@@ -347,7 +347,10 @@ impl Node {
     }
 
     pub(super) fn export(&mut self, base: &Vector) -> tempfile::SpooledTempFile {
-        let recent = crate::lock(&self.replica.recent)
+        let recent = self
+            .replica
+            .recent
+            .lock()
             .export(&self.config, base)
             .unwrap();
         recent.unwrap_or_else(|| export(&mut *self.reader, &self.config, base, None).unwrap())

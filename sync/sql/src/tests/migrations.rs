@@ -302,6 +302,35 @@ pub(super) fn an_interrupted_rebuild_keeps_all_rows(server: &Server) {
     assert_eq!(nodes[1].query("SELECT id FROM notes ORDER BY 1"), "1 2");
 }
 
+pub(super) fn ddl_during_a_peers_migration_is_kept(server: &Server) {
+    let mut nodes = server.following(&format!(
+        "{NOTES}; CREATE INDEX by_title ON notes (title); CREATE INDEX by_stars ON notes (stars)"
+    ));
+    nodes[0]
+        .sql("ALTER TABLE notes RENAME COLUMN title TO heading; INSERT INTO other VALUES (2, 2)");
+    nodes[0].capture().unwrap();
+    let mut blocker = super::lab::app(&nodes[1].config);
+    blocker("BEGIN; SELECT * FROM _basic_agent_shadow FOR UPDATE").unwrap();
+    assert_eq!(pull(&mut nodes, 1, 0).unwrap_err().code, Code::Busy);
+    blocker("COMMIT").unwrap();
+    nodes[1].sql(
+        "ALTER TABLE notes DROP COLUMN heading, DROP INDEX by_stars, MODIFY stars INT, ADD mine INT, ADD INDEX by_mine (mine);
+        UPDATE notes SET mine = id * 10",
+    );
+    pull(&mut nodes, 1, 0).unwrap();
+    follow(&mut nodes);
+    for node in &mut nodes {
+        assert_eq!(
+            node.query("SELECT * FROM notes WHERE id = 1"),
+            "1,precious,1,10"
+        );
+        let indexes = "SELECT index_name FROM information_schema.statistics \
+            WHERE table_schema = DATABASE() AND index_name LIKE 'by%'";
+        assert_eq!(node.query(indexes), "by_mine");
+        assert!(node.saved().contains("precious"));
+    }
+}
+
 pub(super) fn a_deposed_writers_drop_is_overruled(server: &Server) {
     for migration in [
         DROP,

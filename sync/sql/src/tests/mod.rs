@@ -66,6 +66,7 @@ scenarios! {
     migrations::a_wipe_is_not_replicated: mysql, postgres, sqlite;
     migrations::a_flush_that_spares_one_table_is_a_wipe: mysql, postgres;
     migrations::an_interrupted_rebuild_keeps_all_rows: mysql;
+    migrations::ddl_during_a_peers_migration_is_kept: mysql;
     migrations::a_deposed_writers_drop_is_overruled: mysql, postgres, sqlite;
     migrations::a_migration_survives_the_loss_of_the_agents_tables: mysql, postgres, sqlite;
     migrations::a_table_under_alter_is_not_taken_for_dropped: mysql;
