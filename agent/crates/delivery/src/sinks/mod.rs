@@ -23,7 +23,7 @@ mod target;
 mod verify;
 mod worker;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use basic_agent_config::Config;
@@ -175,8 +175,4 @@ fn micros(duration: Duration) -> u64 {
 
 fn rfc3339(time: u64) -> String {
     basic_agent_api_types::rfc3339(UNIX_EPOCH + Duration::from_micros(time))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,7 +3,6 @@
 //! Every key starts with the sink's name and a dot. Other versions read these formats: only add fields.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use basic_agent_api_types::sinks::DeadLetter;
@@ -14,12 +13,13 @@ use basic_sync::net::Handle;
 use basic_sync::protocol::Operation;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;
 
-use super::{Parts, digest, lock};
+use super::{Parts, digest};
 
 type Result<T> = std::result::Result<T, RecordError>;
 
@@ -139,7 +139,7 @@ impl Store {
     }
 
     pub(super) fn get<T: DeserializeOwned>(&self, table: Table, id: &str) -> Result<Option<T>> {
-        match lock(&self.buffer).get(&(table.name(), id.to_owned())) {
+        match self.buffer.lock().get(&(table.name(), id.to_owned())) {
             Some(write) => Ok(parse(write)),
             None => self.records.get(table, &self.key(id)),
         }
@@ -172,7 +172,7 @@ impl Store {
     }
 
     pub(super) fn jobs(&self) -> Result<BTreeMap<String, Job>> {
-        let (buffer, mut jobs, mut after) = (lock(&self.buffer), BTreeMap::new(), None);
+        let (buffer, mut jobs, mut after) = (self.buffer.lock(), BTreeMap::new(), None);
         while let Some(page) = self.page(JOBS, "", &mut after)? {
             jobs.extend(page);
         }
@@ -198,19 +198,21 @@ impl Store {
         expires: bool,
     ) {
         let json = serde_json::to_vec(value).expect("records have only string keys");
-        lock(&self.buffer).insert(
+        self.buffer.lock().insert(
             (table.name(), id.to_owned()),
             Some((json.into(), expires.then_some(RETENTION))),
         );
     }
 
     pub(super) fn delete(&self, table: Table, id: &str) {
-        lock(&self.buffer).insert((table.name(), id.to_owned()), None);
+        self.buffer
+            .lock()
+            .insert((table.name(), id.to_owned()), None);
     }
 
     /// Applies backpressure.
     pub(super) async fn flush_if_full(&self) -> Result<()> {
-        if lock(&self.buffer).len() < BUFFERED_MAX {
+        if self.buffer.lock().len() < BUFFERED_MAX {
             return Ok(());
         }
         self.flush().await
@@ -219,7 +221,7 @@ impl Store {
     /// Writes the buffer. After a failure or cancellation it is unchanged.
     pub(super) async fn flush(&self) -> Result<()> {
         let _flushing = self.flushing.lock().await;
-        let written = lock(&self.buffer).clone();
+        let written = self.buffer.lock().clone();
         for table in TABLES {
             let collection = Collection::new(table.name())?;
             let (mut batches, mut batch, mut count, mut bytes) =
@@ -249,7 +251,9 @@ impl Store {
             batches.push(self.records.write(batch));
             try_join_all(batches).await?;
         }
-        lock(&self.buffer).retain(|key, write| written.get(key) != Some(write));
+        self.buffer
+            .lock()
+            .retain(|key, write| written.get(key) != Some(write));
         Ok(())
     }
 }

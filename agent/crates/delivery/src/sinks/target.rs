@@ -1,7 +1,7 @@
 //! Sends requests to one receiver: credentials, rate limit, retries, circuit breaker and health checks.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -11,13 +11,14 @@ use basic_agent_http::retry::{Failure, RetryPolicy};
 use basic_agent_http::{Client, Error, RequestBuilder, Url};
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use parking_lot::Mutex;
 use ring::hmac;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+use super::now;
 use super::request::Request;
 use super::store::{Progress, Store};
-use super::{lock, now};
 
 /// Consecutive failures that open the circuit.
 pub(super) const FAILURE_THRESHOLD: u32 = 3;
@@ -203,7 +204,7 @@ impl Target {
             }
             Err(error) if request.method == Method::DELETE && is_absent(&error) => Ok(()),
             Err(error) => {
-                let mut not_before = lock(&self.not_before);
+                let mut not_before = self.not_before.lock();
                 *not_before = (*not_before).max(Instant::now() + error.retry_after);
                 Err(error)
             }
@@ -215,7 +216,7 @@ impl Target {
         let spacing = Duration::from_secs_f64(self.settings.rate_limit.map_or(0.0, f64::recip));
         loop {
             let turn = {
-                let mut not_before = lock(&self.not_before);
+                let mut not_before = self.not_before.lock();
                 if *not_before <= Instant::now() {
                     *not_before = Instant::now() + spacing;
                     break;

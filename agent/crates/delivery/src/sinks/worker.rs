@@ -4,10 +4,10 @@
 //! moves only after a whole pass; if one is interrupted, the ledger tells which part is done.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use basic_agent_config::sink::SinkMode;
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
@@ -16,7 +16,7 @@ use tracing::warn;
 use super::dispatch::{Delivery, Dispatcher};
 use super::source::{DELETED, Pass};
 use super::store::{JOBS, Job, PROGRESS, Progress, STATUS, Work};
-use super::{Result, Sink, digest, lock, micros, now};
+use super::{Result, Sink, digest, micros, now};
 
 /// Deliveries made within about this interval before a crash are repeated.
 const SAVE_INTERVAL: Duration = Duration::from_millis(200);
@@ -79,7 +79,7 @@ pub(super) async fn run(sink: Sink, tombstone_age: Duration, stop: oneshot::Rece
         tombstone_age,
     };
     let following = sink.source.follow(|expired| {
-        let mut backlog = lock(&backlog);
+        let mut backlog = backlog.lock();
         backlog.since.get_or_insert_with(now);
         if backlog.expired.len() < EXPIRED_MAX {
             backlog.expired.extend(expired.map(str::to_owned));
@@ -202,7 +202,7 @@ impl Worker<'_> {
                     .map(|_| progress.busy_since.unwrap_or_else(now));
                 progress.blocked.clone_from(&blocked);
             });
-            let next_pass = lock(self.backlog).since.map(|_| self.next_pass);
+            let next_pass = self.backlog.lock().since.map(|_| self.next_pass);
             match self
                 .dispatcher
                 .next_due()
@@ -226,7 +226,9 @@ impl Worker<'_> {
         let (began, settings) = (now(), &self.sink.settings);
         // The clock may have been set back.
         self.next_pass = self.next_pass.min(began + micros(settings.interval));
-        let Some(since) = lock(self.backlog)
+        let Some(since) = self
+            .backlog
+            .lock()
             .since
             .take_if(|_| began >= self.next_pass)
         else {
@@ -234,7 +236,7 @@ impl Worker<'_> {
         };
         self.advance(began, since)
             .await
-            .inspect_err(|_| lock(self.backlog).since = Some(since))?;
+            .inspect_err(|_| self.backlog.lock().since = Some(since))?;
         if settings.mode != SinkMode::Realtime {
             self.next_pass = began + micros(settings.interval);
         }
@@ -257,7 +259,7 @@ impl Worker<'_> {
             save(&self.cursor);
         }
         let found = self.scan(&mut pass, purpose).await?;
-        let expired = std::mem::take(&mut lock(self.backlog).expired);
+        let expired = std::mem::take(&mut self.backlog.lock().expired);
         let was_behind = now().saturating_sub(since) > micros(LAG_SAFE.min(self.tombstone_age / 2));
         if pass.rebuilt || was_behind || expired.len() >= EXPIRED_MAX {
             self.sweep(pass.rebuilt).await?;

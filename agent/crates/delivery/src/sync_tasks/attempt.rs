@@ -23,17 +23,17 @@ use basic_agent_control::records::{Batch, RecordError, System};
 /// Maximum retry backoff, before jitter.
 const DELAY_MAX: Duration = Duration::from_secs(300);
 /// How long a finished task's record is kept, unless it is evicted earlier.
-const KEPT_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
+const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 /// If storing a task had an unknown outcome, it counts as not stored after this many failed
 /// lookups.
-const LOOKS_MAX: u32 = 5;
+const LOOKUPS_MAX: u32 = 5;
 
 /// How an attempt ended.
 enum Outcome {
     /// All targets confirmed the write, or the reason why they did not.
     Ended(Result<(), (Failure, String)>),
     /// The local write failed temporarily.
-    HeldUp(String),
+    Deferred(String),
     /// The task's record does not exist.
     Missing,
     /// The task belongs to another node or has finished.
@@ -41,11 +41,11 @@ enum Outcome {
 }
 
 /// Runs one attempt and handles its outcome.
-pub(super) async fn carry_out(shared: Arc<Shared>, id: Id, job: Job) {
+pub(super) async fn run(shared: Arc<Shared>, id: Id, job: Job) {
     let outcome = attempt(&shared, &id, &job).await;
     match outcome {
-        Outcome::Ended(result) => ended(&shared, &id, &job, result).await,
-        Outcome::HeldUp(reason) => held_up(&shared, &id, &reason),
+        Outcome::Ended(result) => retry_or_finish(&shared, &id, &job, result).await,
+        Outcome::Deferred(reason) => defer(&shared, &id, &reason),
         Outcome::Missing if was_not_stored(&shared, &id) => {
             info!(
                 task = &*id,
@@ -53,7 +53,7 @@ pub(super) async fn carry_out(shared: Arc<Shared>, id: Id, job: Job) {
             );
             shared.table().drop_task(&id);
         }
-        Outcome::Missing => held_up(&shared, &id, "it is not known yet whether it was stored"),
+        Outcome::Missing => defer(&shared, &id, "it is not known yet whether it was stored"),
         Outcome::NotOurs => shared.table().drop_task(&id),
     }
     shared.wake.notify_one();
@@ -104,7 +104,7 @@ async fn write(shared: &Shared, id: &Id, job: &Job) -> Result<(Dot, Option<Strin
         return Ok((written.version.dot, Some(written.to_string())));
     }
     let data = shared.records.text(System::TaskData, id);
-    let lost = || lasting("its data is not in the store of this node".to_owned());
+    let lost = || permanent("its data is not in the store of this node".to_owned());
     let data = data.map_err(|error| failed(&error))?.ok_or_else(lost)?;
     let mut written = record;
     written.told.status = Status::Running;
@@ -115,7 +115,7 @@ async fn write(shared: &Shared, id: &Id, job: &Job) -> Result<(Dot, Option<Strin
     let revisions = revisions.map_err(|error| failed(&error))?;
     let revision = revisions
         .first()
-        .ok_or_else(|| Outcome::HeldUp("the store returned no version".to_owned()))?;
+        .ok_or_else(|| Outcome::Deferred("the store returned no version".to_owned()))?;
     Ok((revision.version.dot, Some(revision.to_string())))
 }
 
@@ -140,9 +140,9 @@ fn batch(
 /// rewrites the record must store the version in it.
 pub(super) fn written_as(record: &Record, revision: &Revision) -> Option<Revision> {
     record.told.written_at.as_ref()?;
-    let named = record.told.version.as_ref();
-    let named = named.and_then(|version| version.parse::<Revision>().ok());
-    Some(named.unwrap_or_else(|| {
+    let stored = record.told.version.as_ref();
+    let stored = stored.and_then(|version| version.parse::<Revision>().ok());
+    Some(stored.unwrap_or_else(|| {
         let Version { clock, dot } = revision.version;
         let seq = dot.seq.saturating_sub(1);
         Revision {
@@ -155,7 +155,12 @@ pub(super) fn written_as(record: &Record, revision: &Revision) -> Option<Revisio
     }))
 }
 
-async fn ended(shared: &Shared, id: &Id, job: &Job, result: Result<(), (Failure, String)>) {
+async fn retry_or_finish(
+    shared: &Shared,
+    id: &Id,
+    job: &Job,
+    result: Result<(), (Failure, String)>,
+) {
     let mut delivery = Delivery::new(policy(shared), job.record.told.attempts);
     let (outcome, reason) = match result {
         Ok(()) => (Ok(()), None),
@@ -166,22 +171,22 @@ async fn ended(shared: &Shared, id: &Id, job: &Job, result: Result<(), (Failure,
     match next {
         Next::RetryAfter(delay) => {
             let reason = reason.unwrap_or_default();
-            let kept = shared
+            let record = shared
                 .table()
                 .retry(id, attempts, &reason, due(shared, delay));
-            if let Some(record) = kept {
-                keep(shared, Batch::default().put(System::Tasks, id, &record)).await;
+            if let Some(record) = record {
+                persist(shared, Batch::default().put(System::Tasks, id, &record)).await;
             }
         }
         Next::Done | Next::GiveUp => {
-            let error = reason.map(|reason| explained(shared, id, reason));
+            let error = reason.map(|reason| explain_failure(shared, id, reason));
             finish(shared, id, attempts, error.as_deref()).await;
         }
     }
 }
 
 /// Extends a failed task's error to say whether its data was written.
-fn explained(shared: &Shared, id: &str, reason: String) -> String {
+fn explain_failure(shared: &Shared, id: &str, reason: String) -> String {
     let table = shared.table();
     let written = table
         .record(id)
@@ -199,21 +204,21 @@ fn explained(shared: &Shared, id: &str, reason: String) -> String {
 async fn finish(shared: &Shared, id: &Id, attempts: u32, error: Option<&str>) {
     let at = moment(SystemTime::now());
     let finished = shared.table().finish(id, attempts, error, &at);
-    let Some((record, over)) = finished else {
+    let Some((record, evicted)) = finished else {
         return;
     };
     if let Some(error) = error {
         warn!(task = &**id, attempts, error, "a task failed");
     }
-    keep(
+    persist(
         shared,
-        Batch::default().put_for(System::Tasks, id, &record, KEPT_FOR),
+        Batch::default().put_for(System::Tasks, id, &record, RETENTION),
     )
     .await;
-    forget(shared, over).await;
+    delete_records(shared, evicted).await;
 }
 
-fn held_up(shared: &Shared, id: &Id, reason: &str) {
+fn defer(shared: &Shared, id: &Id, reason: &str) {
     let times = shared.table().held_up(id);
     let delay = policy(shared).delay(times + 1, random());
     shared.table().hold_up(id, reason, due(shared, delay));
@@ -221,19 +226,19 @@ fn held_up(shared: &Shared, id: &Id, reason: &str) {
 
 /// Persists a result that has already taken effect. If this fails, the task is in its previous
 /// state after a restart, and the only cost is a repeated attempt.
-async fn keep(shared: &Shared, batch: Result<Batch, RecordError>) {
-    let kept = match batch {
+async fn persist(shared: &Shared, batch: Result<Batch, RecordError>) {
+    let persisted = match batch {
         Ok(batch) => shared.records.write(batch).await,
         Err(error) => Err(error),
     };
-    if let Err(error) = kept {
+    if let Err(error) = persisted {
         warn!(%error, "cannot record the result of a task");
     }
 }
 
 /// Deletes the records of finished tasks.
-pub(super) async fn forget(shared: &Shared, over: Vec<Id>) {
-    for id in over {
+pub(super) async fn delete_records(shared: &Shared, evicted: Vec<Id>) {
+    for id in evicted {
         let mut deleted = shared.records.delete(System::Tasks, &id).await;
         if matches!(shared.records.text(System::TaskData, &id), Ok(Some(_))) {
             deleted = deleted.and(shared.records.delete(System::TaskData, &id).await);
@@ -245,7 +250,7 @@ pub(super) async fn forget(shared: &Shared, over: Vec<Id>) {
 }
 
 /// Whether a failed write may have been applied anyway.
-pub(super) fn may_be_done(error: &RecordError) -> bool {
+pub(super) fn is_outcome_unknown(error: &RecordError) -> bool {
     matches!(
         error,
         RecordError::Write(
@@ -259,7 +264,7 @@ pub(super) fn may_be_done(error: &RecordError) -> bool {
 fn was_not_stored(shared: &Shared, id: &str) -> bool {
     let disk = shared.replica.disk();
     let works = disk.stuck.is_none() && disk.failure.is_none();
-    works && shared.table().held_up(id) >= LOOKS_MAX
+    works && shared.table().held_up(id) >= LOOKUPS_MAX
 }
 
 /// Classifies a failure to write the task's data.
@@ -273,12 +278,12 @@ fn failed(error: &RecordError) -> Outcome {
         ))
         | RecordError::Key(_)
         | RecordError::Encode { .. }
-        | RecordError::Unintelligible { .. } => lasting(error.to_string()),
-        RecordError::Write(_) | RecordError::Read(_) => Outcome::HeldUp(error.to_string()),
+        | RecordError::Unintelligible { .. } => permanent(error.to_string()),
+        RecordError::Write(_) | RecordError::Read(_) => Outcome::Deferred(error.to_string()),
     }
 }
 
-fn lasting(reason: String) -> Outcome {
+fn permanent(reason: String) -> Outcome {
     Outcome::Ended(Err((Failure::Lasting, reason)))
 }
 

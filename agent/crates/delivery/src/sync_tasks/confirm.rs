@@ -14,13 +14,13 @@ use super::retry::Failure;
 
 /// Delay before the first status refresh. It doubles until it reaches the replica's own reporting
 /// interval.
-const FIRST_LOOK: Duration = Duration::from_millis(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(1);
 /// How often the replica publishes its status without being asked.
-const TOLD_EVERY: Duration = Duration::from_millis(50);
+const STATUS_INTERVAL: Duration = Duration::from_millis(50);
 /// How often to poll targets that the replica has no direct link to.
-const ASKED_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of targets listed in an error.
-const NAMED_MAX: usize = 8;
+const LISTED_MAX: usize = 8;
 
 /// Waits until all targets have the write on their disks.
 pub(super) async fn confirmed(
@@ -38,19 +38,19 @@ pub(super) async fn confirmed(
     let mut status = shared.replica.status();
     let mut members = shared.cluster.watch();
     let deadline = Instant::now() + shared.config.task_timeout;
-    let mut pause = FIRST_LOOK;
-    let mut ask_at = Instant::now();
+    let mut backoff = BACKOFF_MIN;
+    let mut poll_at = Instant::now();
     loop {
         status.mark_unchanged();
         members.mark_unchanged();
-        let round = look(shared, id, &mut waiting, write);
-        let is_far = round.is_far;
+        let round = check_targets(shared, id, &mut waiting, write);
+        let is_indirect = round.is_indirect;
         if let Some(result) = round.result() {
             return result;
         }
-        if is_far && ask_at <= Instant::now() {
+        if is_indirect && poll_at <= Instant::now() {
             shared.replica.call_roll(write).await;
-            ask_at = Instant::now() + ASKED_EVERY;
+            poll_at = Instant::now() + POLL_INTERVAL;
         }
         tokio::select! {
             changed = status.changed() => if changed.is_err() {
@@ -58,11 +58,11 @@ pub(super) async fn confirmed(
                 std::future::pending::<()>().await;
             },
             Ok(()) = members.changed() => {}
-            () = sleep(pause), if pause < TOLD_EVERY => {
-                pause *= 2;
+            () = sleep(backoff), if backoff < STATUS_INTERVAL => {
+                backoff *= 2;
                 shared.replica.refresh_status().await;
             }
-            () = sleep_until(ask_at), if is_far => {}
+            () = sleep_until(poll_at), if is_indirect => {}
             () = sleep_until(deadline) => {
                 let limit = humantime::format_duration(shared.config.task_timeout);
                 let names = names(&waiting);
@@ -77,7 +77,7 @@ pub(super) async fn confirmed(
 struct Round {
     awaited: usize,
     /// An awaited target has no direct link and must be polled.
-    is_far: bool,
+    is_indirect: bool,
     down: Vec<String>,
     gone: Vec<String>,
 }
@@ -91,8 +91,8 @@ impl Round {
             gone,
             ..
         } = self;
-        let said = |reasons: &[String]| {
-            let more = reasons.len().saturating_sub(NAMED_MAX);
+        let list = |reasons: &[String]| {
+            let more = reasons.len().saturating_sub(LISTED_MAX);
             let listed = reasons[..reasons.len() - more].join("; ");
             match more {
                 0 => listed,
@@ -102,15 +102,15 @@ impl Round {
         match (awaited, down.is_empty(), gone.is_empty()) {
             (1.., _, _) => None,
             (0, true, true) => Some(Ok(())),
-            (0, false, true) => Some(Err((Failure::Passing, said(&down)))),
-            (0, _, false) => Some(Err((Failure::Lasting, said(&[gone, down].concat())))),
+            (0, false, true) => Some(Err((Failure::Passing, list(&down)))),
+            (0, _, false) => Some(Err((Failure::Lasting, list(&[gone, down].concat())))),
         }
     }
 }
 
 /// Checks the unconfirmed targets, removes those that have confirmed from `waiting`, and updates
 /// the task table.
-fn look(shared: &Shared, id: &str, waiting: &mut Vec<NodeId>, write: Dot) -> Round {
+fn check_targets(shared: &Shared, id: &str, waiting: &mut Vec<NodeId>, write: Dot) -> Round {
     let status = shared.replica.status().borrow().clone();
     let mut round = Round::default();
     let mut table = shared.table();
@@ -135,7 +135,7 @@ fn look(shared: &Shared, id: &str, waiting: &mut Vec<NodeId>, write: Dot) -> Rou
             Progress::Gone(reason) => round.gone.push(format!("{target}: {reason}")),
             _ => {
                 round.awaited += 1;
-                round.is_far = round.is_far || is_far(target, &status);
+                round.is_indirect = round.is_indirect || is_indirect(target, &status);
             }
         }
         true
@@ -144,13 +144,13 @@ fn look(shared: &Shared, id: &str, waiting: &mut Vec<NodeId>, write: Dot) -> Rou
 }
 
 /// Whether the replica knows a target but has no direct link to it, as in a large cluster.
-fn is_far(target: &NodeId, status: &Status) -> bool {
+fn is_indirect(target: &NodeId, status: &Status) -> bool {
     let mut peers = status.peers.iter();
     peers.any(|peer| !peer.near && peer.peer.as_str() == target.as_str())
 }
 
 fn names(nodes: &[NodeId]) -> String {
-    let names = nodes.iter().take(NAMED_MAX).map(NodeId::as_str);
+    let names = nodes.iter().take(LISTED_MAX).map(NodeId::as_str);
     names.collect::<Vec<_>>().join(", ")
 }
 
@@ -159,17 +159,17 @@ mod tests {
     use super::*;
 
     fn round(awaited: usize, down: &[&str], gone: &[&str]) -> Round {
-        let said = |reasons: &[&str]| reasons.iter().map(|reason| (*reason).to_owned()).collect();
+        let list = |reasons: &[&str]| reasons.iter().map(|reason| (*reason).to_owned()).collect();
         Round {
             awaited,
-            is_far: false,
-            down: said(down),
-            gone: said(gone),
+            is_indirect: false,
+            down: list(down),
+            gone: list(gone),
         }
     }
 
     #[test]
-    fn an_attempt_ends_when_nobody_is_left_to_wait_for() {
+    fn an_attempt_ends_when_no_target_is_awaited() {
         assert_eq!(round(0, &[], &[]).result(), Some(Ok(())));
         assert_eq!(round(1, &["n2: away"], &["n3: gone"]).result(), None);
         let passing = Err((Failure::Passing, "n2: away".to_owned()));

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use basic_membership::{Cluster, NodeId};
 use basic_sync::model::document::Merge;
 use basic_sync::net::{Handle, WriteError};
 use basic_sync::protocol::{Condition, WriteRefused};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tracing::info;
 
@@ -118,7 +119,7 @@ impl SyncTasks {
             None => self
                 .0
                 .stored(id)
-                .map(|record| record.map(|record| shown(id, record))),
+                .map(|record| record.map(|record| view_of(id, record))),
         }
     }
 
@@ -140,7 +141,7 @@ impl SyncTasks {
 
 impl Shared {
     pub(super) fn table(&self) -> MutexGuard<'_, TaskTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     async fn submit(&self, task: Task) -> Result<Submitted, SubmitError> {
@@ -164,9 +165,9 @@ impl Shared {
             Err(error) => Err(error),
         };
         match stored {
-            Err(error) if !attempt::may_be_done(&error) => {
+            Err(error) if !attempt::is_outcome_unknown(&error) => {
                 self.table().let_go(priority);
-                return self.lost_the_race(&id, &fingerprint, error);
+                return self.resolve_conflict(&id, &fingerprint, error);
             }
             stored => {
                 // Queue the task even if the write's outcome is unknown. A worker looks up the
@@ -177,7 +178,7 @@ impl Shared {
                 stored?;
             }
         }
-        Ok(Submitted::New(shown(&id, record)))
+        Ok(Submitted::New(view_of(&id, record)))
     }
 
     /// The existing task with this id, if its contents match.
@@ -190,7 +191,7 @@ impl Shared {
             Some((view, record)) => Some((view, record.fingerprint)),
             None => self
                 .stored(id)?
-                .map(|record| (shown(id, record.clone()), record.fingerprint)),
+                .map(|record| (view_of(id, record.clone()), record.fingerprint)),
         };
         match found {
             None => Ok(None),
@@ -201,7 +202,7 @@ impl Shared {
 
     /// Handles a failure to store a task, which may mean that a concurrent request with the same id
     /// won.
-    fn lost_the_race(
+    fn resolve_conflict(
         &self,
         id: &str,
         fingerprint: &str,
@@ -287,7 +288,7 @@ fn batch(id: &str, record: &Record, data: bytes::Bytes) -> Result<Batch, RecordE
     Ok(batch.put_text(System::TaskData, id, data)?)
 }
 
-fn shown(id: &str, record: Record) -> TaskView {
+fn view_of(id: &str, record: Record) -> TaskView {
     TaskView {
         task_id: id.to_owned(),
         told: record.told,

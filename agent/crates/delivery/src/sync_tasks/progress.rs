@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_is_there_is_waited_for_and_only_who_is_removed_is_given_up() {
+    fn a_present_target_is_awaited_and_only_a_removed_one_is_gone() {
         let awaited = |state, present| by_state(state, present) == Progress::Awaited;
         for state in [
             MemberState::Active,

@@ -31,17 +31,17 @@ pub struct Full {
 /// The waiting tasks. `D` identifies a document.
 #[derive(Debug)]
 pub struct Queue<D> {
-    places: usize,
+    capacity: usize,
     /// The number of reserved slots, by priority.
-    held: BTreeMap<i64, usize>,
+    reserved: BTreeMap<i64, usize>,
     /// Tasks that are ready to run, by age.
     ready: BTreeMap<u64, Waiting<D>>,
     /// The ready tasks, by priority.
     order: BTreeSet<(Reverse<i64>, u64)>,
     /// Delayed tasks, by due time.
-    later: BTreeMap<(Duration, u64), Waiting<D>>,
+    delayed: BTreeMap<(Duration, u64), Waiting<D>>,
     /// Tasks that have not written their document yet, by document. Includes running tasks.
-    lines: HashMap<D, BTreeSet<u64>>,
+    unwritten: HashMap<D, BTreeSet<u64>>,
     taken: u64,
 }
 
@@ -53,22 +53,22 @@ struct Waiting<D> {
 }
 
 impl<D: Clone + Eq + Hash> Queue<D> {
-    /// Creates an empty queue with capacity `places`.
-    pub fn new(places: usize) -> Self {
+    /// Creates an empty queue for `capacity` tasks.
+    pub fn new(capacity: usize) -> Self {
         Self {
-            places,
-            held: BTreeMap::new(),
+            capacity,
+            reserved: BTreeMap::new(),
             ready: BTreeMap::new(),
             order: BTreeSet::new(),
-            later: BTreeMap::new(),
-            lines: HashMap::new(),
+            delayed: BTreeMap::new(),
+            unwritten: HashMap::new(),
             taken: 0,
         }
     }
 
     /// The number of reserved slots: tasks that are waiting or about to be queued.
     pub fn waiting(&self) -> usize {
-        self.held.values().sum()
+        self.reserved.values().sum()
     }
 
     /// Reserves a slot for a task.
@@ -77,8 +77,12 @@ impl<D: Clone + Eq + Hash> Queue<D> {
     /// [`Full`].
     pub fn hold(&mut self, priority: i64) -> Result<(), Full> {
         let waiting = self.waiting();
-        let before = self.held.range(priority..).map(|(_, held)| held).sum();
-        if before >= self.places || waiting >= self.places + self.places.div_ceil(10) {
+        let before = self
+            .reserved
+            .range(priority..)
+            .map(|(_, reserved)| reserved)
+            .sum();
+        if before >= self.capacity || waiting >= self.capacity + self.capacity.div_ceil(10) {
             return Err(Full { waiting, before });
         }
         self.hold_anyway(priority);
@@ -87,15 +91,15 @@ impl<D: Clone + Eq + Hash> Queue<D> {
 
     /// Reserves a slot even if the queue is full.
     pub fn hold_anyway(&mut self, priority: i64) {
-        *self.held.entry(priority).or_default() += 1;
+        *self.reserved.entry(priority).or_default() += 1;
     }
 
     /// Releases a slot.
     pub fn let_go(&mut self, priority: i64) {
-        if let Some(held) = self.held.get_mut(&priority) {
-            *held -= 1;
-            if *held == 0 {
-                self.held.remove(&priority);
+        if let Some(reserved) = self.reserved.get_mut(&priority) {
+            *reserved -= 1;
+            if *reserved == 0 {
+                self.reserved.remove(&priority);
             }
         }
     }
@@ -104,7 +108,7 @@ impl<D: Clone + Eq + Hash> Queue<D> {
     /// write.
     pub fn put(&mut self, number: u64, priority: i64, document: Option<D>) {
         if let Some(document) = &document {
-            self.lines
+            self.unwritten
                 .entry(document.clone())
                 .or_default()
                 .insert(number);
@@ -116,23 +120,23 @@ impl<D: Clone + Eq + Hash> Queue<D> {
     /// Requeues a task to run at `due`. `document` is the document that it has yet to write.
     pub fn put_later(&mut self, number: u64, priority: i64, document: Option<D>, due: Duration) {
         self.hold_anyway(priority);
-        self.later
+        self.delayed
             .insert((due, number), Waiting { priority, document });
     }
 
     /// Records that a dequeued task has written its document, or never will.
     pub fn written(&mut self, number: u64, document: &D) {
-        if let Some(line) = self.lines.get_mut(document) {
-            line.remove(&number);
-            if line.is_empty() {
-                self.lines.remove(document);
+        if let Some(numbers) = self.unwritten.get_mut(document) {
+            numbers.remove(&number);
+            if numbers.is_empty() {
+                self.unwritten.remove(document);
             }
         }
     }
 
     /// When the next delayed task is due.
     pub fn next_due(&self) -> Option<Duration> {
-        self.later.keys().next().map(|(due, _)| *due)
+        self.delayed.keys().next().map(|(due, _)| *due)
     }
 
     /// Dequeues the next task and releases its slot.
@@ -154,7 +158,7 @@ impl<D: Clone + Eq + Hash> Queue<D> {
 
     fn wake(&mut self, now: Duration) {
         while let Some(first) = self
-            .later
+            .delayed
             .first_entry()
             .filter(|first| first.key().0 <= now)
         {
@@ -170,7 +174,7 @@ impl<D: Clone + Eq + Hash> Queue<D> {
         let Some(document) = self.ready.get(&number)?.document.as_ref() else {
             return Some(number);
         };
-        let head = self.lines.get(document)?.first()?;
+        let head = self.unwritten.get(document)?.first()?;
         self.ready.contains_key(head).then_some(*head)
     }
 }

@@ -28,16 +28,16 @@ pub(super) fn find(
     found.sort_by_cached_key(|(_, record)| (record.told.finished_at.clone(), record.number));
     let mut unfinished = 0;
     for (id, mut record) in found {
-        let told = &record.told;
-        let written = match told.written_at.is_some() && !told.status.is_final() {
+        let task = &record.told;
+        let written = match task.written_at.is_some() && !task.status.is_final() {
             true => records.find::<Record>(System::Tasks, &id)?,
             false => None,
         };
         let written =
             written.and_then(|(record, revision)| attempt::written_as(&record, &revision));
-        let collection = Collection::new(&told.collection)?;
-        let document = Key::new(collection, &told.key)?;
-        unfinished += usize::from(!told.status.is_final());
+        let collection = Collection::new(&task.collection)?;
+        let document = Key::new(collection, &task.key)?;
+        unfinished += usize::from(!task.status.is_final());
         if let Some(written) = written {
             record.told.version = Some(written.to_string());
         }
@@ -50,9 +50,9 @@ pub(super) fn find(
 /// Runs tasks until the agent stops. Waits first for this node to catch up with its peers, because
 /// a restored store may show long-finished tasks as waiting.
 pub(super) async fn run(shared: Arc<Shared>) {
-    has_caught_up(&shared).await;
-    let over = shared.table().forget();
-    attempt::forget(&shared, over).await;
+    wait_until_caught_up(&shared).await;
+    let evicted = shared.table().forget();
+    attempt::delete_records(&shared, evicted).await;
     tokio::join!(work(&shared), takeover::keep_taking_over(&shared));
 }
 
@@ -63,7 +63,7 @@ async fn work(shared: &Arc<Shared>) {
         while running.len() < workers {
             let next = shared.table().take(shared.began.elapsed());
             let Some((id, job)) = next else { break };
-            running.spawn(attempt::carry_out(shared.clone(), id, job));
+            running.spawn(attempt::run(shared.clone(), id, job));
         }
         let due = shared.table().next_due();
         tokio::select! {
@@ -81,7 +81,7 @@ async fn work(shared: &Arc<Shared>) {
     }
 }
 
-async fn has_caught_up(shared: &Shared) {
+async fn wait_until_caught_up(shared: &Shared) {
     let mut members = shared.cluster.watch();
     let announced = members.wait_for(|members| {
         let own = members.find(&shared.own);

@@ -44,10 +44,10 @@ pub struct TaskTable {
 }
 
 impl TaskTable {
-    /// Creates an empty table that queues `places` tasks and retains `finished_max` finished ones.
-    pub fn new(places: usize, finished_max: usize) -> Self {
+    /// Creates an empty table that queues `capacity` tasks and retains `finished_max` finished ones.
+    pub fn new(capacity: usize, finished_max: usize) -> Self {
         Self {
-            queue: Queue::new(places),
+            queue: Queue::new(capacity),
             entries: HashMap::new(),
             numbers: HashMap::new(),
             finished: VecDeque::new(),
@@ -141,10 +141,10 @@ impl TaskTable {
             return;
         };
         entry.write = Some(write);
-        entry.held_up = 0;
-        let told = &mut entry.record.told;
-        told.version = version.or(told.version.take());
-        told.written_at.get_or_insert_with(|| at.to_owned());
+        entry.write_failures = 0;
+        let task = &mut entry.record.told;
+        task.version = version.or(task.version.take());
+        task.written_at.get_or_insert_with(|| at.to_owned());
         self.queue.written(entry.record.number, &entry.document);
     }
 
@@ -153,9 +153,9 @@ impl TaskTable {
         let Some(entry) = self.entries.get_mut(id) else {
             return;
         };
-        let told = entry.record.told.targets.get_mut(target);
-        if let Some(told) = told.filter(|told| told.status != TargetStatus::Confirmed) {
-            *told = Target {
+        let state = entry.record.told.targets.get_mut(target);
+        if let Some(state) = state.filter(|state| state.status != TargetStatus::Confirmed) {
+            *state = Target {
                 status: TargetStatus::Confirmed,
                 at: Some(at.to_owned()),
                 reason: None,
@@ -169,8 +169,8 @@ impl TaskTable {
         let Some(entry) = self.entries.get_mut(id) else {
             return;
         };
-        if let Some(told) = entry.record.told.targets.get_mut(target) {
-            told.reason = reason.map(str::to_owned);
+        if let Some(state) = entry.record.told.targets.get_mut(target) {
+            state.reason = reason.map(str::to_owned);
         }
     }
 
@@ -194,14 +194,14 @@ impl TaskTable {
         let Some(entry) = self.entries.get_mut(id) else {
             return 0;
         };
-        entry.held_up = entry.held_up.saturating_add(1);
+        entry.write_failures = entry.write_failures.saturating_add(1);
         entry.put_later(&mut self.queue, error, due);
-        entry.held_up
+        entry.write_failures
     }
 
     /// The number of consecutive failures to write a task's document.
     pub fn held_up(&self, id: &str) -> u32 {
-        self.entries.get(id).map_or(0, |entry| entry.held_up)
+        self.entries.get(id).map_or(0, |entry| entry.write_failures)
     }
 
     /// Finishes a task, successfully or with `error`. Returns the record to persist and the ids of
@@ -216,11 +216,11 @@ impl TaskTable {
         let entry = self.entries.get_mut(id)?;
         self.numbers.remove(&entry.record.number);
         self.queue.written(entry.record.number, &entry.document);
-        let told = &mut entry.record.told;
-        told.attempts = attempts;
-        told.error = error.map(str::to_owned);
-        told.finished_at = Some(at.to_owned());
-        told.status = match error {
+        let task = &mut entry.record.told;
+        task.attempts = attempts;
+        task.error = error.map(str::to_owned);
+        task.finished_at = Some(at.to_owned());
+        task.status = match error {
             None => Status::Completed,
             Some(_) => Status::Failed,
         };
@@ -228,7 +228,7 @@ impl TaskTable {
             None => self.statistics.completed_sync_tasks += 1,
             Some(_) => self.statistics.failed_sync_tasks += 1,
         }
-        let late = told.targets.iter_mut();
+        let late = task.targets.iter_mut();
         for (name, target) in late.filter(|(_, target)| target.status != TargetStatus::Confirmed) {
             target.status = TargetStatus::Failed;
             self.statistics.target(name).failed += 1;
@@ -240,12 +240,12 @@ impl TaskTable {
 
     /// Evicts the oldest finished tasks beyond the limit, and returns their ids.
     pub fn forget(&mut self) -> Vec<Id> {
-        let over = self.finished.len().saturating_sub(self.finished_max);
-        let forgotten: Vec<Id> = self.finished.drain(..over).collect();
-        for id in &forgotten {
+        let excess = self.finished.len().saturating_sub(self.finished_max);
+        let evicted: Vec<Id> = self.finished.drain(..excess).collect();
+        for id in &evicted {
             self.entries.remove(id);
         }
-        forgotten
+        evicted
     }
 
     /// Removes a task that was never stored or that belongs to another node.

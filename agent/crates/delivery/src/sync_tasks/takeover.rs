@@ -28,24 +28,24 @@ use super::record::{Record, Status, moment};
 use basic_agent_control::records::{Batch, RecordError, System};
 
 /// How often to check for removed nodes.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How often to search again for their tasks: a returning node may bring one that no other node
 /// had.
-const SEARCH: Duration = Duration::from_secs(300);
+const SEARCH_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Takes over the tasks assigned to this node until the agent stops.
 pub(super) async fn keep_taking_over(shared: &Shared) {
     let own = BTreeSet::from([shared.own.clone()]);
     while take_over(shared, &own).await.is_err() {
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     let mut searched: Option<(BTreeSet<NodeId>, Instant)> = None;
     let mut was_refused = false;
     loop {
-        let nodes = left_to_this_node(&shared.cluster);
+        let nodes = inherited_nodes(&shared.cluster);
         let is_due = searched
             .as_ref()
-            .is_none_or(|(before, at)| *before != nodes || at.elapsed() >= SEARCH);
+            .is_none_or(|(before, at)| *before != nodes || at.elapsed() >= SEARCH_INTERVAL);
         if is_due {
             let taken = take_over(shared, &nodes).await;
             if let Err(error) = &taken
@@ -56,12 +56,12 @@ pub(super) async fn keep_taking_over(shared: &Shared) {
             was_refused = taken.is_err();
             searched = taken.is_ok().then(|| (nodes, Instant::now()));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// The removed nodes whose tasks this node takes over.
-fn left_to_this_node(cluster: &Cluster) -> BTreeSet<NodeId> {
+fn inherited_nodes(cluster: &Cluster) -> BTreeSet<NodeId> {
     let members = cluster.members();
     let takes_traffic =
         |member: &&Member| matches!(member.state, MemberState::Active | MemberState::Suspect);
@@ -87,19 +87,19 @@ async fn take_over(shared: &Shared, nodes: &BTreeSet<NodeId>) -> Result<(), Reco
     let _ = status.wait_for(|status| !status.filling).await;
     // Tasks that this node accepted since it started are already queued, or about to be.
     let began = moment(SystemTime::now() - shared.began.elapsed());
-    let is_left = |record: &Record| {
-        let told = &record.told;
-        let is_new = told.node == shared.own.as_str() && told.accepted_at >= began;
-        let is_theirs = nodes.iter().any(|node| node.as_str() == told.node);
-        is_theirs && !is_new && !told.status.is_final()
+    let is_orphan = |record: &Record| {
+        let task = &record.told;
+        let is_new = task.node == shared.own.as_str() && task.accepted_at >= began;
+        let is_theirs = nodes.iter().any(|node| node.as_str() == task.node);
+        is_theirs && !is_new && !task.status.is_final()
     };
-    let mut left: Vec<(String, Record)> = shared.records.some(System::Tasks, is_left)?;
-    left.sort_by_key(|(_, record)| record.number);
+    let mut orphans: Vec<(String, Record)> = shared.records.some(System::Tasks, is_orphan)?;
+    orphans.sort_by_key(|(_, record)| record.number);
     let mut taken = 0;
-    for (id, _) in left {
+    for (id, _) in orphans {
         // It may have changed meanwhile.
         let found = shared.records.find::<Record>(System::Tasks, &id)?;
-        if let Some((record, revision)) = found.filter(|(record, _)| is_left(record)) {
+        if let Some((record, revision)) = found.filter(|(record, _)| is_orphan(record)) {
             taken += usize::from(adopt(shared, &id, record, revision).await?);
         }
     }
@@ -126,26 +126,26 @@ async fn adopt(
     let written = attempt::written_as(&record, &revision);
     let written = written.filter(|written| status.vector.contains(written.version.dot));
     record.number = shared.table().next_number();
-    let told = &mut record.told;
-    told.status = Status::Queued;
-    told.version = written.map(|written| written.to_string());
+    let task = &mut record.told;
+    task.status = Status::Queued;
+    task.version = written.map(|written| written.to_string());
     if written.is_none() {
-        told.written_at = None;
+        task.written_at = None;
     }
-    let from = std::mem::replace(&mut told.node, shared.own.to_string());
+    let from = std::mem::replace(&mut task.node, shared.own.to_string());
     if from != shared.own.as_str() {
-        if told.target_nodes.is_empty() {
+        if task.target_nodes.is_empty() {
             // The task targets all members, which no longer include the removed node.
-            told.targets.remove(&from);
+            task.targets.remove(&from);
         }
-        told.taken_over_from = Some(from);
+        task.taken_over_from = Some(from);
     }
     let batch = Batch::default().put_if(System::Tasks, id, &record, Condition::Is(revision))?;
     match shared.records.write(batch).await {
         Err(RecordError::Write(WriteError::Refused(WriteRefused::ConditionFailed { .. }))) => {
             return Ok(false);
         }
-        Err(error) if !attempt::may_be_done(&error) => return Err(error),
+        Err(error) if !attempt::is_outcome_unknown(&error) => return Err(error),
         // If the outcome is unknown, a worker looks up the record before it acts.
         _ => {}
     }

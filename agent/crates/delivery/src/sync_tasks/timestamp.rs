@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_go_writes_is_taken() {
+    fn timestamps_written_by_go_are_accepted() {
         for good in [
             ZERO,
             "2025-09-19T08:15:47Z",
@@ -40,7 +40,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_moment_is_not() {
+    fn invalid_timestamps_are_rejected() {
         for bad in [
             "",
             "2025-09-19",
@@ -68,12 +68,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_judged_without_a_panic(text in ".{0,40}") {
+        fn no_text_causes_a_panic(text in ".{0,40}") {
             let _ = is_rfc3339(&text);
         }
 
         #[test]
-        fn what_is_taken_otherwise_is_taken_here(seconds in 0u64..253_402_300_799, nanos in 0u32..1_000_000_000) {
+        fn every_formatted_time_is_accepted(seconds in 0u64..253_402_300_799, nanos in 0u32..1_000_000_000) {
             let moment = std::time::UNIX_EPOCH + std::time::Duration::new(seconds, nanos);
             prop_assert!(is_rfc3339(&humantime::format_rfc3339_nanos(moment).to_string()));
         }

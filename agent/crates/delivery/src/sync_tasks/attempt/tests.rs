@@ -21,7 +21,7 @@ async fn commit(
 }
 
 #[tokio::test]
-async fn what_a_commit_has_written_is_found_again_and_not_written_twice() {
+async fn a_committed_document_is_detected_and_not_written_twice() {
     let records = records();
     let stored = Batch::default()
         .put(System::Tasks, "t", &record(1, 0, &["n2"]))
@@ -37,7 +37,7 @@ async fn what_a_commit_has_written_is_found_again_and_not_written_twice() {
     assert_eq!(written_as(&found, &revision), Some(written));
     assert_eq!(records.text(System::TaskData, "t").unwrap(), None);
     let again = commit(&records, &kept, before).await.unwrap_err();
-    assert!(matches!(failed(&again), Outcome::HeldUp(_)), "{again}");
+    assert!(matches!(failed(&again), Outcome::Deferred(_)), "{again}");
 
     // A rewritten record contains the version, and its sequence number no longer follows the
     // document's.
@@ -48,7 +48,7 @@ async fn what_a_commit_has_written_is_found_again_and_not_written_twice() {
 }
 
 #[test]
-fn only_what_can_never_be_written_fails_a_task() {
+fn only_a_permanent_write_error_fails_a_task() {
     let refused = |refused| failed(&RecordError::Write(WriteError::Refused(refused)));
     let lasting = |outcome| matches!(outcome, Outcome::Ended(Err((Failure::Lasting, _))));
     assert!(lasting(refused(WriteRefused::Unfit(
@@ -63,6 +63,8 @@ fn only_what_can_never_be_written_fails_a_task() {
         "its clock".into()
     )))));
     let unknown = RecordError::Write(WriteError::Unanswered(Duration::from_secs(5)));
-    assert!(may_be_done(&unknown) && !lasting(failed(&unknown)));
-    assert!(!may_be_done(&RecordError::Write(WriteError::Stopped)));
+    assert!(is_outcome_unknown(&unknown) && !lasting(failed(&unknown)));
+    assert!(!is_outcome_unknown(&RecordError::Write(
+        WriteError::Stopped
+    )));
 }

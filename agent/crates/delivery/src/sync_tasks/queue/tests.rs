@@ -11,8 +11,8 @@ fn second(seconds: u64) -> Duration {
 }
 
 /// Tasks numbered from 1, each with its priority and its document.
-fn queue(places: usize, tasks: &[(i64, &'static str)]) -> Queue<&'static str> {
-    let mut queue = Queue::new(places);
+fn queue(capacity: usize, tasks: &[(i64, &'static str)]) -> Queue<&'static str> {
+    let mut queue = Queue::new(capacity);
     for (number, (priority, document)) in (1..).zip(tasks) {
         queue.hold(*priority).unwrap();
         queue.put(number, *priority, Some(*document));
@@ -31,7 +31,7 @@ fn drain(queue: &mut Queue<&'static str>, documents: &[&'static str]) -> Vec<u64
 }
 
 #[test]
-fn the_highest_priority_goes_first_and_equals_in_the_order_in_which_they_came() {
+fn tasks_run_by_priority_and_then_by_age() {
     let mut queue = queue(9, &[(0, "a"), (5, "b"), (-3, "c"), (5, "d"), (0, "e")]);
     assert_eq!(
         drain(&mut queue, &["a", "b", "c", "d", "e"]),
@@ -41,7 +41,7 @@ fn the_highest_priority_goes_first_and_equals_in_the_order_in_which_they_came() 
 }
 
 #[test]
-fn the_oldest_gets_its_turn_under_a_steady_stream_of_more_urgent_ones() {
+fn urgent_tasks_do_not_starve_the_oldest() {
     let mut queue = queue(9, &[(0, "old")]);
     let mut taken = Vec::new();
     for number in 2..=20 {
@@ -57,14 +57,14 @@ fn the_oldest_gets_its_turn_under_a_steady_stream_of_more_urgent_ones() {
 }
 
 #[test]
-fn tasks_about_one_document_keep_their_order_and_lend_their_priority() {
+fn tasks_for_one_document_keep_their_order_and_inherit_priority() {
     let documents = ["same", "other", "same", "same"];
     let mut queue = queue(9, &[(0, "same"), (5, "other"), (9, "same"), (1, "same")]);
     assert_eq!(drain(&mut queue, &documents), [1, 3, 2, 4]);
 }
 
 #[test]
-fn while_one_is_being_written_others_of_its_document_wait_and_the_rest_do_not() {
+fn a_running_task_blocks_only_tasks_for_its_document() {
     let mut queue = queue(9, &[(0, "same"), (9, "same"), (-1, "other")]);
     assert_eq!(queue.take(NOW), Some(1));
     assert_eq!(queue.take(NOW), Some(3));
@@ -74,7 +74,7 @@ fn while_one_is_being_written_others_of_its_document_wait_and_the_rest_do_not() 
 }
 
 #[test]
-fn one_that_could_not_be_written_keeps_those_behind_it_until_its_retry() {
+fn an_unwritten_task_blocks_its_document_until_its_retry() {
     let mut queue = queue(9, &[(0, "same"), (9, "same")]);
     assert_eq!(queue.take(NOW), Some(1));
     queue.put_later(1, 0, Some("same"), second(5));
@@ -88,7 +88,7 @@ fn one_that_could_not_be_written_keeps_those_behind_it_until_its_retry() {
 }
 
 #[test]
-fn one_that_is_written_and_waits_for_its_retry_keeps_nobody() {
+fn a_written_task_that_waits_for_a_retry_blocks_nothing() {
     let mut queue = queue(9, &[(0, "same"), (0, "same")]);
     assert_eq!(queue.take(NOW), Some(1));
     queue.written(1, &"same");
@@ -99,7 +99,7 @@ fn one_that_is_written_and_waits_for_its_retry_keeps_nobody() {
 }
 
 #[test]
-fn a_full_queue_takes_a_task_that_overtakes_and_no_other() {
+fn a_full_queue_accepts_only_a_higher_priority() {
     let mut queue = queue(2, &[(0, "a"), (0, "b")]);
     let (waiting, before) = (2, 2);
     assert_eq!(queue.hold(0), Err(Full { waiting, before }));
@@ -113,7 +113,7 @@ fn a_full_queue_takes_a_task_that_overtakes_and_no_other() {
 }
 
 #[test]
-fn a_place_is_free_once_its_task_is_taken() {
+fn dequeuing_a_task_frees_its_slot() {
     let mut queue = queue(1, &[(0, "a")]);
     assert!(queue.hold(0).is_err());
     assert_eq!(queue.take(NOW), Some(1));
@@ -146,8 +146,8 @@ proptest! {
     /// every task is eventually dequeued.
     #[test]
     fn nothing_is_lost_or_written_out_of_order(steps in proptest::collection::vec(step(), 0..120)) {
-        const PLACES: usize = 5;
-        let mut queue: Queue<u8> = Queue::new(PLACES);
+        const CAPACITY: usize = 5;
+        let mut queue: Queue<u8> = Queue::new(CAPACITY);
         let mut tasks: BTreeMap<u64, (i64, u8)> = BTreeMap::new();
         let mut running: Vec<u64> = Vec::new();
         let mut written: Vec<u64> = Vec::new();
@@ -156,12 +156,12 @@ proptest! {
             match step {
                 Step::Submit(priority, document) => {
                     let room = queue.hold(priority).is_ok();
-                    prop_assert!(room || queue.waiting() >= PLACES);
+                    prop_assert!(room || queue.waiting() >= CAPACITY);
                     if room {
                         let number = tasks.len() as u64 + 1;
                         tasks.insert(number, (priority, document));
                         queue.put(number, priority, Some(document));
-                        prop_assert!(queue.waiting() <= PLACES + 1);
+                        prop_assert!(queue.waiting() <= CAPACITY + 1);
                     }
                 }
                 Step::Take => running.extend(queue.take(second(now))),

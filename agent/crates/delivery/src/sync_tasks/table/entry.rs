@@ -16,7 +16,7 @@ pub(super) struct Entry {
     pub(super) write: Option<Dot>,
     pub(super) next_attempt_at: Option<String>,
     /// Consecutive failures to write the document.
-    pub(super) held_up: u32,
+    pub(super) write_failures: u32,
 }
 
 /// What a worker needs to run a task.
@@ -37,7 +37,7 @@ impl Entry {
             document,
             write,
             next_attempt_at: None,
-            held_up: 0,
+            write_failures: 0,
         }
     }
 
@@ -48,12 +48,12 @@ impl Entry {
         error: &str,
         (due, due_at): (Duration, String),
     ) -> Record {
-        let told = &mut self.record.told;
-        told.status = Status::Retrying;
-        told.error = Some(error.to_owned());
+        let task = &mut self.record.told;
+        task.status = Status::Retrying;
+        task.error = Some(error.to_owned());
         self.next_attempt_at = Some(due_at);
         let unwritten = self.write.is_none().then(|| self.document.clone());
-        queue.put_later(self.record.number, told.priority, unwritten, due);
+        queue.put_later(self.record.number, task.priority, unwritten, due);
         self.record.clone()
     }
 

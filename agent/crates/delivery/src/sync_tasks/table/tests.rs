@@ -102,7 +102,7 @@ fn a_task_that_is_confirmed_after_a_retry_is_counted_once_with_its_retry() {
 }
 
 #[test]
-fn a_task_that_fails_says_which_target_it_was() {
+fn a_failed_task_reports_the_failed_target() {
     let mut table = TaskTable::new(5, 5);
     submit(&mut table, "t", 0);
     let (id, _) = table.take(NOW).unwrap();
@@ -143,7 +143,7 @@ fn a_task_that_cannot_be_written_uses_up_no_retry() {
 }
 
 #[test]
-fn what_is_found_at_the_start_goes_on_where_it_was() {
+fn stored_tasks_resume_at_startup() {
     let mut table = TaskTable::new(1, 5);
     let mut done = record(7, 0, &["n2"]);
     done.told.status = Status::Completed;
@@ -175,7 +175,7 @@ fn what_is_found_at_the_start_goes_on_where_it_was() {
 }
 
 #[test]
-fn those_that_are_done_are_remembered_within_a_bound() {
+fn the_oldest_finished_tasks_are_evicted() {
     let mut table = TaskTable::new(9, 2);
     for id in ["a", "b", "c"] {
         submit(&mut table, id, 0);
@@ -195,7 +195,7 @@ fn those_that_are_done_are_remembered_within_a_bound() {
 }
 
 #[test]
-fn a_task_of_somebody_else_is_dropped_and_keeps_nobody() {
+fn another_nodes_task_is_dropped_and_blocks_nothing() {
     let mut table = TaskTable::new(9, 2);
     for number in 1..=2 {
         let id = format!("t{number}");

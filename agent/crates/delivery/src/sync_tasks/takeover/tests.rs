@@ -15,7 +15,7 @@ use basic_agent_control::testing::cluster;
 use basic_agent_control::testing::replica;
 
 /// Long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A task for all nodes, accepted by `n2`.
 fn of_n2(number: u64, priority: i64) -> Record {
@@ -30,7 +30,7 @@ fn document(record: &Record) -> Key {
 }
 
 #[tokio::test]
-async fn what_a_removed_node_has_not_finished_is_taken_over_in_its_order_and_done_once() {
+async fn a_removed_nodes_tasks_are_taken_over_in_order_and_run_once() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = cluster(directory.path()).await;
     let replica = replica();
@@ -68,16 +68,16 @@ async fn what_a_removed_node_has_not_finished_is_taken_over_in_its_order_and_don
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, finished).await.expect("they are done");
+    timeout(TIMEOUT, finished).await.expect("they are done");
 
     let listed = tasks.list(None, 9);
     let ids: Vec<&str> = listed.iter().map(|view| view.task_id.as_str()).collect();
     assert_eq!(ids, ["written", "second", "first"], "the newest first");
     for view in &listed {
-        let told = &view.told;
-        let nodes = (told.node.as_str(), told.taken_over_from.as_deref());
+        let task = &view.told;
+        let nodes = (task.node.as_str(), task.taken_over_from.as_deref());
         assert_eq!(nodes, ("n1", Some("n2")));
-        assert_eq!(told.targets.keys().collect::<Vec<_>>(), ["n1"]);
+        assert_eq!(task.targets.keys().collect::<Vec<_>>(), ["n1"]);
     }
     assert_eq!(listed[0].told.version, Some(before.to_string()));
     assert_eq!(listed[1].told.priority, 5);

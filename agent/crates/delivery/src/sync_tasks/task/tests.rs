@@ -23,7 +23,7 @@ fn with_data(data_type: &str, data: Value) -> String {
 }
 
 #[test]
-fn the_plans_json_is_taken_as_it_is() {
+fn jobfirsts_json_is_accepted_unchanged() {
     let task = task(GOLDEN);
     assert_eq!(task.id.as_deref(), Some("user_sync_1_1758298547"));
     assert_eq!(task.source.as_deref(), Some("basic-server-1"));
@@ -40,7 +40,7 @@ fn the_plans_json_is_taken_as_it_is() {
 }
 
 #[test]
-fn what_go_leaves_empty_stands_for_nothing() {
+fn go_zero_values_count_as_absent() {
     let task = task(GOLDEN_ZERO);
     let nothing = (None, None, None, 0);
     assert_eq!(
@@ -55,7 +55,7 @@ fn what_go_leaves_empty_stands_for_nothing() {
 }
 
 #[test]
-fn the_key_is_the_first_that_there_is() {
+fn the_key_is_the_first_key_field_present() {
     for (data_type, data, document) in [
         ("user", json!({"id": "u1", "user_id": 2}), "users/u1"),
         (
@@ -98,7 +98,7 @@ fn a_go_zero_id_yields_to_a_key_that_is_set() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_with_the_reason() {
+fn an_invalid_task_is_refused_with_the_reason() {
     for (body, words) in [
         ("", "not a ClusterSyncTask"),
         ("[]", "expected a ClusterSyncTask"),
@@ -178,7 +178,7 @@ fn data_that_is_nested_too_deep_is_refused_and_does_not_overflow_the_stack() {
 }
 
 #[test]
-fn the_fingerprint_tells_contents_apart_and_nothing_else() {
+fn the_fingerprint_depends_only_on_the_contents() {
     let first = task(GOLDEN).fingerprint;
     let spaced: Value = serde_json::from_str(GOLDEN).unwrap();
     let mut other = spaced.clone();
