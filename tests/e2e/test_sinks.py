@@ -242,6 +242,8 @@ def test_both_sides_of_a_partition_deliver_and_the_winner_is_sent_last(start, ag
         one.cut = two.cut = False
         wait(lambda: b"newer" in [c.body for c in receiver.calls if c.json["user_id"] == 0][-1])
         assert len(receiver.tasks) == 5
+        # The statistics include both sides, and the repeat.
+        wait(lambda: all(wait_sink(node)["success"] >= 6 for node in (first, second)))
 
 
 def test_a_target_is_down_while_the_feed_overflows_and_tombstones_expire(start, agents, receiver):

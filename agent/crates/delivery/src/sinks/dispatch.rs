@@ -12,7 +12,7 @@ use tracing::warn;
 
 use super::event::{Entry, Event, Transition};
 use super::service_task::{self, Ending};
-use super::store::{JOBS, Job, Work};
+use super::store::{JOBS, Job, REMAP, Work};
 use super::target::{Outcome, is_transient};
 use super::{Result, Sink, SinkError, micros, now, rfc3339};
 
@@ -81,6 +81,14 @@ impl<'a> Dispatcher<'a> {
 
     pub(super) fn next_due(&self) -> Option<u64> {
         self.jobs.values().filter_map(|job| job.due).min()
+    }
+
+    /// The nonce of a new mapping that has yet to be applied to every row.
+    pub(super) fn pending_remap(&self) -> Option<u64> {
+        match self.jobs.get(REMAP)?.work {
+            Work::Remap(nonce) => Some(nonce),
+            _ => None,
+        }
     }
 
     pub(super) fn remove(&mut self, id: &str) {
@@ -250,7 +258,9 @@ impl<'a> Dispatcher<'a> {
             )?;
             self.remove(&other);
         }
-        store.progress.send_modify(|progress| progress.success += 1);
+        store
+            .progress
+            .send_modify(|progress| progress.counts.success += 1);
         Ok(())
     }
 
@@ -260,7 +270,9 @@ impl<'a> Dispatcher<'a> {
         let attempts = attempts + job.letter.as_ref().map_or(0, |letter| letter.attempts);
         if job.letter.is_none() {
             warn!(sink = store.name, id = store.key(id), %error, "a delivery became a dead letter");
-            store.progress.send_modify(|progress| progress.failed += 1);
+            store
+                .progress
+                .send_modify(|progress| progress.counts.failed += 1);
         }
         let letter = DeadLetter {
             id: store.key(id),

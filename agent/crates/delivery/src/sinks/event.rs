@@ -108,6 +108,22 @@ impl Transition {
         self.before.live && self.before.version > self.after.version
     }
 
+    /// A ledger entry for a receiver that may have either state. It matches no revision, so the key is sent again
+    /// under any mapping, with every field that differs from either state.
+    pub(super) fn in_doubt(&self) -> Entry {
+        let Self { before, after, .. } = self;
+        let mut entry = after.clone();
+        entry.revision.clear();
+        entry
+            .hashes
+            .retain(|hash| before.hashes.binary_search(hash).is_ok());
+        if before.live {
+            entry.live = true;
+            entry.retained.clone_from(&before.retained);
+        }
+        entry
+    }
+
     /// Gives the event a new task id, so that a receiver does not discard it as a repeat.
     pub(super) fn renew(&mut self, nonce: u64) {
         self.event.task_id.push_str(&format!("_{nonce}"));

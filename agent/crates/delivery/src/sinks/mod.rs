@@ -20,6 +20,8 @@ mod source;
 mod status;
 mod store;
 mod target;
+#[cfg(test)]
+mod tests;
 mod verify;
 mod worker;
 
@@ -125,7 +127,7 @@ impl Sinks {
     }
 
     fn store(&self, name: &str) -> Store {
-        Store::new(&self.parts, name)
+        Store::new(&self.parts.replica, &self.parts.records, name)
     }
 
     fn open(&self, name: &str) -> Result<Sink> {
@@ -136,7 +138,11 @@ impl Sinks {
             Renderer::new(settings.clone(), config.node.cluster.to_string()).map_err(unusable)?;
         let store = self.store(name);
         Ok(Sink {
-            source: Source::new(&self.parts, settings.clone())?,
+            source: Source::new(
+                &self.parts.replica,
+                self.parts.database.as_ref(),
+                settings.clone(),
+            )?,
             target: Target::new(
                 settings.clone(),
                 renderer.base.clone(),

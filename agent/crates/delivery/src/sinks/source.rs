@@ -5,14 +5,14 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use basic_agent_config::sink::{SinkSettings, SinkSource};
 use basic_agent_control::spans;
-use basic_sql::{RowChange, RowChanges, TableCursor, TableReader};
+use basic_sql::{Database, RowChange, RowChanges, TableCursor, TableReader};
 use basic_sync::model::{self, Collection, Key, VersionVector};
 use basic_sync::net::{Changes, Handle};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::event::text;
-use super::{Fields, Parts, Result, SinkError, digest, now};
+use super::{Fields, Result, SinkError, digest, now};
 
 /// The second part of a deletion's version. A deletion wins over every update of the row that it removes.
 pub(super) const DELETED: u64 = u64::MAX;
@@ -57,10 +57,14 @@ enum Pages {
 }
 
 impl Source {
-    pub(super) fn new(parts: &Parts, settings: Arc<SinkSettings>) -> Result<Self> {
-        let reader = match (&settings.source, &parts.database) {
+    pub(super) fn new(
+        replica: &Handle,
+        database: Option<&Database>,
+        settings: Arc<SinkSettings>,
+    ) -> Result<Self> {
+        let reader = match (&settings.source, database) {
             (SinkSource::Collection(name), _) => {
-                Reader::Collection(parts.replica.clone().into(), name.clone())
+                Reader::Collection(replica.clone().into(), name.clone())
             }
             (SinkSource::Table(name), Some(database)) => Reader::Table(database.table(name).into()),
             (SinkSource::Table(_), None) => {

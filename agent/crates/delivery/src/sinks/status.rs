@@ -43,6 +43,7 @@ impl Sinks {
     fn status(&self, name: &str, settings: &SinkSettings, offers: &Offers) -> Result<SinkStatus> {
         let (store, owner) = (self.store(name), self.owner(name, offers));
         let progress: Progress = store.get(STATUS, PROGRESS)?.unwrap_or_default();
+        let counts = store.total_counts()?;
         let offer = |node: &str| offers.get(node)?.get(name);
         let fingerprint = |node: &str| offer(node).map(|offer| &offer.settings);
         let members = self.parts.cluster.members();
@@ -76,9 +77,9 @@ impl Sinks {
             error: blocked
                 .or(progress.busy_since.and(progress.error))
                 .or(progress.health_error),
-            success: progress.success,
-            failed: progress.failed,
-            retries: progress.retries,
+            success: counts.success,
+            failed: counts.failed,
+            retries: counts.retries,
             queued: progress.queued,
             dead_letters: progress.dead_letters,
             lag_seconds: progress

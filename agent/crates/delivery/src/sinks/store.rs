@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;
 
-use super::{Parts, digest};
+use super::digest;
 
 type Result<T> = std::result::Result<T, RecordError>;
 
@@ -34,6 +34,11 @@ pub(super) const TABLES: [Table; 4] = [TASKS, JOBS, LEDGER, STATUS];
 /// Keys in [`STATUS`].
 pub(super) const PROGRESS: &str = "progress";
 pub(super) const VERIFICATION: &str = "verification";
+/// Followed by a node id.
+const COUNTS: &str = "counts-";
+
+/// The id in [`JOBS`] of [`Work::Remap`].
+pub(super) const REMAP: &str = "remap";
 
 /// How long finished tasks and the ledger entries of deleted keys are kept.
 pub(super) const RETENTION: Duration = Duration::from_secs(7 * 86_400);
@@ -54,9 +59,12 @@ pub(super) struct Progress {
     pub(super) source: String,
     pub(super) mapping: String,
     pub(super) busy_since: Option<u64>,
-    pub(super) success: u64,
-    pub(super) failed: u64,
-    pub(super) retries: u64,
+    /// What agents up to release 881e706 have counted. Later ones leave it unchanged.
+    #[serde(flatten)]
+    pub(super) legacy_counts: Counts,
+    /// What `node` has counted, which is stored in a record of its own.
+    #[serde(skip)]
+    pub(super) counts: Counts,
     pub(super) queued: u64,
     pub(super) dead_letters: u64,
     /// Consecutive failed requests, and the last cause.
@@ -65,6 +73,16 @@ pub(super) struct Progress {
     pub(super) blocked: Option<String>,
     pub(super) probed: bool,
     pub(super) health_error: Option<String>,
+}
+
+/// One node's share of the statistics, as in a grow-only counter CRDT. Owners overlap during a handover or a
+/// partition, so they would overwrite each other's counts in a shared record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Counts {
+    pub(super) success: u64,
+    pub(super) failed: u64,
+    pub(super) retries: u64,
 }
 
 /// Work that any node may hand to the owner. A dead letter is a job that has failed.
@@ -89,7 +107,8 @@ pub(super) enum Work {
     Task(String),
     /// Send what differs from the ledger after this cursor.
     Rewind(Value),
-    /// Send the rows that a new mapping changes, with this nonce.
+    /// Send the rows that a new mapping changes. Until that is done, every change is sent with this nonce, because
+    /// reverting a mapping would otherwise repeat earlier task ids.
     Remap(u64),
     /// Send every row again, with this nonce.
     Backfill(u64),
@@ -123,12 +142,12 @@ impl Job {
 }
 
 impl Store {
-    pub(super) fn new(parts: &Parts, name: &str) -> Self {
+    pub(super) fn new(replica: &Handle, records: &Records, name: &str) -> Self {
         Self {
             name: name.to_owned(),
             progress: watch::Sender::default(),
-            records: parts.records.clone(),
-            replica: parts.replica.clone(),
+            records: records.clone(),
+            replica: replica.clone(),
             buffer: Mutex::default(),
             flushing: Default::default(),
         }
@@ -184,6 +203,48 @@ impl Store {
             jobs.extend(parse(write).map(|job| (id.clone(), job)));
         }
         Ok(jobs)
+    }
+
+    /// The last owner's progress, with the counts of `node`.
+    pub(super) fn load_progress(&self, node: &str) -> Result<Progress> {
+        Ok(Progress {
+            node: node.to_owned(),
+            counts: self
+                .get(STATUS, &format!("{COUNTS}{node}"))?
+                .unwrap_or_default(),
+            ..self.get(STATUS, PROGRESS)?.unwrap_or_default()
+        })
+    }
+
+    /// Writes what has changed in the progress, and the rest of the buffer.
+    pub(super) async fn save(&self) -> Result<()> {
+        let mut progress = self.progress.borrow().clone();
+        let (id, counts) = (
+            format!("{COUNTS}{}", progress.node),
+            std::mem::take(&mut progress.counts),
+        );
+        if self.get::<Counts>(STATUS, &id)?.unwrap_or_default() != counts {
+            self.put(STATUS, &id, &counts);
+        }
+        if self.get(STATUS, PROGRESS)?.as_ref() != Some(&progress) {
+            self.put(STATUS, PROGRESS, &progress);
+        }
+        self.flush().await
+    }
+
+    /// The saved counts of all nodes together.
+    pub(super) fn total_counts(&self) -> Result<Counts> {
+        let progress: Progress = self.get(STATUS, PROGRESS)?.unwrap_or_default();
+        let mut total = progress.legacy_counts;
+        for (_, counts) in self
+            .records
+            .with_prefix(STATUS, &self.key(COUNTS), |_: &Counts| true)?
+        {
+            total.success += counts.success;
+            total.failed += counts.failed;
+            total.retries += counts.retries;
+        }
+        Ok(total)
     }
 
     pub(super) fn put(&self, table: Table, id: &str, value: &impl Serialize) {

@@ -99,7 +99,8 @@ impl Target {
                     error: Some(error),
                 };
             }
-            self.progress.send_modify(|progress| progress.retries += 1);
+            self.progress
+                .send_modify(|progress| progress.counts.retries += 1);
             if self.progress.borrow().failures < FAILURE_THRESHOLD {
                 sleep(self.policy.backoff(attempts)).await;
             }

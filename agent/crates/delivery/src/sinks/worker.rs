@@ -1,7 +1,7 @@
 //! The owner's loop for one sink: passes over the source, and the jobs that are due.
 //!
 //! A page has each key at most once and ends before the next begins, which keeps the order per key. The cursor
-//! moves only after a whole pass; if one is interrupted, the ledger tells which part is done.
+//! moves only after a whole pass; if one is interrupted, the ledger shows which part is done.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tracing::warn;
 
 use super::dispatch::{Delivery, Dispatcher};
 use super::source::{DELETED, Pass};
-use super::store::{JOBS, Job, PROGRESS, Progress, STATUS, Work};
+use super::store::{JOBS, Job, Progress, REMAP, Work};
 use super::{Result, Sink, digest, micros, now};
 
 /// Deliveries made within about this interval before a crash are repeated.
@@ -43,8 +43,6 @@ enum Purpose {
     TakeOver,
     /// Record the existing rows without sending them.
     Skip,
-    /// Carries a nonce, because reverting a mapping would otherwise repeat earlier task ids.
-    Remap(u64),
     Backfill(u64),
 }
 
@@ -100,14 +98,14 @@ pub(super) async fn run(sink: Sink, tombstone_age: Duration, stop: oneshot::Rece
         signal = stop => signal.is_ok(),
     };
     // After a partition, this node may have overwritten what the other side's owner sent.
-    if hands_over && sink.store.progress.borrow().success > start.success {
+    if hands_over && sink.store.progress.borrow().counts.success > start.counts.success {
         sink.store.put(
             JOBS,
             &format!("rewind-{}", now()),
             &Job::new(Work::Rewind(start.cursor)),
         );
     }
-    if let Err(error) = sink.save().await {
+    if let Err(error) = sink.store.save().await {
         warn!(sink = sink.store.name, %error, "the last deliveries were not recorded and will be repeated");
     }
 }
@@ -115,7 +113,7 @@ pub(super) async fn run(sink: Sink, tombstone_age: Duration, stop: oneshot::Rece
 impl Sink {
     /// Continues from the last owner's progress, as far as it holds for the current settings.
     pub(super) fn resume(&self, node: &str) -> Result<()> {
-        let mut saved: Progress = self.store.get(STATUS, PROGRESS)?.unwrap_or_default();
+        let mut saved = self.store.load_progress(node)?;
         let (source, mapping) = (
             self.settings.source.to_string(),
             digest(&[&format!("{:?}", self.settings.mapping)]),
@@ -129,10 +127,9 @@ impl Sink {
                 }
             }
         } else if saved.mapping != mapping {
-            self.store.put(JOBS, "remap", &Job::new(Work::Remap(now())));
+            self.store.put(JOBS, REMAP, &Job::new(Work::Remap(now())));
         }
         self.store.progress.send_replace(Progress {
-            node: node.to_owned(),
             source,
             mapping,
             failures: 0,
@@ -140,14 +137,6 @@ impl Sink {
             ..saved
         });
         Ok(())
-    }
-
-    async fn save(&self) -> Result<()> {
-        let progress = self.store.progress.borrow().clone();
-        if self.store.get(STATUS, PROGRESS)?.as_ref() != Some(&progress) {
-            self.store.put(STATUS, PROGRESS, &progress);
-        }
-        Ok(self.store.flush().await?)
     }
 
     async fn keep_saving(&self) {
@@ -164,7 +153,7 @@ impl Sink {
                 });
             }
             // The store reports its own failures, and a full buffer stops delivery.
-            let failed = self.save().await.is_err();
+            let failed = self.store.save().await.is_err();
             sleep(SAVE_INTERVAL).await;
             recount = failed
                 || tokio::select! {
@@ -288,6 +277,7 @@ impl Worker<'_> {
     async fn scan(&mut self, pass: &mut Pass, purpose: Purpose) -> Result<bool> {
         let (sink, mut found) = (self.sink, false);
         let may_regress = pass.rebuilt || matches!(purpose, Purpose::Backfill(_));
+        let remap = self.dispatcher.pending_remap();
         while let Some(page) = sink.source.page(pass).await? {
             let mut deliveries = Vec::new();
             found |= !page.is_empty();
@@ -300,18 +290,24 @@ impl Worker<'_> {
                     continue;
                 }
                 match purpose {
-                    Purpose::Skip => sink.remember(&change.after),
-                    Purpose::Backfill(nonce) => {
-                        change.resend(nonce, true);
-                        deliveries.push(Delivery::of_change(sink, change));
+                    Purpose::Skip => {
+                        sink.remember(&change.after);
+                        continue;
                     }
-                    _ if change.is_handled() => {}
-                    Purpose::Remap(nonce) => {
-                        change.renew(nonce);
-                        deliveries.push(Delivery::of_change(sink, change));
-                    }
-                    _ => deliveries.push(Delivery::of_change(sink, change)),
+                    Purpose::Backfill(nonce) => change.resend(nonce, true),
+                    _ if change.is_handled() => continue,
+                    _ => {}
                 }
+                if let Some(nonce) = remap {
+                    change.renew(nonce);
+                    sink.remember(&change.in_doubt());
+                }
+                deliveries.push(Delivery::of_change(sink, change));
+            }
+            if remap.is_some() && !deliveries.is_empty() {
+                // Write ahead. If the mapping were reverted before a response is recorded, the old ledger entry
+                // would match again, and the receiver would keep the row as the abandoned mapping made it.
+                sink.store.flush().await?;
             }
             self.dispatcher.send(deliveries).await?;
             // A job for a key must wait: it would send a newer state than this pass may still hold.
@@ -362,7 +358,7 @@ impl Worker<'_> {
             .iter()
             .find_map(|(id, job)| match &job.work {
                 Work::Rewind(cursor) => Some((id.clone(), cursor.clone(), Purpose::Deliver)),
-                Work::Remap(nonce) => Some((id.clone(), Value::Null, Purpose::Remap(*nonce))),
+                Work::Remap(_) => Some((id.clone(), Value::Null, Purpose::Deliver)),
                 Work::Backfill(nonce) => Some((id.clone(), Value::Null, Purpose::Backfill(*nonce))),
                 _ => None,
             });
