@@ -73,6 +73,10 @@ class Sqlite(Database):
             connection.execute("BEGIN")
             return "\n".join(connection.iterdump())
 
+    def load(self, script):
+        with closing(self.connect()) as connection:
+            connection.executescript("PRAGMA foreign_keys = OFF;" + script.read_text())
+
     def schema(self):
         return self.sql("SELECT name, sql FROM sqlite_master ORDER BY name")
 
@@ -153,6 +157,10 @@ class Mysql(Server):
         style = "--compact --single-transaction --skip-extended-insert --complete-insert --hex-blob"
         return run(tool, *login.split(), *style.split(), *options, "app")
 
+    def load(self, script):
+        login = f"--no-defaults -h127.0.0.1 -P{self.port} -uroot"
+        run("mariadb", *login.split(), "-e", f"source {script}", "--abort-source-on-error", "app")
+
     def schema(self):
         return re.sub(r" AUTO_INCREMENT=\d+", "", self.dump("--no-data", "--routines"))
 
@@ -188,6 +196,9 @@ class Postgres(Server):
 
     def dump(self, *options):
         return run("pg_dump", "--column-inserts", *options, self.url, env={"PGTZ": "UTC"})
+
+    def load(self, script):
+        run("psql", "-Xv", "ON_ERROR_STOP=1", "-f", script, self.url)
 
     def schema(self):
         # The key of \restrict is random.
