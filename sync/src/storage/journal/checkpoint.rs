@@ -32,8 +32,20 @@ pub(super) struct Checkpoints {
     frozen: Option<Applied>,
     /// The number of rows already flushed from the frozen memtable.
     brought: usize,
+    /// The sequence number of the last record that is in the base.
+    flushed_seq: u64,
     /// Why the last checkpoint failed, if it did.
     failed: Option<Failure>,
+}
+
+impl Checkpoints {
+    /// The state for a base that is checkpointed up to the record `flushed_seq`.
+    pub(super) fn new(flushed_seq: u64) -> Self {
+        Self {
+            flushed_seq,
+            ..Self::default()
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -192,6 +204,7 @@ impl Shared {
             }
             lock(&self.checkpoints).brought += count;
         }
+        lock(&self.checkpoints).flushed_seq = applied.seq;
         {
             let mut memtables = self.layers_mut();
             memtables.renew_base(&*self.base)?;
@@ -221,15 +234,15 @@ impl Shared {
     }
 
     /// Waits until everything committed before the call is in the base.
+    ///
+    /// It must not poll the base. A concurrent read shares redb's page cache and pins pages, so the
+    /// writes of the flush would depend on thread timing, and a seed of the power loss tests could
+    /// not be replayed.
     pub(super) fn checkpoint_now(&self) -> Result<(), StoreError> {
         let goal = lock(&self.log).last_seq();
         let mut checkpoints = lock(&self.checkpoints);
         checkpoints.failed = None;
-        loop {
-            let brought = super::super::read(&*self.base, super::applied)?;
-            if brought.is_some_and(|applied| applied.seq >= goal) {
-                return Ok(());
-            }
+        while checkpoints.flushed_seq < goal {
             if let Some(failure) = checkpoints.failed {
                 return Err(failure.error());
             }
@@ -238,6 +251,7 @@ impl Shared {
             let waited = self.changed.wait_timeout(checkpoints, LOOK_INTERVAL);
             (checkpoints, _) = waited.unwrap_or_else(std::sync::PoisonError::into_inner);
         }
+        Ok(())
     }
 
     /// Simulates a crash: unflushed changes stay in the journal.

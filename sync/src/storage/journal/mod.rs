@@ -150,7 +150,7 @@ impl JournaledStorage {
                 base: Some(snapshot),
                 active_since,
             }),
-            checkpoints: Mutex::default(),
+            checkpoints: Mutex::new(Checkpoints::new(applied.map_or(0, |applied| applied.seq))),
             changed: Condvar::new(),
             filling: AtomicBool::new(false),
         });
