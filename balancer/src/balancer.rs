@@ -14,11 +14,12 @@
 
 use std::cell::Cell;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::config::Config;
 use crate::endpoint::{Endpoint, EndpointId};
@@ -264,10 +265,7 @@ impl Balancer {
 
     fn lock_roster(&self) -> MutexGuard<'_, Roster> {
         // A panic under the lock can leave a count too low, but no state that would panic again.
-        self.shared
-            .roster
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.shared.roster.lock()
     }
 }
 

@@ -6,8 +6,9 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::health::EjectionReason;
 pub use crate::routes::{RouteCounters, RouteSlot};
@@ -266,10 +267,7 @@ pub struct EndpointCounters {
 impl EndpointCounters {
     /// The message of its latest failure, if any.
     pub fn last_error(&self) -> Option<String> {
-        self.last_error
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.last_error.lock().clone()
     }
 
     /// Failures of all kinds.
@@ -299,10 +297,7 @@ impl EndpointCounters {
     }
 
     pub(crate) fn set_last_error(&self, error: &str) {
-        let mut last = self
-            .last_error
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_error.lock();
         *last = Some(error.to_owned());
     }
 }

@@ -12,9 +12,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering, fence};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 #[derive(Debug)]
 struct Waiting {
@@ -61,7 +62,7 @@ impl Queue {
         // Pairs with the fence in `join`: either this sees the new waiter, or the waiter sees the capacity.
         fence(Ordering::SeqCst);
         if !self.is_empty() {
-            self.lock().wake_first();
+            self.line.lock().wake_first();
         }
     }
 
@@ -69,7 +70,7 @@ impl Queue {
     pub(crate) fn stir_all(&self) {
         fence(Ordering::SeqCst);
         if !self.is_empty() {
-            let mut line = self.lock();
+            let mut line = self.line.lock();
             let wakers = line.waiting.values_mut().map(|one| one.waker.take());
             wakers.flatten().for_each(Waker::wake);
         }
@@ -77,7 +78,7 @@ impl Queue {
 
     /// Joins the back of the queue at `now`.
     pub(crate) fn join(&self, now: Instant, needs: Needs) -> Turn<'_> {
-        let mut line = self.lock();
+        let mut line = self.line.lock();
         let place = line.next;
         line.next += 1;
         let waker = None;
@@ -91,10 +92,6 @@ impl Queue {
             place,
             standing: now.saturating_duration_since(since),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Line> {
-        self.line.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -134,7 +131,7 @@ impl Turn<'_> {
     /// Ready while no earlier waiter can use every endpoint. The task is woken when that becomes
     /// true, and whenever capacity may be available.
     pub(crate) fn poll_first(&self, cx: &mut Context<'_>) -> Poll<()> {
-        let mut line = self.queue.lock();
+        let mut line = self.queue.line.lock();
         if let Some(waiting) = line.waiting.get_mut(&self.place) {
             waiting.waker = Some(cx.waker().clone());
         }
@@ -149,7 +146,7 @@ impl Turn<'_> {
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        let mut line = self.queue.lock();
+        let mut line = self.queue.line.lock();
         line.waiting.remove(&self.place);
         line.wake_first();
         if line.waiting.is_empty() {

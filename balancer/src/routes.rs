@@ -11,10 +11,11 @@
 use std::cmp::Reverse;
 use std::fmt;
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
+use parking_lot::Mutex;
 
 use crate::metrics::{Answers, Counter, Gauge, ProxyMetrics};
 use crate::strategy::{Spread, Strategy};
@@ -233,7 +234,7 @@ impl Routes {
     }
 
     fn replace(&self, hash: HashKey, routes: &[RouteConfig], slot: impl Fn(usize) -> RouteSlot) {
-        let mut inputs = self.inputs();
+        let mut inputs = self.0.inputs.lock();
         let routes = routes.iter().enumerate().map(|(index, config)| {
             let known = inputs
                 .configured
@@ -255,7 +256,7 @@ impl Routes {
     /// Replaces the runtime overrides: the per-path `rules` and the default `hash` key. Anything
     /// they do not set reverts to the configuration. Returns whether the effective rules changed.
     pub fn decide(&self, hash: Option<HashKey>, rules: &[SpreadRule]) -> bool {
-        let mut inputs = self.inputs();
+        let mut inputs = self.0.inputs.lock();
         inputs.decided_hash = hash;
         inputs.decided = rules.to_vec();
         let next = inputs.rules();
@@ -268,7 +269,9 @@ impl Routes {
 
     /// The counters of the routes that are configured now.
     pub fn counters(&self) -> Vec<RouteSlot> {
-        self.inputs()
+        self.0
+            .inputs
+            .lock()
             .configured
             .iter()
             .map(|route| route.counters.clone())
@@ -296,10 +299,6 @@ impl Routes {
     /// A snapshot of the effective rules.
     pub(crate) fn now(&self) -> Guard<Arc<Rules>> {
         self.0.now.load()
-    }
-
-    fn inputs(&self) -> MutexGuard<'_, Inputs> {
-        self.0.inputs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,9 +6,10 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use ipnet::IpNet;
+use parking_lot::Mutex;
 
 /// Connection counts per client, shared by all workers.
 #[derive(Debug)]
@@ -45,17 +46,13 @@ impl ClientConnections {
             return Some(Place(None));
         }
         let client = client_at(address);
-        let mut open = self.open();
+        let mut open = self.open.lock();
         let count = open.get(&client).copied().unwrap_or_default();
         if count >= self.most {
             return None;
         }
         open.insert(client, count + 1);
         Some(Place(Some((Arc::clone(self), client))))
-    }
-
-    fn open(&self) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -64,7 +61,7 @@ impl Drop for Place {
         let Some((client_connections, client)) = self.0.take() else {
             return;
         };
-        let mut open = client_connections.open();
+        let mut open = client_connections.open.lock();
         if let Some(count) = open.get_mut(&client) {
             *count -= 1;
             if *count == 0 {
@@ -109,7 +106,7 @@ mod tests {
         let trusted: Vec<_> = trusted.into_iter().map(|one| enter(one).unwrap()).collect();
         assert_eq!(trusted.len(), 6);
         assert_eq!(
-            client_connections.open().len(),
+            client_connections.open.lock().len(),
             2,
             "who has left is forgotten"
         );
@@ -121,6 +118,6 @@ mod tests {
         let places: Vec<_> = (0..100)
             .map(|_| client_connections.enter([127, 0, 0, 1].into()))
             .collect();
-        assert!(places.iter().all(Option::is_some) && client_connections.open().is_empty());
+        assert!(places.iter().all(Option::is_some) && client_connections.open.lock().is_empty());
     }
 }

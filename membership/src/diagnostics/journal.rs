@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
@@ -101,12 +101,12 @@ impl Refused {
 
 impl Journal {
     pub(crate) fn count(&self, f: impl FnOnce(&mut Counters)) {
-        f(&mut self.lock().counters);
+        f(&mut self.state.lock().counters);
     }
 
     /// Records or clears a seed name's resolution error. Bounded by the number of configured seeds.
     pub(crate) fn note_seed(&self, name: &str, problem: Option<String>) {
-        let unresolved = &mut self.lock().unresolved;
+        let unresolved = &mut self.state.lock().unresolved;
         match problem {
             Some(problem) => drop(unresolved.insert(name.to_owned(), problem)),
             None => drop(unresolved.remove(name)),
@@ -114,12 +114,12 @@ impl Journal {
     }
 
     pub(crate) fn set_observed(&self, observed: Observed) {
-        self.lock().observed = observed;
+        self.state.lock().observed = observed;
     }
 
     /// Records a rejected frame. Returns the rejection if a warning should be logged now.
     pub(crate) fn reject(&self, refused: Refused, now: Instant) -> Option<Rejection> {
-        let mut guard = self.lock();
+        let mut guard = self.state.lock();
         let state = &mut *guard;
         *state.counters.rejected.entry(refused.reason).or_default() += 1;
         let key = (refused.source, refused.reason);
@@ -176,7 +176,7 @@ impl Journal {
 
     /// Counts members ignored because the table is full. Returns whether to log a warning now.
     pub(crate) fn crowd_out(&self, members: usize, now: Instant) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.counters.members_crowded_out += members as u64;
         let due = state
             .crowd_warned
@@ -188,7 +188,7 @@ impl Journal {
     }
 
     pub(crate) fn snapshot(&self) -> Diagnostics {
-        let state = self.lock();
+        let state = self.state.lock();
         let mut rejections: Vec<_> = state
             .rejections
             .values()
@@ -210,10 +210,6 @@ impl Journal {
             last_inbound: observed.last_inbound,
             roster_problem: observed.roster_problem,
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

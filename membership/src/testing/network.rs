@@ -9,11 +9,12 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -76,7 +77,7 @@ impl Network {
         let (datagrams, received) = mpsc::channel(QUEUE_LEN);
         let (frames, incoming) = mpsc::channel(QUEUE_LEN);
         let port = Port { datagrams, frames };
-        self.lock().ports.insert(address, port);
+        self.state.lock().ports.insert(address, port);
         let plug = Plug {
             network: self.clone(),
             address,
@@ -95,25 +96,21 @@ impl Network {
 
     /// Disconnects a node in both directions.
     pub(crate) fn unplug(&self, address: SocketAddr) {
-        self.lock().ports.remove(&address);
+        self.state.lock().ports.remove(&address);
     }
 
     /// A seeded random number in `[0, 1)`.
     pub(crate) fn lot(&self) -> f64 {
-        self.lock().lots.draw()
+        self.state.lock().lots.draw()
     }
 
     pub(crate) fn traffic(&self) -> Traffic {
-        self.lock().traffic
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap()
+        self.state.lock().traffic
     }
 
     /// Carries a datagram, or loses it.
     fn carry(&self, from: SocketAddr, to: SocketAddr, datagram: &[u8]) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if !state.ports.contains_key(&from) {
             return;
         }
@@ -129,7 +126,7 @@ impl Network {
         let (network, datagram) = (self.clone(), datagram.to_vec());
         tokio::spawn(async move {
             sleep(latency).await;
-            let mut state = network.lock();
+            let mut state = network.state.lock();
             let port = state.ports.get(&to);
             if port.is_some_and(|port| port.datagrams.try_send((from, datagram)).is_err()) {
                 state.traffic.lost += 1;
@@ -139,7 +136,7 @@ impl Network {
 
     /// Carries a frame over a connection.
     fn convey(&self, from: SocketAddr, to: SocketAddr, frame: Bytes) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if !state.ports.contains_key(&from) {
             return;
         }
@@ -153,7 +150,7 @@ impl Network {
         let network = self.clone();
         tokio::spawn(async move {
             sleep(latency).await;
-            let mut state = network.lock();
+            let mut state = network.state.lock();
             let port = state.ports.get(&to);
             let received = ReceivedFrame { from, frame };
             if port.is_some_and(|port| port.frames.try_send(received).is_err()) {

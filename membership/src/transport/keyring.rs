@@ -10,9 +10,10 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305};
+use parking_lot::{RwLock, RwLockReadGuard};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use tokio::sync::watch;
@@ -253,16 +254,14 @@ impl Keyring {
 
     fn read(&self) -> RwLockReadGuard<'_, Keys> {
         // A panic cannot leave the keys half changed.
-        let keys = self.shared.keys.read();
-        keys.unwrap_or_else(PoisonError::into_inner)
+        self.shared.keys.read()
     }
 
     fn change(
         &self,
         change: impl FnOnce(&mut Keys) -> Result<(), KeyringError>,
     ) -> Result<(), KeyringError> {
-        let keys = self.shared.keys.write();
-        let mut keys = keys.unwrap_or_else(PoisonError::into_inner);
+        let mut keys = self.shared.keys.write();
         change(&mut keys)?;
         let ids = keys.ids();
         // Sent under the lock, so that watchers see changes in order.

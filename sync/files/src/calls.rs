@@ -2,17 +2,17 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use bincode::{Decode, Encode};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, FuturesUnordered};
+use parking_lot::Mutex;
 use tokio::io::{AsyncWriteExt as _, BufReader};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::hold::Outcome;
-use crate::{Directories, Stream, codec, lock};
+use crate::{Directories, Stream, codec};
 
 /// Questions that wait to be sent, and that are being served, on one connection.
 pub(crate) const CALLS_MAX: usize = 16_384;
@@ -41,9 +41,9 @@ pub(crate) async fn make(
             for (question, reply) in calls.drain(..) {
                 number += 1;
                 bytes.extend(codec::frame(&(number, question)));
-                lock(&waiting).insert(number, reply);
+                waiting.lock().insert(number, reply);
             }
-            if lock(&waiting).len() > 2 * CALLS_MAX {
+            if waiting.lock().len() > 2 * CALLS_MAX {
                 break;
             }
             writer.write_all(&bytes).await?;
@@ -55,7 +55,7 @@ pub(crate) async fn make(
         let mut reader = BufReader::new(reader);
         loop {
             let (number, outcome): (u64, Outcome) = codec::receive(&mut reader).await?;
-            if let Some(reply) = lock(&waiting).remove(&number) {
+            if let Some(reply) = waiting.lock().remove(&number) {
                 let _ = reply.send(outcome);
             }
         }

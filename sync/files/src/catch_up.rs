@@ -14,7 +14,7 @@ use crate::calls::Question;
 use crate::peers::Link;
 use crate::report::ProblemKind;
 use crate::tree::Tree;
-use crate::{Directories, Outcome, lock};
+use crate::{Directories, Outcome};
 
 /// How long to wait for a live member that cannot be reached, and for the others to follow this node.
 const UNREACHABLE_WAIT: Duration = Duration::from_secs(10);
@@ -28,7 +28,7 @@ impl Directories {
     /// Whether a directory has been behind for more than a moment, so that the app must not serve.
     pub fn is_behind(&self) -> bool {
         let is_behind = |since: Instant| since.elapsed() > BEHIND_GRACE;
-        (self.0.trees.iter()).any(|tree| lock(&tree.behind_since).is_some_and(is_behind))
+        (self.0.trees.iter()).any(|tree| tree.behind_since.lock().is_some_and(is_behind))
     }
 
     /// Whether another node would be a better writer: this one is behind, or cannot store the others' files.
@@ -43,7 +43,7 @@ impl Directories {
     /// For a new writer: fetches what only other standbys have, unless that stalls.
     pub async fn take_over(&self) {
         let trees = || self.0.trees.iter();
-        while trees().any(|tree| lock(&tree.behind_since).is_some()) {
+        while trees().any(|tree| tree.behind_since.lock().is_some()) {
             sleep(POLL).await;
         }
         let progress = || {
@@ -93,7 +93,7 @@ impl Directories {
             let lost = self.fetch_from_members(names).await;
             let mut is_done = !sessions.iter().any(|session| session.is_cancelled());
             for tree in trees() {
-                let is_behind = lock(&tree.behind_since).is_some();
+                let is_behind = tree.behind_since.lock().is_some();
                 let lost = lost.as_ref().filter(|_| is_behind);
                 let cause =
                     lost.map(|node| format!("{node} was lost before its files were copied"));
@@ -114,7 +114,7 @@ impl Directories {
         if outcomes.contains(&Some(Outcome::Replicated)) {
             return None;
         }
-        let met = lock(&self.0.met);
+        let met = self.0.met.lock();
         let mut fetched = members.into_iter().zip(outcomes);
         fetched.find_map(|((node, member), outcome)| {
             (outcome.is_none() && !member.has_left && met.contains(&node)).then_some(node)
@@ -149,11 +149,11 @@ impl Directories {
 
 impl Tree {
     pub(crate) fn is_current(&self) -> bool {
-        self.is_scanned() && lock(&self.behind_since).is_none()
+        self.is_scanned() && self.behind_since.lock().is_none()
     }
 
     fn note_caught_up(&self) {
-        let mut behind_since = lock(&self.behind_since);
+        let mut behind_since = self.behind_since.lock();
         // A wipe ends the sessions first.
         if self.is_scanned() {
             *behind_since = None;

@@ -1,5 +1,8 @@
 //! The encoding of messages and records: bincode's standard configuration. A frame is a big-endian `u32` length and
 //! one item.
+//!
+//! tokio-util's `LengthDelimitedCodec` does not fit: feeds and archives use blocking IO, and a stream changes hands
+//! after its handshake, so nothing may be read beyond a frame.
 
 use std::io::{self, Read, Write};
 

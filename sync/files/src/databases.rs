@@ -9,12 +9,11 @@ use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::entry::Key;
-use crate::lock;
 use crate::root::{Root, Stat};
 
 const HEADER: &[u8; 16] = b"SQLite format 3\0";
@@ -67,7 +66,7 @@ impl Databases {
     }
 
     pub(crate) fn found(&self) -> Vec<Key> {
-        lock(&self.inodes).keys().cloned().collect()
+        self.inodes.lock().keys().cloned().collect()
     }
 
     fn is_database(&self, root: &Root, key: &[u8], stat: Option<Stat>) -> io::Result<bool> {
@@ -75,7 +74,7 @@ impl Databases {
             return Ok(true);
         }
         // Held while the file is open, so that nobody is told of the database before it is closed.
-        let mut inodes = lock(&self.inodes);
+        let mut inodes = self.inodes.lock();
         let mut found = None;
         if let Some(stat) = stat.filter(|stat| stat.kind().is_file()) {
             let configured = self.configured.as_ref();

@@ -8,12 +8,11 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD};
 
 use crate::entry::{Key, now};
-use crate::lock;
 use crate::root::{Place, Stat, require_space};
 
 const TRASH_FILES_MAX: usize = 100_000;
@@ -52,7 +51,7 @@ impl Shelf {
 
     /// Keeps a file or link, and leaves it in its place.
     pub(crate) fn keep(&self, key: &[u8], place: &Place<'_>, stat: &Stat) -> io::Result<()> {
-        let mut contents = lock(&self.contents);
+        let mut contents = self.contents.lock();
         let newest = contents.sizes.keys().next_back();
         let id = now().max(newest.map_or(0, |id| id + 1));
         let path = self.file(id);
@@ -89,7 +88,7 @@ impl Shelf {
         let Some(bytes_max) = self.bytes_max else {
             return;
         };
-        let mut contents = lock(&self.contents);
+        let mut contents = self.contents.lock();
         while let Some((&id, _)) = contents.sizes.first_key_value() {
             let count = contents.sizes.len();
             let is_full = count > TRASH_FILES_MAX || (count > 1 && contents.bytes > bytes_max);
@@ -103,7 +102,7 @@ impl Shelf {
 
     /// Deletes one version, or all. Returns how many there were.
     pub(crate) fn discard(&self, only: Option<u64>) -> u64 {
-        let mut contents = lock(&self.contents);
+        let mut contents = self.contents.lock();
         let all = contents.sizes.keys().copied();
         let ids: Vec<_> = all.filter(|id| only.is_none_or(|it| it == *id)).collect();
         for id in &ids {
@@ -115,17 +114,17 @@ impl Shelf {
 
     /// The number of versions and their size.
     pub(crate) fn totals(&self) -> (u64, u64) {
-        let contents = lock(&self.contents);
+        let contents = self.contents.lock();
         (contents.sizes.len() as u64, contents.bytes)
     }
 
     pub(crate) fn count_since(&self, time: u64) -> u64 {
-        lock(&self.contents).sizes.range(time..).count() as u64
+        self.contents.lock().sizes.range(time..).count() as u64
     }
 
     /// The id and size of each version, newest first.
     pub(crate) fn versions(&self) -> Vec<(u64, u64)> {
-        let contents = lock(&self.contents);
+        let contents = self.contents.lock();
         let sizes = contents.sizes.iter().rev();
         sizes.map(|(id, size)| (*id, *size)).collect()
     }

@@ -16,7 +16,7 @@ use crate::calls::{self, CALLS_MAX, Call, Question};
 use crate::hold::Outcome;
 use crate::tree::Tree;
 use crate::wire::{Blocking, Hello};
-use crate::{Directories, Stream, codec, follower, lock, source};
+use crate::{Directories, Stream, codec, follower, source};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -139,7 +139,7 @@ impl Directories {
                     return Ok(Link::Unsupported);
                 }
                 note_names(&names?);
-                lock(&self.0.met).insert(node.to_owned());
+                self.0.met.lock().insert(node.to_owned());
                 let (sender, queue) = mpsc::channel(CALLS_MAX);
                 set(Link::Up(sender));
                 calls::make(stream, queue).await?;

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 use crate::entry::{display, now};
 use crate::peers::Link;
 use crate::tree::Tree;
-use crate::{Directories, DirectoryCheck, KeptFile, lock};
+use crate::{Directories, DirectoryCheck, KeptFile};
 
 /// Paths that are listed for each kind of problem.
 const EXAMPLES_MAX: usize = 10;
@@ -207,7 +207,7 @@ impl Directories {
             format!("{}/{}: {cause}", tree.root.path.display(), display(key))
         };
         let mut found: Vec<(ProblemKind, Vec<String>)> = Vec::new();
-        for (kind, paths) in lock(&tree.problems).iter() {
+        for (kind, paths) in tree.problems.lock().iter() {
             found.push((
                 *kind,
                 paths.iter().map(|(key, it)| line(key, &it.cause)).collect(),

@@ -7,13 +7,11 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::PathBuf;
-use std::sync::Mutex;
 
 use bincode::{Decode, Encode};
+use parking_lot::Mutex;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, fstat, openat, statat};
 use rustix::io::Errno;
-
-use crate::lock;
 
 const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
 
@@ -100,13 +98,13 @@ impl Root {
             }
         }
         let stat = fstat(rustix::fs::open(&self.path, DIRECTORY, Mode::empty())?)?;
-        *lock(&self.attached) = Some((stat.st_dev, stat.into()));
+        *self.attached.lock() = Some((stat.st_dev, stat.into()));
         Ok(stat.into())
     }
 
     /// The directory's own state, as of the last operation.
     pub(crate) fn stat(&self) -> Stat {
-        lock(&self.attached).unwrap_or_default().1
+        self.attached.lock().unwrap_or_default().1
     }
 
     /// Fails if the attached directory is no longer at the path.
@@ -117,7 +115,7 @@ impl Root {
             opened => opened?,
         };
         let found = fstat(&root)?;
-        match &mut *lock(&self.attached) {
+        match &mut *self.attached.lock() {
             Some((device, stat)) if (*device, stat.inode) == (found.st_dev, found.st_ino) => {
                 *stat = found.into();
                 Ok(root)

@@ -78,7 +78,7 @@ fn start(tree: &Tree) -> io::Result<()> {
         refill(tree, "the directory was removed, unmounted or replaced")?;
     }
     tree.index().summary.root = Some(root);
-    crate::lock(&tree.problems).clear();
+    tree.problems.lock().clear();
     tree.watcher.clear();
     tree.remove_staged()?;
     let scan = || {

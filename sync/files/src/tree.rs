@@ -4,14 +4,16 @@ use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use crate::Config;
 use crate::databases::{DatabasePaths, Databases};
 use crate::entry::{Content, Entry, Key, Stamp, display};
 use crate::hold::Progress;
@@ -22,7 +24,6 @@ use crate::owners::Owners;
 use crate::report::ProblemKind;
 use crate::root::{Root, Stat};
 use crate::watcher::Watcher;
-use crate::{Config, lock};
 
 /// Changes in memory at which their producer makes a checkpoint itself.
 const UNSAVED_MAX: usize = 20_000;
@@ -121,7 +122,7 @@ impl Tree {
     }
 
     pub(crate) fn index(&self) -> MutexGuard<'_, Index> {
-        lock(&self.index)
+        self.index.lock()
     }
 
     pub(crate) fn stamp(&self, time: u64) -> Stamp {
@@ -203,7 +204,7 @@ impl Tree {
     }
 
     pub(crate) fn checkpoint(&self) -> io::Result<()> {
-        let mut store = lock(&self.store);
+        let mut store = self.store.lock();
         let Some(checkpoint) = store.begin(&self.index()) else {
             return Ok(());
         };
@@ -221,11 +222,11 @@ impl Tree {
         self.progress
             .send_modify(|progress| progress.wiped = Some(Instant::now()));
         self.sessions.borrow().cancel();
-        lock(&self.behind_since).get_or_insert_with(Instant::now);
+        self.behind_since.lock().get_or_insert_with(Instant::now);
         self.is_refilling.send_replace(true);
         let actor = getrandom::u64().map_err(io::Error::other)?;
         self.actor.store(actor, Relaxed);
-        let (mut store, mut index) = (lock(&self.store), self.index());
+        let (mut store, mut index) = (self.store.lock(), self.index());
         let ignore = index.summary.ignore.clone();
         store.clear(&mut index)?;
         index.summary.ignore = ignore;
@@ -247,7 +248,7 @@ impl Tree {
 
     /// Sets or clears the problem of a path.
     pub(crate) fn report(&self, kind: ProblemKind, key: &[u8], cause: Option<impl ToString>) {
-        let mut problems = lock(&self.problems);
+        let mut problems = self.problems.lock();
         let paths = problems.entry(kind).or_default();
         let Some(cause) = cause.map(|cause| cause.to_string()) else {
             paths.remove(key);
@@ -264,23 +265,23 @@ impl Tree {
     }
 
     pub(crate) fn has_problem(&self, kind: ProblemKind) -> bool {
-        (lock(&self.problems).get(&kind)).is_some_and(|paths| !paths.is_empty())
+        (self.problems.lock().get(&kind)).is_some_and(|paths| !paths.is_empty())
     }
 
     pub(crate) fn has_problem_since(&self, kind: ProblemKind, time: Instant) -> bool {
-        let problems = lock(&self.problems);
+        let problems = self.problems.lock();
         (problems.get(&kind)).is_some_and(|paths| paths.values().any(|it| it.seen >= time))
     }
 
     /// Forgets the problems that have not occurred since `time`.
     pub(crate) fn expire(&self, kind: ProblemKind, time: Instant) {
-        if let Some(paths) = lock(&self.problems).get_mut(&kind) {
+        if let Some(paths) = self.problems.lock().get_mut(&kind) {
             paths.retain(|_, problem| problem.seen >= time);
         }
     }
 
     pub(crate) fn paths_with(&self, kind: ProblemKind) -> Vec<Key> {
-        let problems = lock(&self.problems);
+        let problems = self.problems.lock();
         let paths = problems.get(&kind).into_iter().flat_map(BTreeMap::keys);
         paths.cloned().collect()
     }

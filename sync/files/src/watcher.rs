@@ -9,16 +9,15 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use tokio::net::unix::pipe;
 use tokio::sync::watch;
 
 use crate::entry::{Key, join};
 use crate::ignore::Ignore;
-use crate::lock;
 
 /// How long changes gather while no response waits for them. Most temporary files are gone by then.
 const GATHER: Duration = Duration::from_millis(50);
@@ -140,7 +139,7 @@ impl Watcher {
             | (WatchFlags::ATTRIB | WatchFlags::MOVE | WatchFlags::DELETE)
             | (WatchFlags::DELETE_SELF | WatchFlags::MOVE_SELF | WatchFlags::EXCL_UNLINK);
         let path = format!("/proc/self/fd/{}", directory.as_raw_fd());
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let watch = inotify::add_watch(&self.inotify, path, flags)?;
         state.directories.insert(watch, key.to_vec());
         Ok(())
@@ -176,7 +175,7 @@ impl Watcher {
 
     /// Has the scanner look at a path.
     pub(crate) fn touch(&self, key: &[u8], is_tree: bool) {
-        lock(&self.state).change(key.to_vec()).is_tree |= is_tree;
+        self.state.lock().change(key.to_vec()).is_tree |= is_tree;
         self.wake.notify_one();
     }
 
@@ -199,20 +198,19 @@ impl Watcher {
     }
 
     pub(crate) fn open_files(&self) -> Vec<Key> {
-        lock(&self.state).open.keys().cloned().collect()
+        self.state.lock().open.keys().cloned().collect()
     }
 
     /// Waits until changes are due, or for `limit`.
     pub(crate) fn take(&self, limit: Duration) -> Work {
         let deadline = Instant::now() + limit;
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         while state.awaited == state.taken_awaited && !state.is_root_gone {
             let due = (state.first_change).map_or(deadline, |first| deadline.min(first + GATHER));
             let Some(left) = due.checked_duration_since(Instant::now()) else {
                 break;
             };
-            let woken = self.wake.wait_timeout(state, left);
-            state = woken.unwrap_or_else(PoisonError::into_inner).0;
+            self.wake.wait_for(&mut state, left);
         }
         let overdue = state.open.extract_if(|_, writes| {
             writes.last.elapsed() >= OPEN_IDLE || writes.first.elapsed() >= OPEN_MAX
@@ -236,7 +234,7 @@ impl Watcher {
     }
 
     pub(crate) fn finish(&self, ticket: u64) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if (1..=ticket).contains(&state.blind_until) {
             (state.blind_until, state.last_change) = (0, self.micros(Instant::now()) + 1);
             self.last_change.store(state.last_change, SeqCst);
@@ -252,7 +250,7 @@ impl Watcher {
 
     /// Takes in the kernel's queue.
     fn read(&self) -> MutexGuard<'_, State> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if !self.has_events() {
             return state;
         }

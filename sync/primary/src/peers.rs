@@ -6,7 +6,7 @@ use std::future::poll_fn;
 use std::io;
 use std::net::Ipv4Addr;
 use std::process::Stdio;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use basic_writer::Version;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -286,16 +287,14 @@ async fn on_own_task(
     struct Slot(Arc<Mutex<Option<BoxFuture<'static, io::Result<()>>>>>);
     impl Drop for Slot {
         fn drop(&mut self) {
-            self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+            self.0.lock().take();
         }
     }
     let slot = Slot(Arc::new(Mutex::new(Some(Box::pin(tunnel)))));
     let (shared, mut task) = (slot.0.clone(), JoinSet::new());
-    task.spawn(poll_fn(move |context| {
-        match &mut *shared.lock().unwrap_or_else(PoisonError::into_inner) {
-            Some(tunnel) => tunnel.as_mut().poll(context),
-            None => Poll::Ready(Ok(())),
-        }
+    task.spawn(poll_fn(move |context| match &mut *shared.lock() {
+        Some(tunnel) => tunnel.as_mut().poll(context),
+        None => Poll::Ready(Ok(())),
     }));
     task.join_next().await.unwrap_or(Ok(Ok(())))?
 }

@@ -11,9 +11,9 @@
 use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::driver::chain;
@@ -94,7 +94,7 @@ impl Disk {
     /// Records a failed transaction. Returns whether the disk was healthy until now.
     pub(super) fn failed(&self, error: &StoreError) -> bool {
         let now = SystemTime::now();
-        let mut failure = self.failure();
+        let mut failure = self.failure.lock();
         let since = failure.as_ref().map(|failure| failure.since);
         *failure = Some(DiskFailure {
             full: match error {
@@ -112,13 +112,13 @@ impl Disk {
 
     /// Records a successful write. Returns whether that ends a failure.
     pub(super) fn works(&self) -> bool {
-        self.failure().take().is_some()
+        self.failure.lock().take().is_some()
     }
 
     pub(super) fn status(&self) -> DiskStatus {
         DiskStatus {
             stuck: self.stuck().map(|Stuck(waited)| waited),
-            failure: self.failure().clone(),
+            failure: self.failure.lock().clone(),
         }
     }
 
@@ -152,10 +152,6 @@ impl Disk {
 
     fn millis(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
-    }
-
-    fn failure(&self) -> MutexGuard<'_, Option<DiskFailure>> {
-        self.failure.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

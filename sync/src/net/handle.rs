@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
+use parking_lot::RwLock;
 use thiserror::Error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
@@ -681,28 +682,19 @@ impl Handle {
     /// stop. Reads and replication continue. Several holders may suspend writes at once, and a
     /// repeated call replaces that holder's reason.
     pub fn refuse_writes(&self, holder: &'static str, reason: &str) {
-        let mut held_back = self
-            .held_back
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut held_back = self.held_back.write();
         held_back.insert(holder, reason.into());
     }
 
     /// Lifts this holder's suspension of writes.
     pub fn allow_writes(&self, holder: &str) {
-        let mut held_back = self
-            .held_back
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut held_back = self.held_back.write();
         held_back.remove(holder);
     }
 
     /// All reasons why writes are suspended, joined in one line, or `None` if they are not.
     pub fn writes_refused(&self) -> Option<Arc<str>> {
-        let held_back = self
-            .held_back
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let held_back = self.held_back.read();
         let mut reasons = held_back.values();
         let first = reasons.next()?;
         Some(reasons.fold(first.clone(), |all, reason| {

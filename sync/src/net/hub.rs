@@ -15,9 +15,10 @@
 //! later watcher of another collection starts from the feed.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::model::{Collection, Key};
@@ -124,7 +125,7 @@ impl Hub {
 
     /// The collections whose changes the next commit must collect.
     pub(super) fn watched(&self) -> Arc<Watched> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if let Some(watched) = &state.collected {
             return watched.clone();
         }
@@ -142,7 +143,7 @@ impl Hub {
         head: u64,
     ) {
         let mut filled = Vec::new();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.collected.as_ref() != Some(collected) {
             state.pass_over(collected);
         }
@@ -159,7 +160,7 @@ impl Hub {
 
     /// Advances to `head`. If that skips changes, all live watchers fall back to the store's feed.
     pub(super) fn skip_to(&self, head: u64) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.head < head {
             state.pass_over(&Watched::from_iter([]));
             state.head = head;
@@ -168,7 +169,7 @@ impl Hub {
 
     /// Registers interest in a collection, or in all, until the returned guard is dropped.
     pub(super) fn interest(self: &Arc<Self>, collection: Option<Collection>) -> Interest {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let count = state.interests.entry(collection.clone()).or_default();
         *count += 1;
         if *count == 1 {
@@ -182,10 +183,10 @@ impl Hub {
 
     /// Closes the hub and wakes all watchers.
     pub(super) fn end(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.ended = true;
         for mailbox in state.mailboxes() {
-            lock(&mailbox.contents).ended = true;
+            mailbox.contents.lock().ended = true;
             mailbox.filled.notify_one();
         }
     }
@@ -196,7 +197,7 @@ impl Hub {
         position: u64,
         filter: &Filter,
     ) -> Option<Subscription> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if position != state.head {
             return None;
         }
@@ -204,7 +205,7 @@ impl Hub {
         state.next_id += 1;
         let mailbox = Arc::new(Mailbox::default());
         if state.ended {
-            lock(&mailbox.contents).ended = true;
+            mailbox.contents.lock().ended = true;
             mailbox.filled.notify_one();
         }
         let prefixes = state.watched.entry(filter.collection.clone()).or_default();
@@ -244,7 +245,7 @@ impl State {
                 continue;
             }
             for mailbox in prefixes.mailboxes() {
-                lock(&mailbox.contents).overflowed = true;
+                mailbox.contents.lock().overflowed = true;
                 mailbox.filled.notify_one();
             }
         }
@@ -277,7 +278,7 @@ impl Mailbox {
     /// Queues a change if there is capacity. Returns whether it is the only one queued, in which
     /// case the watcher may be asleep.
     fn put(&self, seen: &Arc<Seen>) -> bool {
-        let mut contents = lock(&self.contents);
+        let mut contents = self.contents.lock();
         let weight = seen.item.change.weight();
         let fits = contents.items.len() < MAILBOX_ITEMS_MAX
             && contents.bytes + weight <= MAILBOX_BYTES_MAX;
@@ -307,7 +308,7 @@ pub(super) struct Interest {
 
 impl Drop for Interest {
     fn drop(&mut self) {
-        let mut state = lock(&self.hub.state);
+        let mut state = self.hub.state.lock();
         let Some(count) = state.interests.get_mut(&self.collection) else {
             return;
         };
@@ -342,12 +343,12 @@ pub(super) struct Subscription {
 impl Subscription {
     /// Takes the next change out of the mailbox.
     pub(super) fn take(&self) -> Found {
-        if let Some(seen) = lock(&self.mailbox.contents).pop() {
+        if let Some(seen) = self.mailbox.contents.lock().pop() {
             return Found::Change(seen);
         }
         // Lock in the same order as a commit, so that `head` is consistent with the mailbox.
-        let state = lock(&self.hub.state);
-        let mut contents = lock(&self.mailbox.contents);
+        let state = self.hub.state.lock();
+        let mut contents = self.mailbox.contents.lock();
         match contents.pop() {
             Some(seen) => Found::Change(seen),
             None if contents.overflowed => Found::Overflow,
@@ -364,7 +365,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let mut state = lock(&self.hub.state);
+        let mut state = self.hub.state.lock();
         let Filter { collection, prefix } = &self.filter;
         let Some(prefixes) = state.watched.get_mut(collection) else {
             return;
@@ -394,10 +395,6 @@ impl Drop for EndHub {
     fn drop(&mut self) {
         self.0.end();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -477,7 +474,7 @@ mod tests {
             "14 would be missed"
         );
         drop((all, users, one, anywhere));
-        assert!(lock(&hub.state).watched.is_empty());
+        assert!(hub.state.lock().watched.is_empty());
     }
 
     #[test]

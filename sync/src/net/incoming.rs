@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::{Semaphore, mpsc};
@@ -112,7 +113,7 @@ impl Arrivals {
 
     /// The semaphore shared by a peer's connections, with one permit per byte.
     fn of(&self, peer: &PeerId) -> Arc<Semaphore> {
-        let mut all = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.peers.lock();
         if let Some(known) = all.get(peer).and_then(Weak::upgrade) {
             return known;
         }

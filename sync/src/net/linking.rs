@@ -1,6 +1,6 @@
 //! The part of the handle that links between clusters use.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::watch;
 
@@ -35,17 +35,11 @@ impl Handle {
 
     /// Replaces the set of scopes in which [`Handle::write`] is refused. Each comes with its reason.
     pub fn set_read_only(&self, scopes: Vec<(Filter, Arc<str>)>) {
-        *self
-            .read_only
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = scopes;
+        *self.read_only.write() = scopes;
     }
 
     pub(super) fn read_only_reason(&self, operations: &[Operation]) -> Option<Arc<str>> {
-        let scopes = self
-            .read_only
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let scopes = self.read_only.read();
         let touches = |filter: &Filter| operations.iter().any(|one| filter.covers(&one.key));
         let (_, reason) = scopes.iter().find(|(filter, _)| touches(filter))?;
         Some(reason.clone())

@@ -11,11 +11,12 @@ use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
@@ -141,7 +142,7 @@ impl Links {
 
     /// Queues a message for a peer. A full queue or an unknown peer drops it.
     pub(super) fn send(&self, peer: &PeerId, message: Message) {
-        let links = self.lock();
+        let links = self.links.lock();
         let Some(link) = links.get(peer) else { return };
         if let Message::SnapshotChunk(chunk) = &message {
             link.snapshot.store(chunk.session, Ordering::Relaxed);
@@ -166,12 +167,12 @@ impl Links {
     /// closed because they were removed, are no longer neighbours, or changed address.
     pub(super) fn set_peers(&self, mut peers: Vec<Peer>, near: &BTreeSet<PeerId>) -> Vec<PeerId> {
         peers.sort_by(|a, b| a.id.cmp(&b.id));
-        lock(&self.peers).clone_from(&peers);
+        self.peers.lock().clone_from(&peers);
         peers.retain(|peer| near.contains(&peer.id));
-        let mut links = self.lock();
+        let mut links = self.links.lock();
         let mut ended = Vec::new();
         links.retain(|id, link| {
-            let stays = peers.contains(&lock(&link.status).peer);
+            let stays = peers.contains(&link.status.lock().peer);
             if !stays {
                 ended.push(id.clone());
             }
@@ -187,12 +188,12 @@ impl Links {
 
     /// All peers, sorted by name.
     pub(super) fn peers(&self) -> Vec<Peer> {
-        lock(&self.peers).clone()
+        self.peers.lock().clone()
     }
 
     /// Reports an inbound connection from the peer, which cuts short any reconnect backoff.
     pub(super) fn is_back(&self, peer: &PeerId) {
-        if let Some(link) = self.lock().get(peer) {
+        if let Some(link) = self.links.lock().get(peer) {
             // The notification is stored, so an attempt that is failing right now does not miss it.
             // At worst it shortens a later backoff to the minimum.
             link.back.notify_one();
@@ -202,19 +203,16 @@ impl Links {
     pub(super) fn statuses(&self) -> Vec<LinkStatus> {
         let ring = &self.shared.ring;
         let mut statuses: Vec<LinkStatus> = self
+            .links
             .lock()
             .values()
             .map(|link| LinkStatus {
                 queued: link.queued(ring),
-                ..lock(&link.status).clone()
+                ..link.status.lock().clone()
             })
             .collect();
         statuses.sort_by(|a, b| a.peer.id.cmp(&b.peer.id));
         statuses
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<PeerId, Link>> {
-        lock(&self.links)
     }
 }
 
@@ -328,7 +326,7 @@ impl LinkTask {
         let mut ring = self.shared.ring.subscribe();
         self.reader.store(ring.id(), Ordering::Relaxed);
         {
-            let mut status = lock(&self.status);
+            let mut status = self.status.lock();
             status.up = true;
             status.since = SystemTime::now();
             status.last_error = None;
@@ -388,7 +386,7 @@ impl LinkTask {
                 Next::Frame(frame) => self.send(writer, &frame).await?,
                 Next::Lost(frames) => {
                     warn!(peer = %self.peer.id, frames, "the peer is too slow for the live stream; it will pull");
-                    lock(&self.status).frames_lost += frames;
+                    self.status.lock().frames_lost += frames;
                 }
                 Next::Empty => return Ok(()),
             }
@@ -472,7 +470,7 @@ impl LinkTask {
     }
 
     fn note_down(&self, error: &io::Error) {
-        let mut status = lock(&self.status);
+        let mut status = self.status.lock();
         let text = super::driver::chain(error);
         let news = status.up || status.last_error.as_deref() != Some(text.as_str());
         if std::mem::replace(&mut status.up, false) {
@@ -507,10 +505,6 @@ fn jittered(pause: Duration) -> Duration {
     // If the random source fails, there is no jitter.
     let _ = getrandom::fill(&mut byte);
     pause.mul_f64(0.75 + f64::from(byte[0]) / 510.0)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

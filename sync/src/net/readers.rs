@@ -67,8 +67,9 @@ impl Storage for Readers {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Condvar, Mutex};
     use std::time::Duration;
+
+    use parking_lot::{Condvar, Mutex};
 
     use super::*;
     use crate::storage::MemoryStorage;
@@ -86,9 +87,8 @@ mod tests {
             &self,
             work: &mut dyn FnMut(&dyn Reader) -> Result<(), StoreError>,
         ) -> Result<(), StoreError> {
-            let answers = self.answers.lock().unwrap();
-            let answers = self.changed.wait_while(answers, |answers| !*answers);
-            drop(answers.unwrap());
+            self.changed
+                .wait_while(&mut self.answers.lock(), |answers| !*answers);
             self.storage.read(work)
         }
 
@@ -119,7 +119,7 @@ mod tests {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
                 tokio::spawn(async {}).await.unwrap();
-                *disk.answers.lock().unwrap() = true;
+                *disk.answers.lock() = true;
                 disk.changed.notify_all();
                 for one in reading {
                     one.await.unwrap().unwrap();

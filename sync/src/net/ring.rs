@@ -5,9 +5,10 @@
 //! is notified, and recovers them with a pull.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// Frames for all peers. Shared by the driver and the links.
@@ -70,7 +71,7 @@ impl Ring {
     /// Adds a frame. The newest one always stays as long as there is a reader, however
     /// large it is.
     pub(super) fn push(&self, frame: Bytes) {
-        let mut ring = self.lock();
+        let mut ring = self.frames.lock();
         ring.bytes += frame.len();
         ring.frames.push_back(frame);
         while ring.bytes > self.bytes_max && ring.frames.len() > 1 {
@@ -84,7 +85,7 @@ impl Ring {
 
     pub(super) fn subscribe(self: &Arc<Self>) -> Reader {
         let changes = self.head.subscribe();
-        let mut ring = self.lock();
+        let mut ring = self.frames.lock();
         let id = ring.next_reader;
         let end = Cursor {
             next: ring.end(),
@@ -101,16 +102,12 @@ impl Ring {
 
     /// The bytes queued for this reader, or 0 if it was dropped.
     pub(super) fn waiting_for(&self, reader: u64) -> u64 {
-        let ring = self.lock();
+        let ring = self.frames.lock();
         let cursor = ring.cursors.get(&reader);
         // Lost frames do not count.
         cursor.map_or(0, |cursor| {
             ring.end_bytes() - cursor.passed.max(ring.passed)
         })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Frames> {
-        self.frames.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -161,7 +158,7 @@ impl Reader {
 
     /// Reads at the cursor and moves it.
     pub(super) fn next(&self) -> Next {
-        let mut ring = self.ring.lock();
+        let mut ring = self.ring.frames.lock();
         let Some(cursor) = ring.cursors.get(&self.id).copied() else {
             return Next::Empty;
         };
@@ -189,7 +186,7 @@ impl Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        let mut ring = self.ring.lock();
+        let mut ring = self.ring.frames.lock();
         ring.cursors.remove(&self.id);
         ring.drop_passed();
     }
@@ -243,16 +240,16 @@ mod tests {
     fn a_frame_is_kept_until_the_slowest_reader_has_passed_it() {
         let ring = Ring::new(1000);
         ring.push(Bytes::from_static(b"for nobody"));
-        assert_eq!(ring.lock().bytes, 0);
+        assert_eq!(ring.frames.lock().bytes, 0);
         let (fast, slow) = (ring.subscribe(), ring.subscribe());
         ring.push(Bytes::from_static(b"1234"));
         assert_eq!(fast.next(), Next::Frame(Bytes::from_static(b"1234")));
-        assert_eq!(ring.lock().bytes, 4);
+        assert_eq!(ring.frames.lock().bytes, 4);
         assert_eq!(slow.next(), Next::Frame(Bytes::from_static(b"1234")));
-        assert_eq!(ring.lock().bytes, 0);
+        assert_eq!(ring.frames.lock().bytes, 0);
         ring.push(Bytes::from_static(b"5678"));
         assert_eq!(fast.next(), Next::Frame(Bytes::from_static(b"5678")));
         drop(slow);
-        assert_eq!(ring.lock().bytes, 0);
+        assert_eq!(ring.frames.lock().bytes, 0);
     }
 }

@@ -12,11 +12,12 @@ mod verify;
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -45,13 +46,7 @@ struct Door {
 
 impl Connector for Door {
     fn connect<'c>(&'c self, peer: &'c Peer) -> Connecting<'c> {
-        let target = self
-            .network
-            .nodes
-            .lock()
-            .unwrap()
-            .get(&peer.address)
-            .cloned();
+        let target = self.network.nodes.lock().get(&peer.address).cloned();
         Box::pin(async move {
             let (_, handle) = target
                 .filter(|_| self.open.load(Ordering::SeqCst))
@@ -110,7 +105,6 @@ fn node_behind(
     network
         .nodes
         .lock()
-        .unwrap()
         .insert(address(number), (PeerId::new(&name), handle.clone()));
     Node { handle, open }
 }

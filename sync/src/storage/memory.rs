@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
+
+use parking_lot::RwLock;
 
 use super::{Finish, Reader, Storage, StoreError, Table, Visit, Writer};
 
@@ -18,11 +20,7 @@ pub struct MemoryStorage {
 impl MemoryStorage {
     /// An independent copy of the present contents, as a backup would be.
     pub fn fork(&self) -> Self {
-        let tables = self
-            .tables
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let tables = self.tables.read().clone();
         Self {
             tables: Arc::new(RwLock::new(tables)),
         }
@@ -58,7 +56,7 @@ impl Storage for MemoryStorage {
         &self,
         work: &mut dyn FnMut(&dyn Reader) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        let tables = self.tables.read().unwrap_or_else(PoisonError::into_inner);
+        let tables = self.tables.read();
         work(&View { tables: &tables })
     }
 
@@ -66,7 +64,7 @@ impl Storage for MemoryStorage {
         &self,
         work: &mut dyn FnMut(&mut dyn Writer) -> Result<Finish, StoreError>,
     ) -> Result<(), StoreError> {
-        let mut tables = self.tables.write().unwrap_or_else(PoisonError::into_inner);
+        let mut tables = self.tables.write();
         let mut transaction = Transaction {
             tables: &mut tables,
             undo: Vec::new(),

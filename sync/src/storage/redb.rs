@@ -12,9 +12,10 @@ use std::io;
 use std::ops::{Bound, ControlFlow, Deref, DerefMut};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use redb::backends::InMemoryBackend;
 use redb::{
     Builder, Database, DatabaseError, Durability, ReadableDatabase, ReadableTable, StorageError,
@@ -201,10 +202,7 @@ impl RedbStorage {
 
     /// Brings a file that an older agent wrote last up to date, once its pages are verified.
     fn upgrade(&self, format: u32) -> Result<(), OpenError> {
-        let mut database = self
-            .database
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut database = self.database.write();
         if format == FORMAT && unbroken(|| checksums::are_current(&database)).unwrap_or(false) {
             return Ok(());
         }
@@ -266,10 +264,7 @@ impl RedbStorage {
     /// The database, reopened first if it has failed.
     fn database(&self) -> Result<RwLockReadGuard<'_, Opened>, StoreError> {
         if self.failed.load(Ordering::SeqCst) {
-            let mut database = self
-                .database
-                .write()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut database = self.database.write();
             // Another thread may have reopened it meanwhile.
             if self.failed.load(Ordering::SeqCst) {
                 // The file cannot be open twice, so close it first.
@@ -284,7 +279,7 @@ impl RedbStorage {
                 self.failed.store(false, Ordering::SeqCst);
             }
         }
-        Ok(self.database.read().unwrap_or_else(PoisonError::into_inner))
+        Ok(self.database.read())
     }
 
     fn note<T>(&self, outcome: Result<T, StoreError>) -> Result<T, StoreError> {
@@ -356,11 +351,7 @@ impl Storage for RedbStorage {
     }
 
     fn take_corrupt_keys(&self) -> Vec<Vec<u8>> {
-        let mut corrupt = self
-            .corrupt
-            .keys
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut corrupt = self.corrupt.keys.lock();
         std::mem::take(&mut *corrupt).into_iter().collect()
     }
 
@@ -458,18 +449,18 @@ struct Pinned {
 impl Reader for Pinned {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let is_entry = table == Table::Entries;
-        if is_entry && self.gap.try_lock().is_ok_and(|gap| gap.has(key)) {
+        if is_entry && self.gap.try_lock().is_some_and(|gap| gap.has(key)) {
             return Ok(None);
         }
         let found = note(&self.failed, unbroken(|| self.tables.get(table, key)))?;
         let in_vain = is_entry && found.is_none();
-        if in_vain && self.gap.try_lock().is_ok_and(|mut gap| gap.note()) {
+        if in_vain && self.gap.try_lock().is_some_and(|mut gap| gap.note()) {
             let mut next = None;
             self.scan(table, key, None, &mut |key, _| {
                 next = Some(key.to_vec());
                 ControlFlow::Break(())
             })?;
-            if let Ok(mut gap) = self.gap.try_lock() {
+            if let Some(mut gap) = self.gap.try_lock() {
                 gap.set(key, next);
             }
         }

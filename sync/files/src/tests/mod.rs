@@ -9,14 +9,15 @@ use std::io;
 use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use crate::{Config, Connect, Directories, Kept, Member, Outcome, Stream, lock};
+use crate::{Config, Connect, Directories, Kept, Member, Outcome, Stream};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -63,7 +64,7 @@ impl Cluster {
     }
 
     fn node(&self, node: usize) -> Directories {
-        lock(&self.network).nodes[&node].clone()
+        self.network.lock().nodes[&node].clone()
     }
 
     /// Starts a node, and waits until it has caught up.
@@ -81,7 +82,7 @@ impl Cluster {
             }
             sleep(Duration::from_millis(10)).await;
         };
-        lock(&self.network).nodes.insert(node, directories.clone());
+        self.network.lock().nodes.insert(node, directories.clone());
         self.announce();
         let running = directories.clone();
         let task = tokio::spawn(async move { running.run().await });
@@ -91,7 +92,7 @@ impl Cluster {
 
     /// Stops a node without a checkpoint.
     async fn crash(&mut self, node: usize) {
-        let directories = lock(&self.network).nodes.remove(&node).unwrap();
+        let directories = self.network.lock().nodes.remove(&node).unwrap();
         let task = self.tasks.remove(&node).unwrap();
         task.abort();
         let _ = task.await;
@@ -106,12 +107,12 @@ impl Cluster {
     }
 
     fn isolate(&self, nodes: &[usize]) {
-        lock(&self.network).isolated = nodes.iter().copied().collect();
+        self.network.lock().isolated = nodes.iter().copied().collect();
         self.announce();
     }
 
     fn announce(&self) {
-        let network = lock(&self.network);
+        let network = self.network.lock();
         for (own, directories) in &network.nodes {
             let others = (0..self.size).filter(|other| other != own).map(|other| {
                 let mut member = Member::new(([127, 0, 0, 1], 0).into());
@@ -127,7 +128,7 @@ impl Cluster {
         Box::new(move |to, _| {
             let to = to.parse().unwrap();
             let target = network.upgrade().and_then(|network| {
-                let network = lock(&network);
+                let network = network.lock();
                 (network.connects(from, to)).then(|| network.nodes[&to].clone())
             });
             Box::pin(async move {

@@ -8,14 +8,14 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rusqlite::{Connection, OpenFlags};
 use rustix::process::{FlockType, fcntl_getlk};
 
+use super::sibling;
 use super::wal::{Cursor, Tail};
-use super::{lock, sibling};
 
 /// A standby that has missed more changed pages than this compares hashes instead.
 const CHANGES_MAX: usize = 1 << 18;
@@ -131,7 +131,7 @@ impl Source {
 
     /// Notes the commits since the last call under `sequence`, and returns whether there are any.
     pub(super) fn capture(&self, sequence: u64) -> io::Result<bool> {
-        let mut changes = lock(&self.changes);
+        let mut changes = self.changes.lock();
         let mut cursor = std::mem::take(&mut changes.cursor);
         let advanced = self.tail.advance(&mut cursor);
         changes.cursor = cursor;
@@ -168,7 +168,7 @@ impl Source {
 
     /// The state as of the last capture, which must have followed [`Source::pin`].
     pub(super) fn snapshot(&self, since: Option<u64>) -> io::Result<Snapshot<'_>> {
-        let (changes, page_size) = (lock(&self.changes), self.tail.page_size);
+        let (changes, page_size) = (self.changes.lock(), self.tail.page_size);
         let pages = match changes.cursor.index.frames {
             0 => u32::try_from(self.database.metadata()?.len() / page_size as u64)
                 .map_err(io::Error::other)?,
@@ -209,7 +209,7 @@ impl Source {
     }
 
     pub(super) fn has_changed_since(&self, since: u64) -> bool {
-        let changes = lock(&self.changes);
+        let changes = self.changes.lock();
         since < changes.known_after
             || changes
                 .pages
@@ -234,7 +234,7 @@ impl Source {
             if is_used || database.nlink() > 0 && database.modified()? > log.modified()? {
                 return Err(io::Error::other("it is open, or was written since"));
             }
-            if value(&lock(&self.connection), "PRAGMA wal_checkpoint(TRUNCATE)")? {
+            if value(&self.connection.lock(), "PRAGMA wal_checkpoint(TRUNCATE)")? {
                 return Err(io::Error::other("the log is in use"));
             }
         }

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Component, Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex, RwLock, RwLockWriteGuard};
 use serde::{Deserialize, Serialize};
 
 use super::copy::{self, Fingerprint};
 use super::digest::{self, Digest};
-use super::lock;
 use super::source::{self, Snapshot, Source};
 use crate::Config;
 use crate::directory::Member;
@@ -99,11 +99,11 @@ impl Store {
     }
 
     pub(super) fn sequence(&self) -> u64 {
-        lock(&self.state).sequence
+        self.state.lock().sequence
     }
 
     pub(super) fn names(&self) -> Vec<String> {
-        lock(&self.state).files.keys().cloned().collect()
+        self.state.lock().files.keys().cloned().collect()
     }
 
     pub(super) fn fingerprints(&self) -> BTreeMap<String, Fingerprint> {
@@ -122,41 +122,41 @@ impl Store {
 
     /// Why some of the files that were found are not replicated.
     pub(super) fn rejections(&self) -> Vec<String> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let rejected = state.rejected.values().take(REJECTIONS_LISTED);
         rejected.map(|(_, error)| error.clone()).collect()
     }
 
     /// Sets what the files hold. They must be closed.
     pub(super) fn set(&self, sequence: u64, names: impl IntoIterator<Item = String>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         (state.sequence, state.is_leading) = (sequence, false);
         state.files = names.into_iter().map(|name| (name, None)).collect();
     }
 
     /// From now on, changes are the app's. Creates the URL's file if it is missing.
     pub(super) fn lead(&self) -> io::Result<()> {
-        let _access = self.read_access();
+        let _access = self.access.read();
         self.forget_digests()?;
         if let Some(path) = self.config.sqlite_file() {
             copy::create(&path).map_err(self.about(MAIN))?;
-            lock(&self.state).files.entry(MAIN.to_owned()).or_default();
+            self.state.lock().files.entry(MAIN.to_owned()).or_default();
         }
-        lock(&self.state).is_leading = true;
+        self.state.lock().is_leading = true;
         Ok(())
     }
 
     /// Ends the turn of every receiver, waits for its last update, and returns the new turn.
     pub(super) fn next_turn(&self) -> u64 {
-        lock(&self.state).turn += 1;
-        let _access = self.read_access();
-        lock(&self.state).turn
+        self.state.lock().turn += 1;
+        let _access = self.access.read();
+        self.state.lock().turn
     }
 
     /// Like [`Store::close`], for a receiver.
     pub(super) fn close_in(&self, turn: u64) -> io::Result<RwLockWriteGuard<'_, ()>> {
-        let access = self.access.write().unwrap_or_else(PoisonError::into_inner);
-        if lock(&self.state).turn != turn {
+        let access = self.access.write();
+        if self.state.lock().turn != turn {
             return Err(ErrorKind::Interrupted.into());
         }
         self.close_sources();
@@ -165,8 +165,8 @@ impl Store {
 
     /// Runs `work` while the files are the app's, and keeps them from following another node meanwhile.
     pub(super) fn while_leading<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        let _access = self.read_access();
-        let is_leading = lock(&self.state).is_leading;
+        let _access = self.access.read();
+        let is_leading = self.state.lock().is_leading;
         if is_leading {
             work()
         } else {
@@ -176,13 +176,13 @@ impl Store {
 
     /// Waits for all readers, and closes the files.
     pub(super) fn close(&self) -> RwLockWriteGuard<'_, ()> {
-        let access = self.access.write().unwrap_or_else(PoisonError::into_inner);
+        let access = self.access.write();
         self.close_sources();
         access
     }
 
     fn close_sources(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.files.values_mut().for_each(|source| *source = None);
         state.rejected.clear();
         state.is_leading = false;
@@ -190,8 +190,8 @@ impl Store {
 
     /// Notes all commits so far, also to files that were `found` in the directories, and makes them durable.
     pub(super) fn capture(&self, found: &[String]) -> io::Result<u64> {
-        let _access = self.read_access();
-        lock(&self.state).rejected.retain(|name, (fingerprint, _)| {
+        let _access = self.access.read();
+        self.state.lock().rejected.retain(|name, (fingerprint, _)| {
             let is_same = |path: PathBuf| Fingerprint::of(&path) == *fingerprint;
             found.contains(name) && self.path(name).is_ok_and(is_same)
         });
@@ -200,10 +200,9 @@ impl Store {
 
     /// Returns after a change past `sequence`, or after `limit`.
     pub(super) fn await_change(&self, sequence: u64, limit: Duration) {
-        drop(
-            self.changed
-                .wait_timeout_while(lock(&self.state), limit, |state| state.sequence <= sequence),
-        );
+        let is_unchanged = |state: &mut State| state.sequence <= sequence;
+        self.changed
+            .wait_while_for(&mut self.state.lock(), is_unchanged, limit);
     }
 
     /// Calls `read` for each file that has changed after `since`, again if it returns false. Returns
@@ -213,10 +212,10 @@ impl Store {
         since: Option<u64>,
         mut read: impl FnMut(&str, &Source, &Snapshot<'_>) -> io::Result<bool>,
     ) -> io::Result<(u64, Vec<String>)> {
-        let _access = self.read_access();
+        let _access = self.access.read();
         self.capture_open(&[])?;
         let (sequence, files) = {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             (state.sequence, state.files.clone())
         };
         for (name, source) in &files {
@@ -237,12 +236,8 @@ impl Store {
         Ok((sequence, files.into_keys().collect()))
     }
 
-    fn read_access(&self) -> RwLockReadGuard<'_, ()> {
-        self.access.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn capture_open(&self, found: &[String]) -> io::Result<u64> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let (next, mut has_changed) = (state.sequence + 1, false);
         let outcome = self.capture_each(&mut state, found, next, &mut has_changed);
         // Also after a failure, because the files that came first have noted their changes.

@@ -1,8 +1,8 @@
 //! A replica on a full or hung disk.
 
-use std::sync::Condvar;
 use std::sync::atomic::AtomicUsize;
 
+use parking_lot::Condvar;
 use tokio::task::JoinSet;
 
 use super::*;
@@ -34,7 +34,7 @@ enum Fault {
 
 impl FaultyDisk {
     fn set(&self, fault: Fault) {
-        *self.fault.lock().unwrap() = fault;
+        *self.fault.lock() = fault;
         self.changed.notify_all();
     }
 }
@@ -52,8 +52,11 @@ impl Storage for FaultyDisk {
         work: &mut dyn FnMut(&mut dyn Writer) -> Result<Finish, StoreError>,
     ) -> Result<(), StoreError> {
         let stuck = |fault: &mut Fault| *fault == Fault::Stuck;
-        let fault = self.fault.lock().unwrap();
-        let fault = *self.changed.wait_while(fault, stuck).unwrap();
+        let fault = {
+            let mut fault = self.fault.lock();
+            self.changed.wait_while(&mut fault, stuck);
+            *fault
+        };
         if fault == Fault::Kept {
             let failed = StoreError::Io(io::ErrorKind::Other.into());
             return self.store.write(work).and(Err(failed));

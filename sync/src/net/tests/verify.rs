@@ -226,7 +226,7 @@ async fn a_node_that_cannot_be_asked_is_named_and_nothing_is_mended_without_it()
     write(&nodes[0], put("u1", "{\"a\":1}")).await.unwrap();
     level(&nodes).await;
     damage(&stores[1], "u1");
-    network.nodes.lock().unwrap().remove(&address(3));
+    network.nodes.lock().remove(&address(3));
     let report = verify(&nodes[0], Repair::No).await;
     assert!(
         report.nodes[2].failed.is_some() && !report.is_clean(),

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::super::{Finish, StoreError, Table, Writer};
 use super::log::Log;
-use super::{ACTIVE_BYTES_MAX, Applied, BEHIND_BYTES_MAX, Shared, lock, set_applied};
+use super::{ACTIVE_BYTES_MAX, Applied, BEHIND_BYTES_MAX, Shared, set_applied};
 
 /// The age of the oldest unflushed change that triggers a checkpoint.
 const ACTIVE_AGE_MAX: Duration = Duration::from_secs(5);
@@ -71,7 +71,7 @@ impl Shared {
         if self.memtables().active.bytes() < BEHIND_BYTES_MAX {
             return Ok(());
         }
-        let mut checkpoints = lock(&self.checkpoints);
+        let mut checkpoints = self.checkpoints.lock();
         loop {
             if self.memtables().active.bytes() < BEHIND_BYTES_MAX {
                 return Ok(());
@@ -79,19 +79,17 @@ impl Shared {
             if let Some(failure) = checkpoints.failed {
                 return Err(failure.error());
             }
-            let waited = self.changed.wait_timeout(checkpoints, LOOK_INTERVAL);
-            (checkpoints, _) = waited.unwrap_or_else(std::sync::PoisonError::into_inner);
+            self.changed.wait_for(&mut checkpoints, LOOK_INTERVAL);
         }
     }
 
     /// Waits until the memtables are flushed or a checkpoint fails.
     pub(super) fn wait_until_brought(&self) {
-        let mut checkpoints = lock(&self.checkpoints);
+        let mut checkpoints = self.checkpoints.lock();
         while checkpoints.failed.is_none() && !self.memtables().are_empty() {
             checkpoints.wanted = true;
             self.changed.notify_all();
-            let waited = self.changed.wait_timeout(checkpoints, LOOK_INTERVAL);
-            (checkpoints, _) = waited.unwrap_or_else(std::sync::PoisonError::into_inner);
+            self.changed.wait_for(&mut checkpoints, LOOK_INTERVAL);
         }
     }
 
@@ -112,7 +110,7 @@ impl Shared {
         memtables.frozen = Some(Arc::new(std::mem::take(&mut memtables.active)));
         memtables.active_since = None;
         drop(memtables);
-        let mut checkpoints = lock(&self.checkpoints);
+        let mut checkpoints = self.checkpoints.lock();
         checkpoints.brought = 0;
         checkpoints.frozen = Some(Applied {
             seq: log.last_seq(),
@@ -125,11 +123,11 @@ impl Shared {
 
     /// The checkpoint thread's main loop.
     pub(super) fn checkpoint_until_stopped(&self) {
-        Log::prepare(lock(&self.log));
+        Log::prepare(self.log.lock());
         loop {
             let stopping = self.wait_for_work();
             #[cfg(test)]
-            if lock(&self.checkpoints).crashed {
+            if self.checkpoints.lock().crashed {
                 return;
             }
             // Survive a panic: without this thread, writers would block forever.
@@ -146,18 +144,17 @@ impl Shared {
 
     fn checkpoint(&self) -> Result<(), StoreError> {
         if self.memtables().frozen.is_none() {
-            self.freeze(&mut lock(&self.log))?;
+            self.freeze(&mut self.log.lock())?;
         }
-        let frozen = lock(&self.checkpoints).frozen;
+        let frozen = self.checkpoints.lock().frozen;
         frozen.map_or(Ok(()), |applied| self.bring(&applied))
     }
 
     /// Waits until a checkpoint is due. Returns whether the store is shutting down.
     fn wait_for_work(&self) -> bool {
-        let mut checkpoints = lock(&self.checkpoints);
+        let mut checkpoints = self.checkpoints.lock();
         if checkpoints.failed.is_some() && !checkpoints.stopping {
-            let waited = self.changed.wait_timeout(checkpoints, RETRY_PAUSE);
-            (checkpoints, _) = waited.unwrap_or_else(std::sync::PoisonError::into_inner);
+            self.changed.wait_for(&mut checkpoints, RETRY_PAUSE);
             return checkpoints.stopping;
         }
         loop {
@@ -170,8 +167,7 @@ impl Shared {
             if due || checkpoints.stopping || checkpoints.wanted {
                 return checkpoints.stopping;
             }
-            let waited = self.changed.wait_timeout(checkpoints, LOOK_INTERVAL);
-            (checkpoints, _) = waited.unwrap_or_else(std::sync::PoisonError::into_inner);
+            self.changed.wait_for(&mut checkpoints, LOOK_INTERVAL);
         }
     }
 
@@ -187,7 +183,7 @@ impl Shared {
         };
         // Resume a failed flush. If it restarted, a large memtable might never finish on a disk
         // with intermittent errors.
-        let brought = lock(&self.checkpoints).brought;
+        let brought = self.checkpoints.lock().brought;
         let mut rows = frozen.iter().skip(brought).peekable();
         let mut is_whole = false;
         while !is_whole {
@@ -202,26 +198,27 @@ impl Shared {
             if written.is_err() {
                 return self.mend_base(written);
             }
-            lock(&self.checkpoints).brought += count;
+            self.checkpoints.lock().brought += count;
         }
-        lock(&self.checkpoints).flushed_seq = applied.seq;
+        self.checkpoints.lock().flushed_seq = applied.seq;
         {
             let mut memtables = self.layers_mut();
             memtables.renew_base(&*self.base)?;
             memtables.frozen = None;
         }
         // A writer may have frozen the next memtable already.
-        lock(&self.checkpoints)
+        self.checkpoints
+            .lock()
             .frozen
             .take_if(|mark| mark == applied);
-        let mut log = lock(&self.log);
+        let mut log = self.log.lock();
         log.forget_before(applied.oldest);
         Log::prepare(log);
         Ok(())
     }
 
     fn note(&self, outcome: Result<(), StoreError>) {
-        let mut checkpoints = lock(&self.checkpoints);
+        let mut checkpoints = self.checkpoints.lock();
         checkpoints.failed = match outcome {
             Ok(()) => None,
             Err(StoreError::Full(_)) => Some(Failure::Full),
@@ -239,8 +236,8 @@ impl Shared {
     /// writes of the flush would depend on thread timing, and a seed of the power loss tests could
     /// not be replayed.
     pub(super) fn checkpoint_now(&self) -> Result<(), StoreError> {
-        let goal = lock(&self.log).last_seq();
-        let mut checkpoints = lock(&self.checkpoints);
+        let goal = self.log.lock().last_seq();
+        let mut checkpoints = self.checkpoints.lock();
         checkpoints.failed = None;
         while checkpoints.flushed_seq < goal {
             if let Some(failure) = checkpoints.failed {
@@ -248,8 +245,7 @@ impl Shared {
             }
             checkpoints.wanted = true;
             self.changed.notify_all();
-            let waited = self.changed.wait_timeout(checkpoints, LOOK_INTERVAL);
-            (checkpoints, _) = waited.unwrap_or_else(std::sync::PoisonError::into_inner);
+            self.changed.wait_for(&mut checkpoints, LOOK_INTERVAL);
         }
         Ok(())
     }
@@ -257,7 +253,7 @@ impl Shared {
     /// Simulates a crash: unflushed changes stay in the journal.
     #[cfg(test)]
     pub(super) fn crash(&self) {
-        let mut checkpoints = lock(&self.checkpoints);
+        let mut checkpoints = self.checkpoints.lock();
         checkpoints.crashed = true;
         checkpoints.stopping = true;
         drop(checkpoints);
@@ -267,12 +263,12 @@ impl Shared {
     /// Whether the checkpoint thread is idle.
     #[cfg(test)]
     pub(super) fn rests(&self) -> bool {
-        let checkpoints = lock(&self.checkpoints);
+        let checkpoints = self.checkpoints.lock();
         !checkpoints.wanted && checkpoints.frozen.is_none()
     }
 
     pub(super) fn stop_checkpoints(&self) {
-        lock(&self.checkpoints).stopping = true;
+        self.checkpoints.lock().stopping = true;
         self.changed.notify_all();
     }
 }

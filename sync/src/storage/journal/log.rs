@@ -2,13 +2,15 @@
 //! from the front after a checkpoint.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::super::{OpenError, StoreError};
+use super::Applied;
 use super::medium::{Medium, Segment};
 use super::memtables::Batch;
 use super::segment::{self, BLOCK_BYTES, HEADER_BYTES, Header};
-use super::{Applied, lock};
 
 /// A preallocated segment and its number.
 type Spare = Option<(u64, Box<dyn Segment>)>;
@@ -150,7 +152,7 @@ impl Log {
     pub(super) fn turn_over(&mut self) -> Result<(), StoreError> {
         let id = self.current.id + 1;
         let length = self.current.length;
-        let spare = lock(&self.spare).take().filter(|(spare, _)| *spare == id);
+        let spare = self.spare.lock().take().filter(|(spare, _)| *spare == id);
         let made = spare.map(|(_, segment)| segment);
         let segment = match made {
             Some(segment) => segment,
@@ -177,7 +179,7 @@ impl Log {
         let (medium, spare) = (log.medium.clone(), log.spare.clone());
         let (id, retired) = (log.current.id + 1, log.retired.take());
         // Lock this before releasing the log, or a writer might create and use the same segment.
-        let mut spare = lock(&spare);
+        let mut spare = spare.lock();
         drop(log);
         if spare.is_none() {
             let again = retired.and_then(|old| medium.recycle(old, id).ok());

@@ -38,10 +38,12 @@ mod tests;
 mod through;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
 use std::thread::JoinHandle;
 use std::time::Instant;
+
+use parking_lot::{Condvar, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use self::checkpoint::Checkpoints;
 use self::log::{Log, Staged};
@@ -222,7 +224,7 @@ impl Storage for JournaledStorage {
     }
 
     fn settle(&self) -> Result<(), StoreError> {
-        let mut log = lock(&self.shared.log);
+        let mut log = self.shared.log.lock();
         match log.failed.take() {
             Some(error) => Err(error),
             None => self.shared.settle(&mut log),
@@ -230,7 +232,7 @@ impl Storage for JournaledStorage {
     }
 
     fn is_staged(&self) -> bool {
-        lock(&self.shared.log).staged.is_some()
+        self.shared.log.lock().staged.is_some()
     }
 
     fn take_corrupt_keys(&self) -> Vec<Vec<u8>> {
@@ -286,7 +288,7 @@ impl Shared {
             self.wait_until_brought();
         }
         self.wait_for_room()?;
-        let mut log = lock(&self.log);
+        let mut log = self.log.lock();
         // Sync a transaction that is still staged, and keep any error for the caller that staged it.
         if let Err(error) = self.settle(&mut log) {
             log.failed = Some(error);
@@ -345,16 +347,12 @@ impl Shared {
         Ok(())
     }
 
-    fn memtables(&self) -> std::sync::RwLockReadGuard<'_, Memtables> {
-        self.memtables
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
+    fn memtables(&self) -> RwLockReadGuard<'_, Memtables> {
+        self.memtables.read()
     }
 
-    fn layers_mut(&self) -> std::sync::RwLockWriteGuard<'_, Memtables> {
-        self.memtables
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
+    fn layers_mut(&self) -> RwLockWriteGuard<'_, Memtables> {
+        self.memtables.write()
     }
 
     /// Reopens the base if it has failed. Returns `outcome` unchanged.
@@ -490,8 +488,4 @@ fn unavailable() -> StoreError {
     StoreError::Io(std::io::Error::other(
         "the store's file failed and cannot be reopened yet",
     ))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

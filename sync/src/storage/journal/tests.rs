@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use proptest::prelude::*;
 
 use super::medium::Segment;
@@ -58,7 +59,7 @@ fn overlay(bytes: &mut Vec<u8>, at: usize, written: &[u8]) {
 
 impl Disk {
     fn with<T>(&self, work: impl FnOnce(&mut DiskState) -> T) -> T {
-        work(&mut self.0.lock().unwrap())
+        work(&mut self.0.lock())
     }
 
     fn break_after(&self, operations: u32, fault: Fault) {
@@ -241,7 +242,7 @@ impl Storage for FailingBase {
         work: &mut dyn FnMut(&mut dyn Writer) -> Result<Finish, StoreError>,
     ) -> Result<(), StoreError> {
         assert!(!self.panics.load(Ordering::Relaxed), "a page is not right");
-        let mut fault = self.fault.lock().unwrap();
+        let mut fault = self.fault.lock();
         let fails = *fault == Some(0);
         *fault = fault.and_then(|transactions| transactions.checked_sub(1));
         if fails && self.keeps {
@@ -429,7 +430,7 @@ proptest! {
                 Step::Checkpoint => drop(storage.checkpoint()),
                 Step::Filling(fills) => storage.set_filling(fills),
                 Step::Fault(after, fault) => disk.break_after(after, fault),
-                Step::BaseFault(after) => *base.fault.lock().unwrap() = Some(after),
+                Step::BaseFault(after) => *base.fault.lock() = Some(after),
                 Step::PowerLoss(seed) => {
                     let mut random = seed;
                     crash(storage, &disk);
@@ -455,7 +456,7 @@ proptest! {
             }
         }
         disk.with(|disk| disk.fault = None);
-        *base.fault.lock().unwrap() = None;
+        *base.fault.lock() = None;
         if let Some(after) = staged
             && storage.settle().is_ok()
         {

@@ -8,8 +8,9 @@
 
 use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableError};
 
 use super::{
@@ -115,11 +116,7 @@ impl<T> Checked<T> {
     fn withhold(&self, table: Table, key: &[u8], value: &[u8]) -> Result<Vec<u8>, StoreError> {
         let header = match table {
             Table::Entries => {
-                let mut corrupt = self
-                    .corrupt
-                    .keys
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner);
+                let mut corrupt = self.corrupt.keys.lock();
                 if corrupt.len() < CORRUPT_MAX {
                     corrupt.insert(key.to_vec());
                 }

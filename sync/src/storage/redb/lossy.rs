@@ -5,8 +5,8 @@
 //! the rest.
 
 use std::fmt::{self, Debug};
-use std::sync::{Mutex, MutexGuard};
 
+use parking_lot::Mutex;
 use redb::StorageBackend;
 
 use super::*;
@@ -103,10 +103,6 @@ impl<M: Send + 'static> Lossy<M> {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State<M>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn note(&self, state: &mut State<M>, change: Change) {
         change.apply(&mut state.bytes);
         if !state.is_safe {
@@ -117,17 +113,17 @@ impl<M: Send + 'static> Lossy<M> {
 
     /// The content as the process sees it.
     pub(in crate::storage) fn bytes(&self) -> Vec<u8> {
-        self.state().bytes.clone()
+        self.state.lock().bytes.clone()
     }
 
     /// Stops recording cut points.
     pub(in crate::storage) fn make_safe(&self) {
-        self.state().is_safe = true;
+        self.state.lock().is_safe = true;
     }
 
     /// The number of cut points recorded so far.
     pub(in crate::storage) fn changes(&self) -> usize {
-        self.state().past.len()
+        self.state.lock().past.len()
     }
 
     /// Visits each possible power loss in order, until `visit` fails.
@@ -136,7 +132,7 @@ impl<M: Send + 'static> Lossy<M> {
         harm: Harm,
         mut visit: impl FnMut(&Cut<'_, M>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let state = self.state();
+        let state = self.state.lock();
         let (mut synced, mut unsynced) = (state.begin.clone(), Vec::new());
         let mut length = synced.len();
         let mut before_last_sync = 0;
@@ -244,11 +240,11 @@ impl<M> Debug for Lossy<M> {
 
 impl<M: Send + 'static> StorageBackend for Lossy<M> {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.state().bytes.len() as u64)
+        Ok(self.state.lock().bytes.len() as u64)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let state = self.state();
+        let state = self.state.lock();
         let begin = index(offset);
         let bytes = state.bytes.get(begin..begin + out.len());
         out.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
@@ -256,17 +252,17 @@ impl<M: Send + 'static> StorageBackend for Lossy<M> {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.note(&mut self.state(), Change::SetLength(len));
+        self.note(&mut self.state.lock(), Change::SetLength(len));
         Ok(())
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.note(&mut self.state(), Change::Sync);
+        self.note(&mut self.state.lock(), Change::Sync);
         Ok(())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.note(&mut self.state(), Change::Write(offset, data.to_vec()));
+        self.note(&mut self.state.lock(), Change::Write(offset, data.to_vec()));
         Ok(())
     }
 }
@@ -279,7 +275,7 @@ impl RedbStorage {
         cache_bytes: usize,
     ) -> Result<Self, OpenError> {
         let path = PathBuf::from("/dev/null/lossy");
-        let is_new = file.state().bytes.is_empty();
+        let is_new = file.state.lock().bytes.is_empty();
         let database = builder(cache_bytes)
             .create_with_backend(Runs::over(file))
             .map_err(|error| open_error(path.clone(), error))?;
@@ -301,8 +297,6 @@ impl RedbStorage {
 
     /// Whether all page checksums and the allocator state are valid.
     pub(in crate::storage) fn is_sound(&mut self) -> Result<bool, redb::DatabaseError> {
-        let database = self.database.get_mut();
-        let database = database.unwrap_or_else(PoisonError::into_inner);
-        database.check_integrity()
+        self.database.get_mut().check_integrity()
     }
 }

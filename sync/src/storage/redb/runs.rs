@@ -23,9 +23,10 @@ use std::fs::File;
 use std::io::{self, IoSlice};
 use std::ops::Bound;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
 use rustix::io::pwritev;
@@ -126,17 +127,13 @@ impl<F: StorageBackend> Runs<F> {
         }
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Flushes all buffered pages. The returned guard blocks other writers.
     fn write_out(&self) -> io::Result<MutexGuard<'_, ()>> {
-        let writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        let leaving = self.waiting().leave();
+        let writing = self.writing.lock();
+        let leaving = self.waiting.lock().leave();
         let written = self.write_pages(&leaving);
         drop(leaving);
-        self.waiting().end(written.is_ok());
+        self.waiting.lock().end(written.is_ok());
         written.map(|()| writing)
     }
 
@@ -255,7 +252,7 @@ impl<F: StorageBackend> StorageBackend for Runs<F> {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let waits = self.waiting().read(offset, out);
+        let waits = self.waiting.lock().read(offset, out);
         match waits {
             Some(true) => return Ok(()),
             Some(false) => {}
@@ -282,7 +279,7 @@ impl<F: StorageBackend> StorageBackend for Runs<F> {
             return self.file.write(offset, data);
         }
         let is_full = {
-            let mut waiting = self.waiting();
+            let mut waiting = self.waiting.lock();
             for (number, page) in (offset / page_bytes..).zip(data.chunks_exact(PAGE_BYTES)) {
                 waiting.newest.put(number, page);
             }

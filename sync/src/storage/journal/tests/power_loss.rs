@@ -73,10 +73,10 @@ impl Machine {
             let (journal, known, turns) = (journal.clone(), known.clone(), turns.clone());
             move || {
                 let moment = Moment {
-                    known: known.lock().unwrap().clone(),
+                    known: known.lock().clone(),
                     journal: journal.begin_again(),
                 };
-                if let Some(turns) = &mut *turns.lock().unwrap() {
+                if let Some(turns) = &mut *turns.lock() {
                     turns.count();
                 }
                 moment
@@ -99,7 +99,7 @@ impl Machine {
     }
 
     fn known(&self) -> Known {
-        self.known.lock().unwrap().clone()
+        self.known.lock().clone()
     }
 
     /// Stages a commit of a few random rows.
@@ -144,7 +144,7 @@ impl Machine {
 
     fn stage_all(&self, storage: &JournaledStorage, mut known: Known, rows: Rows, changes: &Batch) {
         known.in_doubt = Some(Arc::new(rows));
-        *self.known.lock().unwrap() = known;
+        *self.known.lock() = known;
         let staged = storage.stage(&mut |writer| {
             for (table, key, value) in changes.iter() {
                 match value {
@@ -160,7 +160,7 @@ impl Machine {
     /// Makes the staged commit durable.
     fn settle(&self, storage: &JournaledStorage) {
         storage.settle().unwrap();
-        let mut known = self.known.lock().unwrap();
+        let mut known = self.known.lock();
         if let Some(rows) = known.in_doubt.take() {
             known.acknowledged = rows;
         }
@@ -175,7 +175,7 @@ impl Machine {
     fn checkpoint(&self, storage: &JournaledStorage, random: &mut Random) {
         let (ask, asked) = channel();
         let (answer, answered) = channel();
-        *self.turns.lock().unwrap() = Some(Turns {
+        *self.turns.lock() = Some(Turns {
             ask,
             answered,
             left: 3,
@@ -188,7 +188,7 @@ impl Machine {
                 while outcome.is_ok() && !storage.shared.rests() {
                     std::thread::yield_now();
                 }
-                self.turns.lock().unwrap().take();
+                self.turns.lock().take();
                 outcome
             });
             while asked.recv().is_ok() {
@@ -310,7 +310,7 @@ fn open_left(
             known.acknowledged
         }
     };
-    *machine.known.lock().unwrap() = Known {
+    *machine.known.lock() = Known {
         acknowledged: found,
         in_doubt: None,
         commits: known.commits,

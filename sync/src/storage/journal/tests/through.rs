@@ -17,7 +17,7 @@ fn about_to_fail(keeps: bool) -> (JournaledStorage, MemoryStorage, Disk) {
     let disk = Disk::default();
     let storage = open_over(Box::new(base.clone()), &disk).unwrap();
     storage.set_filling(true);
-    *base.fault.lock().unwrap() = Some(0);
+    *base.fault.lock() = Some(0);
     (storage, base.base, disk)
 }
 
@@ -30,7 +30,7 @@ fn what_a_snapshot_brings_is_written_once_and_after_all_that_came_before() {
     stage(&storage, &[(1, Some(2)), (2, None)]).unwrap();
     assert_eq!(rows(&storage).len(), 3, "it is not durable yet");
     storage.settle().unwrap();
-    assert_eq!(lock(&storage.shared.log).last_seq(), 1, "it has no record");
+    assert_eq!(storage.shared.log.lock().last_seq(), 1, "it has no record");
     let expected = Model::from([(1, 2), (3, 1)]);
     assert_eq!(rows(&storage), expected);
     assert_eq!(left(storage, &base, &disk), expected);
@@ -41,7 +41,7 @@ fn a_record_whose_sync_failed_does_not_come_back_over_a_snapshot() {
     let (base, disk) = (MemoryStorage::default(), Disk::default());
     let storage = open(&base, &disk).unwrap();
     // Otherwise preallocating the next segment might hit the fault.
-    Log::prepare(lock(&storage.shared.log));
+    Log::prepare(storage.shared.log.lock());
     disk.break_after(1, Fault::SyncKept);
     put(&storage, &[(1, Some(1))]).unwrap_err();
     storage.set_filling(true);

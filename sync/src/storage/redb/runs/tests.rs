@@ -41,10 +41,10 @@ impl StorageBackend for Counting {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        if self.fails.lock().unwrap().pop() == Some(true) {
+        if self.fails.lock().pop() == Some(true) {
             return Err(io::Error::from(io::ErrorKind::StorageFull));
         }
-        self.writes.lock().unwrap().push((offset, data.len()));
+        self.writes.lock().push((offset, data.len()));
         self.file.write(offset, data)
     }
 }
@@ -121,7 +121,7 @@ proptest! {
                     model.resize(usize::try_from(length).unwrap(), 0);
                 }
             }
-            let waiting = runs.waiting();
+            let waiting = runs.waiting.lock();
             prop_assert!(waiting.newest.places.len() <= PAGES_MAX);
             prop_assert!(waiting.leaving.places.is_empty());
         }
@@ -139,9 +139,9 @@ fn pages_that_follow_one_another_are_written_at_once() {
         }
     }
     runs.write(4096 * 20, &[1; 4096]).unwrap();
-    assert!(runs.file.writes.lock().unwrap().is_empty());
+    assert!(runs.file.writes.lock().is_empty());
     runs.sync_data().unwrap();
-    let writes = runs.file.writes.lock().unwrap();
+    let writes = runs.file.writes.lock();
     assert_eq!(
         *writes,
         [(0, 8 * 4096), (8 * 4096, 4096), (20 * 4096, 4096)]
