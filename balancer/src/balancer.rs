@@ -31,7 +31,7 @@ use crate::roster::{Ejected, Roster};
 use crate::snapshot::EndpointSnapshot;
 use crate::split::Split;
 use crate::strategy::{Spread, Strategy};
-use crate::table::{Entry, Learned, Memory, Table};
+use crate::table::{EndpointState, Entry, Memory, Table};
 use crate::target::Target;
 
 /// Distributes attempts across endpoints. Clones share all state.
@@ -166,18 +166,18 @@ impl Balancer {
     pub fn record(&self, now: Instant, picked: &Picked, outcome: Outcome<'_>) {
         match outcome {
             Outcome::Answered { waited, status } => {
-                self.record_answer(now, &picked.entry, waited, status);
+                self.record_response(now, &picked.entry, waited, status);
             }
             Outcome::Failed(kind, error) => self.record_failure(now, &picked.entry, kind, error),
         }
     }
 
     /// Checks for stalled endpoints, which produce no outcomes. Must be called several times a second.
-    pub(crate) fn look(&self, now: Instant) {
-        tell(self.with_roster(|roster| roster.look(now, &self.shared.config)));
+    pub(crate) fn check_stalls(&self, now: Instant) {
+        log_ejections(self.with_roster(|roster| roster.check_stalls(now, &self.shared.config)));
         // An ejection may have expired, which is noticed only during selection.
         if let Some(queue) = &self.shared.queue {
-            queue.stir();
+            queue.wake_head();
         }
     }
 
@@ -192,7 +192,7 @@ impl Balancer {
         })
     }
 
-    fn record_answer(&self, now: Instant, entry: &Entry, waited: Duration, status: u16) {
+    fn record_response(&self, now: Instant, entry: &Entry, waited: Duration, status: u16) {
         let (learned, config) = (&entry.learned, &self.shared.config);
         let is_error = status >= 500;
         let evidence = if is_error {
@@ -204,15 +204,15 @@ impl Balancer {
         learned
             .latency
             .observe(now, waited, evidence, config.latency_memory);
-        if !is_error && !learned.is_troubled.load(Ordering::Relaxed) {
+        if !is_error && !learned.has_failures.load(Ordering::Relaxed) {
             return;
         }
-        let (change, ejected) =
-            self.with_roster(|roster| roster.record_answer(now, learned, waited, is_error, config));
+        let (change, ejected) = self
+            .with_roster(|roster| roster.record_response(now, learned, waited, is_error, config));
         if change == Change::Returns {
             tracing::info!(endpoint = %entry.endpoint.id, "endpoint recovered");
         }
-        tell(ejected);
+        log_ejections(ejected);
     }
 
     fn record_failure(&self, now: Instant, entry: &Entry, kind: FailureKind, error: &str) {
@@ -227,7 +227,9 @@ impl Balancer {
         }
         .add_one();
         if kind != FailureKind::NoRoom {
-            tell(self.with_roster(|roster| roster.record_failure(now, learned, kind, config)));
+            log_ejections(
+                self.with_roster(|roster| roster.record_failure(now, learned, kind, config)),
+            );
         }
     }
 
@@ -239,10 +241,10 @@ impl Balancer {
         let is_fit = ask.stay.is_none() && ask.is_repeatable;
         let reviewed = roster.review(ask.now, ask.tried, is_fit, config);
         let table = Arc::new(roster.table(ask.now, config));
-        roster.tell_waiting();
+        roster.publish_abandoned();
         self.shared.table.store(Arc::clone(&table));
         drop(roster);
-        tell(reviewed.ejected);
+        log_ejections(reviewed.ejected);
         reviewed
             .trial
             .or_else(|| table.choose(&self.shared.memory, ask, config))
@@ -254,10 +256,10 @@ impl Balancer {
         let mut roster = self.lock_roster();
         let result = work(&mut roster);
         if roster.has_changed() {
-            roster.tell_waiting();
+            roster.publish_abandoned();
             self.shared.table.store(Arc::default());
             if let Some(queue) = &self.shared.queue {
-                queue.stir_all();
+                queue.wake_all();
             }
         }
         result
@@ -278,7 +280,7 @@ impl fmt::Debug for Balancer {
 }
 
 /// Logs ejections. Must be called without the roster lock.
-fn tell(ejected: impl IntoIterator<Item = Ejected>) {
+fn log_ejections(ejected: impl IntoIterator<Item = Ejected>) {
     for Ejected {
         entry,
         reason,
@@ -311,8 +313,8 @@ impl Picked {
     }
 
     /// A handle to the endpoint's state, for deciding whether to keep waiting or retry.
-    pub(crate) fn prospect(&self) -> Prospect {
-        Prospect(Arc::clone(&self.entry.learned))
+    pub(crate) fn endpoint_watch(&self) -> EndpointWatch {
+        EndpointWatch(Arc::clone(&self.entry.learned))
     }
 
     /// A gauge of one pool's idle connections to the endpoint, starting at zero.
@@ -337,19 +339,19 @@ impl Drop for Picked {
     fn drop(&mut self) {
         self.entry.learned.counters.in_flight.subtract_one();
         if let Some(queue) = &self.queue {
-            queue.stir();
+            queue.wake_head();
         }
     }
 }
 
 /// A view of an endpoint's state for a request that awaits its response or is being retried.
 #[derive(Debug)]
-pub(crate) struct Prospect(Arc<Learned>);
+pub(crate) struct EndpointWatch(Arc<EndpointState>);
 
-impl Prospect {
+impl EndpointWatch {
     /// Whether to abandon the wait, because the endpoint is presumed lost and others are available.
     pub(crate) fn is_lost(&self) -> bool {
-        self.0.is_forsaken.load(Ordering::Relaxed)
+        self.0.is_abandoned.load(Ordering::Relaxed)
     }
 
     /// Whether its node has failed, as opposed to its app being slow or failing probes.
@@ -366,7 +368,7 @@ impl Prospect {
 /// One pool's contribution to an endpoint's idle connection count. Reset to zero on drop.
 #[derive(Debug)]
 pub(crate) struct IdleCount {
-    learned: Arc<Learned>,
+    learned: Arc<EndpointState>,
     counted: Cell<usize>,
 }
 

@@ -51,9 +51,9 @@ impl fmt::Display for EjectionReason {
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     /// Connect failures since the last response.
-    pub(crate) connecting: Option<Trouble>,
+    pub(crate) connecting: Option<FailureStreak>,
     /// Failures of other kinds since then.
-    answering: Option<Trouble>,
+    responding: Option<FailureStreak>,
     ejection: Option<Ejection>,
     /// The number of consecutive ejections.
     ejections: u32,
@@ -61,13 +61,13 @@ pub(crate) struct Health {
 
 /// Consecutive failures with no response in between.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Trouble {
+pub(crate) struct FailureStreak {
     pub(crate) failures: u32,
     /// When the first of them happened.
     pub(crate) since: Instant,
 }
 
-impl Trouble {
+impl FailureStreak {
     /// The time since the first failure.
     pub(crate) fn lasts(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.since)
@@ -110,22 +110,22 @@ impl Health {
     }
 
     /// Whether a response would change this state.
-    pub(crate) fn is_troubled(&self) -> bool {
-        self.connecting.is_some() || self.answering.is_some() || self.ejection.is_some()
+    pub(crate) fn has_failures(&self) -> bool {
+        self.connecting.is_some() || self.responding.is_some() || self.ejection.is_some()
     }
 
-    /// Records a response, successful or not, to a request sent at `asked`.
+    /// Records a response, successful or not, to a request sent at `sent_at`.
     ///
     /// Any response ends an ejection for not responding. An outlier must succeed in its trial,
     /// because responses to earlier requests may still arrive. A trial's response counts however
     /// late it is, since some endpoints are always slow.
-    pub(crate) fn record_answer(&mut self, asked: Option<Instant>, is_error: bool) -> Change {
+    pub(crate) fn record_response(&mut self, sent_at: Option<Instant>, is_error: bool) -> Change {
         self.connecting = None;
-        self.answering = None;
+        self.responding = None;
         match self.ejection {
             None => return Change::Nothing,
             Some(ejection) if ejection.reason != EjectionReason::Outlier => self.ejections = 0,
-            Some(ejection) if ejection.tried.is_none() || asked < ejection.tried => {
+            Some(ejection) if ejection.tried.is_none() || sent_at < ejection.tried => {
                 return Change::Nothing;
             }
             Some(ejection) if is_error && ejection.is_on_trial => return Change::Relapses,
@@ -143,14 +143,14 @@ impl Health {
         kind: FailureKind,
         config: &EjectionConfig,
     ) -> Option<EjectionReason> {
-        let (trouble, reason, enough) = match kind {
+        let (streak, reason, enough) = match kind {
             FailureKind::Connect => (
                 &mut self.connecting,
                 EjectionReason::Unreachable,
                 config.connect_failures,
             ),
             FailureKind::Reset | FailureKind::Timeout | FailureKind::Malformed => (
-                &mut self.answering,
+                &mut self.responding,
                 EjectionReason::Failing,
                 config.failures,
             ),
@@ -158,8 +158,8 @@ impl Health {
             // endpoint's fault.
             FailureKind::CutShort | FailureKind::NoRoom => return None,
         };
-        let grown = Trouble::grown(*trouble, now);
-        *trouble = Some(grown);
+        let grown = FailureStreak::grown(*streak, now);
+        *streak = Some(grown);
         let is_silent = kind != FailureKind::Timeout || grown.lasts(now) >= config.silence;
         let reason = (grown.failures >= enough && is_silent).then_some(reason);
         match self.ejection {

@@ -17,8 +17,8 @@ use crate::config::OverloadConfig;
 #[derive(Debug, Default)]
 pub(crate) struct Latency {
     /// The time of the first response, and the epoch of `updated`. Unset until then.
-    began: OnceLock<Instant>,
-    /// The time of the latest response, in nanoseconds since `began`.
+    started: OnceLock<Instant>,
+    /// The time of the latest response, in nanoseconds since `started`.
     updated: AtomicU64,
     /// The average at that time, in seconds: the bits of an `f64`.
     average: AtomicU64,
@@ -43,7 +43,7 @@ impl Latency {
         evidence: Evidence,
         memory: Duration,
     ) {
-        let now = nanoseconds(now.saturating_duration_since(*self.began.get_or_init(|| now)));
+        let now = nanoseconds(now.saturating_duration_since(*self.started.get_or_init(|| now)));
         // The thread that advances the timestamp applies the decay, so no interval decays twice.
         let before = self.updated.fetch_max(now, Ordering::Relaxed);
         let kept = || remainder(now.saturating_sub(before), memory);
@@ -65,7 +65,7 @@ impl Latency {
 
     /// The average in seconds; `None` before the first response.
     pub(crate) fn average(&self) -> Option<f64> {
-        self.began.get()?;
+        self.started.get()?;
         Some(f64::from_bits(self.average.load(Ordering::Relaxed)))
     }
 
@@ -73,9 +73,9 @@ impl Latency {
     ///
     /// For idle endpoints: without decay, one that was slow would never be selected again. With
     /// requests in flight, silence is a bad sign, so use [`Latency::average`] instead.
-    pub(crate) fn faded(&self, now: Instant, memory: Duration) -> Option<f64> {
-        let began = *self.began.get()?;
-        let now = nanoseconds(now.saturating_duration_since(began));
+    pub(crate) fn decayed(&self, now: Instant, memory: Duration) -> Option<f64> {
+        let started = *self.started.get()?;
+        let now = nanoseconds(now.saturating_duration_since(started));
         let silence = now.saturating_sub(self.updated.load(Ordering::Relaxed));
         self.average()
             .map(|average| average * remainder(silence, memory))
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_answer_counts_at_once_and_is_forgotten_with_time() {
+    fn a_slow_response_counts_at_once_and_decays() {
         use Evidence::Work;
         assert_eq!(after(&[(0, 2, Work), (1, 200, Work)]).1, 200.0);
         let (_, later) = after(&[(0, 200, Work), (3, 2, Work)]);
@@ -147,16 +147,16 @@ mod tests {
     }
 
     #[test]
-    fn in_silence_an_average_fades_but_one_that_never_was_does_not_appear() {
+    fn an_idle_average_decays_and_an_unset_one_stays_unset() {
         let now = Instant::now();
-        assert_eq!(Latency::default().faded(now, MEMORY), None);
+        assert_eq!(Latency::default().decayed(now, MEMORY), None);
         let (latency, _) = after(&[(0, 200, Evidence::Work)]);
-        let faded = latency.faded(now + 5 * MEMORY, MEMORY).unwrap();
-        assert!(0.001 < faded && faded < 0.002, "{faded}");
+        let decayed = latency.decayed(now + 5 * MEMORY, MEMORY).unwrap();
+        assert!(0.001 < decayed && decayed < 0.002, "{decayed}");
     }
 
     #[test]
-    fn nobody_is_overloaded_by_a_few_requests_or_by_a_fair_part() {
+    fn a_few_requests_or_a_fair_share_are_no_overload() {
         let config = OverloadConfig::default();
         assert!(!is_overload(15, 1.0, 1, &config));
         assert!(is_overload(16, 1.0, 1, &config));

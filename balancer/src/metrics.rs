@@ -79,10 +79,10 @@ impl Gauge {
 ///
 /// One update records a response's count, class and duration.
 #[derive(Debug, Default)]
-pub struct Answers([AnswersOfClass; 5]);
+pub struct Answers([ResponsesOfClass; 5]);
 
 #[derive(Debug, Default)]
-struct AnswersOfClass {
+struct ResponsesOfClass {
     /// Indexed like [`DURATION_BOUNDS`], with a final overflow bucket.
     buckets: [Counter; DURATION_BOUNDS.len() + 1],
     waited: Total,
@@ -129,7 +129,7 @@ impl Answers {
 
     /// The total number of responses.
     pub fn count(&self) -> u64 {
-        self.0.iter().map(AnswersOfClass::count).sum()
+        self.0.iter().map(ResponsesOfClass::count).sum()
     }
 
     /// The number of responses with a status of 500 or above.
@@ -145,7 +145,7 @@ impl Answers {
     }
 }
 
-impl AnswersOfClass {
+impl ResponsesOfClass {
     fn count(&self) -> u64 {
         self.buckets.iter().map(Counter::value).sum()
     }
@@ -362,7 +362,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_sorted_by_class_and_by_the_bound_that_they_do_not_exceed() {
+    fn responses_are_bucketed_by_class_and_duration() {
         let answers = Answers::default();
         for (status, ms) in [
             (200, 1),

@@ -22,7 +22,7 @@ use crate::metrics::EndpointCounters;
 
 /// Request counts by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Tally {
+pub(crate) struct Counts {
     /// Complete responses with a status below 500.
     good: u64,
     /// Failures that one of the endpoint's dependencies may have caused.
@@ -31,7 +31,7 @@ pub(crate) struct Tally {
     failures: u64,
 }
 
-impl Tally {
+impl Counts {
     /// The totals from an endpoint's counters.
     pub(crate) fn so_far(counters: &EndpointCounters) -> Self {
         let cut_short = counters.cut_short.value();
@@ -47,17 +47,17 @@ impl Tally {
         }
     }
 
-    fn since(self, earlier: Tally) -> Tally {
+    fn since(self, earlier: Counts) -> Counts {
         // Another worker may have updated only one of two counters so far.
-        Tally {
+        Counts {
             good: self.good.saturating_sub(earlier.good),
             doubtful: self.doubtful.saturating_sub(earlier.doubtful),
             failures: self.failures.saturating_sub(earlier.failures),
         }
     }
 
-    pub(crate) fn and(self, other: Tally) -> Tally {
-        Tally {
+    pub(crate) fn and(self, other: Counts) -> Counts {
+        Counts {
             good: self.good + other.good,
             doubtful: self.doubtful + other.doubtful,
             failures: self.failures + other.failures,
@@ -73,10 +73,10 @@ impl Tally {
 #[derive(Debug)]
 pub(crate) struct Record {
     /// The totals at the last update.
-    counted: Tally,
-    began: Instant,
-    own: Tally,
-    others: Tally,
+    counted: Counts,
+    started: Instant,
+    own: Counts,
+    others: Counts,
 }
 
 /// The result of evaluating a record.
@@ -85,7 +85,7 @@ pub(crate) enum Verdict {
     /// There were too few requests.
     Open,
     /// It returns only errors, but the others had too few requests for a comparison.
-    Unrivalled,
+    NoBaseline,
     /// It performs about as well as the others.
     Ordinary,
     /// It performs much worse than the others.
@@ -94,24 +94,24 @@ pub(crate) enum Verdict {
 
 impl Record {
     /// Starts a record at `now`, with `counted` as the baseline.
-    pub(crate) fn new(now: Instant, counted: Tally) -> Self {
+    pub(crate) fn new(now: Instant, counted: Counts) -> Self {
         Self {
             counted,
-            began: now,
-            own: Tally::default(),
-            others: Tally::default(),
+            started: now,
+            own: Counts::default(),
+            others: Counts::default(),
         }
     }
 
     /// Returns the increase since the last call.
-    pub(crate) fn news(&mut self, counted: Tally) -> Tally {
-        let news = counted.since(self.counted);
+    pub(crate) fn increase(&mut self, counted: Counts) -> Counts {
+        let increase = counted.since(self.counted);
         self.counted = counted;
-        news
+        increase
     }
 
     /// Adds this endpoint's increase, and that of all endpoints combined.
-    pub(crate) fn add(&mut self, own: Tally, all: Tally) {
+    pub(crate) fn add(&mut self, own: Counts, all: Counts) {
         self.own = self.own.and(own);
         self.others = self.others.and(all.since(own));
     }
@@ -122,8 +122,8 @@ impl Record {
     }
 
     /// Evaluates the record. It is reset after a comparison, or when its window expires without one.
-    pub(crate) fn judge(&mut self, now: Instant, config: &OutlierConfig) -> Verdict {
-        let has_enough = |tally: Tally| tally.requests() >= config.requests_min.max(1);
+    pub(crate) fn evaluate(&mut self, now: Instant, config: &OutlierConfig) -> Verdict {
+        let has_enough = |counts: Counts| counts.requests() >= config.requests_min.max(1);
         let is_hopeless = self.own.good == 0;
         if has_enough(self.own) && has_enough(self.others) {
             let against = self.own.failures + if is_hopeless { self.own.doubtful } else { 0 };
@@ -136,9 +136,9 @@ impl Record {
                 Verdict::Ordinary
             }
         } else if has_enough(self.own) && is_hopeless {
-            Verdict::Unrivalled
+            Verdict::NoBaseline
         } else {
-            if now.saturating_duration_since(self.began) >= config.window {
+            if now.saturating_duration_since(self.started) >= config.window {
                 *self = Self::new(now, self.counted);
             }
             Verdict::Open
@@ -153,8 +153,8 @@ mod tests {
     use super::*;
 
     /// Good, doubtful and failed requests.
-    fn tally([good, doubtful, failures]: [u64; 3]) -> Tally {
-        Tally {
+    fn counts([good, doubtful, failures]: [u64; 3]) -> Counts {
+        Counts {
             good,
             doubtful,
             failures,
@@ -163,9 +163,9 @@ mod tests {
 
     fn verdict(own: [u64; 3], others: [u64; 3]) -> Verdict {
         let now = Instant::now();
-        let mut record = Record::new(now, Tally::default());
-        record.add(tally(own), tally(own).and(tally(others)));
-        record.judge(now, &OutlierConfig::default())
+        let mut record = Record::new(now, Counts::default());
+        record.add(counts(own), counts(own).and(counts(others)));
+        record.evaluate(now, &OutlierConfig::default())
     }
 
     #[test]
@@ -186,21 +186,21 @@ mod tests {
     fn without_enough_requests_there_is_no_verdict() {
         assert_eq!(verdict([0, 29, 0], [60, 0, 0]), Verdict::Open);
         assert_eq!(verdict([1, 0, 30], [29, 0, 0]), Verdict::Open);
-        assert_eq!(verdict([0, 30, 0], [29, 0, 0]), Verdict::Unrivalled);
+        assert_eq!(verdict([0, 30, 0], [29, 0, 0]), Verdict::NoBaseline);
     }
 
     #[test]
     fn what_is_old_is_forgotten() {
         let (mut now, config) = (Instant::now(), OutlierConfig::default());
-        let mut record = Record::new(now, Tally::default());
+        let mut record = Record::new(now, Counts::default());
         for _ in 0..10 {
-            record.add(tally([0, 20, 0]), tally([60, 20, 0]));
+            record.add(counts([0, 20, 0]), counts([60, 20, 0]));
             now += config.window;
-            assert_eq!(record.judge(now, &config), Verdict::Open);
+            assert_eq!(record.evaluate(now, &config), Verdict::Open);
         }
-        record.add(tally([0, 20, 0]), tally([60, 20, 0]));
-        record.add(tally([0, 20, 0]), tally([60, 20, 0]));
+        record.add(counts([0, 20, 0]), counts([60, 20, 0]));
+        record.add(counts([0, 20, 0]), counts([60, 20, 0]));
         now += Duration::from_secs(1);
-        assert_eq!(record.judge(now, &config), Verdict::Outlier);
+        assert_eq!(record.evaluate(now, &config), Verdict::Outlier);
     }
 }

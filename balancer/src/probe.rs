@@ -4,11 +4,11 @@
 //! receivers wake on transitions and can read the latest values at any time. Each check has its own
 //! connection and timeout, because a hung server may still accept connections. Only the status
 //! matters (2xx and 3xx are healthy), since health page bodies have no common format. The gRPC
-//! health path selects the gRPC health protocol (`call.rs`). Counting is pure (`tally.rs`); the IO
+//! health path selects the gRPC health protocol (`call.rs`). Counting is pure (`results.rs`); the IO
 //! is here. A failed check is a result, not an error.
 
 mod call;
-mod tally;
+mod results;
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use tally::Tally;
+use results::CheckResults;
 
 use crate::target::{HttpVersion, Target};
 
@@ -152,9 +152,9 @@ impl Probe {
     /// Like [`Probe::spawn_with`], with settings that may change. A change keeps the verdict and starts a check.
     pub fn following(settings: watch::Receiver<(ProbeConfig, ProbeOptions)>) -> ProbeHandle {
         let config = settings.borrow().0.clone();
-        let tally = Tally::new(config.healthy_threshold, config.unhealthy_threshold);
-        let (publisher, health) = watch::channel(tally.health(SystemTime::now()));
-        let task = tokio::spawn(probe(settings, tally, publisher));
+        let results = CheckResults::new(config.healthy_threshold, config.unhealthy_threshold);
+        let (publisher, health) = watch::channel(results.health(SystemTime::now()));
+        let task = tokio::spawn(probe(settings, results, publisher));
         ProbeHandle { health, task }
     }
 
@@ -166,11 +166,11 @@ impl Probe {
         mut is_due: watch::Receiver<bool>,
     ) -> ProbeHandle {
         const FAILURE_MEMORY: Duration = Duration::from_secs(600);
-        let (publisher, health) = watch::channel(Tally::healthy().health(SystemTime::now()));
+        let (publisher, health) = watch::channel(CheckResults::healthy().health(SystemTime::now()));
         let task = tokio::spawn(async move {
             while is_due.wait_for(|is_due| *is_due).await.is_ok() {
                 tokio::select! {
-                () = probe(settings.clone(), Tally::healthy(), publisher.clone()) => {}
+                () = probe(settings.clone(), CheckResults::healthy(), publisher.clone()) => {}
                 () = async { drop(is_due.wait_for(|is_due| !is_due).await) } => {} }
                 if !publisher.borrow().is_healthy() {
                     let _ = timeout(FAILURE_MEMORY, async {
@@ -178,7 +178,7 @@ impl Probe {
                     })
                     .await;
                 }
-                publisher.send_replace(Tally::healthy().health(SystemTime::now()));
+                publisher.send_replace(CheckResults::healthy().health(SystemTime::now()));
             }
         });
         ProbeHandle { health, task }
@@ -186,7 +186,7 @@ impl Probe {
 
     /// A probe that never checks, for a node without an app.
     pub fn idle() -> ProbeHandle {
-        let (publisher, health) = watch::channel(Tally::new(1, 1).health(SystemTime::now()));
+        let (publisher, health) = watch::channel(CheckResults::new(1, 1).health(SystemTime::now()));
         let task = tokio::spawn(async move { publisher.closed().await });
         ProbeHandle { health, task }
     }
@@ -221,22 +221,22 @@ impl Drop for ProbeHandle {
 
 async fn probe(
     mut settings: watch::Receiver<(ProbeConfig, ProbeOptions)>,
-    mut tally: Tally,
+    mut results: CheckResults,
     publisher: watch::Sender<AppHealth>,
 ) {
     loop {
         let (config, options) = settings.borrow_and_update().clone();
-        tally.set_thresholds(config.healthy_threshold, config.unhealthy_threshold);
-        let began = Instant::now();
+        results.set_thresholds(config.healthy_threshold, config.unhealthy_threshold);
+        let started = Instant::now();
         let result = match timeout(config.timeout, check(&config, &options)).await {
-            Ok(Ok(())) => Ok(began.elapsed()),
+            Ok(Ok(())) => Ok(started.elapsed()),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err(CheckError::TimedOut(config.timeout).to_string()),
         };
         let now = SystemTime::now();
-        let is_transition = tally.record(now, result);
+        let is_transition = results.record(now, result);
         publisher.send_if_modified(|health| {
-            *health = tally.health(health.since);
+            *health = results.health(health.since);
             is_transition
         });
         if is_transition {
@@ -248,9 +248,9 @@ async fn probe(
                 "app health changed"
             );
         }
-        let pause = jittered(config.interval, rand::random());
+        let delay = jittered(config.interval, rand::random());
         tokio::select! {
-            () = sleep(pause.saturating_sub(began.elapsed())) => {}
+            () = sleep(delay.saturating_sub(started.elapsed())) => {}
             Ok(()) = settings.changed() => {}
         }
     }

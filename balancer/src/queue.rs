@@ -32,18 +32,18 @@ pub(crate) enum Needs {
 }
 
 /// The timeout is divided by this while there is a standing queue.
-const STANDING_PART: u32 = 10;
+const STANDING_QUEUE_DIVISOR: u32 = 10;
 
 /// The requests that are waiting for capacity at any endpoint.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     /// The queue length. Usually it is all that a completing request needs to read.
     length: AtomicUsize,
-    line: Mutex<Line>,
+    waiters: Mutex<Waiters>,
 }
 
 #[derive(Debug, Default)]
-struct Line {
+struct Waiters {
     /// In arrival order.
     waiting: BTreeMap<u64, Waiting>,
     next: u64,
@@ -58,36 +58,36 @@ impl Queue {
     }
 
     /// Wakes the head of the queue, because capacity may be available.
-    pub(crate) fn stir(&self) {
+    pub(crate) fn wake_head(&self) {
         // Pairs with the fence in `join`: either this sees the new waiter, or the waiter sees the capacity.
         fence(Ordering::SeqCst);
         if !self.is_empty() {
-            self.line.lock().wake_first();
+            self.waiters.lock().wake_first();
         }
     }
 
     /// Wakes all waiters after the endpoints changed, because some may have no endpoint left to wait for.
-    pub(crate) fn stir_all(&self) {
+    pub(crate) fn wake_all(&self) {
         fence(Ordering::SeqCst);
         if !self.is_empty() {
-            let mut line = self.line.lock();
-            let wakers = line.waiting.values_mut().map(|one| one.waker.take());
+            let mut waiters = self.waiters.lock();
+            let wakers = waiters.waiting.values_mut().map(|one| one.waker.take());
             wakers.flatten().for_each(Waker::wake);
         }
     }
 
     /// Joins the back of the queue at `now`.
-    pub(crate) fn join(&self, now: Instant, needs: Needs) -> Turn<'_> {
-        let mut line = self.line.lock();
-        let place = line.next;
-        line.next += 1;
+    pub(crate) fn join(&self, now: Instant, needs: Needs) -> Ticket<'_> {
+        let mut waiters = self.waiters.lock();
+        let place = waiters.next;
+        waiters.next += 1;
         let waker = None;
-        line.waiting.insert(place, Waiting { needs, waker });
-        let since = *line.since.get_or_insert(now);
-        self.length.store(line.waiting.len(), Ordering::Relaxed);
-        drop(line);
+        waiters.waiting.insert(place, Waiting { needs, waker });
+        let since = *waiters.since.get_or_insert(now);
+        self.length.store(waiters.waiting.len(), Ordering::Relaxed);
+        drop(waiters);
         fence(Ordering::SeqCst);
-        Turn {
+        Ticket {
             queue: self,
             place,
             standing: now.saturating_duration_since(since),
@@ -95,7 +95,7 @@ impl Queue {
     }
 }
 
-impl Line {
+impl Waiters {
     /// Wakes the first waiter that can use any endpoint, and all waiters before it.
     fn wake_first(&mut self) {
         for waiting in self.waiting.values_mut() {
@@ -111,31 +111,31 @@ impl Line {
 
 /// A position in the queue, released on drop.
 #[derive(Debug)]
-pub(crate) struct Turn<'a> {
+pub(crate) struct Ticket<'a> {
     queue: &'a Queue,
     place: u64,
     /// How long the queue had been non-empty when this request joined.
     standing: Duration,
 }
 
-impl Turn<'_> {
+impl Ticket<'_> {
     /// The queue timeout for this request, given the timeout `limit` for a burst.
-    pub(crate) fn patience(&self, limit: Duration) -> Duration {
+    pub(crate) fn timeout_for(&self, limit: Duration) -> Duration {
         if self.standing < limit {
             limit
         } else {
-            limit / STANDING_PART
+            limit / STANDING_QUEUE_DIVISOR
         }
     }
 
     /// Ready while no earlier waiter can use every endpoint. The task is woken when that becomes
     /// true, and whenever capacity may be available.
     pub(crate) fn poll_first(&self, cx: &mut Context<'_>) -> Poll<()> {
-        let mut line = self.queue.line.lock();
-        if let Some(waiting) = line.waiting.get_mut(&self.place) {
+        let mut waiters = self.queue.waiters.lock();
+        if let Some(waiting) = waiters.waiting.get_mut(&self.place) {
             waiting.waker = Some(cx.waker().clone());
         }
-        let mut before = line.waiting.range(..self.place);
+        let mut before = waiters.waiting.range(..self.place);
         if before.any(|(_, waiting)| waiting.needs == Needs::Any) {
             Poll::Pending
         } else {
@@ -144,17 +144,17 @@ impl Turn<'_> {
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for Ticket<'_> {
     fn drop(&mut self) {
-        let mut line = self.queue.line.lock();
-        line.waiting.remove(&self.place);
-        line.wake_first();
-        if line.waiting.is_empty() {
-            line.since = None;
+        let mut waiters = self.queue.waiters.lock();
+        waiters.waiting.remove(&self.place);
+        waiters.wake_first();
+        if waiters.waiting.is_empty() {
+            waiters.since = None;
         }
         self.queue
             .length
-            .store(line.waiting.len(), Ordering::Relaxed);
+            .store(waiters.waiting.len(), Ordering::Relaxed);
     }
 }
 
@@ -168,52 +168,53 @@ mod tests {
 
     /// Records that it was woken.
     #[derive(Default)]
-    struct Alarm(AtomicBool);
+    struct WakeFlag(AtomicBool);
 
-    impl Wake for Alarm {
+    impl Wake for WakeFlag {
         fn wake(self: Arc<Self>) {
             self.0.store(true, Ordering::Relaxed);
         }
     }
 
-    impl Alarm {
-        fn is_first(self: &Arc<Self>, turn: &Turn<'_>) -> bool {
+    impl WakeFlag {
+        fn is_first(self: &Arc<Self>, turn: &Ticket<'_>) -> bool {
             let waker = Waker::from(Arc::clone(self));
             turn.poll_first(&mut Context::from_waker(&waker)).is_ready()
         }
 
-        fn rang(&self) -> bool {
+        fn was_woken(&self) -> bool {
             self.0.swap(false, Ordering::Relaxed)
         }
     }
 
     #[test]
-    fn who_came_first_is_woken_first_and_wakes_the_next_by_leaving() {
+    fn waiters_are_woken_in_order_and_wake_the_next_on_leaving() {
         let (queue, now) = (Queue::default(), Instant::now());
-        let alarms: [Arc<Alarm>; 3] = Default::default();
-        let mut turns: Vec<Turn<'_>> = alarms.iter().map(|_| queue.join(now, Needs::Any)).collect();
+        let alarms: [Arc<WakeFlag>; 3] = Default::default();
+        let mut turns: Vec<Ticket<'_>> =
+            alarms.iter().map(|_| queue.join(now, Needs::Any)).collect();
         let first = alarms
             .iter()
             .zip(&turns)
             .map(|(alarm, turn)| alarm.is_first(turn));
         assert_eq!(first.collect::<Vec<_>>(), [true, false, false]);
-        let rang = || alarms.each_ref().map(|alarm| alarm.rang());
-        queue.stir();
-        assert_eq!(rang(), [true, false, false]);
+        let was_woken = || alarms.each_ref().map(|alarm| alarm.was_woken());
+        queue.wake_head();
+        assert_eq!(was_woken(), [true, false, false]);
         turns.remove(0);
-        assert_eq!(rang(), [false, true, false]);
+        assert_eq!(was_woken(), [false, true, false]);
         // A waiter that leaves from the middle wakes the first spuriously, so no wakeup is lost.
         assert!(alarms[1].is_first(&turns[0]));
         turns.remove(1);
-        assert_eq!(rang(), [false, true, false]);
+        assert_eq!(was_woken(), [false, true, false]);
         turns.clear();
         assert!(queue.is_empty());
     }
 
     #[test]
-    fn who_does_not_take_any_room_holds_up_nobody() {
+    fn a_waiter_that_takes_no_capacity_blocks_no_other() {
         let (queue, now) = (Queue::default(), Instant::now());
-        let alarms: [Arc<Alarm>; 4] = Default::default();
+        let alarms: [Arc<WakeFlag>; 4] = Default::default();
         let needs = [Needs::Some, Needs::Some, Needs::Any, Needs::Any];
         let turns = needs.map(|needs| queue.join(now, needs));
         let first = alarms
@@ -221,29 +222,32 @@ mod tests {
             .zip(&turns)
             .map(|(alarm, turn)| alarm.is_first(turn));
         assert_eq!(first.collect::<Vec<_>>(), [true, true, true, false]);
-        queue.stir();
-        let rang = alarms.each_ref().map(|alarm| alarm.rang());
-        assert_eq!(rang, [true, true, true, false]);
+        queue.wake_head();
+        let was_woken = alarms.each_ref().map(|alarm| alarm.was_woken());
+        assert_eq!(was_woken, [true, true, true, false]);
     }
 
     #[test]
-    fn patience_is_short_where_the_queue_is_never_empty() {
+    fn the_timeout_is_short_while_there_is_a_standing_queue() {
         let (queue, now) = (Queue::default(), Instant::now());
         let limit = Duration::from_secs(5);
         let first = queue.join(now, Needs::Any);
-        assert_eq!(first.patience(limit), limit);
+        assert_eq!(first.timeout_for(limit), limit);
         assert_eq!(
-            queue.join(now + limit / 2, Needs::Any).patience(limit),
+            queue.join(now + limit / 2, Needs::Any).timeout_for(limit),
             limit
         );
         let late = queue.join(now + limit, Needs::Any);
-        assert_eq!(late.patience(limit), limit / 10);
+        assert_eq!(late.timeout_for(limit), limit / 10);
         drop(first);
         assert_eq!(
-            queue.join(now + limit, Needs::Any).patience(limit),
+            queue.join(now + limit, Needs::Any).timeout_for(limit),
             limit / 10
         );
         drop(late);
-        assert_eq!(queue.join(now + limit, Needs::Any).patience(limit), limit);
+        assert_eq!(
+            queue.join(now + limit, Needs::Any).timeout_for(limit),
+            limit
+        );
     }
 }

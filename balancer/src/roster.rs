@@ -13,12 +13,12 @@ use crate::balancer::FailureKind;
 use crate::config::Config;
 use crate::endpoint::{Admission, Endpoint, EndpointId, Refusal};
 use crate::health::{Change, Ejection, EjectionReason, Health, after};
-use crate::outliers::{Record, Tally, Verdict};
+use crate::outliers::{Counts, Record, Verdict};
 use crate::preference::Preference;
 use crate::split::Split;
 use crate::stall::Silence;
 use crate::strategy::Strategy;
-use crate::table::{Eligible, Entry, Learned, Review, Table, Tier};
+use crate::table::{Eligible, EndpointState, Entry, Review, Table, Tier};
 
 /// The number of steps in slow start.
 const SLOW_START_STEPS: u32 = 20;
@@ -36,7 +36,7 @@ pub(crate) struct Roster {
     split: Option<Split>,
     members: Vec<Member>,
     /// When outlier detection runs next. `None` while nothing fails.
-    judgement: Option<Instant>,
+    next_outlier_check: Option<Instant>,
     /// Whether the last table is outdated for a reason other than the passage of time.
     has_changed: bool,
 }
@@ -79,7 +79,7 @@ impl Roster {
             prefer,
             split: None,
             members: Vec::new(),
-            judgement: None,
+            next_outlier_check: None,
             has_changed: false,
         }
     }
@@ -151,24 +151,24 @@ impl Roster {
     pub(crate) fn record_failure(
         &mut self,
         now: Instant,
-        learned: &Arc<Learned>,
+        learned: &Arc<EndpointState>,
         kind: FailureKind,
         config: &Config,
     ) -> Option<Ejected> {
         let index = self.position(learned)?;
-        self.look_for_outliers(now, config);
+        self.start_outlier_detection(now, config);
         let health = &mut self.members[index].health;
         let reason = health.record_failure(now, kind, &config.ejection);
         let ejected = reason.and_then(|reason| self.eject(index, now, reason, config));
-        self.members[index].tell_workers();
+        self.members[index].publish_failures();
         ejected
     }
 
     /// Records a response, successful or not, that took `waited`.
-    pub(crate) fn record_answer(
+    pub(crate) fn record_response(
         &mut self,
         now: Instant,
-        learned: &Arc<Learned>,
+        learned: &Arc<EndpointState>,
         waited: Duration,
         is_error: bool,
         config: &Config,
@@ -177,11 +177,11 @@ impl Roster {
             return (Change::Nothing, None);
         };
         if is_error {
-            self.look_for_outliers(now, config);
+            self.start_outlier_detection(now, config);
         }
         let member = &mut self.members[index];
-        let asked = now.checked_sub(waited);
-        let change = member.health.record_answer(asked, is_error);
+        let sent_at = now.checked_sub(waited);
+        let change = member.health.record_response(sent_at, is_error);
         let ejected = match change {
             Change::Nothing => None,
             Change::Returns => {
@@ -191,7 +191,7 @@ impl Roster {
             }
             Change::Relapses => self.eject(index, now, EjectionReason::Outlier, config),
         };
-        self.members[index].tell_workers();
+        self.members[index].publish_failures();
         (change, ejected)
     }
 
@@ -227,7 +227,7 @@ impl Roster {
                     .is_some_and(|split| !split.has_share(&endpoint.id))
             {
                 member.health.end_ejection();
-                member.tell_workers();
+                member.publish_failures();
             } else if (is_fit || after(ejection.until, TRIAL_GRACE) <= now)
                 && reviewed.trial.is_none()
                 && !tried.contains(&endpoint.id)
@@ -236,18 +236,18 @@ impl Roster {
                 reviewed.trial = Some(Arc::clone(&member.entry));
             }
         }
-        if self.judgement.is_some_and(|time| time <= now) {
-            reviewed.ejected.extend(self.judge(now, config));
+        if self.next_outlier_check.is_some_and(|time| time <= now) {
+            reviewed.ejected.extend(self.evaluate(now, config));
         }
         reviewed
     }
 
     /// Ejects stalled endpoints and those whose trial timed out. Works without incoming requests.
-    pub(crate) fn look(&mut self, now: Instant, config: &Config) -> Vec<Ejected> {
+    pub(crate) fn check_stalls(&mut self, now: Instant, config: &Config) -> Vec<Ejected> {
         for Member { silence, entry, .. } in &mut self.members {
             silence
                 .get_or_insert_with(|| Silence::new(now, &entry.learned))
-                .look(now, &entry.learned);
+                .sample(now, &entry.learned);
         }
         let due = (0..self.members.len()).filter_map(|index| {
             let reason = self.due_reason(index, now, config)?;
@@ -272,18 +272,20 @@ impl Roster {
             .members
             .iter()
             .filter_map(|other| other.silence.as_ref());
-        let has_stalled = silence.is_telling(now, &member.entry.learned, &config.stall)
-            && others.into_iter().any(|other| other.breaks(silence));
+        let has_stalled = silence.indicates_stall(now, &member.entry.learned, &config.stall)
+            && others
+                .into_iter()
+                .any(|other| other.responded_during(silence));
         has_stalled.then_some(EjectionReason::Stalled)
     }
 
     /// Publishes whether waiting requests should abandon each endpoint.
-    pub(crate) fn tell_waiting(&self) {
+    pub(crate) fn publish_abandoned(&self) {
         let somebody_serves = self.members.iter().any(Member::is_serving);
         for member in &self.members {
-            let is_forsaken = somebody_serves && member.is_given_up();
-            let told = &member.entry.learned.is_forsaken;
-            told.store(is_forsaken, Ordering::Relaxed);
+            let is_abandoned = somebody_serves && member.is_presumed_lost();
+            let flag = &member.entry.learned.is_abandoned;
+            flag.store(is_abandoned, Ordering::Relaxed);
             let has_failed =
                 member.entry.endpoint.admission == Admission::Refusing(Refusal::Unreachable);
             member
@@ -306,20 +308,20 @@ impl Roster {
         });
         let probes_fail = self.probes_fail();
         let eligible = self.members.iter().filter_map(|member| {
-            let standing = match member.standing()? {
+            let base_tier = match member.base_tier()? {
                 Tier::Draining | Tier::Doubtful
                     if probes_fail && member.entry.endpoint.admission == Admission::Draining =>
                 {
                     Tier::Drained
                 }
                 Tier::Doubtful if panics => Tier::Serving,
-                standing => standing,
+                base_tier => base_tier,
             };
             let endpoint = &member.entry.endpoint;
             let weight = u64::from(endpoint.weight) * member.share(now, longest);
             Some(Eligible {
                 entry: Arc::clone(&member.entry),
-                standing,
+                base_tier,
                 weight,
                 is_preferred: has_preference
                     && weight > 0
@@ -355,7 +357,7 @@ impl Roster {
             .iter()
             .any(is_growing)
             .then(|| after(now, step));
-        let next = ejections.chain(growth).chain(self.judgement).min();
+        let next = ejections.chain(growth).chain(self.next_outlier_check).min();
         next.map_or(Review::Never, Review::At)
     }
 
@@ -365,7 +367,7 @@ impl Roster {
             member.entry.endpoint.admission == Admission::Refusing(Refusal::Unhealthy)
         };
         let passes =
-            |member: &Member| matches!(member.standing(), Some(Tier::Serving | Tier::Returning));
+            |member: &Member| matches!(member.base_tier(), Some(Tier::Serving | Tier::Returning));
         self.members.iter().any(fails) && !self.members.iter().any(passes)
     }
 
@@ -373,10 +375,10 @@ impl Roster {
     ///
     /// It is not needed when none is serving, because the next tier then gets the requests anyway.
     fn panics(&self, config: &Config) -> bool {
-        let standings = self.members.iter().filter_map(Member::standing);
+        let standings = self.members.iter().filter_map(Member::base_tier);
         let (mut serving, mut all) = (0u32, 0u32);
-        for standing in standings {
-            match standing {
+        for base_tier in standings {
+            match base_tier {
                 Tier::Serving => serving += 1,
                 Tier::Doubtful | Tier::Dead => {}
                 // These are leaving or not back yet.
@@ -396,7 +398,7 @@ impl Roster {
         config: &Config,
     ) -> Option<Ejected> {
         let is_out = self.members[index].health.ejection().is_some();
-        if reason != EjectionReason::Unreachable && !is_out && !self.has_room(index, config) {
+        if reason != EjectionReason::Unreachable && !is_out && !self.may_eject(index, config) {
             return None;
         }
         let member = &mut self.members[index];
@@ -406,7 +408,7 @@ impl Roster {
             .health
             .eject(now, reason, member.since, &config.ejection);
         self.has_changed = true;
-        member.tell_workers();
+        member.publish_failures();
         member.entry.learned.counters.add_ejection(reason);
         Some(Ejected {
             entry: Arc::clone(&member.entry),
@@ -416,7 +418,7 @@ impl Roster {
     }
 
     /// Whether the ejection limit allows ejecting one more accepting endpoint for bad responses.
-    fn has_room(&self, index: usize, config: &Config) -> bool {
+    fn may_eject(&self, index: usize, config: &Config) -> bool {
         let accepts = |member: &&Member| member.entry.endpoint.admission.accepts();
         let accepting = self.members.iter().filter(accepts).count();
         let serving = self.members.iter().filter(|member| member.is_serving());
@@ -428,41 +430,44 @@ impl Roster {
     }
 
     /// Starts outlier detection, unless it is active already.
-    fn look_for_outliers(&mut self, now: Instant, config: &Config) {
-        if self.judgement.is_none() {
-            self.judgement = Some(after(now, config.outliers.interval));
+    fn start_outlier_detection(&mut self, now: Instant, config: &Config) {
+        if self.next_outlier_check.is_none() {
+            self.next_outlier_check = Some(after(now, config.outliers.interval));
             self.has_changed = true;
             self.members
                 .iter_mut()
-                .for_each(|member| member.record = Some(Record::new(now, member.tally())));
+                .for_each(|member| member.record = Some(Record::new(now, member.counts())));
         }
     }
 
     /// Compares the endpoints and ejects the outliers.
-    fn judge(&mut self, now: Instant, config: &Config) -> Vec<Ejected> {
-        let news = self.members.iter_mut().map(|member| {
-            let counted = member.tally();
+    fn evaluate(&mut self, now: Instant, config: &Config) -> Vec<Ejected> {
+        let increase = self.members.iter_mut().map(|member| {
+            let counted = member.counts();
             let record = member.record.get_or_insert(Record::new(now, counted));
-            record.news(counted)
+            record.increase(counted)
         });
-        let news: Vec<Tally> = news.collect();
-        let all = news.iter().copied().fold(Tally::default(), Tally::and);
+        let increase: Vec<Counts> = increase.collect();
+        let all = increase
+            .iter()
+            .copied()
+            .fold(Counts::default(), Counts::and);
         let mut ejected = Vec::new();
         let mut is_calm = true;
-        for (index, own) in news.into_iter().enumerate() {
+        for (index, own) in increase.into_iter().enumerate() {
             let member = &mut self.members[index];
             let Some(record) = &mut member.record else {
                 continue;
             };
             record.add(own, all);
-            let verdict = record.judge(now, &config.outliers);
+            let verdict = record.evaluate(now, &config.outliers);
             is_calm &= record.is_clean();
-            member.is_suspect = verdict == Verdict::Unrivalled;
+            member.is_suspect = verdict == Verdict::NoBaseline;
             if verdict == Verdict::Outlier {
                 ejected.extend(self.eject(index, now, EjectionReason::Outlier, config));
             }
         }
-        self.judgement = (!is_calm).then(|| after(now, config.outliers.interval));
+        self.next_outlier_check = (!is_calm).then(|| after(now, config.outliers.interval));
         if is_calm {
             self.members
                 .iter_mut()
@@ -471,7 +476,7 @@ impl Roster {
         ejected
     }
 
-    fn position(&self, learned: &Arc<Learned>) -> Option<usize> {
+    fn position(&self, learned: &Arc<EndpointState>) -> Option<usize> {
         let mut members = self.members.iter();
         members.position(|member| Arc::ptr_eq(&member.entry.learned, learned))
     }
@@ -496,7 +501,7 @@ impl Member {
             // A recovery reported by a probe or by membership overrides old failures.
             self.health = Health::default();
             self.since = None;
-            self.tell_workers();
+            self.publish_failures();
         }
         if self.entry.endpoint != endpoint {
             self.entry = Arc::new(Entry::new(endpoint, Arc::clone(&self.entry.learned)));
@@ -520,17 +525,17 @@ impl Member {
     }
 
     /// Its request outcomes so far.
-    fn tally(&self) -> Tally {
-        Tally::so_far(&self.entry.learned.counters)
+    fn counts(&self) -> Counts {
+        Counts::so_far(&self.entry.learned.counters)
     }
 
     fn is_serving(&self) -> bool {
-        self.standing() == Some(Tier::Serving)
+        self.base_tier() == Some(Tier::Serving)
     }
 
     /// Whether pending requests are unlikely to get a response. An endpoint that returns errors
     /// still responds.
-    fn is_given_up(&self) -> bool {
+    fn is_presumed_lost(&self) -> bool {
         let ejection = self.health.ejection();
         let is_silent = |ejection: Ejection| {
             !ejection.is_on_trial && ejection.reason != EjectionReason::Outlier
@@ -546,7 +551,7 @@ impl Member {
     /// Health checks can be wrong about all endpoints at once (a network partition, a wrong probe
     /// path), so unhealthy endpoints remain a last resort. Those that an operator disabled, or
     /// whose data is known to be stale, do not.
-    fn standing(&self) -> Option<Tier> {
+    fn base_tier(&self) -> Option<Tier> {
         let ejected = self.health.ejection().map(|ejection| ejection.reason);
         Some(match (self.entry.endpoint.admission, ejected) {
             (Admission::Refusing(Refusal::CatchingUp | Refusal::Administrative), _) => return None,
@@ -560,8 +565,8 @@ impl Member {
     }
 
     /// Publishes whether workers must report its next response to the roster.
-    fn tell_workers(&self) {
-        let is_troubled = &self.entry.learned.is_troubled;
-        is_troubled.store(self.health.is_troubled(), Ordering::Relaxed);
+    fn publish_failures(&self) {
+        let has_failures = &self.entry.learned.has_failures;
+        has_failures.store(self.health.has_failures(), Ordering::Relaxed);
     }
 }

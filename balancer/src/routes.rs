@@ -265,7 +265,7 @@ impl Routes {
         inputs.decided_hash = hash;
         inputs.decided = rules.to_vec();
         let next = inputs.rules();
-        let changes = !next.says_the_same_as(&self.now());
+        let changes = !next.is_equivalent_to(&self.now());
         if changes {
             self.0.now.store(Arc::new(next));
         }
@@ -291,14 +291,17 @@ impl Routes {
     /// The effective balancing rules, configured and overridden, longest path first.
     pub fn rules(&self) -> Vec<SpreadRule> {
         let now = self.now();
-        now.list.iter().map(|rule| rule.said.clone()).collect()
+        now.list
+            .iter()
+            .map(|rule| rule.spread_rule.clone())
+            .collect()
     }
 
     /// The effective balancing rule for this path.
     pub fn rule(&self, path: &str) -> Option<SpreadRule> {
         let now = self.now();
         let (rule, _) = now.find(path);
-        rule.map(|rule| rule.said.clone())
+        rule.map(|rule| rule.spread_rule.clone())
     }
 
     /// A snapshot of the effective rules.
@@ -319,7 +322,7 @@ pub(crate) struct Rules {
 /// The effective rule for one path.
 #[derive(Debug)]
 pub(crate) struct Rule {
-    said: SpreadRule,
+    spread_rule: SpreadRule,
     /// The strategy override; `None` uses the global strategy.
     pub(crate) spread: Option<Arc<Spread>>,
     /// The configured route for the same requests: this path's or an ancestor's.
@@ -347,7 +350,7 @@ impl Rules {
             Rule {
                 spread: strategy.map(Spread::new).map(Arc::new),
                 route: route.cloned(),
-                said: SpreadRule {
+                spread_rule: SpreadRule {
                     path: path.to_owned(),
                     strategy,
                     hash: hash.cloned(),
@@ -367,14 +370,14 @@ impl Rules {
         }
         let path = path_of(target);
         let mut rules = self.list.iter();
-        let rule = rules.find(|rule| leads_to(&rule.said.path, path));
-        let hash = rule.and_then(|rule| rule.said.hash.as_ref());
+        let rule = rules.find(|rule| leads_to(&rule.spread_rule.path, path));
+        let hash = rule.and_then(|rule| rule.spread_rule.hash.as_ref());
         (rule, hash.unwrap_or(&self.hash))
     }
 
-    fn says_the_same_as(&self, other: &Self) -> bool {
-        let own = self.list.iter().map(|rule| &rule.said);
-        self.hash == other.hash && own.eq(other.list.iter().map(|rule| &rule.said))
+    fn is_equivalent_to(&self, other: &Self) -> bool {
+        let own = self.list.iter().map(|rule| &rule.spread_rule);
+        self.hash == other.hash && own.eq(other.list.iter().map(|rule| &rule.spread_rule))
     }
 }
 
@@ -449,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_decided_holds_for_any_path_until_it_is_taken_back() {
+    fn an_override_applies_to_any_path_until_it_is_removed() {
         let configured = RouteConfig {
             strategy: Some(Strategy::IpHash),
             hash: Some(HashKey::Path),
@@ -457,12 +460,12 @@ mod tests {
         };
         let routes = Routes::new(HashKey::Client, &[configured, RouteConfig::new("/a/b")]);
         let now = || ["/", "/a", "/a/b/c", "/a/d/e"].map(|target| spread(&routes, target));
-        let said = |strategy, hash: &str| (strategy, hash.to_owned());
+        let spread_rule = |strategy, hash: &str| (strategy, hash.to_owned());
         let before = [
-            said(None, "client"),
-            said(Some(Strategy::IpHash), "path"),
-            said(None, "client"),
-            said(Some(Strategy::IpHash), "path"),
+            spread_rule(None, "client"),
+            spread_rule(Some(Strategy::IpHash), "path"),
+            spread_rule(None, "client"),
+            spread_rule(Some(Strategy::IpHash), "path"),
         ];
         assert_eq!(now(), before);
 
@@ -475,10 +478,10 @@ mod tests {
         assert!(routes.decide(hash(), &decided));
         assert!(!routes.decide(hash(), &decided), "it is so already");
         let after = [
-            said(None, "cookie:sid"),
-            said(Some(Strategy::Latency), "path"),
-            said(None, "cookie:sid"),
-            said(Some(Strategy::IpHash), "header:X-Tenant"),
+            spread_rule(None, "cookie:sid"),
+            spread_rule(Some(Strategy::Latency), "path"),
+            spread_rule(None, "cookie:sid"),
+            spread_rule(Some(Strategy::IpHash), "header:X-Tenant"),
         ];
         assert_eq!(now(), after);
         let paths: Vec<_> = routes.rules().into_iter().map(|rule| rule.path).collect();
@@ -490,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_hashed_by_is_read_as_it_is_written() {
+    fn hash_keys_round_trip_as_text() {
         for text in ["client", "path", "header:X-Tenant", "cookie:sid"] {
             assert_eq!(text.parse::<HashKey>().unwrap().to_string(), text);
         }

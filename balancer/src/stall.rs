@@ -9,7 +9,7 @@
 use std::time::{Duration, Instant};
 
 use crate::config::StallConfig;
-use crate::table::Learned;
+use crate::table::EndpointState;
 
 /// The half-life of the slowest recent response time.
 const HALF_LIFE: Duration = Duration::from_secs(60);
@@ -24,44 +24,49 @@ pub(crate) struct Silence {
     /// Its pick count at `since`.
     picked: u64,
     /// Its count of finished requests at `since`.
-    settled: u64,
+    finished: u64,
     /// Its slowest recent response time, in seconds.
     slowest: f64,
-    looked: Instant,
+    sampled_at: Instant,
 }
 
 impl Silence {
-    pub(crate) fn new(now: Instant, learned: &Learned) -> Self {
+    pub(crate) fn new(now: Instant, learned: &EndpointState) -> Self {
         Self {
             since: now,
             heard: None,
             picked: learned.counters.picked.value(),
-            settled: settled(learned),
+            finished: finished(learned),
             slowest: 0.0,
-            looked: now,
+            sampled_at: now,
         }
     }
 
     /// Samples the endpoint's counters.
-    pub(crate) fn look(&mut self, now: Instant, learned: &Learned) {
-        let passed = now.saturating_duration_since(self.looked).as_secs_f64();
+    pub(crate) fn sample(&mut self, now: Instant, learned: &EndpointState) {
+        let passed = now.saturating_duration_since(self.sampled_at).as_secs_f64();
         let kept = self.slowest * (-passed / HALF_LIFE.as_secs_f64()).exp2();
         // The average follows peaks, so it reflects a slow response for a while.
         self.slowest = learned.latency.average().unwrap_or_default().max(kept);
-        self.looked = now;
-        let settled = settled(learned);
-        if settled != self.settled {
+        self.sampled_at = now;
+        let finished = finished(learned);
+        if finished != self.finished {
             self.heard = Some(now);
         }
-        if settled != self.settled || learned.counters.picked.value() == self.picked {
+        if finished != self.finished || learned.counters.picked.value() == self.picked {
             self.since = now;
             self.picked = learned.counters.picked.value();
-            self.settled = settled;
+            self.finished = finished;
         }
     }
 
     /// Whether the silence indicates a stall, before comparing it with other endpoints.
-    pub(crate) fn is_telling(&self, now: Instant, learned: &Learned, config: &StallConfig) -> bool {
+    pub(crate) fn indicates_stall(
+        &self,
+        now: Instant,
+        learned: &EndpointState,
+        config: &StallConfig,
+    ) -> bool {
         let waiting = learned.counters.picked.value() - self.picked;
         let silence = now.saturating_duration_since(self.since);
         waiting >= config.requests_min
@@ -70,12 +75,12 @@ impl Silence {
     }
 
     /// Whether this endpoint responded during the silence of `other`.
-    pub(crate) fn breaks(&self, other: &Silence) -> bool {
+    pub(crate) fn responded_during(&self, other: &Silence) -> bool {
         self.heard.is_some_and(|heard| heard > other.since)
     }
 }
 
 /// The number of finished requests, including failures.
-fn settled(learned: &Learned) -> u64 {
+fn finished(learned: &EndpointState) -> u64 {
     learned.counters.answers.count() + learned.counters.failures()
 }

@@ -18,16 +18,16 @@ use crate::strategy::{Candidates, Due, GroupTurns, Strategy, seed};
 
 /// The observed state of an endpoint. Outlives the tables that it appears in.
 #[derive(Debug, Default)]
-pub(crate) struct Learned {
+pub(crate) struct EndpointState {
     pub(crate) counters: EndpointCounters,
     pub(crate) latency: Latency,
     /// Its next due time, for the least-connections strategy.
     pub(crate) due: Due,
     /// Whether it is ejected or has failed since its last response, so that the roster must see its
     /// next response.
-    pub(crate) is_troubled: AtomicBool,
+    pub(crate) has_failures: AtomicBool,
     /// Whether waiting requests should abandon it, because it is presumed lost and others are available.
-    pub(crate) is_forsaken: AtomicBool,
+    pub(crate) is_abandoned: AtomicBool,
     /// Whether membership has declared its node failed.
     pub(crate) has_failed: AtomicBool,
 }
@@ -38,11 +38,11 @@ pub(crate) struct Entry {
     pub(crate) endpoint: Endpoint,
     /// The hash of its id, for rendezvous hashing.
     pub(crate) seed: u64,
-    pub(crate) learned: Arc<Learned>,
+    pub(crate) learned: Arc<EndpointState>,
 }
 
 impl Entry {
-    pub(crate) fn new(endpoint: Endpoint, learned: Arc<Learned>) -> Self {
+    pub(crate) fn new(endpoint: Endpoint, learned: Arc<EndpointState>) -> Self {
         let seed = seed(endpoint.id.as_str().as_bytes());
         Self {
             endpoint,
@@ -77,7 +77,7 @@ pub(crate) enum Tier {
 #[derive(Clone, Debug)]
 pub(crate) struct Eligible {
     pub(crate) entry: Arc<Entry>,
-    pub(crate) standing: Tier,
+    pub(crate) base_tier: Tier,
     /// Its current relative weight.
     pub(crate) weight: u64,
     /// Whether it is preferred over others in its tier.
@@ -118,7 +118,7 @@ struct Groups {
 
 impl Table {
     pub(crate) fn new(strategy: Strategy, mut eligible: Vec<Eligible>, review: Review) -> Self {
-        eligible.sort_by_key(|one| one.standing);
+        eligible.sort_by_key(|one| one.base_tier);
         let rotation = Rotation::of_the_best(eligible.iter());
         Self {
             strategy,
@@ -157,7 +157,7 @@ impl Table {
         ask: &Ask<'_>,
     ) -> Option<&'g Table> {
         let Groups { from, to, percent } = groups;
-        let best = |table: &Table| table.untried(ask.tried).next().map(|one| one.standing);
+        let best = |table: &Table| table.untried(ask.tried).next().map(|one| one.base_tier);
         let key = ask
             .key
             .filter(|_| strategy == Strategy::IpHash)
@@ -214,7 +214,7 @@ impl Table {
                     .as_ref()
                     .is_some_and(|chosen| chosen.in_flight() >= most) =>
             {
-                self.choose_with_room(most, ask)
+                self.choose_with_capacity(most, ask)
             }
             _ => chosen,
         }
@@ -236,21 +236,21 @@ impl Table {
 
     /// This endpoint, if it is in the best tier.
     fn among_the_best(&self, id: &EndpointId) -> Option<Arc<Entry>> {
-        let best = self.eligible.first()?.standing;
-        let mut best = self.eligible.iter().take_while(|one| one.standing == best);
+        let best = self.eligible.first()?.base_tier;
+        let mut best = self.eligible.iter().take_while(|one| one.base_tier == best);
         let found = best.find(|one| one.entry.endpoint.id == *id);
         found.map(|one| Arc::clone(&one.entry))
     }
 
     /// The endpoint of the best tier with the fewest requests in flight, if it has fewer than
     /// `most`. Queueing for that tier is better than using a draining or unhealthy endpoint.
-    fn choose_with_room(&self, most: u64, ask: &Ask<'_>) -> Option<Arc<Entry>> {
+    fn choose_with_capacity(&self, most: u64, ask: &Ask<'_>) -> Option<Arc<Entry>> {
         let untried = self.untried(ask.tried);
-        let best = untried.clone().next()?.standing;
-        let with_room = untried
-            .take_while(|one| one.standing == best)
+        let best = untried.clone().next()?.base_tier;
+        let with_capacity = untried
+            .take_while(|one| one.base_tier == best)
             .filter(|one| one.entry.in_flight() < most);
-        let chosen = with_room.min_by_key(|one| one.entry.in_flight());
+        let chosen = with_capacity.min_by_key(|one| one.entry.in_flight());
         chosen.map(|one| Arc::clone(&one.entry))
     }
 }
@@ -283,8 +283,8 @@ struct Rotation {
 impl Rotation {
     /// Builds the rotation from the best tier of `eligible`, which must be sorted by tier.
     fn of_the_best<'e>(eligible: impl Iterator<Item = &'e Eligible> + Clone) -> Self {
-        let best = eligible.clone().next().map(|first| first.standing);
-        let best = eligible.take_while(|one| Some(one.standing) == best);
+        let best = eligible.clone().next().map(|first| first.base_tier);
+        let best = eligible.take_while(|one| Some(one.base_tier) == best);
         let group = |is_preferred| {
             let group = best
                 .clone()

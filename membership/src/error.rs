@@ -119,13 +119,13 @@ pub(crate) enum RosterError {
         "the roster {} is corrupt ({what}) and was moved to {}; only cached peer addresses are \
          lost, and they are relearned when any seed responds",
         path.display(),
-        aside.display()
+        quarantine.display()
     )]
     Damaged {
         /// The file.
         path: PathBuf,
         /// The quarantine path.
-        aside: PathBuf,
+        quarantine: PathBuf,
         /// What is wrong with it.
         what: String,
     },
@@ -134,13 +134,13 @@ pub(crate) enum RosterError {
         "the roster {} belongs to cluster {of} and was moved to {}; unless this node was moved to \
          another cluster on purpose, correct [node] cluster",
         path.display(),
-        aside.display()
+        quarantine.display()
     )]
     OtherCluster {
         /// The file.
         path: PathBuf,
         /// The quarantine path.
-        aside: PathBuf,
+        quarantine: PathBuf,
         /// The cluster that it belongs to.
         of: ClusterName,
     },

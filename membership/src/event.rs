@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_reader_that_is_too_slow_is_told_what_it_missed() {
+    async fn a_slow_reader_is_notified_of_missed_events() {
         let (sender, receiver) = broadcast::channel(4);
         let mut stream = EventStream::new(receiver);
         let event = |n| Event {

@@ -26,7 +26,7 @@ use crate::diagnostics::journal::{Journal, Observed};
 use crate::directive::Directives;
 use crate::event::{Event, EventKind};
 use crate::heartbeat::Moment;
-use crate::leave::{LeaveReport, Rollcall};
+use crate::leave::{Confirmations, LeaveReport};
 use crate::member::Members;
 use crate::metadata::{AnnouncedState, Metadata};
 use crate::name::NodeId;
@@ -37,13 +37,13 @@ use crate::transport::endpoint::Endpoint;
 use crate::transport::keyring::{KeyId, Keyring};
 use crate::view::{FailureThresholds, Observation, Settings, View};
 
+mod connectivity;
 mod memory;
-mod neighbourhood;
 mod protocol;
 mod restart;
 
+use connectivity::Connectivity;
 use memory::Memory;
-use neighbourhood::Neighbourhood;
 use protocol::Protocol;
 
 /// What this node wants to announce. Each change raises the revision.
@@ -111,11 +111,11 @@ pub(crate) struct Driver {
     view: View,
     stall: StallGuard,
     relearn_until: Instant,
-    neighbourhood: Neighbourhood,
+    connectivity: Connectivity,
     memory: Memory,
-    renounced: Option<Instant>,
+    abandoned_at: Option<Instant>,
     /// The next failure deadline, at which silent members are re-evaluated unless a tick comes first.
-    look_at: Option<Instant>,
+    next_deadline: Option<Instant>,
 
     shared: Arc<Shared>,
     events: broadcast::Sender<Event>,
@@ -154,13 +154,13 @@ impl Driver {
             Arc::clone(&channels.shared.journal),
         );
         let protocol = protocol.await?;
-        let neighbourhood = Neighbourhood::new(now);
+        let connectivity = Connectivity::new(now);
         let (found, resolved) = mpsc::channel(4);
         for name in &seeds.names {
             tokio::spawn(seeds::resolve(
                 name.clone(),
                 Arc::clone(&channels.shared.journal),
-                neighbourhood.alone(),
+                connectivity.alone(),
                 found.clone(),
             ));
         }
@@ -193,10 +193,10 @@ impl Driver {
             endpoint,
             protocol,
             relearn_until: now,
-            neighbourhood,
+            connectivity,
             memory,
-            renounced: None,
-            look_at: None,
+            abandoned_at: None,
+            next_deadline: None,
             directives: channels.shared.directives.subscribe(),
             keys,
             shared: channels.shared,
@@ -235,21 +235,21 @@ impl Driver {
         let mut tick = interval(tick_period(&self.config));
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let news = self.protocol.news();
+            let key_changes = self.protocol.key_changes();
             tokio::select! {
                 due = tick.tick() => {
                     read_first(due).await;
-                    self.note_tick();
+                    self.record_tick();
                     self.observe().await;
                     self.remember().await;
-                    if let Some(reason) = self.reason_to_renounce().await
-                        && self.renounce(reason).await.is_none()
+                    if let Some(reason) = self.reason_to_abandon().await
+                        && self.abandon_incarnation(reason).await.is_none()
                     {
                         return End::Stop;
                     }
                 }
-                () = news.notified() => self.observe().await,
-                due = at(self.look_at) => {
+                () = key_changes.notified() => self.observe().await,
+                due = at(self.next_deadline) => {
                     read_first(due).await;
                     self.observe().await;
                 }
@@ -257,7 +257,7 @@ impl Driver {
                     self.announce().await;
                 }
                 Ok(()) = self.directives.changed() => self.observe().await,
-                Ok(()) = self.keys.changed() => self.show_keys(),
+                Ok(()) = self.keys.changed() => self.announce_keys(),
                 Some(addresses) = self.resolved.recv() => self.greet(&addresses),
                 command = self.commands.recv() => match command {
                     Some(Command::Leave(reply)) => return End::Leave(reply),
@@ -272,7 +272,7 @@ impl Driver {
         }
     }
 
-    fn note_tick(&mut self) {
+    fn record_tick(&mut self) {
         if let Some(delay) = self.stall.tick(Instant::now()) {
             let hold = self.config.stall_hold;
             warn!(
@@ -287,13 +287,13 @@ impl Driver {
     async fn observe(&mut self) {
         let now = Moment::now();
         let mut observations = self.protocol.observe(now.instant).await;
-        self.look_at = self.view.judge(&mut observations, now.instant);
-        self.note_neighbourhood(&observations, now);
+        self.next_deadline = self.view.detect_failures(&mut observations, now.instant);
+        self.record_connectivity(&observations, now);
         let held = self.stall.holds(now.instant) || now.instant < self.relearn_until;
         let directives = Arc::clone(&self.directives.borrow_and_update());
         let outcome = self.view.observe(observations, &directives, held, now);
         let members = Arc::new(self.view.members());
-        self.memory.note(&members, &directives, now);
+        self.memory.record(&members, &directives, now);
         self.shared.members.store(Arc::clone(&members));
         if outcome.changed {
             self.shared.changes.send_replace(members);
@@ -304,24 +304,24 @@ impl Driver {
     }
 
     /// Updates the diagnostics that do not affect any member's state.
-    fn note_neighbourhood(&mut self, observations: &[Observation], now: Moment) {
+    fn record_connectivity(&mut self, observations: &[Observation], now: Moment) {
         let seeds = &self.seeds.addresses;
         let observed = self
-            .neighbourhood
+            .connectivity
             .observe(observations, seeds, &self.endpoint, now);
-        if let Some(conflict) = self.neighbourhood.new_conflict(&observed) {
+        if let Some(conflict) = self.connectivity.new_conflict(&observed) {
             self.publish(self.own_event(EventKind::IdentityConflict {
                 other: conflict.incarnation,
                 address: conflict.address,
             }));
         }
-        let rival = |conflict: &Option<IdentityConflict>| {
+        let duplicate = |conflict: &Option<IdentityConflict>| {
             conflict
                 .as_ref()
-                .map(|rival| (rival.incarnation, rival.address))
+                .map(|duplicate| (duplicate.incarnation, duplicate.address))
         };
         self.shared.conflict.send_if_modified(|before| {
-            let changed = rival(before) != rival(&observed.identity_conflict);
+            let changed = duplicate(before) != duplicate(&observed.identity_conflict);
             before.clone_from(&observed.identity_conflict);
             changed
         });
@@ -346,7 +346,7 @@ impl Driver {
     }
 
     /// Announces which keys are installed here.
-    fn show_keys(&mut self) {
+    fn announce_keys(&mut self) {
         let keys = self.keys.borrow_and_update().clone();
         self.desired.send_if_modified(|desired| {
             let changed = !desired.leaving && desired.metadata.keys != keys;
@@ -413,9 +413,9 @@ impl Driver {
         report
     }
 
-    async fn spread(&mut self, announced: AnnouncedState) -> Rollcall {
+    async fn spread(&mut self, announced: AnnouncedState) -> Confirmations {
         let deadline = Instant::now() + self.config.leave_timeout;
-        let mut rollcall = Rollcall::new(self.live_peers());
+        let mut confirmations = Confirmations::new(self.live_peers());
         self.desired.send_modify(|desired| {
             desired.metadata.announced = announced;
             desired.revision += 1;
@@ -424,17 +424,17 @@ impl Driver {
         let version = self.announce().await;
         loop {
             {
-                let screen = self.endpoint.screen();
-                rollcall.confirm(|peer| screen.confirmed(peer) >= version);
+                let validator = self.endpoint.validator();
+                confirmations.confirm(|peer| validator.confirmed(peer) >= version);
             }
-            if rollcall.is_complete() || Instant::now() >= deadline {
-                return rollcall;
+            if confirmations.is_complete() || Instant::now() >= deadline {
+                return confirmations;
             }
-            sleep(rollcall.pause()).await;
-            for peer in rollcall.waiting() {
+            sleep(confirmations.backoff()).await;
+            for peer in confirmations.waiting() {
                 self.protocol.greet(peer);
             }
-            self.note_tick();
+            self.record_tick();
             self.observe().await;
         }
     }

@@ -80,7 +80,7 @@ pub(crate) struct HeartbeatTable {
 #[derive(Debug)]
 struct Entry {
     counter: u64,
-    noted: Moment,
+    recorded_at: Moment,
     /// When the counter last advanced. The first value does not prove liveness, because it may be
     /// stale gossip about a dead node.
     advanced: Option<Instant>,
@@ -95,7 +95,7 @@ pub(crate) struct Excluded {
     /// Entries whose heartbeat advanced implausibly fast.
     pub(crate) implausible: Vec<Range<usize>>,
     /// New members that do not fit in the table.
-    pub(crate) crowded_out: Vec<Range<usize>>,
+    pub(crate) overflow: Vec<Range<usize>>,
 }
 
 impl HeartbeatTable {
@@ -127,9 +127,9 @@ impl HeartbeatTable {
             if !plausible {
                 left_out.implausible.push(named.bytes.clone());
             } else if !known && self.digest_len + named.bytes.len() > TABLE_LEN_MAX {
-                left_out.crowded_out.push(named.bytes.clone());
+                left_out.overflow.push(named.bytes.clone());
             } else {
-                self.note(&named.member, named.heartbeat, named.bytes.len(), now);
+                self.record(&named.member, named.heartbeat, named.bytes.len(), now);
             }
         }
         for delta in &message.delta {
@@ -161,13 +161,17 @@ impl HeartbeatTable {
 
     /// This node's highest incarnation after `own` that peers know of. `None` if any later
     /// incarnation may still be alive, since another process then has this node's id.
-    pub(crate) fn ended_later_life(&self, own: &ChitchatId, now: Instant) -> Option<Incarnation> {
+    pub(crate) fn dead_later_incarnation(
+        &self,
+        own: &ChitchatId,
+        now: Instant,
+    ) -> Option<Incarnation> {
         let later = self.entries.iter().filter(|(member, _)| {
             member.node_id == own.node_id && member.generation_id > own.generation_id
         });
         let mut latest = None;
         for (member, entry) in later {
-            let silence = now.saturating_duration_since(entry.noted.instant);
+            let silence = now.saturating_duration_since(entry.recorded_at.instant);
             if silence < self.silence_max() {
                 return None;
             }
@@ -185,7 +189,8 @@ impl HeartbeatTable {
     /// Drops the members that chitchat has forgotten, except those it may not have received yet.
     pub(crate) fn retain(&mut self, known: impl Fn(&ChitchatId) -> bool, now: Instant) {
         self.entries.retain(|member, entry| {
-            known(member) || now.saturating_duration_since(entry.noted.instant) < ON_ITS_WAY
+            known(member)
+                || now.saturating_duration_since(entry.recorded_at.instant) < PROCESSING_DELAY_MAX
         });
         self.digest_len = self.entries.values().map(|entry| entry.digest_len).sum();
     }
@@ -215,11 +220,11 @@ impl HeartbeatTable {
         Ok(())
     }
 
-    fn note(&mut self, member: &ChitchatId, counter: u64, digest_len: usize, now: Moment) {
+    fn record(&mut self, member: &ChitchatId, counter: u64, digest_len: usize, now: Moment) {
         let Some(entry) = self.entries.get_mut(member) else {
             let entry = Entry {
                 counter,
-                noted: now,
+                recorded_at: now,
                 advanced: None,
                 intervals: Intervals::default(),
                 keys: BTreeSet::new(),
@@ -239,7 +244,7 @@ impl HeartbeatTable {
             }
         }
         entry.counter = counter;
-        entry.noted = now;
+        entry.recorded_at = now;
         entry.advanced = Some(now.instant);
     }
 }
@@ -247,7 +252,7 @@ impl HeartbeatTable {
 /// Reserves space in the digest for this node's own entry.
 pub(crate) const TABLE_LEN_MAX: usize = DIGEST_LEN_MAX - 1_000;
 /// An upper bound on the delay between validating a message and chitchat processing it.
-const ON_ITS_WAY: Duration = Duration::from_secs(1);
+const PROCESSING_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// A heartbeat advances once per round and once per message, normally tens of times per second.
 const BEATS_PER_SECOND_MAX: f64 = 1000.0;
@@ -255,7 +260,7 @@ const BEATS_SLACK: u64 = 1000;
 
 impl Entry {
     fn highest_plausible(&self, now: Moment) -> u64 {
-        let beats = now.since(self.noted).as_secs_f64() * BEATS_PER_SECOND_MAX;
+        let beats = now.since(self.recorded_at).as_secs_f64() * BEATS_PER_SECOND_MAX;
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
         let beats = beats as u64; // saturates, and is never negative
         self.counter
@@ -348,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn one_heartbeat_is_hearsay() {
+    fn one_heartbeat_does_not_prove_liveness() {
         let mut table = table();
         let now = Moment::now();
         table.admit(&digest(&[(1, 500)]), &member(0), now).unwrap();
@@ -359,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_heartbeat_that_leaps_is_left_out_and_changes_nothing() {
+    fn an_implausible_heartbeat_is_excluded_and_changes_nothing() {
         let mut table = table();
         let own = member(0);
         let now = Moment::now();
@@ -382,23 +387,23 @@ mod tests {
     }
 
     #[test]
-    fn a_later_life_of_this_node_is_over_when_its_heartbeat_no_longer_advances() {
+    fn a_later_incarnation_of_this_node_is_dead_when_its_heartbeat_stops() {
         let mut table = table();
         let own = ChitchatId::new("n1", 0, ([127, 0, 0, 1], 9400).into());
         let mut now = Moment::now();
         for beat in 1..50 {
             table.admit(&digest(&[(1, beat)]), &own, now).unwrap();
             now = later(now, STEP);
-            assert_eq!(table.ended_later_life(&own, now.instant), None);
+            assert_eq!(table.dead_later_incarnation(&own, now.instant), None);
         }
         now = later(now, table.silence_max());
-        let ended = table.ended_later_life(&own, now.instant);
+        let ended = table.dead_later_incarnation(&own, now.instant);
         assert_eq!(ended, Some(Incarnation(1)));
-        assert_eq!(table.ended_later_life(&member(1), now.instant), None);
+        assert_eq!(table.dead_later_incarnation(&member(1), now.instant), None);
     }
 
     #[test]
-    fn a_machine_that_slept_believes_what_it_missed() {
+    fn a_machine_that_was_suspended_accepts_the_heartbeats_it_missed() {
         let mut table = table();
         let now = Moment::now();
         table.admit(&digest(&[(1, 10)]), &member(0), now).unwrap();
@@ -413,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn invented_members_crowd_out_newcomers_and_nobody_who_is_known() {
+    fn invented_members_displace_only_newcomers() {
         let mut table = table();
         let own = member(0);
         let now = Moment::now();
@@ -426,22 +431,25 @@ mod tests {
         let left_out = table
             .admit(&digest(&[(full + 1, 1), (1, 2)]), &own, now)
             .unwrap();
-        assert_eq!(left_out.crowded_out.first(), Some(&(0..ENTRY_LEN)));
+        assert_eq!(left_out.overflow.first(), Some(&(0..ENTRY_LEN)));
         assert_eq!(table.entries[&member(1)].counter, 2);
         table.retain(|known| *known != member(7), now.instant);
         let left_out = table.admit(&digest(&[(full + 1, 1)]), &own, now).unwrap();
         assert_eq!(
-            left_out.crowded_out.len(),
+            left_out.overflow.len(),
             1,
             "member 7 may be on its way to chitchat"
         );
-        table.retain(|known| *known != member(7), now.instant + ON_ITS_WAY);
+        table.retain(
+            |known| *known != member(7),
+            now.instant + PROCESSING_DELAY_MAX,
+        );
         let left_out = table.admit(&digest(&[(full + 1, 1)]), &own, now).unwrap();
         assert_eq!(left_out, Excluded::default());
     }
 
     #[test]
-    fn nobody_else_adds_to_this_node_and_nobody_grows_keys_for_ever() {
+    fn peers_cannot_add_keys_to_this_node_or_grow_keys_without_bound() {
         let mut table = table();
         let own = member(0);
         let now = Moment::now();

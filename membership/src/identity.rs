@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_refused_and_left_as_it_is() {
+    fn a_corrupt_file_is_refused_and_left_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         Identity::load_or_create(dir.path(), Some(id("n1")), at(1_000)).unwrap();
         let path = dir.path().join(FILE_NAME);

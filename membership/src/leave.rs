@@ -25,18 +25,18 @@ pub struct LeaveReport {
 
 /// The peers to notify, and the retry backoff.
 #[derive(Debug)]
-pub(crate) struct Rollcall {
+pub(crate) struct Confirmations {
     waiting: BTreeMap<NodeId, SocketAddr>,
     informed: Vec<NodeId>,
-    pause: Duration,
+    backoff: Duration,
 }
 
-impl Rollcall {
-    pub(crate) fn new(peers: impl IntoIterator<Item = (NodeId, SocketAddr)>) -> Rollcall {
-        Rollcall {
+impl Confirmations {
+    pub(crate) fn new(peers: impl IntoIterator<Item = (NodeId, SocketAddr)>) -> Confirmations {
+        Confirmations {
             waiting: peers.into_iter().collect(),
             informed: Vec::new(),
-            pause: PAUSE_FIRST,
+            backoff: BACKOFF_MIN,
         }
     }
 
@@ -63,10 +63,10 @@ impl Rollcall {
     }
 
     /// The next retry delay, with exponential backoff.
-    pub(crate) fn pause(&mut self) -> Duration {
-        let pause = self.pause;
-        self.pause = (pause * 2).min(PAUSE_MAX);
-        pause
+    pub(crate) fn backoff(&mut self) -> Duration {
+        let backoff = self.backoff;
+        self.backoff = (backoff * 2).min(BACKOFF_MAX);
+        backoff
     }
 
     pub(crate) fn report(mut self, took: Duration) -> LeaveReport {
@@ -80,8 +80,8 @@ impl Rollcall {
 }
 
 /// About one LAN round trip plus processing time.
-const PAUSE_FIRST: Duration = Duration::from_millis(4);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+const BACKOFF_MIN: Duration = Duration::from_millis(4);
+const BACKOFF_MAX: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
 mod tests {
@@ -91,21 +91,24 @@ mod tests {
     fn only_peers_that_have_not_confirmed_are_asked_again() {
         let id = |text: &str| text.parse::<NodeId>().unwrap();
         let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        let mut rollcall = Rollcall::new([(id("a"), at(1)), (id("b"), at(2)), (id("c"), at(3))]);
-        rollcall.confirm(|peer| *peer == id("b"));
-        assert_eq!(rollcall.waiting().collect::<Vec<_>>(), [at(1), at(3)]);
-        assert!(!rollcall.is_complete());
-        rollcall.confirm(|peer| *peer == id("a"));
-        let report = rollcall.report(Duration::from_millis(9));
+        let mut confirmations =
+            Confirmations::new([(id("a"), at(1)), (id("b"), at(2)), (id("c"), at(3))]);
+        confirmations.confirm(|peer| *peer == id("b"));
+        assert_eq!(confirmations.waiting().collect::<Vec<_>>(), [at(1), at(3)]);
+        assert!(!confirmations.is_complete());
+        confirmations.confirm(|peer| *peer == id("a"));
+        let report = confirmations.report(Duration::from_millis(9));
         assert_eq!(report.informed, [id("a"), id("b")]);
         assert_eq!(report.unconfirmed, [id("c")]);
     }
 
     #[test]
-    fn the_pauses_grow_up_to_a_bound() {
-        let mut rollcall = Rollcall::new([]);
-        assert!(rollcall.is_complete());
-        let pauses: Vec<_> = (0..8).map(|_| rollcall.pause().as_millis()).collect();
+    fn the_backoff_grows_up_to_a_bound() {
+        let mut confirmations = Confirmations::new([]);
+        assert!(confirmations.is_complete());
+        let pauses: Vec<_> = (0..8)
+            .map(|_| confirmations.backoff().as_millis())
+            .collect();
         assert_eq!(pauses, [4, 8, 16, 32, 64, 100, 100, 100]);
     }
 }

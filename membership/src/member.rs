@@ -57,11 +57,11 @@ use crate::name::NodeId;
 
 /// The local failure detector's verdict on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Life {
+pub(crate) enum Liveness {
     /// Heartbeats are arriving.
     Heard,
     /// Heartbeats are overdue, or failure detection is deferred.
-    Doubted,
+    Suspected,
     /// Heartbeats have stopped.
     Silent,
 }
@@ -108,22 +108,26 @@ impl MemberState {
     ];
 
     /// Derives the state from the node's metadata, the failure detector and the operator directive.
-    pub(crate) fn concluded(metadata: &Metadata, life: Life, directive: &Directive) -> MemberState {
+    pub(crate) fn derived(
+        metadata: &Metadata,
+        liveness: Liveness,
+        directive: &Directive,
+    ) -> MemberState {
         if directive.removes(metadata.joined) {
             return MemberState::Removed;
         }
-        match (metadata.announced, life) {
-            (AnnouncedState::Left, _) | (AnnouncedState::Leaving, Life::Silent) => {
+        match (metadata.announced, liveness) {
+            (AnnouncedState::Left, _) | (AnnouncedState::Leaving, Liveness::Silent) => {
                 MemberState::Left
             }
             _ if directive.failed => MemberState::Failed,
-            (_, Life::Silent) if directive.drain => MemberState::Maintenance,
-            (_, Life::Silent) => MemberState::Failed,
+            (_, Liveness::Silent) if directive.drain => MemberState::Maintenance,
+            (_, Liveness::Silent) => MemberState::Failed,
             (AnnouncedState::Joining, _) => MemberState::Joining,
             (AnnouncedState::CatchingUp, _) => MemberState::CatchingUp,
             (AnnouncedState::Active, _) if directive.drain => MemberState::Draining,
-            (AnnouncedState::Active, Life::Doubted) => MemberState::Suspect,
-            (AnnouncedState::Active, Life::Heard) => MemberState::Active,
+            (AnnouncedState::Active, Liveness::Suspected) => MemberState::Suspect,
+            (AnnouncedState::Active, Liveness::Heard) => MemberState::Active,
             (AnnouncedState::Draining, _) => MemberState::Draining,
             (AnnouncedState::Leaving, _) => MemberState::Leaving,
         }
@@ -298,31 +302,31 @@ mod tests {
         }
     }
 
-    fn concluded(announced: AnnouncedState, life: Life, directive: Directive) -> MemberState {
+    fn derived(announced: AnnouncedState, liveness: Liveness, directive: Directive) -> MemberState {
         let metadata = Metadata {
             announced,
             joined: JoinMark(7),
             ..Metadata::new(1)
         };
-        MemberState::concluded(&metadata, life, &directive)
+        MemberState::derived(&metadata, liveness, &directive)
     }
 
     #[test]
     fn silence_is_a_failure_unless_leaving_was_announced() {
         use AnnouncedState as A;
         use MemberState as S;
-        let undirected = |announced, life| concluded(announced, life, Directive::default());
-        assert_eq!(undirected(A::Active, Life::Silent), S::Failed);
-        assert_eq!(undirected(A::Draining, Life::Silent), S::Failed);
-        assert_eq!(undirected(A::Leaving, Life::Heard), S::Leaving);
-        assert_eq!(undirected(A::Leaving, Life::Silent), S::Left);
-        assert_eq!(undirected(A::Left, Life::Heard), S::Left);
+        let undirected = |announced, liveness| derived(announced, liveness, Directive::default());
+        assert_eq!(undirected(A::Active, Liveness::Silent), S::Failed);
+        assert_eq!(undirected(A::Draining, Liveness::Silent), S::Failed);
+        assert_eq!(undirected(A::Leaving, Liveness::Heard), S::Leaving);
+        assert_eq!(undirected(A::Leaving, Liveness::Silent), S::Left);
+        assert_eq!(undirected(A::Left, Liveness::Heard), S::Left);
     }
 
     #[test]
-    fn only_an_active_node_is_shown_as_doubted() {
+    fn only_an_active_node_is_shown_as_suspect() {
         use AnnouncedState as A;
-        let doubted = |announced| concluded(announced, Life::Doubted, Directive::default());
+        let doubted = |announced| derived(announced, Liveness::Suspected, Directive::default());
         assert_eq!(doubted(A::Active), MemberState::Suspect);
         assert_eq!(doubted(A::CatchingUp), MemberState::CatchingUp);
         assert_eq!(doubted(A::Draining), MemberState::Draining);
@@ -335,16 +339,16 @@ mod tests {
             drain: true,
             ..Directive::default()
         };
-        for life in [Life::Heard, Life::Doubted] {
-            assert_eq!(concluded(A::Active, life, drained), MemberState::Draining);
+        for liveness in [Liveness::Heard, Liveness::Suspected] {
+            assert_eq!(derived(A::Active, liveness, drained), MemberState::Draining);
         }
         assert_eq!(
-            concluded(A::CatchingUp, Life::Heard, drained),
+            derived(A::CatchingUp, Liveness::Heard, drained),
             MemberState::CatchingUp,
             "its data is old; that it is drained does not make it fit for requests"
         );
         assert_eq!(
-            concluded(A::Active, Life::Silent, drained),
+            derived(A::Active, Liveness::Silent, drained),
             MemberState::Maintenance
         );
     }
@@ -357,8 +361,8 @@ mod tests {
             removed: Some(JoinMark(mark)),
             ..Directive::default()
         };
-        for life in [Life::Heard, Life::Doubted, Life::Silent] {
-            let state = |mark| concluded(AnnouncedState::Active, life, removed_at(mark));
+        for liveness in [Liveness::Heard, Liveness::Suspected, Liveness::Silent] {
+            let state = |mark| derived(AnnouncedState::Active, liveness, removed_at(mark));
             assert_eq!(state(7), MemberState::Removed);
             assert_eq!(state(6), MemberState::Failed);
         }

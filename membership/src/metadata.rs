@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_reason_with_line_breaks_is_made_fit_to_announce() {
+    fn a_long_reason_with_line_breaks_is_sanitized() {
         let mut metadata = Metadata::new(1);
         metadata
             .app

@@ -4,8 +4,8 @@
 //! round's members and from operator removals. It provides [`RosterEntry`]s to components that
 //! track absent nodes, and fallback addresses for when the seeds do not respond, so a fully stopped
 //! cluster can form again. It holds [`ENTRIES_MAX`] nodes. When full, it evicts a node never heard
-//! from, or else the least recently heard one. `store` reads and writes the file, `keeper`
-//! schedules writes, and `caller` selects nodes to contact. Losing the roster is not an error,
+//! from, or else the least recently heard one. `store` reads and writes the file, `writer`
+//! schedules writes, and `reconnector` selects nodes to contact. Losing the roster is not an error,
 //! because it is relearned.
 
 use std::collections::BTreeMap;
@@ -17,9 +17,9 @@ use crate::identity::Incarnation;
 use crate::member::{Member, MemberState, Members};
 use crate::name::NodeId;
 
-pub(crate) mod caller;
-pub(crate) mod keeper;
+pub(crate) mod reconnector;
 mod store;
+pub(crate) mod writer;
 
 /// Maximum number of nodes in the roster.
 pub const ENTRIES_MAX: usize = 1024;
@@ -60,7 +60,7 @@ impl Roster {
 
     /// Updates the roster from the current members. Returns whether anything other than a last-seen
     /// time changed.
-    pub(crate) fn note(
+    pub(crate) fn record(
         &mut self,
         members: &Members,
         directives: &Directives,
@@ -74,7 +74,7 @@ impl Roster {
         let mut changed = self.entries.len() != before;
         let kept = |member: &&Member| member.state != MemberState::Removed;
         for member in members.iter().filter(kept) {
-            changed |= self.note_member(member, now);
+            changed |= self.record_member(member, now);
         }
         changed
     }
@@ -84,9 +84,9 @@ impl Roster {
         self.entries.values()
     }
 
-    fn note_member(&mut self, member: &Member, now: SystemTime) -> bool {
+    fn record_member(&mut self, member: &Member, now: SystemTime) -> bool {
         let Some(entry) = self.entries.get_mut(&member.id) else {
-            self.make_room();
+            self.evict();
             let entry = RosterEntry {
                 id: member.id.clone(),
                 incarnation: member.incarnation,
@@ -106,7 +106,7 @@ impl Roster {
             incarnation: member.incarnation,
             joined: member.metadata.joined,
             peer: member.peer,
-            last_state: settled(entry.last_state, member.state),
+            last_state: persisted_state(entry.last_state, member.state),
             ..entry.clone()
         };
         let changed = next != *entry;
@@ -114,7 +114,7 @@ impl Roster {
         changed
     }
 
-    fn make_room(&mut self) {
+    fn evict(&mut self) {
         if self.entries.len() < ENTRIES_MAX {
             return;
         }
@@ -126,7 +126,7 @@ impl Roster {
 }
 
 /// `Suspect` is too transient to persist.
-fn settled(last: MemberState, now: MemberState) -> MemberState {
+fn persisted_state(last: MemberState, now: MemberState) -> MemberState {
     match now {
         MemberState::Suspect => last,
         state => state,

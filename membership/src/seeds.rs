@@ -81,7 +81,7 @@ pub(crate) async fn resolve(
                     info!(seed = %name, "the seed resolves again");
                 }
                 failing = false;
-                journal.note_seed(&name, None);
+                journal.record_seed(&name, None);
                 if found
                     .send(addresses.take(ADDRESSES_MAX).map(canonical).collect())
                     .await
@@ -95,7 +95,7 @@ pub(crate) async fn resolve(
                     warn!(seed = %name, %error, "the seed does not resolve; retrying");
                 }
                 failing = true;
-                journal.note_seed(&name, Some(error.to_string()));
+                journal.record_seed(&name, Some(error.to_string()));
                 if found.is_closed() {
                     return;
                 }
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_and_names_are_told_apart() {
+    fn addresses_and_names_are_distinguished() {
         let seeds = parse(&[
             "10.0.0.2:9400",
             "[::ffff:10.0.0.2]:9400",
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_seed_is_refused_by_name() {
+    fn an_invalid_seed_is_refused_by_name() {
         for bad in [
             "",
             "10.0.0.2",
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_is_asked_at_once_and_the_task_ends_with_its_listener() {
+    async fn a_name_is_resolved_at_once_and_the_task_ends_with_its_listener() {
         let (_alone, watching) = watch::channel(true);
         let (found, mut listener) = mpsc::channel(1);
         let task = tokio::spawn(resolve(

@@ -15,7 +15,7 @@
 //! | `addresses` | the node and keys at each address |
 //! | `clocks` | peer clock offsets |
 //! | `inspect` | the rules that a message must obey before chitchat reads it |
-//! | `screening` | all checks of an arriving frame, in their order; no IO |
+//! | `validation` | all checks of an arriving frame, in their order; no IO |
 //! | `endpoint` | the datagrams and the connection path |
 //! | `datagrams` | the interface to the network |
 //! | `socket` | chitchat's view of the endpoint |
@@ -31,9 +31,9 @@ pub(crate) mod inspect;
 pub mod keyring;
 pub mod large_frames;
 mod replay;
-pub(crate) mod screening;
 pub(crate) mod sealed;
 pub(crate) mod socket;
+pub(crate) mod validation;
 
 /// Maximum datagram size when a connection path exists. Small enough to avoid IP fragmentation.
 pub const DATAGRAM_LEN_MAX: usize = 1200;

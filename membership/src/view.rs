@@ -13,7 +13,7 @@
 //!   gossip rounds. A shorter silence only makes it suspect, and phi alone raises no suspicion
 //!   before a third of that time. chitchat evaluates phi once per round, half a round late on
 //!   average and a full round at worst, so the view also evaluates it and accepts either verdict.
-//!   The view returns the next deadline to avoid polling ([`View::judge`]).
+//!   The view returns the next deadline to avoid polling ([`View::detect_failures`]).
 //! - While removals are on hold, silence causes no node to fail, appear or disappear.
 //! - A node missing from the observations counts as silent. It is forgotten after `forget_after`,
 //!   unless an operator has marked it as away.
@@ -36,7 +36,7 @@ use crate::member::Members;
 use crate::metadata::Metadata;
 use crate::name::NodeId;
 
-pub(crate) mod contest;
+pub(crate) mod duplicates;
 mod known;
 
 use known::{Known, Round};
@@ -69,7 +69,7 @@ pub(crate) struct Outcome {
 pub(crate) struct View {
     known: BTreeMap<NodeId, Known>,
     /// Incarnations never seen alive here, and when each was first observed.
-    hearsay: HashMap<(NodeId, Incarnation), Instant>,
+    unconfirmed: HashMap<(NodeId, Incarnation), Instant>,
     settings: Settings,
 }
 
@@ -107,15 +107,19 @@ impl View {
     pub(crate) fn new(settings: Settings) -> View {
         View {
             known: BTreeMap::new(),
-            hearsay: HashMap::new(),
+            unconfirmed: HashMap::new(),
             settings,
         }
     }
 
     /// Marks nodes that have been silent too long as dead, without waiting for chitchat. Returns
     /// the earliest failure deadline of the remaining nodes.
-    pub(crate) fn judge(&self, observations: &mut [Observation], now: Instant) -> Option<Instant> {
-        let mut look_at = None;
+    pub(crate) fn detect_failures(
+        &self,
+        observations: &mut [Observation],
+        now: Instant,
+    ) -> Option<Instant> {
+        let mut next_deadline = None;
         for observation in observations {
             let limit = self.settings.thresholds.limit(observation);
             let Some((silence, limit)) = observation.silence.zip(limit) else {
@@ -126,10 +130,10 @@ impl View {
                 observation.live = false;
             } else {
                 let due = now.checked_add(left);
-                look_at = look_at.into_iter().chain(due).min();
+                next_deadline = next_deadline.into_iter().chain(due).min();
             }
         }
-        look_at
+        next_deadline
     }
 
     /// Applies one round of observations and directives. `held` defers failure detection.
@@ -181,13 +185,13 @@ impl View {
         held: bool,
         now: Instant,
     ) -> BTreeMap<NodeId, Observation> {
-        let mut hearsay = HashMap::new();
+        let mut unconfirmed = HashMap::new();
         let mut counting: BTreeMap<NodeId, Observation> = BTreeMap::new();
         for observation in observations {
             if !observation.live && !self.is_known(&observation) {
                 let key = (observation.id.clone(), observation.incarnation);
-                let since = self.hearsay.get(&key).copied().unwrap_or(now);
-                hearsay.insert(key, since);
+                let since = self.unconfirmed.get(&key).copied().unwrap_or(now);
+                unconfirmed.insert(key, since);
                 if held || now.saturating_duration_since(since) < self.settings.introduce_after {
                     continue;
                 }
@@ -202,7 +206,7 @@ impl View {
                 _ => drop(counting.insert(observation.id.clone(), observation)),
             }
         }
-        self.hearsay = hearsay;
+        self.unconfirmed = unconfirmed;
         counting
     }
 

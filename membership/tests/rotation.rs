@@ -56,13 +56,13 @@ impl Node {
         }
     }
 
-    /// Comes back with the same address and data, and with these keys.
+    /// Restarts a node with the same address and data, and with these keys.
     async fn come_back(id: NodeId, gone: Gone, seeds: &[SocketAddr], keys: Keyring) -> Node {
         let socket = UdpSocket::bind(gone.address).unwrap();
         Node::start(id, seeds, keys, socket, gone.data_dir).await
     }
 
-    /// Ends without a word.
+    /// Stops without announcing a leave.
     async fn crash(self) -> Gone {
         self.cluster.stop().await;
         Gone {
@@ -86,7 +86,7 @@ impl Node {
     }
 }
 
-/// What a crashed node leaves behind.
+/// The address and data of a crashed node.
 struct Gone {
     address: SocketAddr,
     data_dir: TempDir,
@@ -123,8 +123,8 @@ fn all_see_all(nodes: &[Node]) -> bool {
     nodes.iter().all(sees_all)
 }
 
-/// Each node in turn says something new, and all the others must hear it.
-async fn news_travel(nodes: &[Node], weight: u32) {
+/// Changes each node's metadata in turn, and waits until all others see it.
+async fn assert_metadata_spreads(nodes: &[Node], weight: u32) {
     for speaker in nodes {
         let changed = speaker
             .cluster
@@ -143,7 +143,7 @@ fn install_and_use(node: &Node, seed: u8) {
     node.keys().use_key(key(seed).id()).unwrap();
 }
 
-async fn nobody_was_called_failed(mut events: EventStream) {
+async fn assert_no_failure_events(mut events: EventStream) {
     while let Ok(Some(event)) = timeout(Duration::ZERO, events.next()).await {
         let event = event.unwrap();
         assert!(!matches!(event.kind, EventKind::Failed { .. }), "{event:?}");
@@ -165,20 +165,20 @@ async fn three_rotations_under_constant_gossip_lose_nobody() {
         // Each step reaches the nodes one after the other, with gossip in between.
         for node in &nodes {
             node.keys().install(new.clone()).unwrap();
-            news_travel(&nodes[..2], u32::from(seed) * 10 + 1).await;
+            assert_metadata_spreads(&nodes[..2], u32::from(seed) * 10 + 1).await;
         }
         for node in &nodes {
             node.keys().use_key(new.id()).unwrap();
-            news_travel(&nodes[3..], u32::from(seed) * 10 + 2).await;
+            assert_metadata_spreads(&nodes[3..], u32::from(seed) * 10 + 2).await;
         }
         for node in &nodes {
             node.keys().retire(old.id()).unwrap();
         }
-        news_travel(&nodes, u32::from(seed) * 10 + 3).await;
+        assert_metadata_spreads(&nodes, u32::from(seed) * 10 + 3).await;
         assert_eq!(nodes[0].keys().installed(), [new.id()]);
     }
     for events in events {
-        nobody_was_called_failed(events).await;
+        assert_no_failure_events(events).await;
     }
     stop(nodes).await;
 }
@@ -193,20 +193,20 @@ async fn a_node_that_was_away_during_a_rotation_comes_in_with_its_old_key_and_is
     for node in &nodes {
         install_and_use(node, 2);
     }
-    news_travel(&nodes, 11).await;
+    assert_metadata_spreads(&nodes, 11).await;
 
     let seeds = [nodes[0].address];
     let back = Node::come_back(id, gone, &seeds, Keyring::new(key(1))).await;
     nodes.push(back);
     wait("it is in again", || all_see_all(&nodes)).await;
-    news_travel(&nodes, 12).await;
+    assert_metadata_spreads(&nodes, 12).await;
     // Now it learns of the new key, and the old one goes.
     install_and_use(&nodes[2], 2);
-    news_travel(&nodes, 13).await;
+    assert_metadata_spreads(&nodes, 13).await;
     for node in &nodes {
         node.keys().retire(key(1).id()).unwrap();
     }
-    news_travel(&nodes, 14).await;
+    assert_metadata_spreads(&nodes, 14).await;
     stop(nodes).await;
 }
 
@@ -226,7 +226,7 @@ async fn the_others_find_a_node_that_was_away_and_knows_no_seed() {
     let back = Node::come_back(id, gone, &[], Keyring::new(key(1))).await;
     nodes.push(back);
     wait("it is in again", || all_see_all(&nodes)).await;
-    news_travel(&nodes, 12).await;
+    assert_metadata_spreads(&nodes, 12).await;
     stop(nodes).await;
 }
 
@@ -238,13 +238,13 @@ async fn one_common_key_is_enough_whichever_is_in_use() {
         install_and_use(node, 3);
         node.keys().retire(key(1).id()).unwrap();
     }
-    news_travel(&nodes, 11).await;
+    assert_metadata_spreads(&nodes, 11).await;
     // It uses a key that the others have retired, and does not know theirs.
     let keys = Keyring::new(key(1));
     keys.install(key(2)).unwrap();
     let seeds = [nodes[0].address];
     nodes.push(Node::join("n3", &seeds, keys).await);
     wait("it is in", || all_see_all(&nodes)).await;
-    news_travel(&nodes, 12).await;
+    assert_metadata_spreads(&nodes, 12).await;
     stop(nodes).await;
 }

@@ -23,8 +23,8 @@ use crate::model::{Delta, VersionVector};
 use crate::protocol::Message;
 
 use self::deltas::{WireDelta, WirePart};
-use self::messages::{WireLine, WireMessage, vector_to_wire};
-use self::tree::{WireAnswer, WireCounted};
+use self::messages::{WireMessage, WireRosterLine, vector_to_wire};
+use self::tree::{WireCounted, WireResponse};
 pub use verify::{decode_answer, decode_request, encode_answer, encode_request};
 
 /// Largest frame, in bytes, without its length.
@@ -239,9 +239,9 @@ fn decode_within<'f, T: BorrowDecode<'f, ()>, const LIST_BYTES_MAX: usize>(
 /// The minimum size in bytes of each kind of list element: `(in a frame, in memory)`.
 const ELEMENTS: [(usize, usize); 5] = [
     (24, size_of::<WireDelta<'_>>()),
-    (19, size_of::<WireLine<'_>>()),
+    (19, size_of::<WireRosterLine<'_>>()),
     (2, size_of::<WirePart<'_>>()),
-    (2, size_of::<WireAnswer<'_>>()),
+    (2, size_of::<WireResponse<'_>>()),
     (19, size_of::<WireCounted>()),
 ];
 

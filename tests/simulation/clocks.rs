@@ -1,4 +1,4 @@
-//! Named scenarios of clocks that are wrong.
+//! Named scenarios with wrong clocks.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ fn put(world: &mut World, replica: usize, number: usize, words: &str) {
     );
 }
 
-/// Every replica shows this document.
+/// Asserts that every replica shows this document.
 fn all_show(world: &World, number: usize, words: &str) {
     for replica in 0..3 {
         let held = read(world.disk(replica), |reader| {
@@ -41,7 +41,7 @@ fn all_show(world: &World, number: usize, words: &str) {
     }
 }
 
-/// The date of a document, on the replica.
+/// A document's timestamp on one replica.
 fn date(world: &World, replica: usize, number: usize) -> Timestamp {
     let held = read(world.disk(replica), |reader| {
         state::entry(reader, &key(number))
@@ -54,7 +54,7 @@ fn is_far_ahead(world: &World, date: Timestamp) -> bool {
 }
 
 #[test]
-fn a_node_an_hour_ahead_beats_nobody_who_has_seen_its_writes() {
+fn a_node_an_hour_ahead_does_not_beat_writes_that_follow_its_own() {
     let mut world = world(11);
     world.set_clock(2, HOUR_MS);
     put(&mut world, 2, 1, "an hour ahead");
@@ -77,7 +77,7 @@ fn a_node_an_hour_ahead_beats_nobody_who_has_seen_its_writes() {
         !is_far_ahead(&world, date(&world, 0, 3)),
         "no clock follows"
     );
-    world.settle();
+    world.converge();
     world.check_end();
 }
 
@@ -91,32 +91,32 @@ fn a_node_that_was_set_right_is_right_with_its_next_write() {
     put(&mut world, 2, 2, "by a clock that was set right");
     world.run_until(seconds(2.5));
     assert!(!is_far_ahead(&world, date(&world, 0, 2)));
-    // Nobody has seen the other's write: the clocks decide, and they are right.
+    // The writes are concurrent, so the clocks decide, and they are correct.
     world.isolate(&[2]);
     put(&mut world, 2, 3, "cut off, earlier");
     world.run_until(seconds(4.0));
     put(&mut world, 0, 3, "later");
     world.run_until(seconds(5.0));
     world.heal();
-    world.settle();
+    world.converge();
     all_show(&world, 3, "later");
-    // What it wrote ahead is written over by itself as by others, also after a restart.
+    // Its future-dated writes can be overwritten by itself and by others, also after a restart.
     world.crash(2);
     world.start(2);
     put(&mut world, 2, 1, "after all");
-    world.settle();
+    world.converge();
     all_show(&world, 1, "after all");
     world.check_end();
 }
 
 #[test]
-fn who_wrote_ahead_is_on_record_over_a_restart_until_the_time_has_come() {
+fn a_writer_of_future_timestamps_is_recorded_across_a_restart_until_they_pass() {
     let mut world = world(13);
     world.set_clock(2, HOUR_MS);
     put(&mut world, 2, 1, "an hour ahead");
     put(&mut world, 2, 2, "an hour ahead");
     world.run_until(seconds(2.0));
-    // Its date is not held against who writes over it.
+    // Its timestamp does not make a later write lose.
     put(&mut world, 1, 1, "over it");
     world.run_until(seconds(3.0));
     world.crash(0);
@@ -132,7 +132,7 @@ fn who_wrote_ahead_is_on_record_over_a_restart_until_the_time_has_come() {
     for replica in 0..3 {
         world.set_clock(replica, HOUR_MS);
     }
-    world.settle();
+    world.converge();
     assert_eq!(world.status(0).dated_ahead, []);
     assert_eq!(world.counters().dates_come, 4);
     world.check_end();
@@ -155,14 +155,14 @@ fn a_node_an_hour_behind_sees_everything_and_loses_only_to_what_it_has_not_seen(
     put(&mut world, 2, 2, "alone");
     world.run_until(seconds(5.0));
     world.heal();
-    world.settle();
+    world.converge();
     all_show(&world, 1, "before");
     all_show(&world, 2, "alone");
     world.check_end();
 }
 
 #[test]
-fn a_clock_beyond_all_sense_leaves_room_for_later_writes() {
+fn an_absurd_clock_does_not_block_later_writes() {
     let mut world = world(15);
     world.set_clock(2, i64::MAX);
     put(&mut world, 2, 1, "in the year 6429");
@@ -173,6 +173,6 @@ fn a_clock_beyond_all_sense_leaves_room_for_later_writes() {
     world.run_until(seconds(3.0));
     all_show(&world, 1, "now");
     all_show(&world, 2, "now");
-    world.settle();
+    world.converge();
     world.check_end();
 }

@@ -1,6 +1,6 @@
 //! The history of client operations, and its invariants.
 //!
-//! Invariants (their numbers as in the test plan): 1 an acknowledged write is never lost; 2
+//! Invariants: 1 an acknowledged write is never lost; 2
 //! replicas converge, to the merge of all writes; 3 no deleted key comes back; 4 numbers of one
 //! origin only grow, as do its versions of one key, and a number is never given to two writes; 5
 //! what one replica shows never goes back in time, and what is written there is newer than what was
@@ -17,68 +17,67 @@ use basic_sync::protocol::{Condition, Config, Operation, RequestId, WriteReceipt
 use basic_sync::storage::FeedEpochs;
 use basic_sync::storage::state::FeedItem;
 
-/// Everything that was asked for, promised and seen.
+/// All requests, acknowledgements and reads of a run.
 #[derive(Default)]
 pub(crate) struct History {
-    /// What each operation of each write was to replace, where it said so.
+    /// The revision that each operation of each write must replace, if it is conditional.
     attempts: BTreeMap<RequestId, Vec<Option<Replaced>>>,
-    /// What was replaced on each replica by a write that said so.
+    /// The revisions that conditional writes replaced on each replica.
     replaced: BTreeMap<(usize, Key), Vec<Revision>>,
     acknowledged: BTreeSet<Dot>,
-    /// Every write that was committed: what was ever pushed, and what was about to be.
+    /// Every committed write, whether or not it was pushed.
     written: BTreeMap<Dot, Delta>,
-    /// Of those, what was pushed and then not durable where it was written.
-    unsure: BTreeSet<Dot>,
-    /// Of all, what was taken out.
+    /// The writes that were pushed but not made durable at their origin.
+    in_doubt: BTreeSet<Dot>,
+    /// The keys with a quarantined write.
     exported: BTreeSet<Key>,
-    /// Where a write of a key was taken out, what is shown of it may go back.
+    /// The replicas and keys with a quarantined write, where reads may go back in time.
     excused: BTreeSet<(usize, Key)>,
     last_of_origin: BTreeMap<Origin, Seq>,
     last_of_key: BTreeMap<(Origin, Key), Timestamp>,
-    /// The dates under which each key was ever written.
+    /// The timestamps of all writes of each key.
     dates: BTreeSet<(Key, Timestamp)>,
-    /// Per replica and key the newest version that it has shown.
+    /// The newest version that each replica has shown for each key.
     shown: BTreeMap<(usize, Key), Version>,
-    /// Per replica its watcher.
+    /// Each replica's watcher.
     watched: BTreeMap<usize, Watcher>,
-    /// How often a watcher came back to a feed that was another one by then, and as long.
+    /// How often a watcher resumed on a different feed that had already reached its position.
     pub(crate) cursors_refused: u64,
-    /// How often a watcher was told that a document has expired.
-    pub(crate) expiries_told: u64,
+    /// The number of expiry events that watchers received.
+    pub(crate) expiries_reported: u64,
     pub(crate) writes_acknowledged: u64,
-    /// Nobody reads or watches: what goes wrong shows in the end only, in the data. What a
-    /// reader was shown would tell of most harm first, whatever became of the data.
+    /// Disables reads and watches, so that a fault shows only in the final data. Otherwise the read
+    /// checks would detect most mutations first, whatever happened to the data.
     pub(crate) unseen: bool,
 }
 
-/// A revision that a write of a replica is to replace.
+/// A revision that a conditional write replaces on a replica.
 type Replaced = (usize, Key, Revision);
 
-/// Who watches a replica, beginning with its first change.
+/// A watcher of one replica, from its first change on.
 #[derive(Default)]
 struct Watcher {
     /// The epoch of its cursor, if it has one yet.
     epoch: Option<Epoch>,
     /// The last change that it has seen.
     position: u64,
-    /// What it was told last of each key.
-    seen: BTreeMap<Key, Told>,
-    /// The replica has got another disk since it was there.
+    /// The last event that it received for each key.
+    seen: BTreeMap<Key, Reported>,
+    /// Whether the replica's disk was replaced since the last read.
     disk_replaced: bool,
 }
 
-/// What a watcher was told last of a key.
+/// The last event that a watcher received for a key.
 #[derive(Clone, Copy, Debug)]
-struct Told {
+struct Reported {
     revision: Revision,
-    /// There is a document.
+    /// Whether the document exists.
     there: bool,
     /// It is seen as expired.
     expired: bool,
 }
 
-/// What a replica's clock shows at the end, and the most that it ever showed, in
-/// milliseconds since 1970.
+/// A replica's clock at the end, and its highest reading, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     pub(crate) now_ms: u64,
@@ -86,7 +85,7 @@ pub(crate) struct Clock {
 }
 
 impl History {
-    /// A client asks for a write.
+    /// Records a client's write request.
     pub(crate) fn attempt(&mut self, id: RequestId, replica: usize, operations: &[Operation]) {
         let replaced = operations
             .iter()
@@ -97,7 +96,7 @@ impl History {
         self.attempts.insert(id, replaced.collect());
     }
 
-    /// A client is told that its write is durable.
+    /// Records that a write was acknowledged as durable.
     pub(crate) fn acknowledge(&mut self, id: RequestId, receipt: &WriteReceipt) {
         let replaced = self.attempts[&id].clone();
         assert_eq!(
@@ -114,7 +113,7 @@ impl History {
             .extend(dots.map(|revision| revision.version.dot));
     }
 
-    /// On one replica a revision is replaced by one write that says which it replaces, and by no other.
+    /// Checks that at most one conditional write replaces a revision on one replica.
     fn check_replaced(&mut self, replaced: Option<Replaced>, revision: Revision) {
         let Some((replica, key, before)) = replaced.filter(|replaced| replaced.2 != revision)
         else {
@@ -161,7 +160,7 @@ impl History {
         }
     }
 
-    /// A date far ahead of its writer's clock goes no further than its key.
+    /// Checks that a timestamp far ahead of its writer's clock affects only its own key.
     fn check_date(&self, delta: &Delta, wall_ms: u64) {
         let clock = delta.write.version.clock;
         // The counter may carry into the next millisecond.
@@ -175,23 +174,23 @@ impl History {
         }
     }
 
-    /// What a replica has pushed of its own was not durable there: it is lost, unless it has
-    /// come to others.
+    /// Records local writes that were pushed but not made durable. They are lost unless a peer
+    /// received them.
     pub(crate) fn undo(&mut self, changes: &[Delta]) {
-        self.unsure.extend(changes.iter().map(Delta::dot));
+        self.in_doubt.extend(changes.iter().map(Delta::dot));
     }
 
-    /// Forgets what was not durable where it was written and came to nobody. `held` is what
-    /// any replica has.
+    /// Drops the writes that were not durable at their origin and reached no peer. `held` is the
+    /// union of all replicas' vectors.
     pub(crate) fn forget_lost(&mut self, held: &VersionVector) {
-        for dot in std::mem::take(&mut self.unsure) {
+        for dot in std::mem::take(&mut self.in_doubt) {
             if !held.contains(dot) {
                 self.written.remove(&dot);
             }
         }
     }
 
-    /// A write was taken out on a replica, and kept aside.
+    /// Records that a replica quarantined a write.
     pub(crate) fn export(&mut self, replica: usize, delta: &Delta) {
         self.exported.insert(delta.key.clone());
         self.excused.insert((replica, delta.key.clone()));
@@ -203,7 +202,7 @@ impl History {
             return;
         }
         let Some(version) = version else {
-            // Deleted, and forgotten since.
+            // Deleted and garbage-collected.
             self.shown.remove(&(replica, key.clone()));
             return;
         };
@@ -216,8 +215,8 @@ impl History {
         self.shown.insert((replica, key.clone()), version);
     }
 
-    /// A watcher of a replica comes with its cursor to a feed that ends at `head`: after which
-    /// position it goes on. Where it is refused, it begins anew.
+    /// Resumes a replica's watcher on a feed that ends at `head`, and returns the position to
+    /// continue after. If its cursor is refused, it starts over.
     pub(crate) fn resume(&mut self, replica: usize, epochs: &FeedEpochs, head: u64) -> u64 {
         let watcher = self.watched.entry(replica).or_default();
         let position = watcher.position;
@@ -245,29 +244,30 @@ impl History {
                 "the feed of {replica} has a gap"
             );
             *position = item.position;
-            let told = Told {
+            let reported = Reported {
                 revision: item.change.entry.revision,
                 there: item.change.entry.value.is_some(),
                 expired: item.expired,
             };
             let gone = item.change.entry.is_tombstone();
             let excused = self.excused.contains(&(replica, item.change.key.clone()));
-            let before = seen.insert(item.change.key.clone(), told);
-            let expires = before.is_some_and(|before| before.revision == told.revision);
+            let before = seen.insert(item.change.key.clone(), reported);
+            let expires = before.is_some_and(|before| before.revision == reported.revision);
             assert!(
                 excused
                     || before.is_none_or(|before| match expires {
-                        true => gone || told.expired && !before.expired && before.there,
-                        false => before.revision.version <= told.revision.version,
+                        true => gone || reported.expired && !before.expired && before.there,
+                        false => before.revision.version <= reported.revision.version,
                     }),
                 "the feed of {replica} goes back or repeats: {:?} after {before:?}",
                 item.change
             );
-            self.expiries_told += u64::from(expires);
+            self.expiries_reported += u64::from(expires);
         }
     }
 
-    /// A replica gets another disk: what it shows may go back, and its watcher may be refused.
+    /// Records a disk replacement: reads may go back in time, and the watcher's cursor may be
+    /// refused.
     pub(crate) fn replace_disk(&mut self, replica: usize) {
         if let Some(watcher) = self.watched.get_mut(&replica) {
             watcher.disk_replaced = true;
@@ -276,14 +276,14 @@ impl History {
         self.replaced.retain(|(held_by, _), _| *held_by != replica);
     }
 
-    /// Up to where the watcher of a replica has read.
+    /// The position of a replica's watcher.
     pub(crate) fn watched_to(&self, replica: usize) -> u64 {
         let watcher = self.watched.get(&replica);
         watcher.map_or(0, |watcher| watcher.position)
     }
 
-    /// All replicas are idle and connected: what they hold must be the same, and must be
-    /// what all writes together come to.
+    /// Checks the final state, when all replicas are idle and connected. Each must hold the merge
+    /// of all writes.
     pub(crate) fn check_end(&self, dumps: &[Vec<(Key, Document)>], clocks: &[Clock]) {
         for dot in &self.acknowledged {
             assert!(
@@ -291,7 +291,7 @@ impl History {
                 "{dot:?} was acknowledged and never written"
             );
         }
-        // When each of them let go of what is settled makes no difference.
+        // The timing of garbage collection must make no difference.
         let raw = dumps;
         let dumps: Vec<Vec<(Key, Document)>> = dumps.iter().map(|dump| settled(dump)).collect();
         let expected = self.expected();
@@ -299,7 +299,7 @@ impl History {
             .iter()
             .map(|dump| dump.iter().map(|(key, document)| (key, document)).collect())
             .collect();
-        // What was taken out may have gone on to somewhere else before, in part.
+        // Parts of a quarantined write may have been replicated before.
         let whole = |key: &Key| !self.exported.contains(key);
         let held = |key| maps.iter().map(move |held| held.get(key).copied());
         for (key, document) in expected.iter().filter(|(key, _)| whole(key)) {
@@ -332,7 +332,7 @@ impl History {
         );
     }
 
-    /// What all writes together come to.
+    /// The merge of all writes.
     fn expected(&self) -> BTreeMap<Key, Document> {
         let mut expected: BTreeMap<Key, Document> = BTreeMap::new();
         for Delta { key, write } in self.written.values() {
@@ -341,7 +341,7 @@ impl History {
         expected
     }
 
-    /// What was acknowledged and has a say is there on one replica at least.
+    /// Checks that every acknowledged write that is not superseded is on at least one replica.
     fn check_kept(&self, key: &Key, expected: &Document, held: &[Option<&Document>]) {
         for write in expected.writes() {
             let dot = write.version.dot;
@@ -354,23 +354,23 @@ impl History {
         }
     }
 
-    /// A watcher of this replica was told of everything that it holds.
+    /// Checks that the replica's watcher has received everything that the replica holds.
     fn check_watched(&self, replica: usize, dump: &[(Key, Document)], clock: Clock) {
         if self.unseen {
             return;
         }
         let watcher = self.watched.get(&replica);
         for (key, document) in dump {
-            let told = watcher.and_then(|watcher| watcher.seen.get(key)).copied();
-            let revision = told.map(|told| told.revision);
+            let reported = watcher.and_then(|watcher| watcher.seen.get(key)).copied();
+            let revision = reported.map(|reported| reported.revision);
             assert_eq!(revision, document.revision(), "{replica}: watch of {key:?}");
-            let told = told.expect("a revision was told");
-            check_expiry(told, document, clock);
+            let reported = reported.expect("a revision was told");
+            check_expiry(reported, document, clock);
         }
     }
 }
 
-/// What was deleted is there on no replica.
+/// Checks that no replica has a deleted document.
 fn check_deleted(key: &Key, expected: &Document, held: &[Option<&Document>]) {
     // Before all time, so that nothing has expired.
     let is_there = |held: &Option<&Document>| held.is_some_and(|held| !held.is_tombstone(0));
@@ -383,12 +383,12 @@ fn check_deleted(key: &Key, expected: &Document, held: &[Option<&Document>]) {
     }
 }
 
-/// What a watcher was told last is what a reader sees.
-fn check_expiry(told: Told, document: &Document, clock: Clock) {
-    // A moment that has only just come may wait for the disk.
+/// Checks that a watcher's last event matches what a reader sees.
+fn check_expiry(reported: Reported, document: &Document, clock: Clock) {
+    // An expiry that has only just passed may still be waiting for the disk.
     const SLACK_MS: u64 = 100;
-    let what = || format!("{told:?} was told of {document:?} at {clock:?}");
-    if told.there {
+    let what = || format!("{reported:?} was told of {document:?} at {clock:?}");
+    if reported.there {
         let now_ms = clock.now_ms - SLACK_MS;
         assert!(!document.is_tombstone(now_ms), "too late: {}", what());
     } else {
@@ -401,7 +401,7 @@ fn check_expiry(told: Told, document: &Document, clock: Clock) {
     }
 }
 
-/// What is left of a dump when all is settled.
+/// A dump after all writes are causally stable and garbage-collected.
 fn settled(dump: &[(Key, Document)]) -> Vec<(Key, Document)> {
     let mut dump = dump.to_vec();
     for (_, document) in &mut dump {

@@ -34,7 +34,7 @@ struct Node {
 struct End {
     node: usize,
     export: Export,
-    /// Batches on their way here, each with the time up to which it completes the data.
+    /// Batches in flight to this end, each with the time up to which it completes the data.
     arriving: VecDeque<(Batch, Option<u64>)>,
     pass_began: u64,
     received_until: u64,
@@ -43,7 +43,7 @@ struct End {
 }
 
 #[derive(Default)]
-struct Link {
+struct ClusterLink {
     session: Option<[End; 2]>,
     down_until: u64,
 }
@@ -53,7 +53,7 @@ struct World {
     elapsed: Duration,
     nodes: Vec<Node>,
     /// Link `n` joins the clusters `n` and `n + 1`.
-    links: [Link; 3],
+    links: [ClusterLink; 3],
     /// Until when each cluster's nodes cannot reach each other.
     split_until: [u64; 3],
     holds: bool,
@@ -220,7 +220,7 @@ impl World {
         })
     }
 
-    /// What the agent's session does. Returns `None` if it fails.
+    /// Runs one exchange, as the agent's session does. Returns `None` if it fails.
     fn exchange(&mut self, link: usize, mut ends: [End; 2]) -> Option<[End; 2]> {
         for end in &mut ends {
             while let Some((batch, mark)) = end.arriving.pop_front() {
@@ -313,7 +313,7 @@ impl World {
         let until = self.now_ms() + self.random.random_range(0..5 * TOMBSTONE_AGE_MS);
         match self.random.random_range(0..100) {
             0 => {
-                self.links[which] = Link {
+                self.links[which] = ClusterLink {
                     session: None,
                     down_until: until,
                 }
@@ -321,7 +321,7 @@ impl World {
             // A whole cluster is cut off.
             1 => {
                 for link in [which, (which + 2) % 3] {
-                    self.links[link] = Link {
+                    self.links[link] = ClusterLink {
                         session: None,
                         down_until: until,
                     };

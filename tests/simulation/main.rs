@@ -4,7 +4,7 @@
 //! - [`options`]: a run's parameters, derived from its seed.
 //! - [`world`]: virtual time, the network, disks, crashes; drives the replicas.
 //! - [`history`]: what clients did and saw, and the invariants it must satisfy.
-//! - [`harm`]: mutation tests for the invariant checks.
+//! - [`mutation`]: mutation tests for the invariant checks.
 //! - [`large`]: clusters too large for a full mesh, with figures instead of faults.
 //! - [`links`]: linked clusters, in a world of their own.
 //! - [`runs`]: the tests: many seeds, repeatability, and named scenarios; those about wrong
@@ -23,12 +23,12 @@ use tikv_jemallocator::Jemalloc;
 static ALLOCATOR: Jemalloc = Jemalloc;
 
 mod clocks;
-mod harm;
 mod history;
 mod large;
 mod links;
+mod mutation;
 mod options;
 mod pulls;
 mod runs;
-mod settlement;
+mod stability;
 mod world;

@@ -49,7 +49,7 @@ impl Server {
         }));
     }
 
-    /// What it answers to a request for everything.
+    /// The chunks that it sends for a request for everything.
     fn asked(&mut self, session: u64) -> Vec<PullChunk> {
         let vector = VersionVector::default();
         let request = Message::PullRequest { session, vector };
@@ -62,11 +62,11 @@ impl Server {
     }
 }
 
-/// A request arrived twice, and was answered twice, with another write in between: from the
-/// first answer the asker took the beginning, from the second the claim of that write,
-/// which it did not get.
+/// Regression: a duplicated request got two responses, with another write in between. The requester
+/// took the first chunks from one, and from the other the claim for that write, which it never
+/// received.
 #[test]
-fn a_pull_that_is_asked_for_twice_is_answered_once() {
+fn a_duplicate_pull_request_gets_one_response() {
     let mut server = Server::new();
     server.write(1);
     let first = server.asked(7);
@@ -79,6 +79,6 @@ fn a_pull_that_is_asked_for_twice_is_answered_once() {
 }
 
 #[test]
-fn the_seed_that_showed_two_answers_to_one_request() {
+fn the_seed_that_showed_two_responses_to_one_request() {
     run(1278);
 }

@@ -1,4 +1,4 @@
-//! The tests.
+//! Runs of many seeds, and named scenarios.
 
 use std::num::NonZero;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -26,7 +26,7 @@ pub(crate) fn from_environment(name: &str) -> Option<u64> {
     )
 }
 
-/// Runs one seed; on failure says how to replay it.
+/// Runs one seed. On failure, prints how to replay it.
 pub(crate) fn run(seed: u64) -> World {
     let options = Options::draw(seed);
     let outcome = catch_unwind(AssertUnwindSafe(|| {
@@ -63,7 +63,7 @@ fn many_seeds_of_all_faults_together_keep_every_invariant() {
             match catch_unwind(|| run(seed)) {
                 Ok(world) => sum.lock().unwrap().add(&world),
                 Err(panic) => {
-                    // One is enough to look at.
+                    // Stop at the first failure.
                     next.store(end, Ordering::Relaxed);
                     resume_unwind(panic);
                 }
@@ -82,7 +82,7 @@ fn many_seeds_of_all_faults_together_keep_every_invariant() {
     sum.check();
 }
 
-/// What must have happened at least once, or the run has tested too little.
+/// Events that must occur at least once, or the run has tested too little.
 #[derive(Debug, Default)]
 struct Sometimes {
     acknowledged: u64,
@@ -163,7 +163,7 @@ impl Sometimes {
         self.pruned += counters.pruned;
         self.grafted += counters.grafted;
         self.roll_calls += counters.roll_calls;
-        self.expired += world.history.expiries_told;
+        self.expired += world.history.expiries_reported;
     }
 
     fn check(&self) {
@@ -252,8 +252,9 @@ pub(crate) fn document(words: &str) -> Action {
     Action::Put(text(words))
 }
 
-/// Of the two connections between two replicas one comes up first. Whoever connected later had
-/// forgotten by then how the other stands, and took nothing from it for up to a second.
+/// Regression: one of the two connections between two replicas comes up first. The replica that
+/// connected later had dropped the other's status by then, and ignored its writes for up to a
+/// second.
 #[test]
 fn a_write_is_everywhere_in_milliseconds_as_soon_as_all_are_connected() {
     let longest = Duration::from_secs(1);
@@ -309,12 +310,12 @@ fn a_replica_that_was_cut_off_gets_what_it_missed_and_gives_what_it_wrote() {
     let absent = read(world.disk(2), |reader| state::entry(reader, &key(1))).unwrap();
     assert_eq!(absent, None, "the cut holds");
     world.heal();
-    world.settle();
+    world.converge();
     world.check_end();
 }
 
-/// Trap (a): node 1 misses a write and the one that supersedes it; a pull must not
-/// let it believe that it has the first before it has the second.
+/// Node 1 misses a write and the one that supersedes it. A pull must not let it claim the first
+/// before it has the second.
 #[test]
 fn a_superseded_write_is_not_claimed_before_its_successor_has_come() {
     let mut options = quiet(3);
@@ -327,7 +328,7 @@ fn a_superseded_write_is_not_claimed_before_its_successor_has_come() {
     }
     world.run_until(Duration::from_secs(2));
     world.heal();
-    // While node 1 pulls, node 2 goes on superseding what the scan has yet to reach.
+    // While node 1 pulls, node 2 keeps superseding writes that the scan has not reached.
     for round in 0..60 {
         let number = 39 - round % 40;
         world.write(2, vec![(key(number), document("second"))], AckTarget::Local);
@@ -337,13 +338,13 @@ fn a_superseded_write_is_not_claimed_before_its_successor_has_come() {
             world.start(1);
         }
     }
-    world.settle();
+    world.converge();
     world.check_end();
 }
 
-/// Trap (b): a data directory restored from an old copy must not give its old
-/// numbers to new writes: also not to those made before it hears from its peers, if
-/// they are more than the lost ones, and if it is restarted while nobody has told it.
+/// A data directory restored from an old copy must not reuse sequence numbers. That includes writes
+/// made before it reaches its peers, even if they outnumber the lost ones, and even if it restarts
+/// before it learns of the loss.
 #[test]
 fn a_restored_old_copy_loses_nothing_that_its_peers_have_nor_what_it_writes_alone() {
     let mut world = World::new(3, quiet(3));
@@ -382,7 +383,7 @@ fn a_restored_old_copy_loses_nothing_that_its_peers_have_nor_what_it_writes_alon
     );
     world.run_until(Duration::from_secs(6));
     world.heal();
-    world.settle();
+    world.converge();
     world.check_end();
     for (number, words) in [
         (5, "after the copy"),
@@ -417,14 +418,14 @@ fn two_copies_of_one_store_converge() {
         );
     }
     world.run_until(Duration::from_secs(3));
-    world.settle();
+    world.converge();
     world.check_end();
     let held = read(world.disk(2), |reader| state::entry(reader, &key(11))).unwrap();
     assert_eq!(held.unwrap().document.value(0), Some(text("by a copy")));
 }
 
-/// The first write of a life begins an origin. If its commit fails, that origin never was,
-/// and the number of the write must not be taken for one of the origin before.
+/// The first write of a run starts an origin. If its commit fails, that origin never existed, and
+/// the write's sequence number must not be attributed to the previous origin.
 #[test]
 fn a_first_write_whose_commit_failed_is_not_acknowledged_when_its_time_is_up() {
     let mut world = World::new(6, quiet(3));
@@ -442,7 +443,7 @@ fn a_first_write_whose_commit_failed_is_not_acknowledged_when_its_time_is_up() {
     world.disks_fail = false;
     world.run_until(Duration::from_secs(8));
     assert_eq!(world.history.writes_acknowledged, before);
-    world.settle();
+    world.converge();
     world.check_end();
 }
 
@@ -460,7 +461,7 @@ fn what_was_pushed_and_then_not_durable_comes_back_and_its_number_is_not_used_ag
             true => {
                 world.commit(0, Commit::PowerLoss { sent, kept });
                 world.crash(0);
-                // It has come to the others, who then take the link for a new one.
+                // The write has reached the others, which then treat the link as new.
                 world.run_until(Duration::from_millis(2_010));
                 world.start(0);
             }
@@ -469,7 +470,7 @@ fn what_was_pushed_and_then_not_durable_comes_back_and_its_number_is_not_used_ag
         world.write(0, vec![(key(3), document("after"))], AckTarget::Local);
         world.run_until(Duration::from_secs(4));
         assert_eq!(world.history.writes_acknowledged, before + 1);
-        world.settle();
+        world.converge();
         world.check_end();
         let vector = world.status(0).vector;
         assert_eq!(vector, world.status(1).vector);
@@ -485,7 +486,7 @@ fn what_was_pushed_and_then_not_durable_comes_back_and_its_number_is_not_used_ag
     }
 }
 
-/// An origin stays in all vectors for good.
+/// An origin stays in all vectors permanently.
 #[test]
 fn a_disk_that_goes_on_failing_costs_few_origins() {
     let mut world = World::new(8, quiet(3));
@@ -497,11 +498,11 @@ fn a_disk_that_goes_on_failing_costs_few_origins() {
         world.commit(0, Commit::NotSynced);
         world.write(0, vec![(key(number), document("kept"))], AckTarget::Local);
     }
-    world.settle();
+    world.converge();
     world.check_end();
     let vector = world.status(1).vector;
     assert_eq!(vector, world.status(0).vector);
-    // At first, after the first failure, and after pauses of one second and of two.
+    // At the start, after the first failure, and after backoffs of one and two seconds.
     assert_eq!(vector.iter().count(), 4);
 }
 
@@ -528,14 +529,14 @@ fn a_write_that_asks_for_all_peers_is_answered_when_they_have_it() {
         "time ran out; it is durable here"
     );
     world.heal();
-    world.settle();
+    world.converge();
     world.check_end();
 }
 
-/// Each replica's watcher is told of the end of a document once, also where the replica was
-/// down when the moment came, or had not heard that the document was written again.
+/// Each replica's watcher gets one expiry event, even if the replica was down at that moment or had
+/// not received a rewrite of the document.
 #[test]
-fn an_expiry_is_told_once_on_each_replica_wherever_it_was_at_that_moment() {
+fn an_expiry_is_reported_once_on_each_replica_wherever_it_was_at_that_moment() {
     let mut options = quiet(3);
     options.ttl = 1.0;
     let mut world = World::new(7, options);
@@ -550,9 +551,9 @@ fn an_expiry_is_told_once_on_each_replica_wherever_it_was_at_that_moment() {
     world.run_until(Duration::from_secs(30));
     world.start(1);
     world.run_until(Duration::from_secs(31));
-    assert_eq!(world.history.expiries_told, 3 * 20);
+    assert_eq!(world.history.expiries_reported, 3 * 20);
     world.heal();
-    world.settle();
+    world.converge();
     world.check_end();
-    assert_eq!(world.history.expiries_told, 3 * 20);
+    assert_eq!(world.history.expiries_reported, 3 * 20);
 }

@@ -6,11 +6,11 @@
 //! possibly a commit that was not yet durable. A commit can also fail without a crash, before or
 //! after its pushes are sent.
 
+mod chaos;
 mod checks;
 mod commits;
 mod network;
 mod restores;
-mod turmoil;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, HashMap};
@@ -32,26 +32,26 @@ pub(crate) use self::commits::Commit;
 use self::network::{links, mesh_of};
 pub(crate) use self::network::{name, number};
 use self::restores::Restore;
-use crate::harm::Harm;
 use crate::history::History;
+use crate::mutation::Mutation;
 use crate::options::Options;
 
-/// How long replicas may take to come level, in all.
-const SETTLE_MAX: Duration = Duration::from_secs(300);
+/// The total time that replicas may take to converge.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Wall-clock time at which every run begins, in milliseconds since 1970.
 const BEGIN_MS: u64 = 1_700_000_000_000;
 
-/// Of the commits of a disk that does not sync, those that get to it before a crash.
+/// The fraction of commits that reach a disk that does not sync, before a crash.
 const SYNCED: f64 = 0.02;
 
-/// What is kept of what documents were.
+/// The retention of document history.
 const HISTORY: Keep = Keep {
     versions: 3,
     age: None,
 };
 
-/// Something that happens.
+/// A scheduled event.
 #[derive(Debug)]
 enum Event {
     /// A message arrives.
@@ -60,9 +60,9 @@ enum Event {
         to: usize,
         message: Message,
     },
-    /// The disk of a replica is free, and its inbox is taken in. Void if it crashed since.
+    /// A replica's disk is free, and it processes its inbox. Ignored if it has crashed since.
     Commit { replica: usize, life: u64 },
-    /// The deadline of a replica. Void if it crashed since.
+    /// A replica's deadline. Ignored if it has crashed since.
     Tick { replica: usize, life: u64 },
     /// A client writes.
     Write,
@@ -70,13 +70,13 @@ enum Event {
     Crash,
     /// A crashed replica starts again.
     Start { replica: usize },
-    /// A replica has connected to another. Void if either crashed since.
+    /// A replica has connected to another. Ignored if either has crashed since.
     LinkUp { from: usize, to: usize, link: u64 },
     /// Some replicas are cut off from the others.
     Partition,
     /// All can reach each other again.
     Heal,
-    /// One of the clocks that go wrong does, or is set right.
+    /// A faulty clock jumps, or is corrected.
     ClockStep,
 }
 
@@ -84,13 +84,13 @@ struct Node {
     disk: MemoryStorage,
     /// Counts its disks.
     disks: u8,
-    /// It knows of those of the same cluster only.
+    /// It knows only the replicas of the same cluster.
     cluster: u8,
-    /// A copy of the disk as it was once.
+    /// An old copy of the disk.
     backup: Option<MemoryStorage>,
-    /// Writes that were taken out of this disk, as far as they were looked at.
+    /// The number of this disk's quarantined writes that were already checked.
     exported: usize,
-    /// What a disk that does not sync has of it after a crash.
+    /// The contents that survive a crash if the disk does not sync.
     synced: MemoryStorage,
     /// `None` while it is down.
     replica: Option<Replica>,
@@ -101,9 +101,9 @@ struct Node {
     next_tick: Duration,
     /// Its wall clock's offset from the beginning of the run, in milliseconds.
     clock_offset: i64,
-    /// What is added to it while the clock is wrong.
+    /// The additional offset while the clock is wrong.
     clock_error: i64,
-    /// The most that its clock has shown, in milliseconds since 1970.
+    /// Its highest clock reading, in milliseconds since 1970.
     latest_ms: u64,
 }
 
@@ -116,7 +116,7 @@ pub(crate) struct World {
     pending: HashMap<u64, Event>,
     next_event: u64,
     nodes: Vec<Node>,
-    /// Whom each replica links to.
+    /// The neighbours of each replica.
     links: Vec<BTreeSet<usize>>,
     /// `connections[a][b]`: the number of the latest connection from a to b, and whether it is
     /// up.
@@ -125,16 +125,16 @@ pub(crate) struct World {
     cut: Vec<Vec<bool>>,
     /// `last_arrival[a][b]`: when the latest message from a arrives at b.
     last_arrival: Vec<Vec<Duration>>,
-    turmoil: bool,
+    chaos: bool,
     /// Every commit fails.
     pub(crate) disks_fail: bool,
-    /// What was taken out of the replicas or their disks.
-    harm: Option<Harm>,
+    /// The safeguard that is disabled in the replicas or their disks.
+    mutation: Option<Mutation>,
     next_request: u64,
-    /// The highest floor that any replica has had, in milliseconds since 1970.
-    floor_ms: u64,
+    /// The highest low watermark that any replica has had, in milliseconds since 1970.
+    watermark_ms: u64,
     pub(crate) history: History,
-    /// Only where it is asked for: it takes a fifth of the time of a run.
+    /// Enabled only on request, because it takes a fifth of a run's time.
     trace: Option<DefaultHasher>,
     /// Counters of replicas that have crashed.
     past: Counters,
@@ -147,7 +147,7 @@ pub(crate) struct World {
     pub(crate) disks_copied: u64,
     /// The bytes of a backup.
     file: Option<Vec<u8>>,
-    /// Restores that wait for the answer to a part.
+    /// Restores that wait for the reply to a batch.
     restores: HashMap<RequestId, Restore>,
     pub(crate) backups_restored: u64,
     /// Writes whose condition did not hold.
@@ -189,11 +189,11 @@ impl World {
             connections: vec![vec![(0, false); options.replicas]; options.replicas],
             cut,
             last_arrival,
-            turmoil: true,
+            chaos: true,
             disks_fail: false,
-            harm: None,
+            mutation: None,
             next_request: 0,
-            floor_ms: 0,
+            watermark_ms: 0,
             history: History::default(),
             trace: None,
             past: Counters::default(),
@@ -215,34 +215,34 @@ impl World {
         world
     }
 
-    /// The same, with something taken out that the invariants rest on.
-    pub(crate) fn harmed(seed: u64, options: Options, harm: Harm) -> Self {
+    /// A world in which a safeguard that the invariants depend on is disabled.
+    pub(crate) fn mutated(seed: u64, options: Options, mutation: Mutation) -> Self {
         let mut world = Self::new(seed, options);
-        world.harm = Some(harm);
+        world.mutation = Some(mutation);
         world.history.unseen = true;
         world
     }
 
-    /// Runs the options' turmoil, then calm, then checks the end.
+    /// Runs the chaos phase, heals all faults, and checks the final state.
     pub(crate) fn run_whole(&mut self) {
-        // A cluster first has to be one: replicas that have lived for longer than deletions
-        // are remembered, and never heard of each other, are of two.
-        self.turmoil = false;
+        // The cluster must form first. Replicas that run without contact for longer than the
+        // tombstone retention count as separate clusters.
+        self.chaos = false;
         self.run_until(Duration::from_secs(1) + self.options.link_delay);
-        self.turmoil = true;
+        self.chaos = true;
         self.at(self.now, Event::Write);
-        self.after_about(self.options.crash_pause, Event::Crash);
-        self.after_about(self.options.partition_pause, Event::Partition);
+        self.after_about(self.options.crash_interval, Event::Crash);
+        self.after_about(self.options.partition_interval, Event::Partition);
         self.at(self.now, Event::ClockStep);
-        self.run_until(self.now + self.options.turmoil);
-        self.calm();
-        self.settle();
+        self.run_until(self.now + self.options.chaos);
+        self.end_faults();
+        self.converge();
         self.check_end();
     }
 
     /// Ends all faults: every replica runs and reaches every other.
-    pub(crate) fn calm(&mut self) {
-        self.turmoil = false;
+    pub(crate) fn end_faults(&mut self) {
+        self.chaos = false;
         self.heal();
         if !self.options.clocks_stay_wrong {
             self.nodes.iter_mut().for_each(|node| node.clock_error = 0);
@@ -254,16 +254,15 @@ impl World {
         }
     }
 
-    /// Lets replicas talk until all have what any has, for as long as that may take.
-    pub(crate) fn settle(&mut self) {
-        let latest = self.now + SETTLE_MAX;
+    /// Runs until all replicas have the same writes, or the timeout expires.
+    pub(crate) fn converge(&mut self) {
+        let latest = self.now + CONVERGENCE_TIMEOUT;
         self.run_until(self.now + Duration::from_secs(10));
-        // On slow links and by small chunks it takes longer. Who is harmed may never come
-        // level.
-        while self.harm.is_none() && self.now < latest && !self.are_level() {
+        // Slow links and small chunks take longer. A mutated replica may never converge.
+        while self.mutation.is_none() && self.now < latest && !self.are_level() {
             self.run_until(self.now + Duration::from_secs(2));
         }
-        // The burial of an expired document is a write as any other.
+        // The deletion of an expired document is an ordinary write.
         let mut buried = None;
         while buried != Some(self.counters().buried) {
             buried = Some(self.counters().buried);
@@ -271,13 +270,13 @@ impl World {
         }
     }
 
-    /// What all replicas did, over all their lives.
+    /// The counters of all replicas, summed over all their runs.
     pub(crate) fn counters(&self) -> Counters {
-        let living = self.nodes.iter().flat_map(|node| &node.replica);
-        living.fold(self.past, |sum, replica| sum + replica.counters())
+        let live_replicas = self.nodes.iter().flat_map(|node| &node.replica);
+        live_replicas.fold(self.past, |sum, replica| sum + replica.counters())
     }
 
-    /// Runs it whole, and gives a fingerprint of everything that has happened.
+    /// Runs to the end, and returns a fingerprint of all events.
     pub(crate) fn trace(mut self) -> u64 {
         self.trace = Some(DefaultHasher::new());
         self.run_whole();
@@ -299,7 +298,7 @@ impl World {
         self.history.replace_disk(replica);
     }
 
-    /// A replica that is down loses its disk: with an empty one it is another.
+    /// Gives a stopped replica an empty disk, and therefore a new identity.
     pub(crate) fn lose_disk(&mut self, replica: usize) {
         self.replace_disk(replica, MemoryStorage::default());
         self.nodes[replica].disks += 1;
@@ -313,7 +312,7 @@ impl World {
         }
         node.inbox.clear();
         node.committing = false;
-        if self.harm == Some(Harm::NoSync) {
+        if self.mutation == Some(Mutation::NoSync) {
             node.disk = node.synced.fork();
         }
     }
@@ -353,7 +352,7 @@ impl World {
         node.replica = Some(opened.expect("memory does not fail"));
         node.life += 1;
         node.next_tick = Duration::MAX;
-        self.tell_of_peers(replica);
+        self.set_peers(replica);
         for peer in self.linked_from(replica) {
             self.connect(replica, peer);
         }
@@ -365,12 +364,12 @@ impl World {
         }
     }
 
-    /// An operator says on a replica that another is not waited for any more.
+    /// An operator fences `replica`, through the replica `on`.
     pub(crate) fn give_up(&mut self, on: usize, replica: usize) {
         self.input(on, Input::GiveUp(name(replica)));
     }
 
-    /// A client writes to a replica; the id of its request.
+    /// Submits a client's write to a replica, and returns the request id.
     pub(crate) fn write(
         &mut self,
         replica: usize,
@@ -382,7 +381,7 @@ impl World {
         self.ask(replica, operations.collect(), acks)
     }
 
-    /// The same with operations that may have conditions, and get a time to live now and then.
+    /// Submits operations that may have conditions. Some get a time to live.
     fn ask(
         &mut self,
         replica: usize,
@@ -411,7 +410,7 @@ impl World {
         id
     }
 
-    /// Sets a replica's clock off by so many milliseconds; 0 sets it right.
+    /// Sets a replica's clock error in milliseconds; 0 corrects the clock.
     pub(crate) fn set_clock(&mut self, replica: usize, error: i64) {
         self.nodes[replica].clock_error = error;
     }
@@ -426,7 +425,7 @@ impl World {
         running.expect("it runs")
     }
 
-    /// Lets events happen up to a moment.
+    /// Processes events until `end`.
     pub(crate) fn run_until(&mut self, end: Duration) {
         while let Some(Reverse((at, id))) = self.events.peek().copied() {
             if at > end {
@@ -435,13 +434,13 @@ impl World {
             self.events.pop();
             self.now = at;
             if let Some(event) = self.pending.remove(&id) {
-                self.happen(event);
+                self.handle_event(event);
             }
         }
         self.now = end;
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         if let Some(trace) = &mut self.trace {
             (self.now.as_micros(), format!("{event:?}")).hash(trace);
         }
@@ -459,15 +458,15 @@ impl World {
                 self.input(replica, Input::Tick);
             }
             Event::Commit { .. } | Event::Tick { .. } => {}
-            Event::Write if self.turmoil => {
+            Event::Write if self.chaos => {
                 self.client_writes();
-                self.after_about(self.options.write_pause, Event::Write);
+                self.after_about(self.options.write_interval, Event::Write);
             }
-            Event::Crash if self.turmoil => {
+            Event::Crash if self.chaos => {
                 self.some_replica_crashes();
-                self.after_about(self.options.crash_pause, Event::Crash);
+                self.after_about(self.options.crash_interval, Event::Crash);
             }
-            Event::Partition if self.turmoil => {
+            Event::Partition if self.chaos => {
                 let replica = self.random.random_range(0..self.nodes.len());
                 let node = &mut self.nodes[replica];
                 node.backup.get_or_insert_with(|| node.disk.fork());
@@ -484,14 +483,14 @@ impl World {
                         }
                     }
                 }
-                self.after_about(self.options.partition_pause / 2, Event::Heal);
+                self.after_about(self.options.partition_interval / 2, Event::Heal);
             }
-            Event::Heal if self.turmoil => {
+            Event::Heal if self.chaos => {
                 self.heal();
                 if self.random.random_bool(0.5) {
                     self.some_replica_is_restored();
                 }
-                self.after_about(self.options.partition_pause, Event::Partition);
+                self.after_about(self.options.partition_interval, Event::Partition);
             }
             Event::LinkUp { from, to, link } => self.is_connected(from, to, link),
             Event::Start { replica } => {
@@ -499,15 +498,15 @@ impl World {
                     self.start(replica);
                 }
             }
-            Event::ClockStep if self.turmoil => {
+            Event::ClockStep if self.chaos => {
                 self.some_clock_steps();
-                self.after_about(self.options.clock_step_pause, Event::ClockStep);
+                self.after_about(self.options.clock_step_interval, Event::ClockStep);
             }
             Event::Write | Event::Crash | Event::Partition | Event::Heal | Event::ClockStep => {}
         }
     }
 
-    /// Puts something into a replica's inbox; it is taken in when the disk is free.
+    /// Queues an input for a replica, which processes it when its disk is free.
     fn input(&mut self, replica: usize, input: Input) {
         let node = &mut self.nodes[replica];
         if node.replica.is_none() {
@@ -532,7 +531,7 @@ impl World {
             Output::Reply(id, Err(refused)) => match refused.reason() {
                 WriteRefused::NotFound(_) => {}
                 WriteRefused::ConditionFailed { .. } => self.conditions_failed += 1,
-                // To count on what a node that merges otherwise has put there, for example.
+                // For example, an increment of a value that a node with another merge rule wrote.
                 WriteRefused::Conflict(_) => {}
                 _ => panic!("{id:?} was refused: {refused}"),
             },
@@ -583,7 +582,7 @@ pub(crate) fn wall_ms(world: &World) -> u64 {
     BEGIN_MS + elapsed_ms
 }
 
-/// What was taken out of a disk.
+/// The quarantined writes of a disk.
 fn exported(disk: &MemoryStorage) -> Vec<Delta> {
     let all = read(disk, storage::exported).expect("memory does not fail");
     all.into_iter().map(|one| one.delta).collect()

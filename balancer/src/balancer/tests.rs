@@ -109,7 +109,7 @@ fn only_endpoints_that_accept_are_picked_while_there_is_one() {
 }
 
 #[test]
-fn a_request_works_its_way_down_from_the_best_to_the_dead() {
+fn retries_go_through_the_tiers_from_best_to_dead() {
     let balancer = balancer(&[
         UNREACHABLE,
         UNHEALTHY,
@@ -166,7 +166,7 @@ fn a_pick_is_in_flight_until_it_is_dropped_even_if_its_endpoint_left() {
 }
 
 #[test]
-fn an_endpoint_that_stays_keeps_what_was_learned_and_one_that_moved_does_not() {
+fn an_endpoint_keeps_its_state_unless_its_address_changes() {
     let balancer = balancer(&[ACCEPTING; 3]);
     let now = Instant::now();
     eject(&balancer, now, "n0");
@@ -184,13 +184,13 @@ fn an_endpoint_that_stays_keeps_what_was_learned_and_one_that_moved_does_not() {
 }
 
 #[test]
-fn a_strategy_can_be_changed_while_requests_are_under_way() {
+fn a_strategy_can_be_changed_while_requests_are_in_flight() {
     let balancer = balancer(&[ACCEPTING, ACCEPTING]);
     let now = Instant::now();
-    let under_way = balancer.next_attempt(ask(now)).unwrap();
+    let in_flight = balancer.next_attempt(ask(now)).unwrap();
     balancer.set_strategy(crate::Strategy::LeastConnections);
     assert_eq!(balancer.strategy(), crate::Strategy::LeastConnections);
-    let idle = if under_way.id().as_str() == "n0" {
+    let idle = if in_flight.id().as_str() == "n0" {
         "n1"
     } else {
         "n0"

@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn extensions_are_left_out_and_trailers_that_would_do_harm() {
+    fn extensions_and_unsafe_trailers_are_dropped() {
         let sent = "3;a=b\r\nabc\r\n2\r\nde\r\n0;z\r\nX: y\r\nHost: evil\r\n\r\nGET";
         for piece in 1..=sent.len() {
             let (kept, end) = take(Framing::Chunked, Keep::Chunks, sent.as_bytes(), piece).unwrap();
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn extensions_and_trailers_have_an_end() {
+    fn extensions_and_trailers_are_bounded() {
         let extension = format!("1;{}\r\n", "x".repeat(EXTENSION_BYTES_MAX + 1));
         let verdict = take(Framing::Chunked, Keep::Chunks, extension.as_bytes(), 100);
         assert_eq!(verdict, Err(BodyRefusal::ChunkExtension));
@@ -412,7 +412,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn where_the_bytes_are_cut_does_not_matter(
+        fn the_split_of_the_input_does_not_matter(
             bytes in prop::collection::vec(
                 prop_oneof![Just(b'0'), Just(b'2'), Just(b'\r'), Just(b'\n'), Just(b';'), any::<u8>()],
                 0..60,

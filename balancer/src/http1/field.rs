@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn every_known_name_stands_at_its_own_length() {
+    fn every_known_name_is_listed_under_its_length() {
         let names = [
             ("te", Field::Te),
             ("via", Field::Via),

@@ -167,7 +167,7 @@ impl<'r, 'b> Fields<'r, 'b> {
     }
 
     /// Whether `Connection` contains this option, ignoring case.
-    pub(crate) fn connection_says(&self, option: &str) -> bool {
+    pub(crate) fn has_connection_option(&self, option: &str) -> bool {
         self.elements(Field::Connection)
             .any(|element| element.eq_ignore_ascii_case(option.as_bytes()))
     }

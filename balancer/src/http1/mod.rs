@@ -23,7 +23,7 @@ pub(crate) use body::{Body, BodyRefusal, Keep};
 pub(crate) use field::Field;
 pub(crate) use fields::{Fields, HeaderSlots};
 pub(crate) use request::{HeadRefusal, Request, encode_target, is_host, percent_encode};
-pub(crate) use response::{Response, Unfit};
+pub(crate) use response::{InvalidResponse, Response};
 
 /// Maximum size of a head in bytes, including the start line.
 pub(crate) const HEAD_BYTES_MAX: usize = 64 * 1024;

@@ -82,14 +82,14 @@ impl<'r, 'b> Request<'r, 'b> {
     /// Parses the head at the front of `bytes` and returns it with its length. `None` if it is incomplete.
     pub(crate) fn parse(
         bytes: &'b [u8],
-        room: &'r mut HeaderSlots<'b>,
+        slots: &'r mut HeaderSlots<'b>,
     ) -> Result<Option<(Self, usize)>, HeadRefusal> {
         match bytes {
             [] => return Ok(None),
             [first, ..] if first.is_ascii_alphabetic() => {}
             _ => return Err(HeadRefusal::Malformed),
         }
-        let (lines, known) = room.parts();
+        let (lines, known) = slots.parts();
         let mut request = httparse::Request::new(&mut []);
         let parsed = request.parse_with_uninit_headers(bytes, lines);
         // The target's length is known before the head is complete.
@@ -323,19 +323,19 @@ mod tests {
 
     use super::*;
 
-    fn judge(bytes: &[u8]) -> Result<Option<Framing>, HeadRefusal> {
-        let mut room = HeaderSlots::new();
-        let parsed = Request::parse(bytes, &mut room)?;
+    fn parse_framing(bytes: &[u8]) -> Result<Option<Framing>, HeadRefusal> {
+        let mut slots = HeaderSlots::new();
+        let parsed = Request::parse(bytes, &mut slots)?;
         Ok(parsed.map(|(request, _)| request.framing))
     }
 
-    fn judge_lines(lines: &[&str]) -> Result<Framing, HeadRefusal> {
+    fn parse_lines(lines: &[&str]) -> Result<Framing, HeadRefusal> {
         let head = format!("{}\r\n\r\n", lines.join("\r\n"));
-        judge(head.as_bytes()).map(|framing| framing.expect("a whole head"))
+        parse_framing(head.as_bytes()).map(|framing| framing.expect("a whole head"))
     }
 
     #[test]
-    fn sound_requests_are_framed_by_their_headers() {
+    fn valid_requests_are_framed_by_their_headers() {
         use Framing::{Chunked, Length};
         let cases: &[(&[&str], Framing)] = &[
             (&["GET / HTTP/1.1", "Host: a"], Length(0)),
@@ -363,7 +363,7 @@ mod tests {
             ),
         ];
         for (lines, framing) in cases {
-            assert_eq!(judge_lines(lines), Ok(*framing), "{lines:?}");
+            assert_eq!(parse_lines(lines), Ok(*framing), "{lines:?}");
         }
     }
 
@@ -515,7 +515,7 @@ mod tests {
             ),
         ];
         for (lines, refusal) in cases {
-            assert_eq!(judge_lines(lines), Err(*refusal), "{lines:?}");
+            assert_eq!(parse_lines(lines), Err(*refusal), "{lines:?}");
         }
     }
 
@@ -527,18 +527,21 @@ mod tests {
                 .collect::<String>();
             format!("GET / HTTP/1.1\r\nHost: a\r\n{fillers}\r\n")
         };
-        assert_eq!(judge(head(100).as_bytes()), Ok(Some(Framing::Length(0))));
         assert_eq!(
-            judge(head(101).as_bytes()),
+            parse_framing(head(100).as_bytes()),
+            Ok(Some(Framing::Length(0)))
+        );
+        assert_eq!(
+            parse_framing(head(101).as_bytes()),
             Err(HeadRefusal::TooManyHeaders)
         );
     }
 
     #[test]
-    fn a_target_that_is_too_long_is_told_from_a_head_that_is_too_large() {
+    fn a_long_target_is_distinguished_from_a_large_head() {
         let to = |length: usize| {
             let target = "/".repeat(length);
-            judge(format!("GET {target} HTTP/1.1\r\nHost: a\r\n\r\n").as_bytes())
+            parse_framing(format!("GET {target} HTTP/1.1\r\nHost: a\r\n\r\n").as_bytes())
         };
         assert_eq!(to(TARGET_BYTES_MAX), Ok(Some(Framing::Length(0))));
         assert_eq!(to(TARGET_BYTES_MAX + 1), Err(HeadRefusal::TargetTooLong));
@@ -548,14 +551,14 @@ mod tests {
             ("GET / HTTP/1.1\r\nX: ", HeadRefusal::TooLarge),
         ] {
             let endless = format!("{begin}{}", "a".repeat(HEAD_BYTES_MAX));
-            assert_eq!(judge(endless.as_bytes()), Err(refusal), "{begin}");
+            assert_eq!(parse_framing(endless.as_bytes()), Err(refusal), "{begin}");
         }
     }
 
     proptest! {
         #[test]
         fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-            let _ = judge(&bytes);
+            let _ = parse_framing(&bytes);
         }
 
         #[test]
@@ -567,7 +570,7 @@ mod tests {
             let head = format!(
                 "POST {target} HTTP/1.1\r\nHost: {host}\r\nTransfer-Encoding: {coding}\r\n\r\n"
             );
-            let _ = judge(head.as_bytes());
+            let _ = parse_framing(head.as_bytes());
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Parses and validates a response head and determines the body framing.
 //!
 //! Given the bytes and whether the request was a HEAD, the parser returns a [`Response`] or an
-//! error ([`Unfit`]). It follows RFC 9112, 6.3. It is more lenient than the request parser about
+//! error ([`InvalidResponse`]). It follows RFC 9112, 6.3. It is more lenient than the request parser about
 //! parts that are re-serialized anyway, and equally strict about length.
 
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub(crate) struct Response<'r, 'b> {
 
 /// Why a response cannot be forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Unfit {
+pub(crate) enum InvalidResponse {
     #[error("it is not HTTP/1")]
     Malformed,
     #[error("its head is larger than 64 KiB or has more than 1000 header lines")]
@@ -44,10 +44,10 @@ impl<'r, 'b> Response<'r, 'b> {
     /// Parses the head at the front of `bytes` and returns it with its length. `None` if it is incomplete.
     pub(crate) fn parse(
         bytes: &'b [u8],
-        room: &'r mut HeaderSlots<'b, RESPONSE_HEADERS_MAX>,
+        slots: &'r mut HeaderSlots<'b, RESPONSE_HEADERS_MAX>,
         to_head_request: bool,
-    ) -> Result<Option<(Self, usize)>, Unfit> {
-        let (lines, known) = room.parts();
+    ) -> Result<Option<(Self, usize)>, InvalidResponse> {
+        let (lines, known) = slots.parts();
         let mut response = httparse::Response::new(&mut []);
         let parsed = httparse::ParserConfig::default().parse_response_with_uninit_headers(
             &mut response,
@@ -57,23 +57,23 @@ impl<'r, 'b> Response<'r, 'b> {
         let end = match parsed {
             Ok(httparse::Status::Complete(end)) if end <= HEAD_BYTES_MAX => end,
             Ok(httparse::Status::Partial) if bytes.len() <= HEAD_BYTES_MAX => return Ok(None),
-            Ok(_) | Err(httparse::Error::TooManyHeaders) => return Err(Unfit::TooLarge),
-            Err(_) => return Err(Unfit::Malformed),
+            Ok(_) | Err(httparse::Error::TooManyHeaders) => return Err(InvalidResponse::TooLarge),
+            Err(_) => return Err(InvalidResponse::Malformed),
         };
         let Some(status @ 100..) = response.code else {
-            return Err(Unfit::Malformed);
+            return Err(InvalidResponse::Malformed);
         };
         let is_http10 = response.version == Some(0);
         let fields = Fields::new(&bytes[..end], response.headers, known);
-        let said = fields.only(Field::ContentLength);
-        let length = match said {
-            Some(said) => Some(super::decimal(said).ok_or(Unfit::ContentLength)?),
+        let declared = fields.only(Field::ContentLength);
+        let length = match declared {
+            Some(declared) => Some(super::decimal(declared).ok_or(InvalidResponse::ContentLength)?),
             None => content_length(&fields)?,
         };
         let framing = if fields.has(Field::TransferEncoding) {
             let coding = fields.only(Field::TransferEncoding);
             if is_http10 || !coding.is_some_and(|coding| coding.eq_ignore_ascii_case(b"chunked")) {
-                return Err(Unfit::TransferEncoding);
+                return Err(InvalidResponse::TransferEncoding);
             }
             Framing::Chunked
         } else {
@@ -92,7 +92,7 @@ impl<'r, 'b> Response<'r, 'b> {
             // `Transfer-Encoding` overrides `Content-Length` (RFC 9112, 6.3).
             length: length.filter(|_| !fields.has(Field::TransferEncoding)),
             // Some parsers read a leading zero as octal.
-            is_length_plain: said.is_some_and(|said| !said.starts_with(b"0")),
+            is_length_plain: declared.is_some_and(|declared| !declared.starts_with(b"0")),
             fields,
         };
         Ok(Some((response, end)))
@@ -104,22 +104,22 @@ impl<'r, 'b> Response<'r, 'b> {
             return false;
         }
         if self.is_http10 {
-            self.fields.connection_says("keep-alive")
+            self.fields.has_connection_option("keep-alive")
         } else {
-            !self.fields.connection_says("close")
+            !self.fields.has_connection_option("close")
         }
     }
 
     /// The server's idle timeout, if announced as in `Keep-Alive: timeout=5` (RFC 2068, 19.7.1.1).
     pub(crate) fn idle_max(&self) -> Option<Duration> {
-        let mut said = self.fields.elements(Field::KeepAlive);
-        let seconds = said.find_map(|one| one.strip_prefix(b"timeout="))?;
+        let mut declared = self.fields.elements(Field::KeepAlive);
+        let seconds = declared.find_map(|one| one.strip_prefix(b"timeout="))?;
         super::decimal(seconds).map(Duration::from_secs)
     }
 }
 
 /// Parses `Content-Length`, which may be repeated if all values are equal (RFC 9112, 6.3).
-fn content_length(fields: &Fields<'_, '_>) -> Result<Option<u64>, Unfit> {
+fn content_length(fields: &Fields<'_, '_>) -> Result<Option<u64>, InvalidResponse> {
     let mut lengths = fields.values(Field::ContentLength).map(super::decimal);
     let Some(first) = lengths.next() else {
         return Ok(None);
@@ -127,7 +127,7 @@ fn content_length(fields: &Fields<'_, '_>) -> Result<Option<u64>, Unfit> {
     if first.is_some() && lengths.all(|length| length == first) {
         Ok(first)
     } else {
-        Err(Unfit::ContentLength)
+        Err(InvalidResponse::ContentLength)
     }
 }
 
@@ -137,9 +137,12 @@ mod tests {
 
     use super::*;
 
-    fn read(head: &str, to_head_request: bool) -> Result<Option<(u16, Framing, bool)>, Unfit> {
-        let mut room = HeaderSlots::new();
-        let parsed = Response::parse(head.as_bytes(), &mut room, to_head_request)?;
+    fn read(
+        head: &str,
+        to_head_request: bool,
+    ) -> Result<Option<(u16, Framing, bool)>, InvalidResponse> {
+        let mut slots = HeaderSlots::new();
+        let parsed = Response::parse(head.as_bytes(), &mut slots, to_head_request)?;
         Ok(parsed.map(|(response, end)| {
             assert_eq!(end, head.len());
             (response.status, response.framing, response.keeps_alive())
@@ -202,35 +205,38 @@ mod tests {
     }
 
     #[test]
-    fn what_may_not_be_passed_on_is_told_apart() {
+    fn invalid_responses_are_classified() {
         let many = format!("HTTP/1.1 200 OK\r\n{}\r\n", "a: b\r\n".repeat(1001));
         let large = format!("HTTP/1.1 200 OK\r\na: {}", "b".repeat(HEAD_BYTES_MAX));
         let cases = [
-            ("SSH-2.0-OpenSSH_9.2\r\n\r\n", Unfit::Malformed),
-            ("HTTP/1.1 099 Low\r\n\r\n", Unfit::Malformed),
-            ("HTTP/1.1 200 OK\r\na b: c\r\n\r\n", Unfit::Malformed),
+            ("SSH-2.0-OpenSSH_9.2\r\n\r\n", InvalidResponse::Malformed),
+            ("HTTP/1.1 099 Low\r\n\r\n", InvalidResponse::Malformed),
+            (
+                "HTTP/1.1 200 OK\r\na b: c\r\n\r\n",
+                InvalidResponse::Malformed,
+            ),
             (
                 "HTTP/1.1 200 OK\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n",
-                Unfit::ContentLength,
+                InvalidResponse::ContentLength,
             ),
             (
                 "HTTP/1.1 200 OK\r\nContent-Length: +1\r\n\r\n",
-                Unfit::ContentLength,
+                InvalidResponse::ContentLength,
             ),
             (
                 "HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip\r\n\r\n",
-                Unfit::TransferEncoding,
+                InvalidResponse::TransferEncoding,
             ),
             (
                 "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n\r\n",
-                Unfit::TransferEncoding,
+                InvalidResponse::TransferEncoding,
             ),
             (
                 "HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n",
-                Unfit::TransferEncoding,
+                InvalidResponse::TransferEncoding,
             ),
-            (&many, Unfit::TooLarge),
-            (&large, Unfit::TooLarge),
+            (&many, InvalidResponse::TooLarge),
+            (&large, InvalidResponse::TooLarge),
         ];
         for (head, unfit) in cases {
             assert_eq!(
@@ -254,8 +260,8 @@ mod tests {
         #[test]
         fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             let bytes = [b"HTTP/1.1 200 OK\r\n", &bytes[..]].concat();
-            let mut room = HeaderSlots::new();
-            let _ = Response::parse(&bytes, &mut room, false);
+            let mut slots = HeaderSlots::new();
+            let _ = Response::parse(&bytes, &mut slots, false);
         }
     }
 }

@@ -10,8 +10,8 @@ use super::field::Field;
 /// Returns the trailer lines to forward, in canonical form.
 pub(super) fn passed_on(lines: &[u8]) -> Vec<u8> {
     let section = [lines, b"\r\n"].concat();
-    let mut room = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    let fields = match httparse::parse_headers(&section, &mut room) {
+    let mut slots = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let fields = match httparse::parse_headers(&section, &mut slots) {
         Ok(httparse::Status::Complete((_, fields))) => fields,
         _ => &[],
     };
@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_head_may_not_say_a_trailer_may_not_say_either() {
+    fn fields_forbidden_in_a_head_are_forbidden_in_trailers() {
         let cases = [
             (
                 "X-Sum:  7 \r\nServer-Timing: db;dur=53\r\n",

@@ -17,13 +17,13 @@ use crate::target::Stream;
 pub(super) const METHOD: &str = "/grpc.health.v1.Health/Check";
 
 /// An empty, uncompressed message, which requests the overall health of the server.
-const QUESTION: &[u8] = &[0; 5];
+const REQUEST: &[u8] = &[0; 5];
 
 /// A message of two bytes: its first field, the status, is `SERVING`.
 const SERVING: &[u8] = &[0, 0, 0, 0, 2, 8, 1];
 
 /// Larger than any valid response.
-const ANSWER_BYTES_MAX: usize = 4096;
+const RESPONSE_BYTES_MAX: usize = 4096;
 
 /// Why the check failed.
 #[derive(Debug, thiserror::Error)]
@@ -47,13 +47,13 @@ pub(super) async fn check(stream: Box<dyn Stream>, scheme: Scheme) -> Result<(),
         .header(CONTENT_TYPE, "application/grpc")
         .header(TE, "trailers")
         .header(USER_AGENT, "basic-agent-probe")
-        .body(Full::new(Bytes::from_static(QUESTION)));
+        .body(Full::new(Bytes::from_static(REQUEST)));
     let Ok(request) = request else {
         return Err(CallError::Answer);
     };
-    let answered = async {
+    let responded = async {
         let (head, body) = sender.send_request(request).await?.into_parts();
-        let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
         let body = body.map_err(|_| CallError::Answer)?;
         // A trailers-only response has the status in its headers.
         let status = |fields: &HeaderMap| fields.get("grpc-status").cloned();
@@ -71,7 +71,7 @@ pub(super) async fn check(stream: Box<dyn Stream>, scheme: Scheme) -> Result<(),
         }
     };
     tokio::select! {
-        answered = answered => answered,
+        responded = responded => responded,
         ended = super::drive(connection) => match ended {},
     }
 }

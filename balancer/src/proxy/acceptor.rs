@@ -19,15 +19,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 
-use super::client_connections::{ClientConnections, Place};
+use super::client_connections::{ClientConnections, ClientSlot};
 use crate::metrics::ProxyMetrics;
 
 /// How long to wait after accepting failed, so that a lack of file descriptors does not spin.
-const FAILURE_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Connections count as short-lived if more than this many times the open count arrived between two
 /// samples. A burst of long-lived connections, some of which are handed over, must stay below it.
-const BRIEF: usize = 4;
+const SHORT_LIVED_RATIO: usize = 4;
 
 /// An accepted client connection.
 #[derive(Debug)]
@@ -42,18 +42,18 @@ pub(super) struct Accepted<S = TcpStream> {
 #[derive(Debug)]
 pub(super) struct Permit {
     _among_all: OwnedSemaphorePermit,
-    _of_client: Place,
+    _of_client: ClientSlot,
 }
 
 /// A connection that has passed the per-client limit.
-type Connected = (TcpStream, SocketAddr, Place);
+type Connected = (TcpStream, SocketAddr, ClientSlot);
 
 /// A connection in transit to another worker, not registered with any runtime.
 pub(super) type HandedOver = Accepted<net::TcpStream>;
 
 /// A handle to another worker.
 #[derive(Clone, Debug)]
-pub(super) struct Colleague {
+pub(super) struct PeerWorker {
     pub(super) sender: mpsc::Sender<HandedOver>,
     /// Its open connections, including those being handed over to it.
     pub(super) load: Arc<AtomicUsize>,
@@ -67,11 +67,11 @@ pub(super) struct Acceptor {
     client_connections: Arc<ClientConnections>,
     metrics: Arc<ProxyMetrics>,
     own_load: Arc<AtomicUsize>,
-    others: Vec<Colleague>,
+    others: Vec<PeerWorker>,
     /// Connections accepted since the last sample.
     recent: usize,
     /// Most connections close before the next sample, so any imbalance is temporary.
-    are_brief: bool,
+    are_short_lived: bool,
     /// An accepted connection that is waiting for a permit.
     waiting: Option<Connected>,
     /// When to resume accepting after a failure.
@@ -103,7 +103,7 @@ impl Acceptor {
         (permits, client_connections): (Arc<Semaphore>, Arc<ClientConnections>),
         metrics: Arc<ProxyMetrics>,
         own_load: Arc<AtomicUsize>,
-        others: Vec<Colleague>,
+        others: Vec<PeerWorker>,
     ) -> io::Result<Self> {
         Ok(Self {
             listener: TcpListener::from_std(listener)?,
@@ -113,7 +113,7 @@ impl Acceptor {
             own_load,
             others,
             recent: 0,
-            are_brief: false,
+            are_short_lived: false,
             waiting: None,
             resume: None,
         })
@@ -121,10 +121,10 @@ impl Acceptor {
 
     /// Periodically estimates connection lifetime. By Little's law, the number of open connections
     /// equals the number that arrive in one mean lifetime.
-    pub(super) fn look(&mut self) {
+    pub(super) fn sample_lifetimes(&mut self) {
         let recent = std::mem::take(&mut self.recent);
         let open = self.own_load.load(Ordering::Relaxed);
-        self.are_brief = recent > BRIEF * open.max(1);
+        self.are_short_lived = recent > SHORT_LIVED_RATIO * open.max(1);
     }
 
     /// Returns the next connection for this worker. Cancel safe.
@@ -136,11 +136,11 @@ impl Acceptor {
             }
             if self.waiting.is_none() {
                 match self.listener.accept().await {
-                    Ok((stream, peer)) => self.waiting = self.let_in(stream, peer),
+                    Ok((stream, peer)) => self.waiting = self.limit_client(stream, peer),
                     Err(error) => {
                         self.metrics.accept_failures.add_one();
                         tracing::debug!(%error, "connection not accepted");
-                        self.resume = Some(Instant::now() + FAILURE_PAUSE);
+                        self.resume = Some(Instant::now() + ACCEPT_BACKOFF);
                         continue;
                     }
                 }
@@ -178,7 +178,7 @@ impl Acceptor {
                 .set_nonblocking(true)
                 .and_then(|()| TcpStream::from_std(socket.into()));
             if let (Ok(stream), Some(peer)) = (stream, peer.as_socket())
-                && let Some(connected) = self.let_in(stream, peer)
+                && let Some(connected) = self.limit_client(stream, peer)
             {
                 last.push(self.admit(connected, permit));
             }
@@ -187,7 +187,7 @@ impl Acceptor {
     }
 
     /// Applies the per-client limit, closing the connection if it is exceeded.
-    fn let_in(&self, stream: TcpStream, peer: SocketAddr) -> Option<Connected> {
+    fn limit_client(&self, stream: TcpStream, peer: SocketAddr) -> Option<Connected> {
         let place = self.client_connections.enter(peer.ip());
         if place.is_none() {
             self.metrics.clients_over_limit.add_one();
@@ -220,7 +220,7 @@ impl Acceptor {
 
     /// Hands the connection to a clearly less loaded worker, if there is one.
     fn keep_or_hand_over(&self, accepted: Accepted) -> Option<Accepted> {
-        if self.are_brief {
+        if self.are_short_lived {
             return Some(accepted);
         }
         let loads = self.others.iter();
@@ -266,7 +266,7 @@ mod tests {
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap();
         let (sender, inbox) = mpsc::channel(100);
-        let idle = Colleague {
+        let idle = PeerWorker {
             sender,
             load: Arc::default(),
         };
@@ -302,23 +302,23 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connections_that_stay_are_shared_and_brief_ones_are_not() {
+    async fn long_lived_connections_are_rebalanced_and_short_lived_ones_are_not() {
         let (mut acceptor, address, mut inbox) = pair();
         let kept = kept_of_20(&mut acceptor, address, &mut inbox).await;
         assert!((10..=12).contains(&kept), "{kept} of 20 were kept");
 
         // All of those connections are still open.
-        acceptor.look();
+        acceptor.sample_lifetimes();
         let kept = kept_of_20(&mut acceptor, address, &mut inbox).await;
         assert!((10..=12).contains(&kept), "{kept} of 20 were kept");
 
         // All but a few have closed since.
         acceptor.own_load.store(3, Ordering::Relaxed);
-        acceptor.look();
+        acceptor.sample_lifetimes();
         assert_eq!(kept_of_20(&mut acceptor, address, &mut inbox).await, 20);
 
         // Now connections are long-lived again.
-        acceptor.look();
+        acceptor.sample_lifetimes();
         assert!(kept_of_20(&mut acceptor, address, &mut inbox).await < 20);
     }
 }

@@ -118,7 +118,7 @@ pub(super) struct Entry {
 
 /// Per-request logging and tracing state. A connection reuses one instance.
 #[derive(Default)]
-pub(super) struct Notes {
+pub(super) struct LogContext {
     pub(super) id: RequestId,
     pub(super) entry: Entry,
     /// Present if the request is sampled for tracing.
@@ -215,7 +215,7 @@ impl Journal {
     }
 
     /// Writes the line of a request that has ended. `dice` is random, for sampling.
-    pub(super) fn end(&mut self, notes: &Notes, end: &End<'_>, dice: f64) {
+    pub(super) fn end(&mut self, notes: &LogContext, end: &End<'_>, dice: f64) {
         let (entry, account) = (&notes.entry, end.account);
         let (status, bytes) = (account.status.get(), account.bytes.get());
         let has_failed = end.is_cut || status >= 500 || status == 0;
@@ -251,13 +251,13 @@ impl Journal {
     /// sampling and omit unknown fields.
     pub(super) fn refuse(&mut self, client: &str, seen: &[u8], status: u16, bytes: usize) {
         let now = SystemTime::now();
-        let asked = asked(seen);
+        let line_parts = asked(seen);
         let line = &mut self.block.bytes;
         match self.log.config.format {
             AccessLogFormat::Combined => {
                 let time = common_time(now);
                 line.extend_from_slice(format!("{client} - - [{time}] \"").as_bytes());
-                if let Some((method, target)) = &asked {
+                if let Some((method, target)) = &line_parts {
                     push_escaped(line, method);
                     line.push(b' ');
                     push_escaped(line, target.as_bytes());
@@ -271,7 +271,7 @@ impl Journal {
                 let time = humantime::format_rfc3339_millis(now);
                 line.extend_from_slice(format!("{{\"time\":\"{time}\"").as_bytes());
                 push_member(line, "client", client.as_bytes());
-                if let Some((method, target)) = &asked {
+                if let Some((method, target)) = &line_parts {
                     push_member(line, "method", method);
                     push_member(line, "target", target.as_bytes());
                 }

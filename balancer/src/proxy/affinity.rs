@@ -42,7 +42,7 @@ impl fmt::Debug for AffinityKeys {
 
 /// The endpoint that a client's cookie selects.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Stay {
+pub(super) struct StickyEndpoint {
     pub(super) endpoint: EndpointId,
     /// The cookie was signed with an old key, which may be retired soon.
     pub(super) is_old: bool,
@@ -60,15 +60,17 @@ impl Affinity {
     }
 
     /// Reads the sticky endpoint from a request's cookie.
-    pub(super) fn read(&self, fields: &Fields<'_, '_>) -> Option<Stay> {
-        let told = str::from_utf8(fields.cookie(NAME)?).ok()?;
-        let (id, _) = told.rsplit_once('.')?;
+    pub(super) fn read(&self, fields: &Fields<'_, '_>) -> Option<StickyEndpoint> {
+        let cookie_value = str::from_utf8(fields.cookie(NAME)?).ok()?;
+        let (id, _) = cookie_value.rsplit_once('.')?;
         let keys = self.keys.0.load();
-        let is_made_by = |key| value(key, id).is_some_and(|value| value == told);
-        keys.iter().position(is_made_by).map(|place| Stay {
-            endpoint: EndpointId::new(id),
-            is_old: place > 0,
-        })
+        let is_made_by = |key| value(key, id).is_some_and(|value| value == cookie_value);
+        keys.iter()
+            .position(is_made_by)
+            .map(|place| StickyEndpoint {
+                endpoint: EndpointId::new(id),
+                is_old: place > 0,
+            })
     }
 
     /// Writes the `Set-Cookie` line for this endpoint, unless its name is not valid in a cookie.
@@ -107,19 +109,21 @@ mod tests {
         pair.unwrap().to_owned()
     }
 
-    fn read(affinity: &Affinity, cookies: &str) -> Option<Stay> {
+    fn read(affinity: &Affinity, cookies: &str) -> Option<StickyEndpoint> {
         let head = format!("GET / HTTP/1.1\r\nHost: a\r\n{cookies}\r\n");
-        let mut room = HeaderSlots::new();
-        let (request, _) = Request::parse(head.as_bytes(), &mut room).unwrap().unwrap();
+        let mut slots = HeaderSlots::new();
+        let (request, _) = Request::parse(head.as_bytes(), &mut slots)
+            .unwrap()
+            .unwrap();
         affinity.read(&request.fields)
     }
 
     #[test]
-    fn a_cookie_leads_back_to_its_endpoint_and_nobody_else_can_make_one() {
+    fn a_cookie_selects_its_endpoint_and_cannot_be_forged() {
         let (ours, theirs) = (of(&[[1; 32]]), of(&[[2; 32]]));
         let own = cookie(&ours, "n.1");
         let stays = read(&ours, &format!("Cookie: a=b; {own}\r\n"));
-        let expected = Stay {
+        let expected = StickyEndpoint {
             endpoint: EndpointId::new("n.1"),
             is_old: false,
         };

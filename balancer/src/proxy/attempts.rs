@@ -15,53 +15,53 @@ use super::request_options::RequestOptions;
 use super::timeouts::{Interrupt, Lane, Timers};
 use super::worker::Worker;
 use super::writes::Write;
-use crate::balancer::{Ask, Outcome, Picked, Prospect};
+use crate::balancer::{Ask, EndpointWatch, Outcome, Picked};
 use crate::endpoint::EndpointId;
 use crate::metrics::ProxyMetrics;
 use crate::queue::{Needs, Queue};
 use crate::retry::{self, Attempts, Decision, Failed};
 
-/// Over which connection an attempt may go.
+/// Which connection an attempt may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Via {
     PooledOrNew,
     New,
 }
 
-/// One attempt, as it is to be made.
+/// The parameters of one attempt.
 #[derive(Clone, Copy)]
 pub(super) struct Attempt<'a> {
     pub(super) picked: &'a Picked,
     /// When the endpoint was picked.
-    pub(super) began: Instant,
+    pub(super) started: Instant,
     pub(super) via: Via,
-    /// Whether the request may leave the endpoint for another while it waits for its answer.
-    pub(super) may_leave: bool,
-    /// How long the endpoint may take for the head of its answer.
+    /// Whether the request may abandon the endpoint for another while it waits for the response.
+    pub(super) may_abandon: bool,
+    /// The timeout for the response head.
     pub(super) limit: Duration,
-    /// How long the client waits, if it has said so.
+    /// The client's remaining time, if it set a timeout.
     pub(super) time_left: Option<Duration>,
     /// Set if the response must be held until it is replicated.
     pub(super) write: Option<&'a Write<'a>>,
 }
 
-/// Why an attempt brought no response.
+/// Why an attempt got no response.
 pub(super) enum AttemptError {
-    /// The endpoint failed, and said this.
+    /// The endpoint failed, with this error message.
     Endpoint(Failed, String),
-    /// There is nothing to try again.
+    /// A failure that no retry can fix.
     Client(Failure),
 }
 
-/// Whoever asks endpoints for the answer to one request.
-pub(super) trait Asker {
-    /// What an attempt that got through brings.
+/// Sends one request to endpoints, one attempt at a time.
+pub(super) trait Requester {
+    /// The result of a successful attempt.
     type Response;
 
-    /// Asks one endpoint.
+    /// Sends the request to one endpoint.
     async fn attempt(&mut self, attempt: Attempt<'_>) -> Result<Self::Response, AttemptError>;
 
-    /// The client between two attempts, where it can be seen to leave.
+    /// The client, if its disconnect can be detected between two attempts.
     fn client(&mut self) -> Option<&mut impl Recipient>;
 }
 
@@ -79,7 +79,7 @@ struct Search<'a> {
     options: &'a RequestOptions,
     request: retry::Request,
     tried: &'a [EndpointId],
-    /// The only endpoint that will do, for a pinned write.
+    /// The only eligible endpoint, for a pinned write.
     writer: Option<&'a EndpointId>,
 }
 
@@ -95,30 +95,30 @@ impl Search<'_> {
             key: Some(options.key),
             random: worker.draw(),
             stay,
-            is_repeatable: self.request.idempotent && self.request.body_kept,
+            is_repeatable: self.request.idempotent && self.request.body_buffered,
             spread: options.spread.as_deref(),
         })
     }
 
-    /// Whether there may be one, be it when it has room.
-    fn has_hope(&self) -> bool {
+    /// Whether any endpoint is eligible, even if it is at capacity now.
+    fn has_candidates(&self) -> bool {
         match self.writer {
             Some(writer) => self.worker.balancer.knows(writer),
             None => self.worker.balancer.has_others(self.tried),
         }
     }
 
-    /// Picks one at `now`, if one has room.
+    /// Picks an endpoint at `now`, if one has capacity.
     fn find(&self, now: Instant) -> Option<Next> {
-        // Nobody passes those who wait already, but for who has waited once.
+        // Only a request that has already waited once may bypass the queue.
         let queue = self.worker.balancer.queue();
         let may_pass = !self.tried.is_empty() || queue.is_none_or(Queue::is_empty);
         let picked = may_pass.then(|| self.pick(now, self.options.stay.as_ref()))??;
         Some(Next { picked, at: now })
     }
 
-    /// Waits for one while all are full; for no longer than `client` does, and than the time that it has `left`
-    /// if it has said so.
+    /// Queues for an endpoint while all are at capacity. The wait also ends when `client`
+    /// disconnects, or when the time `left` of its own timeout has passed.
     async fn wait(
         &self,
         now: Instant,
@@ -126,7 +126,7 @@ impl Search<'_> {
         mut client: Option<&mut impl Recipient>,
     ) -> Result<Next, Failure> {
         let worker = self.worker;
-        let Some(queue) = worker.balancer.queue().filter(|_| self.has_hope()) else {
+        let Some(queue) = worker.balancer.queue().filter(|_| self.has_candidates()) else {
             return Err(Failure::NoEndpoint);
         };
         let config = &worker.config;
@@ -144,22 +144,23 @@ impl Search<'_> {
             Needs::Some
         };
         let turn = queue.join(now, needs);
-        let limit = turn.patience(worker.timeouts().queue);
+        let limit = turn.timeout_for(worker.timeouts().queue);
         let found = poll_fn(|cx| {
             if turn.poll_first(cx).is_ready() {
                 let at = Instant::now();
-                // While all are full, who stays somewhere tries one that may be well again, as others do.
+                // While all endpoints are at capacity, a sticky request may be a trial like any
+                // other.
                 let stay = self.options.stay.as_ref();
                 let picked = self.pick(at, stay).or_else(|| self.pick(at, None));
                 if let Some(picked) = picked {
                     return Poll::Ready(Ok(Next { picked, at }));
                 }
             }
-            if !self.has_hope() {
+            if !self.has_candidates() {
                 return Poll::Ready(Err(Failure::NoEndpoint));
             }
-            match client.as_mut().map(|client| client.poll_heard(cx)) {
-                // It has sent its next request, and is there.
+            match client.as_mut().map(|client| client.poll_peek(cx)) {
+                // The client has pipelined its next request, so it is still connected.
                 Some(Poll::Ready(Ok(1..))) => client = None,
                 Some(Poll::Ready(Ok(0))) => return Poll::Ready(Err(Failure::HalfClosed)),
                 Some(Poll::Ready(Err(_))) => return Poll::Ready(Err(Failure::ClientLeft)),
@@ -178,7 +179,7 @@ impl Search<'_> {
     }
 }
 
-/// A request that waits for room, until dropped.
+/// Counts a request as queued, until dropped.
 struct Waiting<'a>(&'a ProxyMetrics);
 
 impl<'a> Waiting<'a> {
@@ -195,15 +196,15 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// Has `asker` ask one endpoint after the other until one answers, or the retry policy or the endpoints are
-/// exhausted. The request came at `begin`.
-pub(super) async fn attempt_until_answered<A: Asker>(
+/// Tries one endpoint after another until one responds, or the retry policy or the endpoints are
+/// exhausted. The request arrived at `begin`.
+pub(super) async fn send_with_retries<A: Requester>(
     worker: &Worker,
     timers: &Timers,
     options: &RequestOptions,
     begin: Instant,
     request: retry::Request,
-    asker: &mut A,
+    requester: &mut A,
 ) -> Result<(A::Response, Picked), Failure> {
     if worker.metrics.in_flight.value() > worker.config.in_flight_max {
         return Err(Failure::Overload);
@@ -231,7 +232,7 @@ pub(super) async fn attempt_until_answered<A: Asker>(
     let mut now = begin;
     // The endpoint to try again, after a stale connection.
     let mut same = None;
-    let mut last_failure: Option<Box<(Unanswered, Prospect)>> = None;
+    let mut last_failure: Option<Box<(Unanswered, EndpointWatch)>> = None;
     loop {
         let mut writer = None;
         if let Some(write) = write {
@@ -250,7 +251,7 @@ pub(super) async fn attempt_until_answered<A: Asker>(
             };
             match same.take().or_else(|| search.find(now)) {
                 Some(next) => Ok(next),
-                None => Box::pin(search.wait(now, time_left(now), asker.client())).await,
+                None => Box::pin(search.wait(now, time_left(now), requester.client())).await,
             }
         };
         let Next { picked, at } = match (next, pinned) {
@@ -264,7 +265,7 @@ pub(super) async fn attempt_until_answered<A: Asker>(
                         format!("the writer {writer} is not a known server; try again shortly");
                     return Err(conclude(Failure::NoWriter(detail)));
                 }
-                write.back_off(asker.client()).await?;
+                write.back_off(requester.client()).await?;
                 continue;
             }
             // The previous attempt's error is more useful to the client.
@@ -283,39 +284,39 @@ pub(super) async fn attempt_until_answered<A: Asker>(
         if left == Some(Duration::ZERO) {
             return Err(Failure::Deadline);
         }
-        // With nobody left to go to, waiting is all that is left.
-        let may_leave = pinned.is_none()
-            && attempts.may_repeat(request, &worker.config.retry)
+        // With no other endpoint to try, the request keeps waiting.
+        let may_abandon = pinned.is_none()
+            && attempts.may_retry(request, &worker.config.retry)
             && (tried.is_empty() || has_others(worker, &tried, &picked));
         let this = Attempt {
             picked: &picked,
-            began: at,
+            started: at,
             via,
-            may_leave,
+            may_abandon,
             limit,
             time_left: left,
             write,
         };
-        let (failed, error) = match asker.attempt(this).await {
+        let (failed, error) = match requester.attempt(this).await {
             Ok(brought) => return Ok((brought, picked)),
             Err(AttemptError::Client(failure)) => return Err(failure),
             Err(AttemptError::Endpoint(failed, error)) => (failed, error),
         };
         now = Instant::now();
         if let Some(write) = write.filter(|_| failed.sent) {
-            write.note_sent();
+            write.record_sent();
         }
         let decision = match pinned {
             // A failover is limited by time, not by the number of attempts.
             Some((write, _)) if !failed.sent && !failed.reused => write
                 .awaits_failover(now)
                 .then_some(Decision::Elsewhere)
-                .ok_or(retry::Refused::AttemptsSpent),
+                .ok_or(retry::Refused::AttemptsExhausted),
             _ => after_failure(worker, now, failed, request, &mut attempts),
         };
-        if decision == Ok(Decision::SamePlaceNewConnection) {
+        if decision == Ok(Decision::SameEndpointNewConnection) {
             via = Via::New;
-            picked.prospect().add_retry();
+            picked.endpoint_watch().add_retry();
             count_retry(worker, options);
             // A write's next permit may name another endpoint.
             same = write.is_none().then_some(Next { picked, at: now });
@@ -332,18 +333,18 @@ pub(super) async fn attempt_until_answered<A: Asker>(
         if decision.is_err() {
             return Err(conclude(Failure::Unanswered(unanswered)));
         }
-        last_failure = Some(Box::new((unanswered, picked.prospect())));
+        last_failure = Some(Box::new((unanswered, picked.endpoint_watch())));
         via = Via::PooledOrNew;
         if let Some((write, _)) = pinned {
             drop(picked);
-            write.back_off(asker.client()).await?;
+            write.back_off(requester.client()).await?;
         } else {
             tried.push(picked.id().clone());
         }
     }
 }
 
-/// Whether there is anybody beside those `tried` and the one that was `picked` now.
+/// Whether there is an endpoint other than those `tried` and the one just `picked`.
 fn has_others(worker: &Worker, tried: &[EndpointId], picked: &Picked) -> bool {
     let all = [tried, std::slice::from_ref(picked.id())].concat();
     worker.balancer.has_others(&all)

@@ -13,16 +13,16 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, ReadBuf};
 
 /// Headroom before the data, larger than what the proxy adds to most heads.
-const HEAD_ROOM: usize = 1024;
+const HEADROOM: usize = 1024;
 
 /// Space reserved after the data for a chunk's line ending.
-const TAIL_ROOM: usize = 2;
+const TAILROOM: usize = 2;
 
 /// The size of a buffer for heads, which are usually short.
 const SMALL: usize = 8 * 1024;
 
 /// The size of a buffer for bodies.
-const LARGE: usize = 64 * 1024 + HEAD_ROOM + TAIL_ROOM;
+const LARGE: usize = 64 * 1024 + HEADROOM + TAILROOM;
 
 /// Maximum number of pooled buffers of each size.
 const SPARE_MAX: usize = 64;
@@ -58,11 +58,11 @@ impl Buffers {
         spare.unwrap_or_else(|| vec![0; size].into_boxed_slice())
     }
 
-    fn take_back(&self, room: Box<[u8]>) {
-        if let Some(spare) = self.spare(room.len()) {
+    fn take_back(&self, memory: Box<[u8]>) {
+        if let Some(spare) = self.spare(memory.len()) {
             let mut spare = spare.borrow_mut();
             if spare.len() < SPARE_MAX {
-                spare.push(room);
+                spare.push(memory);
             }
         }
     }
@@ -71,31 +71,31 @@ impl Buffers {
 /// A byte buffer with headroom and tailroom.
 #[derive(Debug)]
 pub(super) struct Buffer {
-    home: Rc<Buffers>,
+    pool: Rc<Buffers>,
     size: usize,
     /// Empty until it is first needed.
-    room: Box<[u8]>,
+    memory: Box<[u8]>,
     start: usize,
     end: usize,
 }
 
 impl Buffer {
-    fn new(home: &Rc<Buffers>, size: usize) -> Self {
+    fn new(pool: &Rc<Buffers>, size: usize) -> Self {
         Self {
-            home: Rc::clone(home),
+            pool: Rc::clone(pool),
             size,
-            room: Box::default(),
+            memory: Box::default(),
             start: 0,
             end: 0,
         }
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
-        &self.room[self.start..self.end]
+        &self.memory[self.start..self.end]
     }
 
     pub(super) fn bytes_mut(&mut self) -> &mut [u8] {
-        &mut self.room[self.start..self.end]
+        &mut self.memory[self.start..self.end]
     }
 
     pub(super) fn len(&self) -> usize {
@@ -118,8 +118,8 @@ impl Buffer {
 
     /// Adds bytes at the end.
     pub(super) fn push(&mut self, bytes: &[u8]) {
-        self.make_room(0, bytes.len());
-        self.room[self.end..self.end + bytes.len()].copy_from_slice(bytes);
+        self.reserve(0, bytes.len());
+        self.memory[self.end..self.end + bytes.len()].copy_from_slice(bytes);
         self.end += bytes.len();
     }
 
@@ -132,9 +132,9 @@ impl Buffer {
     /// Replaces the first `count` bytes with `front`.
     pub(super) fn replace_front(&mut self, count: usize, front: &[u8]) {
         self.start = (self.start + count).min(self.end);
-        self.make_room(front.len(), 0);
+        self.reserve(front.len(), 0);
         self.start -= front.len();
-        self.room[self.start..self.start + front.len()].copy_from_slice(front);
+        self.memory[self.start..self.start + front.len()].copy_from_slice(front);
     }
 
     /// Reads once from `stream` and returns the byte count, zero at EOF. A full buffer grows first,
@@ -146,11 +146,11 @@ impl Buffer {
     ) -> Poll<io::Result<usize>> {
         if self.is_empty() {
             self.begin();
-        } else if self.end + TAIL_ROOM >= self.room.len() {
-            self.make_room(0, self.room.len());
+        } else if self.end + TAILROOM >= self.memory.len() {
+            self.reserve(0, self.memory.len());
         }
-        let behind = self.room.len() - TAIL_ROOM;
-        let mut free = ReadBuf::new(&mut self.room[self.end..behind]);
+        let behind = self.memory.len() - TAILROOM;
+        let mut free = ReadBuf::new(&mut self.memory[self.end..behind]);
         ready!(Pin::new(stream).poll_read(cx, &mut free))?;
         let read = free.filled().len();
         self.end += read;
@@ -166,31 +166,32 @@ impl Buffer {
 
     /// Resets an empty buffer to its full capacity, borrowing memory if necessary.
     fn begin(&mut self) {
-        if self.room.is_empty() {
-            self.room = self.home.lend(self.size);
+        if self.memory.is_empty() {
+            self.memory = self.pool.lend(self.size);
         }
-        (self.start, self.end) = (HEAD_ROOM, HEAD_ROOM);
+        (self.start, self.end) = (HEADROOM, HEADROOM);
     }
 
     fn release(&mut self) {
         (self.start, self.end) = (0, 0);
-        self.home.take_back(std::mem::take(&mut self.room));
+        self.pool.take_back(std::mem::take(&mut self.memory));
     }
 
     /// Reserves `before` bytes of headroom and `behind` bytes after the data.
-    fn make_room(&mut self, before: usize, behind: usize) {
+    fn reserve(&mut self, before: usize, behind: usize) {
         if self.is_empty() {
             self.begin();
         }
-        if self.start >= before && self.end + behind <= self.room.len() {
+        if self.start >= before && self.end + behind <= self.memory.len() {
             return;
         }
-        let start = before + HEAD_ROOM;
-        let mut room = vec![0; start + self.len() + behind + TAIL_ROOM].into_boxed_slice();
-        room[start..start + self.len()].copy_from_slice(self.bytes());
+        let start = before + HEADROOM;
+        let mut memory = vec![0; start + self.len() + behind + TAILROOM].into_boxed_slice();
+        memory[start..start + self.len()].copy_from_slice(self.bytes());
         self.end = start + self.len();
         self.start = start;
-        self.home.take_back(std::mem::replace(&mut self.room, room));
+        self.pool
+            .take_back(std::mem::replace(&mut self.memory, memory));
     }
 }
 
@@ -242,14 +243,14 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_bytes_holds_no_room() {
+    fn an_idle_buffer_holds_no_memory() {
         let buffers = Rc::new(Buffers::default());
         let (mut other_end, mut stream) = tokio::io::duplex(16);
         let mut buffer = buffers.small();
         let mut cx = Context::from_waker(Waker::noop());
         assert!(buffer.poll_read(&mut cx, &mut stream).is_pending());
         buffer.rest();
-        assert!(buffer.room.is_empty());
+        assert!(buffer.memory.is_empty());
         assert_eq!(buffers.small.borrow().len(), 1);
         assert!(
             Pin::new(&mut other_end)

@@ -22,7 +22,7 @@ pub(super) struct ClientConnections {
 
 /// A slot in a client's connection limit, released on drop.
 #[derive(Debug)]
-pub(super) struct Place(Option<(Arc<ClientConnections>, IpAddr)>);
+pub(super) struct ClientSlot(Option<(Arc<ClientConnections>, IpAddr)>);
 
 impl ClientConnections {
     pub(super) fn new(most: Option<usize>, trusted: Vec<IpNet>) -> Arc<Self> {
@@ -34,7 +34,7 @@ impl ClientConnections {
     }
 
     /// Acquires a slot for this address; `None` if the client is at its limit.
-    pub(super) fn enter(self: &Arc<Self>, address: IpAddr) -> Option<Place> {
+    pub(super) fn enter(self: &Arc<Self>, address: IpAddr) -> Option<ClientSlot> {
         // A dual-stack listener reports IPv4 clients as IPv4-mapped addresses.
         let address = address.to_canonical();
         let is_trusted = || {
@@ -43,7 +43,7 @@ impl ClientConnections {
                 .any(|network| network.contains(&address))
         };
         if self.most == usize::MAX || is_trusted() {
-            return Some(Place(None));
+            return Some(ClientSlot(None));
         }
         let client = client_at(address);
         let mut open = self.open.lock();
@@ -52,11 +52,11 @@ impl ClientConnections {
             return None;
         }
         open.insert(client, count + 1);
-        Some(Place(Some((Arc::clone(self), client))))
+        Some(ClientSlot(Some((Arc::clone(self), client))))
     }
 }
 
-impl Drop for Place {
+impl Drop for ClientSlot {
     fn drop(&mut self) {
         let Some((client_connections, client)) = self.0.take() else {
             return;
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_client_has_so_many_places_and_those_left_are_free_again() {
+    fn each_client_has_a_limit_and_closed_connections_free_their_slots() {
         let client_connections =
             ClientConnections::new(Some(2), vec!["10.0.0.0/8".parse().unwrap()]);
         let enter = |address: &str| client_connections.enter(address.parse().unwrap());

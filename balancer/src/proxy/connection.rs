@@ -17,13 +17,13 @@ use tokio::net::TcpStream;
 
 use super::Lifecycle;
 use super::acceptor::Accepted;
-use super::access_log::Notes;
+use super::access_log::LogContext;
 use super::buffer::Buffer;
 use super::exchange::{After, Exchange};
-use super::headers::{Client, Manner};
+use super::headers::{Client, Protocols};
 use super::http2;
-use super::problem::{Asked, Problem};
-use super::request::{ClientRequest, Lookout};
+use super::problem::{Problem, RequestInfo};
+use super::request::{ClientRequest, HeadDetector};
 use super::secure;
 use super::timeouts::{Interrupt, Lane, Timers};
 use super::worker::{Open, Worker};
@@ -66,55 +66,55 @@ enum NoRequest {
 /// The futures awaited here add to every connection's memory, even an idle one's.
 pub(super) async fn serve(worker: Rc<Worker>, accepted: Accepted, open: Open) {
     let _permit = accepted.permit;
-    let manner = Manner::default();
-    let ended = serve_as(worker, accepted.stream, accepted.peer.ip(), manner).await;
+    let protocols = Protocols::default();
+    let ended = serve_as(worker, accepted.stream, accepted.peer.ip(), protocols).await;
     open.count_cut(ended.cut);
 }
 
-/// Serves the client at `address` over the protocols that `manner` describes.
+/// Serves the client at `address` over the protocols that `protocols` describes.
 async fn serve_as(
     worker: Rc<Worker>,
     mut stream: TcpStream,
     address: IpAddr,
-    manner: Manner,
+    protocols: Protocols,
 ) -> Ended {
-    let client = worker.hop.client(address, manner);
+    let client = worker.hop.client(address, protocols);
     let timers = worker.sweep.timers();
     let mut buffer = worker.buffers.small();
-    let mut notes = Notes::default();
-    let mut order = ClientRequest::default();
+    let mut notes = LogContext::default();
+    let mut client_request = ClientRequest::default();
     let mut requests = 0;
     loop {
-        let next = next_order(
+        let next = next_request(
             &worker,
             &timers,
             &mut stream,
             &client,
             &mut notes,
             &mut buffer,
-            &mut order,
+            &mut client_request,
         );
         match next.await {
             Ok(()) => {}
             Err(NoRequest::Http2) => {
                 // Boxed, so that this rarely used future does not enlarge every connection.
-                return Box::pin(serve_http2(worker, stream, buffer, address, manner)).await;
+                return Box::pin(serve_http2(worker, stream, buffer, address, protocols)).await;
             }
-            Err(NoRequest::Tls) if !manner.is_secure && worker.config.tls.is_some() => {
+            Err(NoRequest::Tls) if !protocols.is_secure && worker.config.tls.is_some() => {
                 return serve_tls(worker, stream, buffer, address).await;
             }
             Err(why) => {
-                let answer = refuse(&worker, &client, buffer.bytes(), &why);
+                let response_bytes = refuse(&worker, &client, buffer.bytes(), &why);
                 drop(buffer);
-                if let Some(answer) = answer {
-                    part(&worker, stream, answer).await;
+                if let Some(response_bytes) = response_bytes {
+                    respond_and_close(&worker, stream, response_bytes).await;
                 }
                 return Ended::default();
             }
         }
         requests += 1;
         let is_last = Some(requests) == worker.config.connection_requests_max;
-        order.terms.closes |= is_last;
+        client_request.properties.closes |= is_last;
         let (from_client, to_client) = stream.split();
         let mut exchange = Exchange {
             worker: &worker,
@@ -122,8 +122,8 @@ async fn serve_as(
             from_client,
             to_client,
             notes: &notes,
-            terms: &order.terms,
-            payload: &mut order.payload,
+            properties: &client_request.properties,
+            payload: &mut client_request.payload,
             buffer: &mut buffer,
         };
         match exchange.run().await {
@@ -131,10 +131,10 @@ async fn serve_as(
             // If the client did not request the close, it may have pipelined another request.
             After::Close { lingers: false } if !is_last => return Ended::default(),
             After::Close { .. } => {
-                if !order.payload.is_whole() {
+                if !client_request.payload.is_whole() {
                     discard_upload(&timers, &mut stream, worker.buffers.large()).await;
                 }
-                close_gently(stream, worker.buffers.small()).await;
+                lingering_close(stream, worker.buffers.small()).await;
                 return Ended::default();
             }
             After::Reset => {
@@ -151,22 +151,22 @@ async fn serve_as(
     }
 }
 
-/// Reads the next request into `order`.
-async fn next_order(
+/// Reads the next request into `client_request`.
+async fn next_request(
     worker: &Worker,
     timers: &Timers,
     stream: &mut TcpStream,
     client: &Client,
-    notes: &mut Notes,
+    notes: &mut LogContext,
     buffer: &mut Buffer,
-    order: &mut ClientRequest,
+    client_request: &mut ClientRequest,
 ) -> Result<(), NoRequest> {
     if buffer.is_empty() {
         await_bytes(worker, timers, stream, buffer).await?;
     }
     // Most heads arrive in one read and need no timer.
-    let mut lookout = Lookout::default();
-    if look(worker, client, notes, buffer, order, &mut lookout)? {
+    let mut detector = HeadDetector::default();
+    if parse_head(worker, client, notes, buffer, client_request, &mut detector)? {
         return Ok(());
     }
     let limit = worker.timeouts().client_head;
@@ -176,7 +176,7 @@ async fn next_order(
                 Ok(1..) => {}
                 Ok(0) | Err(_) => return Err(NoRequest::Ended),
             }
-            if look(worker, client, notes, buffer, order, &mut lookout)? {
+            if parse_head(worker, client, notes, buffer, client_request, &mut detector)? {
                 return Ok(());
             }
         }
@@ -218,23 +218,23 @@ async fn await_bytes(
 }
 
 /// Parses the request at the front of `buffer`. Returns whether its head is complete.
-fn look(
+fn parse_head(
     worker: &Worker,
     client: &Client,
-    notes: &mut Notes,
+    notes: &mut LogContext,
     buffer: &mut Buffer,
-    order: &mut ClientRequest,
-    lookout: &mut Lookout,
+    client_request: &mut ClientRequest,
+    detector: &mut HeadDetector,
 ) -> Result<bool, NoRequest> {
     let is_first = notes.id.as_bytes().is_empty();
     if is_first && buffer.bytes().first() == Some(&secure::HANDSHAKE) {
         return Err(NoRequest::Tls);
     }
-    if !lookout.may_see_a_head(buffer) {
+    if !detector.may_be_complete(buffer) {
         return Ok(false);
     }
     worker
-        .take_order(order, buffer, client, notes)
+        .take_request(client_request, buffer, client, notes)
         .map_err(|refusal| match refusal {
             HeadRefusal::Version if is_first && http2::is_preface(buffer.bytes()) => {
                 NoRequest::Http2
@@ -249,17 +249,17 @@ async fn serve_http2(
     stream: TcpStream,
     buffer: Buffer,
     address: IpAddr,
-    manner: Manner,
+    protocols: Protocols,
 ) -> Ended {
-    let manner = Manner {
+    let protocols = Protocols {
         is_http2: true,
-        ..manner
+        ..protocols
     };
-    let client = worker.hop.client(address, manner);
+    let client = worker.hop.client(address, protocols);
     let mut stream = with_first(stream, buffer);
     let ended = http2::serve(Rc::clone(&worker), client, &mut stream).await;
     if worker.sweep.lifecycle() != Lifecycle::Stopped {
-        close_gently(stream, worker.buffers.small()).await;
+        lingering_close(stream, worker.buffers.small()).await;
     }
     ended
 }
@@ -272,18 +272,18 @@ fn serve_tls(
     address: IpAddr,
 ) -> Pin<Box<dyn Future<Output = Ended>>> {
     Box::pin(async move {
-        let manner = Manner {
+        let protocols = Protocols {
             is_secure: true,
-            ..Manner::default()
+            ..Protocols::default()
         };
         let stream = with_first(stream, buffer);
         let within = async |near, has_chosen_http2| {
             let worker = Rc::clone(&worker);
             if has_chosen_http2 {
                 let nothing = worker.buffers.small();
-                serve_http2(worker, near, nothing, address, manner).await
+                serve_http2(worker, near, nothing, address, protocols).await
             } else {
-                serve_as(worker, near, address, manner).await
+                serve_as(worker, near, address, protocols).await
             }
         };
         secure::serve(Rc::clone(&worker), stream, within).await
@@ -313,21 +313,21 @@ fn refuse(worker: &Worker, client: &Client, seen: &[u8], why: &NoRequest) -> Opt
             Problem::head_timeout(worker.timeouts().client_head)
         }
     };
-    let asked = Asked {
+    let info = RequestInfo {
         is_http10: false,
         is_head: false,
         is_call: false,
         closes: true,
         request_id: None,
     };
-    Some(worker.refuse(client, seen, &problem, &asked))
+    Some(worker.refuse(client, seen, &problem, &info))
 }
 
 /// Sends a final response and closes the connection.
-async fn part(worker: &Worker, mut stream: TcpStream, answer: Vec<u8>) {
+async fn respond_and_close(worker: &Worker, mut stream: TcpStream, response_bytes: Vec<u8>) {
     // Ignore errors: the client is gone or is not reading.
-    let _ = tokio::time::timeout(LINGER_TIME_MAX, stream.write_all(&answer)).await;
-    close_gently(stream, worker.buffers.small()).await;
+    let _ = tokio::time::timeout(LINGER_TIME_MAX, stream.write_all(&response_bytes)).await;
+    lingering_close(stream, worker.buffers.small()).await;
 }
 
 /// Discards the rest of an upload, because many clients read the response only after sending all of it.
@@ -348,7 +348,7 @@ async fn discard_upload(timers: &Timers, stream: &mut TcpStream, mut buffer: Buf
 ///
 /// Closing a socket with unread data sends a reset, which may discard the response. This shuts down
 /// the write side first and then discards a bounded amount of input.
-async fn close_gently(mut stream: impl AsyncRead + AsyncWrite + Unpin, mut buffer: Buffer) {
+async fn lingering_close(mut stream: impl AsyncRead + AsyncWrite + Unpin, mut buffer: Buffer) {
     let drained = async {
         stream.shutdown().await?;
         let mut dropped = 0;

@@ -14,15 +14,15 @@ use std::time::{Duration, Instant};
 use tokio::io::AsyncRead;
 
 use super::Lifecycle;
-use super::access_log::{Account, End, Notes};
-use super::attempts::{Asker, Attempt, AttemptError, Via, attempt_until_answered};
+use super::access_log::{Account, End, LogContext};
+use super::attempts::{Attempt, AttemptError, Requester, Via, send_with_retries};
 use super::buffer::Buffer;
-use super::problem::{Asked, Failure, Problem};
+use super::problem::{Failure, Problem, RequestInfo};
 use super::recipient::Recipient;
-use super::request::{Payload, Terms};
+use super::request::{Payload, RequestProperties};
 use super::response::{Progress, RelayError, Relayed, ResponseRelay};
 use super::timeouts::{Lane, Timers};
-use super::transfer::{self, Trouble};
+use super::transfer::{self, TransferError};
 use super::tunnel::tunnel;
 use super::upload::{self, UploadError};
 use super::upstream::{ConnectError, Upstream};
@@ -52,8 +52,8 @@ pub(super) struct Exchange<'a, R, W> {
     pub(super) timers: &'a Timers,
     pub(super) from_client: R,
     pub(super) to_client: W,
-    pub(super) notes: &'a Notes,
-    pub(super) terms: &'a Terms,
+    pub(super) notes: &'a LogContext,
+    pub(super) properties: &'a RequestProperties,
     pub(super) payload: &'a mut Payload,
     pub(super) buffer: &'a mut Buffer,
 }
@@ -61,18 +61,18 @@ pub(super) struct Exchange<'a, R, W> {
 impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
     /// Serves the request.
     pub(super) async fn run(&mut self) -> After {
-        let route = self.terms.options.route();
+        let route = self.properties.options.route();
         let _in_flight = InFlight::new(&*self.worker.metrics, route);
         let account = Account::default();
-        let began = self.is_recorded().then(Instant::now);
+        let started = self.is_recorded().then(Instant::now);
         let after = match self.forward(&account).await {
             Ok(after) => after,
             Err(failure) => self.refuse(failure, &account).await,
         };
-        if let Some(began) = began {
+        if let Some(started) = started {
             let end = End {
                 account: &account,
-                duration: began.elapsed(),
+                duration: started.elapsed(),
                 is_cut: matches!(after, After::Reset | After::Cut),
             };
             self.worker.write_down(self.notes, &end);
@@ -87,30 +87,30 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
 
     /// Makes attempts until an endpoint responds, or the retries or endpoints are exhausted.
     async fn forward(&mut self, account: &Account) -> Result<After, Failure> {
-        if self.terms.is_loop {
+        if self.properties.is_loop {
             return Err(Failure::Loop);
         }
         self.payload.take(self.buffer)?;
         let worker = self.worker;
         let mut now = Instant::now();
         worker.budget.borrow_mut().deposit(now);
-        if self.terms.is_idempotent && !self.payload.is_whole() {
+        if self.properties.is_idempotent && !self.payload.is_whole() {
             self.keep_body().await?;
             now = Instant::now();
         }
         let request = retry::Request {
-            idempotent: self.terms.is_idempotent,
-            body_kept: self.payload.is_whole(),
+            idempotent: self.properties.is_idempotent,
+            body_buffered: self.payload.is_whole(),
         };
-        let options = &self.terms.options;
+        let options = &self.properties.options;
         let timers = self.timers;
-        let mut asker = Asking {
+        let mut requester = ExchangeRequester {
             exchange: self,
             request,
             account,
         };
-        let answered = attempt_until_answered(worker, timers, options, now, request, &mut asker);
-        answered.await.map(|(after, _)| after)
+        let responded = send_with_retries(worker, timers, options, now, request, &mut requester);
+        responded.await.map(|(after, _)| after)
     }
 
     /// Buffers the whole body if it is small enough for retries.
@@ -119,7 +119,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         if self.payload.is_longer_than(bytes_max) {
             return Ok(());
         }
-        self.tell_to_continue().await?;
+        self.send_continue().await?;
         while !self.payload.is_whole() && !self.payload.is_longer_than(bytes_max) {
             upload::read_body(
                 self.timers,
@@ -134,7 +134,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
     }
 
     /// Sends `100 Continue` if the client expects it (RFC 9110, 10.1.1).
-    async fn tell_to_continue(&mut self) -> Result<(), Failure> {
+    async fn send_continue(&mut self) -> Result<(), Failure> {
         if !std::mem::take(&mut self.payload.awaits_continue) {
             return Ok(());
         }
@@ -144,7 +144,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         transfer::write(self.timers, Lane::Response, limit, client, &mut line)
             .await
             .map_err(|trouble| match trouble {
-                Trouble::Stopped => Failure::Stopped,
+                TransferError::Stopped => Failure::Stopped,
                 _ => Failure::ClientLeft,
             })
     }
@@ -158,9 +158,9 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
     ) -> Result<After, AttemptError> {
         let Attempt {
             picked,
-            began,
+            started,
             via,
-            may_leave,
+            may_abandon,
             limit,
             time_left,
             write,
@@ -170,45 +170,45 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             account.attempts.set(account.attempts.get() + 1);
             account.node.replace(Some(picked.id().clone()));
         }
-        if let Some(left) = self.terms.options.time_to_tell(time_left) {
-            self.payload.tell_time_left(self.buffer, left);
+        if let Some(left) = self.properties.options.time_to_forward(time_left) {
+            self.payload.set_time_left(self.buffer, left);
         }
-        let (mut upstream, reused) = match self.pooled(picked, began, via, request) {
+        let (mut upstream, reused) = match self.pooled(picked, started, via, request) {
             Some(upstream) => (upstream, true),
             None => (self.connect(picked, time_left).await?, false),
         };
-        if !request.body_kept {
-            upstream.be_patient(worker.timeouts().body_idle);
+        if !request.body_buffered {
+            upstream.extend_user_timeout(worker.timeouts().body_idle);
         }
         let progress = Progress::default();
         progress
             .is_sent
             .set(self.send(&mut upstream, reused).await?);
-        if !request.body_kept {
-            self.tell_to_continue()
-                .await
-                .map_err(AttemptError::Client)?;
+        if !request.body_buffered {
+            self.send_continue().await.map_err(AttemptError::Client)?;
             self.payload.sent(self.buffer);
         }
         let (mut from_endpoint, mut to_endpoint) = upstream.transport.split();
-        let answer = ResponseRelay {
+        let response = ResponseRelay {
             worker,
             timers: self.timers,
-            terms: self.terms,
+            properties: self.properties,
             id: &self.notes.id,
             account,
             progress: &progress,
             picked,
-            began,
-            may_leave,
+            started,
+            may_abandon,
             limit,
             time_left,
             write,
         };
-        let answered = if request.body_kept {
-            answer.relay(&mut from_endpoint, &mut self.to_client).await
+        let relayed = if request.body_buffered {
+            response
+                .relay(&mut from_endpoint, &mut self.to_client)
+                .await
         } else {
-            let answered = pin!(answer.relay(&mut from_endpoint, &mut self.to_client));
+            let responded = pin!(response.relay(&mut from_endpoint, &mut self.to_client));
             let timeouts = &worker.timeouts();
             let upload = pin!(upload::upload(
                 self.timers,
@@ -219,24 +219,20 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
                 self.payload,
                 self.buffer,
             ));
-            alongside(upload, answered, self.timers, &progress).await
+            with_upload(upload, responded, self.timers, &progress).await
         };
-        match answered {
+        match relayed {
             Ok(Relayed::Whole {
-                endpoint_stays,
+                is_reusable,
                 idle_max,
                 client_closes,
             }) => {
-                if endpoint_stays && progress.is_sent.get() {
-                    upstream.be_strict_again(&worker.timeouts());
-                    let responded = progress.responded.get().unwrap_or(began);
-                    worker.pool.give_back(
-                        picked,
-                        upstream,
-                        worker.sweep.now(),
-                        responded,
-                        idle_max,
-                    );
+                if is_reusable && progress.is_sent.get() {
+                    upstream.restore_user_timeout(&worker.timeouts());
+                    let responded = progress.responded.get().unwrap_or(started);
+                    worker
+                        .pool
+                        .release(picked, upstream, worker.sweep.now(), responded, idle_max);
                 }
                 self.payload.sent(self.buffer);
                 if client_closes {
@@ -247,7 +243,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             }
             Ok(Relayed::Switched(first)) => {
                 self.payload.sent(self.buffer);
-                upstream.be_patient(worker.timeouts().body_idle);
+                upstream.extend_user_timeout(worker.timeouts().body_idle);
                 let behind = std::mem::replace(self.buffer, worker.buffers.small());
                 let client = (&mut self.from_client, &mut self.to_client);
                 let after = tunnel(worker, self.timers, client, behind, upstream, first);
@@ -258,7 +254,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
                 let failed = Failed::after_sending(kind, reused);
                 Err(AttemptError::Endpoint(failed, error))
             }
-            Err(RelayError::Forsaken(error)) => {
+            Err(RelayError::Abandoned(error)) => {
                 let failed = Failed {
                     paid: true,
                     ..Failed::after_sending(FailureKind::Timeout, reused)
@@ -266,7 +262,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
                 Err(AttemptError::Endpoint(failed, error))
             }
             Err(RelayError::Client(Failure::Stopped)) => Ok(After::Cut),
-            Err(RelayError::Client(_)) if progress.is_answered.get() => Ok(After::Reset),
+            Err(RelayError::Client(_)) if progress.has_responded.get() => Ok(After::Reset),
             Err(RelayError::Client(failure)) => Err(AttemptError::Client(failure)),
         }
     }
@@ -283,7 +279,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             return None;
         }
         // A request that cannot be retried must not race with the server closing the connection.
-        let must_be_quiet = !(request.idempotent && request.body_kept);
+        let must_be_quiet = !(request.idempotent && request.body_buffered);
         let upstream = self.worker.pool.take(picked, now, must_be_quiet)?;
         self.worker.metrics.upstream_reuses.add_one();
         Some(upstream)
@@ -328,8 +324,8 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         let write = transfer::write(self.timers, Lane::Response, limit, &mut endpoint, &mut rest);
         let kind = match write.await {
             Ok(()) => return Ok(self.payload.is_whole()),
-            Err(Trouble::Stopped) => return Err(AttemptError::Client(Failure::Stopped)),
-            Err(Trouble::Overdue) => FailureKind::Timeout,
+            Err(TransferError::Stopped) => return Err(AttemptError::Client(Failure::Stopped)),
+            Err(TransferError::Overdue) => FailureKind::Timeout,
             Err(_) if rest.len() < ready.len() => return Ok(false),
             // Nothing was sent.
             Err(_) if reused => FailureKind::Reset,
@@ -349,28 +345,28 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         match &failure {
             Failure::Stopped => return After::Cut,
             Failure::ClientLeft => return After::Close { lingers: false },
-            failure => self.worker.count_failure(failure, &self.terms.options),
+            failure => self.worker.count_failure(failure, &self.properties.options),
         }
         let is_whole = self.payload.is_whole();
         let is_serving = self.worker.sweep.lifecycle() == Lifecycle::Serving;
-        let closes = self.terms.closes || !is_whole || !is_serving;
-        let mut answer = Vec::new();
-        let asked = Asked {
-            is_http10: self.terms.is_http10,
-            is_head: self.terms.is_head,
+        let closes = self.properties.closes || !is_whole || !is_serving;
+        let mut response = Vec::new();
+        let info = RequestInfo {
+            is_http10: self.properties.is_http10,
+            is_head: self.properties.is_head,
             is_call: false,
             closes,
             request_id: Some(&self.notes.id),
         };
         let problem = Problem::from(failure);
-        problem.write(&mut answer, &asked);
+        problem.write(&mut response, &info);
         account.status.set(problem.status());
-        account.bytes.set(answer.len() as u64);
+        account.bytes.set(response.len() as u64);
         let limit = self.worker.timeouts().body_idle;
-        let mut rest = &answer[..];
+        let mut rest = &response[..];
         let client = &mut self.to_client;
         match transfer::write(self.timers, Lane::Response, limit, client, &mut rest).await {
-            Err(Trouble::Stopped) => After::Cut,
+            Err(TransferError::Stopped) => After::Cut,
             Err(_) => After::Reset,
             Ok(()) if closes => After::Close { lingers: !is_whole },
             Ok(()) => {
@@ -382,13 +378,13 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
 }
 
 /// Adapts an exchange to the retry loop.
-struct Asking<'e, 'a, R, W> {
+struct ExchangeRequester<'e, 'a, R, W> {
     exchange: &'e mut Exchange<'a, R, W>,
     request: retry::Request,
     account: &'e Account,
 }
 
-impl<R: AsyncRead + Unpin, W: Recipient> Asker for Asking<'_, '_, R, W> {
+impl<R: AsyncRead + Unpin, W: Recipient> Requester for ExchangeRequester<'_, '_, R, W> {
     type Response = After;
 
     fn attempt(
@@ -406,9 +402,9 @@ impl<R: AsyncRead + Unpin, W: Recipient> Asker for Asking<'_, '_, R, W> {
 
 /// Runs the upload concurrently with the response, which may arrive first. The response timeout is
 /// restarted as long as the upload continues.
-async fn alongside(
+async fn with_upload(
     mut upload: Pin<&mut impl Future<Output = Result<(), UploadError>>>,
-    mut answered: Pin<&mut impl Future<Output = Result<Relayed, RelayError>>>,
+    mut responded: Pin<&mut impl Future<Output = Result<Relayed, RelayError>>>,
     timers: &Timers,
     progress: &Progress,
 ) -> Result<Relayed, RelayError> {
@@ -428,7 +424,7 @@ async fn alongside(
                 }
             }
         }
-        answered.as_mut().poll(cx)
+        responded.as_mut().poll(cx)
     })
     .await
 }

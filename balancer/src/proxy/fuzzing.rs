@@ -5,9 +5,9 @@ mod leading;
 use std::rc::Rc;
 
 use super::buffer::{Buffer, Buffers};
-use super::headers::{self, Hop, Manner, Reply};
-use super::request::{ClientRequest, Lookout};
-use super::request_options::Guide;
+use super::headers::{self, Hop, Protocols, Reply};
+use super::request::{ClientRequest, HeadDetector};
+use super::request_options::RequestPolicy;
 use super::trace::{Randoms, RequestId};
 use crate::http1::{Body, Field, Framing, HeaderSlots, Keep, Request, Response};
 use crate::http1::{HEAD_BYTES_MAX, HEADERS_MAX, TARGET_BYTES_MAX, encode_target, percent_encode};
@@ -36,7 +36,7 @@ pub fn request(input: &[u8]) {
     for passed in passed {
         let (sent, behind) = read_request(rest).expect("what was passed on had been sent");
         rest = behind;
-        if is_crowded(&passed) {
+        if exceeds_limits(&passed) {
             continue;
         }
         let (again, end) = read_request(&passed).expect("what was passed on is a request");
@@ -46,7 +46,7 @@ pub fn request(input: &[u8]) {
 }
 
 /// Whether added headers or percent-encoding may have pushed a head over the parser's limits.
-fn is_crowded(message: &[u8]) -> bool {
+fn exceeds_limits(message: &[u8]) -> bool {
     let lines = message.iter().filter(|byte| **byte == b'\n').count();
     let first = message.iter().position(|byte| *byte == b'\n');
     lines > HEADERS_MAX
@@ -56,19 +56,19 @@ fn is_crowded(message: &[u8]) -> bool {
 
 /// The requests in `bytes`, as forwarded to endpoints.
 fn pass_on(bytes: &[u8], piece: usize) -> Vec<Vec<u8>> {
-    let (hop, guide) = (Hop::new("n1", Vec::new()), Guide::default());
-    let client = hop.client([192, 0, 2, 7].into(), Manner::default());
+    let (hop, guide) = (Hop::new("n1", Vec::new()), RequestPolicy::default());
+    let client = hop.client([192, 0, 2, 7].into(), Protocols::default());
     let randoms = Randoms { trace: 1 };
     let (mut id, mut scratch) = (RequestId::default(), Vec::new());
     let mut buffer: Buffer = Rc::new(Buffers::default()).small();
-    let mut lookout = Lookout::default();
-    let (mut order, mut is_taken) = (ClientRequest::default(), false);
+    let mut detector = HeadDetector::default();
+    let (mut client_request, mut is_taken) = (ClientRequest::default(), false);
     let mut passed = Vec::new();
     for part in bytes.chunks(piece.max(1)) {
         buffer.push(part);
         loop {
-            if !is_taken && lookout.may_see_a_head(&mut buffer) {
-                let taken = order.take(
+            if !is_taken && detector.may_be_complete(&mut buffer) {
+                let taken = client_request.take(
                     (&mut buffer, &mut scratch),
                     (&hop, &guide),
                     &client,
@@ -84,7 +84,7 @@ fn pass_on(bytes: &[u8], piece: usize) -> Vec<Vec<u8>> {
             if !is_taken {
                 break;
             }
-            let payload = &mut order.payload;
+            let payload = &mut client_request.payload;
             if payload.take(&mut buffer).is_err() {
                 return passed;
             }
@@ -93,7 +93,7 @@ fn pass_on(bytes: &[u8], piece: usize) -> Vec<Vec<u8>> {
             }
             passed.push(payload.ready(&buffer).to_vec());
             payload.sent(&mut buffer);
-            (is_taken, lookout) = (false, Lookout::default());
+            (is_taken, detector) = (false, HeadDetector::default());
         }
     }
     passed
@@ -110,8 +110,8 @@ fn read_request(mut bytes: &[u8]) -> Option<(Message, &[u8])> {
         let (message, behind) = read_request(&encoded)?;
         return Some((message, &bytes[bytes.len() - behind.len()..]));
     }
-    let mut room = HeaderSlots::new();
-    let (request, end) = Request::parse(bytes, &mut room).ok()??;
+    let mut slots = HeaderSlots::new();
+    let (request, end) = Request::parse(bytes, &mut slots).ok()??;
     let slash = if request.target.starts_with('?') {
         "/"
     } else {
@@ -150,8 +150,8 @@ fn read_response(piece: usize, bytes: &[u8], is_to_head: bool) -> Option<(u16, F
     let mut has_come = 0;
     while has_come < bytes.len() {
         has_come = bytes.len().min(has_come + piece.max(1));
-        let mut room = HeaderSlots::new();
-        let parsed = Response::parse(&bytes[..has_come], &mut room, is_to_head);
+        let mut slots = HeaderSlots::new();
+        let parsed = Response::parse(&bytes[..has_come], &mut slots, is_to_head);
         if let Some((response, end)) = parsed.ok()? {
             let (data, _) = read_body_in(piece, response.framing, &bytes[end..])?;
             return Some((response.status, response.framing, data));
@@ -174,8 +174,8 @@ pub fn response(input: &[u8]) {
     let whole = read_response(bytes.len(), bytes, is_head);
     let in_pieces = read_response(piece, bytes, is_head);
     assert_eq!(in_pieces, whole, "in pieces of {piece}");
-    let mut room = HeaderSlots::new();
-    let Ok(Some((response, end))) = Response::parse(bytes, &mut room, is_head) else {
+    let mut slots = HeaderSlots::new();
+    let Ok(Some((response, end))) = Response::parse(bytes, &mut slots, is_head) else {
         return;
     };
     if response.status < 200 {
@@ -194,11 +194,11 @@ pub fn response(input: &[u8]) {
         date: b"Thu, 01 Jan 1970 00:00:00 GMT",
     };
     headers::write_response(&mut passed, &response, &reply);
-    if is_crowded(&passed) {
+    if exceeds_limits(&passed) {
         return;
     }
-    let mut room = HeaderSlots::new();
-    let again = Response::parse(&passed, &mut room, is_head);
+    let mut slots = HeaderSlots::new();
+    let again = Response::parse(&passed, &mut slots, is_head);
     let (again, end) = again.expect("it is a response").expect("a whole one");
     assert_eq!(end, passed.len(), "and nothing besides");
     assert_eq!(

@@ -24,7 +24,7 @@ const NODE_CHARS_MAX: usize = 256;
 const HOST_CHARS_MAX: usize = 261;
 
 /// Enough capacity for typical forwarding headers.
-const USUAL_BYTES: usize = 256;
+const FORWARDING_BYTES: usize = 256;
 
 /// This proxy's identity and trust settings for forwarding headers.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ pub(super) struct Hop {
 
 /// The protocols of a client connection.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Manner {
+pub(super) struct Protocols {
     /// The client uses HTTP/2 rather than HTTP/1.
     pub(super) is_http2: bool,
     /// The client uses TLS.
@@ -52,7 +52,7 @@ pub(super) struct Client {
     /// Its address in `Forwarded`, if the syntax differs.
     node: Option<String>,
     /// The forwarding headers of its last direct request, cached because the host rarely changes.
-    usual: RefCell<Usual>,
+    cached: RefCell<CachedHeaders>,
     /// A hash of its address, the same on every proxy.
     key: u64,
     /// Whether it is a trusted proxy.
@@ -65,7 +65,7 @@ pub(super) struct Client {
 
 /// Cached forwarding headers for a request that passed no other proxy.
 #[derive(Debug, Default)]
-struct Usual {
+struct CachedHeaders {
     /// The requested host.
     host: Vec<u8>,
     lines: Vec<u8>,
@@ -136,9 +136,9 @@ impl Hop {
     }
 
     /// Describes the client at `address`.
-    pub(super) fn client(&self, address: IpAddr, manner: Manner) -> Client {
-        let version = if manner.is_http2 { "2.0" } else { "1.1" };
-        let scheme = if manner.is_secure { "https" } else { "http" };
+    pub(super) fn client(&self, address: IpAddr, protocols: Protocols) -> Client {
+        let version = if protocols.is_http2 { "2.0" } else { "1.1" };
+        let scheme = if protocols.is_secure { "https" } else { "http" };
         let address = address.to_canonical();
         let text = text_of(address);
         let node = match address {
@@ -146,7 +146,7 @@ impl Hop {
             IpAddr::V6(_) => Some(format!("\"[{text}]\"")),
         };
         Client {
-            usual: RefCell::default(),
+            cached: RefCell::default(),
             key: seed(text.as_bytes()),
             is_trusted: self.trusts(address),
             address: text,
@@ -200,7 +200,7 @@ impl Hop {
         let target = encoded(request.target);
         let (method, target) = (request.method.as_bytes(), target.as_bytes());
         let first = [method, b" ", slash, target, b" HTTP/1.1\r\n"];
-        write_kept(out, &first, !request.is_http10, fields, keeps);
+        write_end_to_end(out, &first, !request.is_http10, fields, keeps);
         if !fields.has(Field::Host) {
             write(out, &[b"Host: ", request.host, b"\r\n"]);
         }
@@ -216,7 +216,7 @@ impl Hop {
                 out,
                 &[b"Connection: upgrade\r\nUpgrade: ", protocol, b"\r\n"],
             );
-        } else if fields.has(Field::Te) && takes_trailers(fields) {
+        } else if fields.has(Field::Te) && accepts_trailers(fields) {
             out.extend_from_slice(b"Connection: TE\r\nTE: trailers\r\n");
         }
         out.extend_from_slice(b"\r\n");
@@ -247,7 +247,7 @@ fn encoded(target: &str) -> Cow<'_, str> {
 }
 
 /// Whether the client accepts trailers (RFC 9110, 10.1.4). Other `TE` values apply only to this hop.
-fn takes_trailers(fields: &Fields<'_, '_>) -> bool {
+fn accepts_trailers(fields: &Fields<'_, '_>) -> bool {
     fields
         .elements(Field::Te)
         .any(|coding| coding.eq_ignore_ascii_case(b"trailers"))
@@ -267,21 +267,21 @@ impl Hop {
         ];
         let is_usual = !request.is_http10 && !request.fields.has_any(&by_proxies);
         if is_usual && host.len() <= HOST_CHARS_MAX {
-            let mut usual = client.usual.borrow_mut();
-            if usual.host != host {
-                usual.host = host.to_vec();
-                usual.lines.clear();
+            let mut cached = client.cached.borrow_mut();
+            if cached.host != host {
+                cached.host = host.to_vec();
+                cached.lines.clear();
                 // Usually enough, so that a single-request connection does not pay for reallocation.
-                usual.lines.reserve(USUAL_BYTES);
-                self.write_anew(&mut usual.lines, request, client);
+                cached.lines.reserve(FORWARDING_BYTES);
+                self.write_uncached(&mut cached.lines, request, client);
             }
-            return out.extend_from_slice(&usual.lines);
+            return out.extend_from_slice(&cached.lines);
         }
-        self.write_anew(out, request, client);
+        self.write_uncached(out, request, client);
     }
 
     /// Writes the forwarding headers without the cache, appending to those of earlier proxies.
-    fn write_anew(&self, out: &mut Vec<u8>, request: &Request<'_, '_>, client: &Client) {
+    fn write_uncached(&self, out: &mut Vec<u8>, request: &Request<'_, '_>, client: &Client) {
         let fields = &request.fields;
         let claim = |field, parameter| {
             client
@@ -394,7 +394,7 @@ pub(super) fn write_response(out: &mut Vec<u8>, response: &Response<'_, '_>, rep
     );
     let length = response.length.filter(|_| response.status != 204);
     let is_length_kept = length.is_some() && response.is_length_plain;
-    write_kept(out, &first, is_same, fields, |field| match field {
+    write_end_to_end(out, &first, is_same, fields, |field| match field {
         Field::BasicNode => false,
         Field::ContentLength => is_length_kept,
         _ => true,
@@ -433,7 +433,7 @@ pub(super) fn write_response(out: &mut Vec<u8>, response: &Response<'_, '_>, rep
 pub(super) fn write_interim(out: &mut Vec<u8>, response: &Response<'_, '_>) {
     let mut digits = itoa::Buffer::new();
     let first = status_line(false, response.status, response.reason, &mut digits);
-    write_kept(
+    write_end_to_end(
         out,
         &first,
         !response.is_http10,
@@ -506,7 +506,7 @@ const CHUNKED: &[u8] = b"Transfer-Encoding: chunked\r\n";
 /// Writes the start line and then, in order, the end-to-end fields that `keeps` allows. With
 /// `is_same`, the start line consists of parts of the original, so it is copied if the lengths
 /// match.
-fn write_kept(
+fn write_end_to_end(
     out: &mut Vec<u8>,
     first: &[&[u8]],
     is_same: bool,
@@ -533,7 +533,7 @@ fn write_kept(
             | Field::Te
             | Field::TransferEncoding
             | Field::Upgrade => false,
-            Field::Other if names_fields => !fields.connection_says(line.name),
+            Field::Other if names_fields => !fields.has_connection_option(line.name),
             Field::Other => true,
             field => keeps(field),
         };

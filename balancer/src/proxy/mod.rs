@@ -61,7 +61,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 pub use self::affinity::AffinityKeys;
 pub(crate) use self::trace::parse_traceparent;
 
-use self::acceptor::Colleague;
+use self::acceptor::PeerWorker;
 use self::access_log::AccessLog;
 use self::client_connections::ClientConnections;
 use crate::balancer::Balancer;
@@ -187,15 +187,15 @@ impl Proxy {
         let log = log.transpose()?;
         let config = Arc::new(self.config);
         let count = self.listeners.len();
-        let (colleagues, inboxes): (Vec<_>, Vec<_>) = (0..count)
+        let (peer_workers, inboxes): (Vec<_>, Vec<_>) = (0..count)
             .map(|_| {
                 let (sender, inbox) = mpsc::channel(HANDOVERS_MAX);
                 let load = Arc::default();
-                (Colleague { sender, load }, inbox)
+                (PeerWorker { sender, load }, inbox)
             })
             .unzip();
         for (index, (listener, inbox)) in self.listeners.into_iter().zip(inboxes).enumerate() {
-            let mut others = colleagues.clone();
+            let mut others = peer_workers.clone();
             let own = others.swap_remove(index);
             let context = worker::Context {
                 balancer: self.balancer.clone(),

@@ -71,18 +71,20 @@ impl Pool {
         None
     }
 
-    /// Returns a connection whose last response was read completely. `said` is the idle timeout
+    /// Returns a connection whose last response was read completely. `announced` is the idle timeout
     /// that the endpoint announced, if any.
-    pub(super) fn give_back(
+    pub(super) fn release(
         &self,
         picked: &Picked,
         upstream: Upstream,
         now: Instant,
         responded: Instant,
-        said: Option<Duration>,
+        announced: Option<Duration>,
     ) {
         let limit = self.config.idle_timeout;
-        let limit = said.map_or(limit, |said| limit.min(said.saturating_sub(CLOSING)));
+        let limit = announced.map_or(limit, |announced| {
+            limit.min(announced.saturating_sub(CLOSING))
+        });
         if limit.is_zero() {
             return;
         }

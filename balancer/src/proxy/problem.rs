@@ -17,21 +17,21 @@ use crate::http1::{BodyRefusal, HeadRefusal};
 use crate::metrics::{ProxyMetrics, RefusalReason};
 use crate::retry::Refused;
 
-/// Seconds after which a client may try again, where trying again helps.
+/// The `Retry-After` value for failures that a retry may fix.
 const RETRY_AFTER_SECONDS: u16 = 1;
 
-/// Statuses of gRPC (its `statuscodes.md`).
+/// gRPC status codes (see its `statuscodes.md`).
 const DEADLINE_EXCEEDED: u8 = 4;
 const INTERNAL: u8 = 13;
 const UNAVAILABLE: u8 = 14;
 
-/// Why a request got no answer from an endpoint.
+/// Why a request got no response from an endpoint.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
-    /// The request came round again.
+    /// The request has already passed this proxy.
     #[error("proxy loop detected: an endpoint's address leads back to this proxy")]
     Loop,
-    /// There is nothing to send it to.
+    /// No endpoint is available.
     #[error("no server is available: none is known, or all are out of rotation; try again shortly")]
     NoEndpoint,
     /// A write was not sent: the gate refused it, or its writer is unreachable.
@@ -40,34 +40,35 @@ pub(super) enum Failure {
     /// A write was sent, and may or may not take effect.
     #[error("{0}")]
     Unacknowledged(String),
-    /// As many requests are in flight as are allowed, in all or at every endpoint.
+    /// The in-flight limit is reached, for the proxy or for every endpoint.
     #[error("all servers are busy: the limit of concurrent requests is reached; try again shortly")]
     Overload,
-    /// No endpoint had room before the client closed its side of the connection. Mostly nobody is there to be told.
+    /// The client half-closed its connection while the request was queued. Usually it is gone, and
+    /// reads no response.
     #[error("the connection was half closed while all servers were busy; try again shortly")]
     HalfClosed,
-    /// The client stopped sending, or nearly so.
+    /// The client's body stalled or arrived too slowly.
     #[error("the request body stalled or arrived too slowly for {0:?}; send it again")]
     BodyStalled(Duration),
-    /// The client sent something that is no body.
+    /// The client's body is malformed.
     #[error("{0}")]
     BodyRefused(#[from] BodyRefusal),
-    /// The client hung up. Nobody is there to be told.
+    /// The client disconnected, so no response can be sent.
     #[error("the client disconnected")]
     ClientLeft,
-    /// The proxy stopped before there was an answer. The connection is cut.
+    /// The proxy stopped before there was a response. The connection is aborted.
     #[error("the proxy stopped")]
     Stopped,
-    /// The client waits no longer.
+    /// The client's own timeout expired.
     #[error("no response arrived before the client's deadline")]
     Deadline,
-    /// The last attempt failed, and there was none after it.
+    /// The last attempt failed.
     #[error("{}", unanswered_detail(.0))]
     Unanswered(Unanswered),
 }
 
 impl Failure {
-    /// Counts a request that is answered with this.
+    /// Counts a request that fails this way.
     pub(super) fn count(&self, metrics: &ProxyMetrics) {
         match self {
             Failure::Stopped | Failure::ClientLeft | Failure::HalfClosed => {}
@@ -99,7 +100,7 @@ pub(super) struct Unanswered {
     pub(super) endpoint: EndpointId,
     pub(super) kind: FailureKind,
     pub(super) error: String,
-    /// Why it was not repeated; `None` if it was to be, and no endpoint was left.
+    /// Why it was not retried; `None` if a retry was allowed but no endpoint was left.
     pub(super) refused: Option<Refused>,
 }
 
@@ -129,31 +130,31 @@ fn unanswered_detail(unanswered: &Unanswered) -> String {
             "The request may have been processed and was not retried. Repeat it only if that is \
              safe, or send it with an Idempotency-Key header."
         }
-        (_, Some(Refused::BodyNotKept)) => {
+        (_, Some(Refused::BodyNotBuffered)) => {
             "The request body was too large to buffer, so the request was not retried. It is safe to repeat."
         }
         (_, Some(Refused::OverBudget)) => {
             "Too many requests are failing, so this one was not retried. Try again shortly."
         }
-        (_, Some(Refused::AttemptsSpent) | None) => "No retries were left. Try again shortly.",
+        (_, Some(Refused::AttemptsExhausted) | None) => "No retries were left. Try again shortly.",
     };
     format!("{what} ({error}). {advice}")
 }
 
-/// What an answer depends on beside the problem.
-pub(super) struct Asked<'a> {
+/// The properties of a request that affect its error response.
+pub(super) struct RequestInfo<'a> {
     /// The client speaks HTTP/1.0.
     pub(super) is_http10: bool,
-    /// It asked for the head alone.
+    /// Whether it is a HEAD request.
     pub(super) is_head: bool,
-    /// It is a call of gRPC.
+    /// Whether it is a gRPC call.
     pub(super) is_call: bool,
-    /// What becomes of its connection afterwards.
+    /// Whether the connection closes after the response.
     pub(super) closes: bool,
     pub(super) request_id: Option<&'a RequestId>,
 }
 
-/// An answer of the proxy's own.
+/// An error response that the proxy generates.
 #[derive(Debug)]
 pub(super) struct Problem {
     status: StatusCode,
@@ -179,8 +180,8 @@ impl Problem {
         self.status.as_u16()
     }
 
-    /// Writes the answer to `out`, as a client is to get it.
-    pub(super) fn write(&self, out: &mut Vec<u8>, to: &Asked<'_>) {
+    /// Writes the complete response to `out`.
+    pub(super) fn write(&self, out: &mut Vec<u8>, to: &RequestInfo<'_>) {
         if to.is_call {
             return self.write_to_call(out, to);
         }
@@ -201,8 +202,8 @@ impl Problem {
         }
     }
 
-    /// Writes the answer to a call of gRPC: a head with a status of its own, and nothing behind it.
-    fn write_to_call(&self, out: &mut Vec<u8>, to: &Asked<'_>) {
+    /// Writes the response to a gRPC call: a head with a gRPC status, and no body.
+    fn write_to_call(&self, out: &mut Vec<u8>, to: &RequestInfo<'_>) {
         let status = match self.status {
             StatusCode::GATEWAY_TIMEOUT => DEADLINE_EXCEEDED,
             StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE => UNAVAILABLE,
@@ -238,7 +239,7 @@ impl Problem {
     }
 }
 
-fn write_id(out: &mut Vec<u8>, to: &Asked<'_>) {
+fn write_id(out: &mut Vec<u8>, to: &RequestInfo<'_>) {
     if let Some(id) = to.request_id {
         out.extend_from_slice(b"X-Request-Id: ");
         out.extend_from_slice(id.as_bytes());
@@ -246,7 +247,7 @@ fn write_id(out: &mut Vec<u8>, to: &Asked<'_>) {
     }
 }
 
-/// Under what a refusal is counted.
+/// The metrics label of a refusal.
 impl From<HeadRefusal> for RefusalReason {
     fn from(refusal: HeadRefusal) -> Self {
         match refusal {

@@ -12,11 +12,11 @@ use tokio::net::tcp::WriteHalf;
 pub(super) trait Recipient: AsyncWrite + Unpin {
     /// Peeks at the waiting client without consuming input. Returns a positive count for a
     /// pipelined request, zero for a half-close, and an error for a disconnect.
-    fn poll_heard(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>>;
+    fn poll_peek(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>>;
 }
 
 impl Recipient for WriteHalf<'_> {
-    fn poll_heard(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    fn poll_peek(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let mut byte = [0];
         self.as_ref().poll_peek(cx, &mut ReadBuf::new(&mut byte))
     }

@@ -12,7 +12,7 @@ use http::Method;
 
 use super::buffer::Buffer;
 use super::headers::{Client, Hop};
-use super::request_options::{Guide, RequestOptions};
+use super::request_options::{RequestOptions, RequestPolicy};
 use super::trace::{Randoms, RequestId};
 use crate::http1::{
     Body, BodyRefusal, Field, Framing, HEAD_BYTES_MAX, HeadRefusal, HeaderSlots, Keep, Request,
@@ -26,13 +26,13 @@ const PACE: u64 = 500;
 /// A request whose rewritten head is at the front of its buffer. The default is an empty placeholder.
 #[derive(Default)]
 pub(super) struct ClientRequest {
-    pub(super) terms: Terms,
+    pub(super) properties: RequestProperties,
     pub(super) payload: Payload,
 }
 
 /// The properties of a request that affect forwarding.
 #[derive(Default)]
-pub(super) struct Terms {
+pub(super) struct RequestProperties {
     pub(super) is_http10: bool,
     /// It is a HEAD: the response has no body.
     pub(super) is_head: bool,
@@ -69,14 +69,14 @@ impl ClientRequest {
     pub(super) fn take(
         &mut self,
         (buffer, scratch): (&mut Buffer, &mut Vec<u8>),
-        (hop, guide): (&Hop, &Guide),
+        (hop, guide): (&Hop, &RequestPolicy),
         client: &Client,
         randoms: Randoms,
         id: &mut RequestId,
         note: impl FnOnce(&Request<'_, '_>),
     ) -> Result<bool, HeadRefusal> {
-        let mut room = HeaderSlots::new();
-        let (request, end) = match Request::parse(buffer.bytes(), &mut room) {
+        let mut slots = HeaderSlots::new();
+        let (request, end) = match Request::parse(buffer.bytes(), &mut slots) {
             Ok(Some(parsed)) => parsed,
             Ok(None) => return Ok(false),
             Err(refusal) => {
@@ -91,7 +91,7 @@ impl ClientRequest {
         scratch.clear();
         hop.write_request(scratch, &request, client, upgrade, randoms, id);
         let options = guide.options(&request, hop.key(client, fields));
-        self.terms = Terms {
+        self.properties = RequestProperties {
             is_http10: request.is_http10,
             is_head: request.method == "HEAD",
             is_idempotent: guide.is_idempotent(&request, &options),
@@ -99,9 +99,9 @@ impl ClientRequest {
             options,
             asks_upgrade: upgrade.is_some(),
             closes: if request.is_http10 {
-                !fields.connection_says("keep-alive")
+                !fields.has_connection_option("keep-alive")
             } else {
-                fields.has(Field::Connection) && fields.connection_says("close")
+                fields.has(Field::Connection) && fields.has_connection_option("close")
             },
         };
         self.payload = Payload {
@@ -152,18 +152,18 @@ impl Payload {
     }
 
     /// Updates `Basic-Timeout` to the remaining time, if the client sent that header.
-    pub(super) fn tell_time_left(&mut self, buffer: &mut Buffer, left: Duration) {
+    pub(super) fn set_time_left(&mut self, buffer: &mut Buffer, left: Duration) {
         const NAME: &[u8] = b"Basic-Timeout:";
         let mut place = 0;
         for line in buffer.bytes()[..self.head].split_inclusive(|byte| *byte == b'\n') {
             let name = line.get(..NAME.len()).unwrap_or_default();
             if name.eq_ignore_ascii_case(NAME) {
                 let length = line.len();
-                let told = format!("Basic-Timeout: {:.3}\r\n", left.as_secs_f64());
-                let front = [&buffer.bytes()[..place], told.as_bytes()].concat();
+                let header_line = format!("Basic-Timeout: {:.3}\r\n", left.as_secs_f64());
+                let front = [&buffer.bytes()[..place], header_line.as_bytes()].concat();
                 buffer.replace_front(place + length, &front);
                 for end in [&mut self.head, &mut self.ready, &mut self.seen] {
-                    *end = *end + told.len() - length;
+                    *end = *end + header_line.len() - length;
                 }
                 return;
             }
@@ -215,14 +215,14 @@ impl Payload {
 
 /// Decides when to try parsing a head, so that one that arrives byte by byte is not reparsed for each byte.
 #[derive(Debug, Default)]
-pub(super) struct Lookout {
+pub(super) struct HeadDetector {
     /// The number of buffered bytes already scanned.
     seen: usize,
 }
 
-impl Lookout {
+impl HeadDetector {
     /// Whether the head at the front of `buffer` may now be complete.
-    pub(super) fn may_see_a_head(&mut self, buffer: &mut Buffer) -> bool {
+    pub(super) fn may_be_complete(&mut self, buffer: &mut Buffer) -> bool {
         // RFC 9112, 2.2: empty lines before a request line are to be ignored.
         while buffer.bytes().starts_with(b"\r\n") {
             buffer.consume(2);
@@ -256,7 +256,7 @@ fn upgrade<'b>(request: &Request<'_, 'b>) -> Option<&'b [u8]> {
     let is_http = protocol.to_ascii_lowercase().starts_with(b"h2")
         || protocol.to_ascii_lowercase().starts_with(b"http");
     let is_allowed = is_one && !is_http && request.method == Method::GET.as_str();
-    (is_allowed && fields.connection_says("upgrade")).then_some(protocol)
+    (is_allowed && fields.has_connection_option("upgrade")).then_some(protocol)
 }
 
 #[cfg(test)]
@@ -265,16 +265,16 @@ mod tests {
 
     use super::*;
     use crate::proxy::buffer::Buffers;
-    use crate::proxy::headers::Manner;
+    use crate::proxy::headers::Protocols;
 
     const RANDOMS: Randoms = Randoms { trace: 1 };
 
-    fn take(order: &mut ClientRequest, buffer: &mut Buffer) -> Result<bool, HeadRefusal> {
-        let (hop, guide) = (Hop::new("n1", Vec::new()), Guide::default());
-        let client = hop.client("127.0.0.1".parse().unwrap(), Manner::default());
+    fn take(client_request: &mut ClientRequest, buffer: &mut Buffer) -> Result<bool, HeadRefusal> {
+        let (hop, guide) = (Hop::new("n1", Vec::new()), RequestPolicy::default());
+        let client = hop.client("127.0.0.1".parse().unwrap(), Protocols::default());
         let id = &mut RequestId::default();
         let scratch = &mut Vec::new();
-        order.take(
+        client_request.take(
             (buffer, scratch),
             (&hop, &guide),
             &client,
@@ -284,12 +284,12 @@ mod tests {
         )
     }
 
-    fn terms(head: &str) -> Terms {
+    fn properties(head: &str) -> RequestProperties {
         let mut buffer = Rc::new(Buffers::default()).small();
         buffer.push(head.as_bytes());
-        let mut order = ClientRequest::default();
-        assert!(take(&mut order, &mut buffer).unwrap());
-        order.terms
+        let mut client_request = ClientRequest::default();
+        assert!(take(&mut client_request, &mut buffer).unwrap());
+        client_request.properties
     }
 
     #[test]
@@ -298,15 +298,15 @@ mod tests {
                     3;x=y\r\nabc\r\n0\r\nX: y\r\n\r\nGET / HTTP/1.1\r\n";
         for piece in 1..sent.len() {
             let mut buffer = Rc::new(Buffers::default()).small();
-            let (mut order, mut is_taken) = (ClientRequest::default(), false);
+            let (mut client_request, mut is_taken) = (ClientRequest::default(), false);
             for part in sent.as_bytes().chunks(piece) {
                 buffer.push(part);
-                is_taken = is_taken || take(&mut order, &mut buffer).unwrap();
+                is_taken = is_taken || take(&mut client_request, &mut buffer).unwrap();
                 if is_taken {
-                    order.payload.take(&mut buffer).unwrap();
+                    client_request.payload.take(&mut buffer).unwrap();
                 }
             }
-            let mut payload = order.payload;
+            let mut payload = client_request.payload;
             assert!(payload.is_whole());
             let ready = str::from_utf8(payload.ready(&buffer)).unwrap();
             assert!(
@@ -323,22 +323,22 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_beside_the_bytes_of_a_body_counts_as_held() {
+    fn chunk_framing_counts_towards_the_buffered_size() {
         let mut buffer = Rc::new(Buffers::default()).small();
         buffer.push(b"PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n");
-        let mut order = ClientRequest::default();
-        assert!(take(&mut order, &mut buffer).unwrap());
+        let mut client_request = ClientRequest::default();
+        assert!(take(&mut client_request, &mut buffer).unwrap());
         let chunk = format!("1;{}\r\na\r\n", "x".repeat(500));
         for held in 1..10 {
             buffer.push(chunk.as_bytes());
-            order.payload.take(&mut buffer).unwrap();
-            assert!(order.payload.is_longer_than(500 * held), "{held}");
-            assert!(!order.payload.is_longer_than(600 * held), "{held}");
+            client_request.payload.take(&mut buffer).unwrap();
+            assert!(client_request.payload.is_longer_than(500 * held), "{held}");
+            assert!(!client_request.payload.is_longer_than(600 * held), "{held}");
         }
     }
 
     #[test]
-    fn a_body_that_drips_uses_up_its_time_if_its_length_is_known() {
+    fn a_slow_body_of_known_length_times_out() {
         let (begin, limit) = (Instant::now(), Duration::from_secs(60));
         for (framing, piece, left) in [
             ("Content-Length: 9000", "x".repeat(499), limit / 2),
@@ -347,19 +347,19 @@ mod tests {
         ] {
             let mut buffer = Rc::new(Buffers::default()).small();
             buffer.push(format!("PUT / HTTP/1.1\r\nHost: a\r\n{framing}\r\n\r\n").as_bytes());
-            let mut order = ClientRequest::default();
-            assert!(take(&mut order, &mut buffer).unwrap());
-            assert_eq!(order.payload.timers(begin, limit), limit);
+            let mut client_request = ClientRequest::default();
+            assert!(take(&mut client_request, &mut buffer).unwrap());
+            assert_eq!(client_request.payload.timers(begin, limit), limit);
             buffer.push(piece.as_bytes());
-            order.payload.take(&mut buffer).unwrap();
-            let later = order.payload.timers(begin + limit / 2, limit);
+            client_request.payload.take(&mut buffer).unwrap();
+            let later = client_request.payload.timers(begin + limit / 2, limit);
             assert_eq!(later, left, "{framing}, {} bytes", piece.len());
         }
     }
 
     #[test]
-    fn what_becomes_of_the_connection_is_read_by_version() {
-        let closes = |head: &str| terms(&format!("GET / {head}\r\nHost: a\r\n\r\n")).closes;
+    fn keep_alive_depends_on_the_version() {
+        let closes = |head: &str| properties(&format!("GET / {head}\r\nHost: a\r\n\r\n")).closes;
         assert!(!closes("HTTP/1.1"));
         assert!(closes("HTTP/1.1\r\nConnection: x, Close"));
         assert!(closes("HTTP/1.0"));
@@ -369,7 +369,7 @@ mod tests {
     #[test]
     fn an_upgrade_is_passed_on_where_it_cannot_do_harm() {
         let asks = |method: &str, lines: &str| {
-            terms(&format!("{method} / HTTP/1.1\r\nHost: a\r\n{lines}\r\n")).asks_upgrade
+            properties(&format!("{method} / HTTP/1.1\r\nHost: a\r\n{lines}\r\n")).asks_upgrade
         };
         let websocket = "Connection: keep-alive, Upgrade\r\nUpgrade: websocket\r\n";
         assert!(asks("GET", websocket));

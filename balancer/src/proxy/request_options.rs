@@ -25,7 +25,7 @@ pub(super) struct RequestOptions {
     /// The method is safe (RFC 9110, 9.2.1).
     pub(super) is_safe: bool,
     /// The affinity cookie was signed with an old key and must be replaced.
-    pub(super) is_stay_old: bool,
+    pub(super) is_cookie_stale: bool,
     /// The hash key. Requests with the same key go to the same endpoint.
     pub(super) key: u64,
     /// How long the client waits for the head of a response once its request has been sent.
@@ -44,19 +44,19 @@ impl RequestOptions {
     }
 
     /// The remaining time to send to the endpoint, if it is less than the client's original timeout.
-    pub(super) fn time_to_tell(&self, left: Option<Duration>) -> Option<Duration> {
+    pub(super) fn time_to_forward(&self, left: Option<Duration>) -> Option<Duration> {
         left.filter(|left| Some(*left) < self.timeout)
     }
 }
 
 /// The affinity and route settings from which request options are derived.
 #[derive(Debug, Default)]
-pub(super) struct Guide {
+pub(super) struct RequestPolicy {
     affinity: Option<Affinity>,
     routes: Routes,
 }
 
-impl Guide {
+impl RequestPolicy {
     pub(super) fn new(affinity: Option<Affinity>, routes: Routes) -> Self {
         Self { affinity, routes }
     }
@@ -66,7 +66,7 @@ impl Guide {
         let fields = &request.fields;
         let rules = self.routes.now();
         let (rule, hash) = rules.find(request.target);
-        let told = match hash {
+        let hash_input = match hash {
             HashKey::Client => None,
             HashKey::Path => Some(path_of(request.target).as_bytes()),
             HashKey::Header(name) => fields
@@ -81,9 +81,9 @@ impl Guide {
             route: rule.and_then(|rule| rule.route.clone()),
             spread: rule.and_then(|rule| rule.spread.clone()),
             is_safe: matches!(request.method, "GET" | "HEAD" | "OPTIONS" | "TRACE"),
-            is_stay_old: stay.as_ref().is_some_and(|stay| stay.is_old),
+            is_cookie_stale: stay.as_ref().is_some_and(|stay| stay.is_old),
             stay: stay.map(|stay| stay.endpoint),
-            key: told.map_or(client, seed),
+            key: hash_input.map_or(client, seed),
             timeout: fields.only(Field::BasicTimeout).and_then(seconds),
         }
     }
@@ -107,7 +107,7 @@ impl Guide {
     /// another node or uses an old key.
     pub(super) fn move_to(&self, node: &EndpointId, options: &RequestOptions) -> Option<&Affinity> {
         let affinity = self.affinity.as_ref();
-        affinity.filter(|_| options.is_stay_old || options.stay.as_ref() != Some(node))
+        affinity.filter(|_| options.is_cookie_stale || options.stay.as_ref() != Some(node))
     }
 }
 
@@ -124,17 +124,19 @@ mod tests {
     use crate::http1::HeaderSlots;
     use crate::routes::RouteConfig;
 
-    fn options(guide: &Guide, target: &str, lines: &str) -> (RequestOptions, bool) {
+    fn options(guide: &RequestPolicy, target: &str, lines: &str) -> (RequestOptions, bool) {
         let head = format!("POST {target} HTTP/1.1\r\nHost: a\r\n{lines}\r\n");
-        let mut room = HeaderSlots::new();
-        let (request, _) = Request::parse(head.as_bytes(), &mut room).unwrap().unwrap();
+        let mut slots = HeaderSlots::new();
+        let (request, _) = Request::parse(head.as_bytes(), &mut slots)
+            .unwrap()
+            .unwrap();
         let options = guide.options(&request, 7);
         let is_idempotent = guide.is_idempotent(&request, &options);
         (options, is_idempotent)
     }
 
     #[test]
-    fn requests_meet_by_what_their_rule_says() {
+    fn requests_are_hashed_by_their_rules_key() {
         let rule = |path, hash: &str| RouteConfig {
             hash: Some(hash.parse().unwrap()),
             ..RouteConfig::new(path)
@@ -144,7 +146,7 @@ mod tests {
             rule("/cookie", "cookie:sid"),
             rule("/path", "path"),
         ];
-        let guide = Guide::new(None, Routes::new(HashKey::Client, &routes));
+        let guide = RequestPolicy::new(None, Routes::new(HashKey::Client, &routes));
         let key = |target, lines| options(&guide, target, lines).0.key;
         assert_eq!(key("/", "X-Tenant: a\r\n"), 7);
         assert_eq!(key("/header", "x-tenant: a\r\n"), seed(b"a"));
@@ -155,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_may_know_better_what_can_be_repeated() {
+    fn a_rule_can_override_idempotency() {
         let rule = |path, repeat| RouteConfig {
             repeat,
             ..RouteConfig::new(path)
@@ -164,7 +166,7 @@ mod tests {
             rule("/search", Repeat::Always),
             rule("/once", Repeat::Never),
         ];
-        let guide = Guide::new(None, Routes::new(HashKey::Client, &routes));
+        let guide = RequestPolicy::new(None, Routes::new(HashKey::Client, &routes));
         let is_idempotent = |target, lines| options(&guide, target, lines).1;
         let with_key = "Idempotency-Key: a\r\n";
         assert!(is_idempotent("/search", ""));
@@ -174,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_says_in_seconds_how_long_it_waits() {
+    fn a_client_sets_its_timeout_in_seconds() {
         let timeout = |value: &str| seconds(value.as_bytes());
         assert_eq!(timeout("2"), Some(Duration::from_secs(2)));
         assert_eq!(timeout("0.25"), Some(Duration::from_millis(250)));

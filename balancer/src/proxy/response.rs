@@ -14,15 +14,15 @@ use super::buffer::Buffer;
 use super::headers::{self, Reply};
 use super::problem::Failure;
 use super::recipient::Recipient;
-use super::request::Terms;
+use super::request::RequestProperties;
 use super::timeouts::{Lane, Timers};
 use super::trace::RequestId;
-use super::transfer::{self, Trouble, WayOut};
+use super::transfer::{self, Failover, TransferError};
 use super::transport::ReadHalf;
 use super::worker::Worker;
 use super::writes::Write;
 use crate::balancer::{FailureKind, Outcome, Picked};
-use crate::http1::{Body, Framing, HeaderSlots, Keep, Response, Unfit};
+use crate::http1::{Body, Framing, HeaderSlots, InvalidResponse, Keep, Response};
 
 /// The progress of an exchange, shared by its upload and its response.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ pub(super) struct Progress {
     /// The endpoint has accepted the whole request.
     pub(super) is_sent: Cell<bool>,
     /// The client has been sent a part of the response.
-    pub(super) is_answered: Cell<bool>,
+    pub(super) has_responded: Cell<bool>,
     /// When the response head arrived.
     pub(super) responded: Cell<Option<Instant>>,
 }
@@ -40,7 +40,7 @@ pub(super) struct Progress {
 pub(super) enum Relayed {
     Whole {
         /// Whether the endpoint's connection can be reused.
-        endpoint_stays: bool,
+        is_reusable: bool,
         /// The idle timeout that the endpoint announced, if any.
         idle_max: Option<Duration>,
         /// Whether the client was told that its connection closes.
@@ -55,7 +55,7 @@ pub(super) enum RelayError {
     /// The endpoint failed with this error, before any of its response reached the client.
     Endpoint(FailureKind, String),
     /// The endpoint is presumed lost, and the request is retried elsewhere.
-    Forsaken(String),
+    Abandoned(String),
     /// The client disconnected or timed out, or the proxy stopped.
     Client(Failure),
     /// The response was truncated.
@@ -66,15 +66,15 @@ pub(super) enum RelayError {
 pub(super) struct ResponseRelay<'a> {
     pub(super) worker: &'a Worker,
     pub(super) timers: &'a Timers,
-    pub(super) terms: &'a Terms,
+    pub(super) properties: &'a RequestProperties,
     pub(super) id: &'a RequestId,
     pub(super) account: &'a Account,
     pub(super) progress: &'a Progress,
     pub(super) picked: &'a Picked,
     /// When the endpoint was picked.
-    pub(super) began: Instant,
+    pub(super) started: Instant,
     /// Whether the request may abandon this endpoint for another.
-    pub(super) may_leave: bool,
+    pub(super) may_abandon: bool,
     /// The timeout for the response head.
     pub(super) limit: Duration,
     /// The time left until the client's deadline, if it set one.
@@ -95,7 +95,7 @@ struct Delivery {
 struct Head {
     body: Body,
     delivery: Delivery,
-    endpoint_stays: bool,
+    is_reusable: bool,
     idle_max: Option<Duration>,
     client_closes: bool,
 }
@@ -155,13 +155,13 @@ impl ResponseRelay<'_> {
         if self.may_hold() {
             self.hold(&mut buffer).await?;
         }
-        self.progress.is_answered.set(true);
+        self.progress.has_responded.set(true);
         self.write(client, buffer.bytes()).await?;
         if !head.body.is_done() {
             self.relay_body(endpoint, client, &mut head, buffer).await?;
         }
         Ok(Relayed::Whole {
-            endpoint_stays: head.endpoint_stays,
+            is_reusable: head.is_reusable,
             idle_max: head.idle_max,
             client_closes: head.client_closes,
         })
@@ -175,13 +175,14 @@ impl ResponseRelay<'_> {
     async fn hold(&self, buffer: &mut Buffer) -> Result<usize, RelayError> {
         const PENDING: &[u8] = b"Basic-Replication: pending\r\n";
         let (id, gate) = (self.picked.id(), self.worker.response_gate.as_deref());
-        let held = gate.and_then(|gate| gate.hold(id, self.began, self.terms.options.is_write()));
+        let held =
+            gate.and_then(|gate| gate.hold(id, self.started, self.properties.options.is_write()));
         if held.is_none() && self.write.is_none() {
             return Ok(0);
         }
-        let began = SystemTime::now();
+        let started = SystemTime::now();
         let replicated = super::writes::replicated(self.timers, held, self.write, id).await;
-        self.account.held.replace(Some(began..SystemTime::now()));
+        self.account.held.replace(Some(started..SystemTime::now()));
         if replicated.map_err(RelayError::Client)? {
             return Ok(0);
         }
@@ -203,43 +204,48 @@ impl ResponseRelay<'_> {
             .limit
             .saturating_sub(begun.map_or(Duration::ZERO, since));
         let left = self.time_left;
-        let left = left.map(|left| left.saturating_sub(since(self.began)));
+        let left = left.map(|left| left.saturating_sub(since(self.started)));
         let limit = left.map_or(own, |left| left.min(own));
         let failed = |kind, error: String| Err(RelayError::Endpoint(kind, error));
-        let route = self.terms.options.route();
-        let way_out = self.may_leave.then_some(WayOut {
+        let route = self.properties.options.route();
+        let failover = self.may_abandon.then_some(Failover {
             picked: self.picked,
             retry_stalled: route.is_some_and(|route| route.config.retry_stalled),
             budget: &self.worker.budget,
         });
-        match self.hear(limit, endpoint, client, way_out, buffer).await {
+        match self
+            .read_upstream(limit, endpoint, client, failover, buffer)
+            .await
+        {
             Ok(1..) => Ok(()),
             Ok(0) => failed(FailureKind::Reset, "it closed the connection".to_owned()),
-            Err(Trouble::Io(error)) => failed(FailureKind::Reset, error.to_string()),
+            Err(TransferError::Io(error)) => failed(FailureKind::Reset, error.to_string()),
             // The client's deadline expired, which is not the endpoint's fault.
-            Err(Trouble::Overdue) if limit < own => Err(RelayError::Client(Failure::Deadline)),
-            Err(Trouble::Overdue) => {
+            Err(TransferError::Overdue) if limit < own => {
+                Err(RelayError::Client(Failure::Deadline))
+            }
+            Err(TransferError::Overdue) => {
                 let limit = self.limit;
                 failed(FailureKind::Timeout, format!("no response in {limit:?}"))
             }
-            Err(error @ Trouble::Forsaken) => Err(RelayError::Forsaken(error.to_string())),
-            Err(Trouble::ClientLeft) => Err(RelayError::Client(Failure::ClientLeft)),
-            Err(Trouble::Stopped) => Err(RelayError::Client(Failure::Stopped)),
+            Err(error @ TransferError::Abandoned) => Err(RelayError::Abandoned(error.to_string())),
+            Err(TransferError::ClientLeft) => Err(RelayError::Client(Failure::ClientLeft)),
+            Err(TransferError::Stopped) => Err(RelayError::Client(Failure::Stopped)),
         }
     }
 
     /// Reads once from the endpoint and returns the byte count, zero at EOF.
-    fn hear(
+    fn read_upstream(
         &self,
         limit: Duration,
         endpoint: &mut ReadHalf<'_>,
         client: &mut impl Recipient,
-        way_out: Option<WayOut<'_>>,
+        failover: Option<Failover<'_>>,
         buffer: &mut Buffer,
-    ) -> impl Future<Output = Result<usize, Trouble>> {
+    ) -> impl Future<Output = Result<usize, TransferError>> {
         // While the client is still sending, the upload detects a disconnect.
         let client = self.progress.is_sent.get().then_some(client);
-        transfer::hear(self.timers, limit, endpoint, client, way_out, buffer)
+        transfer::read_upstream(self.timers, limit, endpoint, client, failover, buffer)
     }
 
     /// Writes to the client. A disconnect does not count as an endpoint failure.
@@ -250,10 +256,11 @@ impl ResponseRelay<'_> {
         let sent = self.account.bytes.get() + (all - bytes.len()) as u64;
         self.account.bytes.set(sent);
         written.map_err(|trouble| match trouble {
-            Trouble::Stopped => RelayError::Client(Failure::Stopped),
-            Trouble::Overdue | Trouble::ClientLeft | Trouble::Forsaken | Trouble::Io(_) => {
-                RelayError::Client(Failure::ClientLeft)
-            }
+            TransferError::Stopped => RelayError::Client(Failure::Stopped),
+            TransferError::Overdue
+            | TransferError::ClientLeft
+            | TransferError::Abandoned
+            | TransferError::Io(_) => RelayError::Client(Failure::ClientLeft),
         })
     }
 
@@ -265,26 +272,26 @@ impl ResponseRelay<'_> {
         }
         let mut scratch = self.worker.scratch.borrow_mut();
         scratch.clear();
-        let mut room = HeaderSlots::new();
-        let parsed = Response::parse(buffer.bytes(), &mut room, self.terms.is_head)
+        let mut slots = HeaderSlots::new();
+        let parsed = Response::parse(buffer.bytes(), &mut slots, self.properties.is_head)
             .map_err(|unfit| malformed(unfit.to_string()))?;
         let Some((response, end)) = parsed else {
             return Ok(Step::Partial);
         };
         match response.status {
-            101 if !self.terms.asks_upgrade => {
-                return Err(malformed(Unfit::SwitchingProtocols.to_string()));
+            101 if !self.properties.asks_upgrade => {
+                return Err(malformed(InvalidResponse::SwitchingProtocols.to_string()));
             }
             101 => {
                 self.account.status.set(101);
-                self.record_answer(101);
+                self.record_response(101);
                 headers::write_interim(&mut scratch, &response);
                 buffer.replace_front(end, &scratch);
                 return Ok(Step::Switched(scratch.len()));
             }
             100..=199 => {
                 // The proxy already sent its own `100 Continue` when it needed the body.
-                if response.status != 100 && !self.terms.is_http10 {
+                if response.status != 100 && !self.properties.is_http10 {
                     headers::write_interim(&mut scratch, &response);
                 }
                 buffer.replace_front(end, &scratch);
@@ -303,9 +310,9 @@ impl ResponseRelay<'_> {
             .body
             .take(bytes, head.delivery.keep)
             .map_err(|refusal| malformed(refusal.to_string()))?;
-        self.record_answer(status);
+        self.record_response(status);
         // Extra bytes after the response make the connection unusable.
-        head.endpoint_stays &= taken.consumed == behind;
+        head.is_reusable &= taken.consumed == behind;
         buffer.truncate(end + taken.kept);
         head.push_trailers(buffer);
         if framing == Framing::UntilEnd && head.delivery.in_chunks && taken.kept > 0 {
@@ -317,18 +324,18 @@ impl ResponseRelay<'_> {
     }
 
     /// Records a response, including a protocol switch.
-    fn record_answer(&self, status: u16) {
-        let (now, options) = (Instant::now(), &self.terms.options);
+    fn record_response(&self, status: u16) {
+        let (now, options) = (Instant::now(), &self.properties.options);
         self.progress.responded.set(Some(now));
         self.worker
-            .record_answer(now, self.picked, self.began, options, status);
+            .record_response(now, self.picked, self.started, options, status);
     }
 
     /// Writes the rewritten head and returns how to forward the body.
     fn write_head(&self, response: &Response<'_, '_>, out: &mut Vec<u8>) -> Head {
-        let is_http10 = self.terms.is_http10;
+        let is_http10 = self.properties.is_http10;
         let ends_visibly = !is_http10 || matches!(response.framing, Framing::Length(_));
-        let client_closes = self.terms.closes
+        let client_closes = self.properties.closes
             || !ends_visibly
             || !self.progress.is_sent.get()
             || self.worker.sweep.lifecycle() != Lifecycle::Serving;
@@ -339,7 +346,7 @@ impl ResponseRelay<'_> {
             affinity: self
                 .worker
                 .guide
-                .move_to(self.picked.id(), &self.terms.options),
+                .move_to(self.picked.id(), &self.properties.options),
             request_id: self.id,
             date: &self.worker.date.borrow(),
         };
@@ -350,7 +357,7 @@ impl ResponseRelay<'_> {
                 keep: if is_http10 { Keep::Data } else { Keep::Chunks },
                 in_chunks: response.framing == Framing::UntilEnd && !is_http10,
             },
-            endpoint_stays: response.keeps_alive(),
+            is_reusable: response.keeps_alive(),
             idle_max: response.idle_max(),
             client_closes,
         }
@@ -367,7 +374,10 @@ impl ResponseRelay<'_> {
         let limit = self.worker.timeouts().body_idle;
         while !head.body.is_done() {
             buffer.consume(buffer.len());
-            match self.hear(limit, endpoint, client, None, &mut buffer).await {
+            match self
+                .read_upstream(limit, endpoint, client, None, &mut buffer)
+                .await
+            {
                 Ok(0) if head.body.may_end() => {
                     if head.delivery.in_chunks {
                         self.write(client, b"0\r\n\r\n").await?;
@@ -376,9 +386,11 @@ impl ResponseRelay<'_> {
                 }
                 Ok(0) => return Err(self.cut("it closed the connection")),
                 Ok(1..) => {}
-                Err(Trouble::Stopped) => return Err(RelayError::Client(Failure::Stopped)),
-                Err(Trouble::ClientLeft) => return Err(RelayError::Client(Failure::ClientLeft)),
-                Err(Trouble::Overdue) => return Err(self.cut("read timed out")),
+                Err(TransferError::Stopped) => return Err(RelayError::Client(Failure::Stopped)),
+                Err(TransferError::ClientLeft) => {
+                    return Err(RelayError::Client(Failure::ClientLeft));
+                }
+                Err(TransferError::Overdue) => return Err(self.cut("read timed out")),
                 Err(error) => return Err(self.cut(&error.to_string())),
             }
             let behind = buffer.len();
@@ -386,7 +398,7 @@ impl ResponseRelay<'_> {
                 Ok(taken) => taken,
                 Err(refusal) => return Err(self.cut(&refusal.to_string())),
             };
-            head.endpoint_stays &= taken.consumed == behind;
+            head.is_reusable &= taken.consumed == behind;
             buffer.truncate(taken.kept);
             head.push_trailers(&mut buffer);
             if head.delivery.in_chunks {

@@ -23,7 +23,7 @@ use super::worker::Worker;
 pub(super) const HANDSHAKE: u8 = 22;
 
 /// How long to wait for the client to close its side.
-const FAREWELL: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Terminates TLS on `stream` and calls `serve` with a plaintext socket and whether ALPN selected
 /// HTTP/2 (RFC 7301), in which case no other protocol may follow (RFC 9113, 3.2).
@@ -91,6 +91,6 @@ pub(super) async fn serve(
     // Closing a socket with unread data sends a reset, which may discard those bytes.
     let mut nowhere = tokio::io::sink();
     let rest = tokio::io::copy(&mut from_client, &mut nowhere);
-    let _ = tokio::time::timeout(FAREWELL, rest).await;
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, rest).await;
     ended
 }

@@ -1,8 +1,8 @@
 //! Coarse connection timeouts, without a timer for each wait.
 //!
-//! Each worker scans its connections ten times per second ([`Sweep::look`]). It wakes those past
+//! Each worker scans its connections ten times per second ([`Sweep::sweep`]). It wakes those past
 //! their deadline, and all of them when the proxy starts draining or stops. A wait therefore only
-//! stores a deadline. It may expire up to [`LOOK`] late, but never early. The sweep also caches the
+//! stores a deadline. It may expire up to [`SWEEP_INTERVAL`] late, but never early. The sweep also caches the
 //! time, so waiting reads no clock.
 //!
 //! The same scan wakes requests whose endpoint has since been declared unresponsive.
@@ -17,10 +17,10 @@ use std::time::{Duration, Instant};
 use slab::Slab;
 
 use super::Lifecycle;
-use crate::balancer::Prospect;
+use crate::balancer::EndpointWatch;
 
 /// The interval between sweeps.
-pub(super) const LOOK: Duration = Duration::from_millis(100);
+pub(super) const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The deadlines of all of a worker's connections.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ struct Waiting {
     /// The deadline of each lane.
     deadlines: [Cell<Option<Instant>>; LANES],
     /// The endpoint being awaited, if the request may be retried elsewhere.
-    prospect: RefCell<Option<Prospect>>,
+    endpoint_watch: RefCell<Option<EndpointWatch>>,
     waker: RefCell<Option<Waker>>,
 }
 
@@ -76,10 +76,10 @@ impl Sweep {
     }
 
     /// Wakes connections that have timed out or whose endpoint is presumed lost.
-    pub(super) fn look(&self, now: Instant) {
+    pub(super) fn sweep(&self, now: Instant) {
         self.now.set(now);
         for (_, connection) in &*self.connections.borrow() {
-            if connection.is_overdue(now) || connection.is_forsaken() {
+            if connection.is_overdue(now) || connection.is_abandoned() {
                 connection.wake();
             }
         }
@@ -111,9 +111,9 @@ impl Waiting {
         deadlines.any(|deadline| deadline <= now)
     }
 
-    fn is_forsaken(&self) -> bool {
-        let prospect = self.prospect.borrow();
-        prospect.as_ref().is_some_and(Prospect::is_lost)
+    fn is_abandoned(&self) -> bool {
+        let endpoint_watch = self.endpoint_watch.borrow();
+        endpoint_watch.as_ref().is_some_and(EndpointWatch::is_lost)
     }
 
     fn wake(&self) {
@@ -160,9 +160,9 @@ impl Timers {
         self.waiting.deadlines[lane as usize].set(None);
     }
 
-    /// Also wakes this connection when `prospect` is lost, and on every sweep after that.
-    pub(super) fn watch(&self, prospect: Prospect) -> Watch<'_> {
-        self.waiting.prospect.replace(Some(prospect));
+    /// Also wakes this connection when `endpoint_watch` is lost, and on every sweep after that.
+    pub(super) fn watch(&self, endpoint_watch: EndpointWatch) -> Watch<'_> {
+        self.waiting.endpoint_watch.replace(Some(endpoint_watch));
         Watch(&self.waiting)
     }
 
@@ -226,7 +226,7 @@ impl<F> Wait<'_, F> {
         }
         waiting.remember(cx.waker());
         // The cached time may be almost a whole interval old.
-        deadline.set(now.checked_add(self.limit.saturating_add(LOOK)));
+        deadline.set(now.checked_add(self.limit.saturating_add(SWEEP_INTERVAL)));
         None
     }
 }
@@ -237,13 +237,13 @@ pub(super) struct Watch<'a>(&'a Waiting);
 
 impl Watch<'_> {
     pub(super) fn is_lost(&self) -> bool {
-        self.0.is_forsaken()
+        self.0.is_abandoned()
     }
 }
 
 impl Drop for Watch<'_> {
     fn drop(&mut self) {
-        self.0.prospect.replace(None);
+        self.0.endpoint_watch.replace(None);
     }
 }
 
@@ -271,23 +271,23 @@ mod tests {
     const LIMIT: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_wait_ends_not_before_its_limit_and_at_the_second_look_after_it() {
+    fn a_wait_ends_between_its_limit_and_the_second_sweep_after_it() {
         let sweep = Rc::new(Sweep::new());
         let begin = sweep.now();
         let timers = sweep.timers();
         let mut wait = pin!(timers.within(Lane::Response, LIMIT, pending::<()>()));
         assert!(poll(&mut wait).is_pending());
-        sweep.look(begin + LIMIT);
+        sweep.sweep(begin + LIMIT);
         assert!(
             poll(&mut wait).is_pending(),
             "it may have begun after the look before"
         );
-        sweep.look(begin + LIMIT + LOOK);
+        sweep.sweep(begin + LIMIT + SWEEP_INTERVAL);
         assert_eq!(poll(&mut wait), Poll::Ready(Err(Interrupt::Overdue)));
     }
 
     #[test]
-    fn what_is_there_in_time_is_taken_even_if_seen_late() {
+    fn a_result_that_is_ready_in_time_is_taken_even_if_polled_late() {
         let sweep = Rc::new(Sweep::new());
         let begin = sweep.now();
         let timers = sweep.timers();
@@ -302,7 +302,7 @@ mod tests {
         let mut wait = pin!(timers.within(Lane::Request, LIMIT, future));
         assert!(poll(&mut wait).is_pending());
         is_there.set(true);
-        sweep.look(begin + 10 * LIMIT);
+        sweep.sweep(begin + 10 * LIMIT);
         assert_eq!(poll(&mut wait), Poll::Ready(Ok(7)));
     }
 
@@ -331,7 +331,7 @@ mod tests {
         let mut short = pin!(timers.within(Lane::Request, LIMIT, pending::<()>()));
         let mut long = pin!(timers.within(Lane::Response, 5 * LIMIT, pending::<()>()));
         assert!(poll(&mut short).is_pending() && poll(&mut long).is_pending());
-        sweep.look(begin + 2 * LIMIT);
+        sweep.sweep(begin + 2 * LIMIT);
         assert!(poll(&mut long).is_pending());
         assert_eq!(poll(&mut short), Poll::Ready(Err(Interrupt::Overdue)));
     }

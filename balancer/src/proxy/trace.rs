@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_written_as_anybody_writes_them() {
+    fn numbers_are_formatted_like_the_standard_library_does() {
         for number in [
             0,
             0x0123_4567_89ab_cdef_0f1e_2d3c_4b5a_6978,

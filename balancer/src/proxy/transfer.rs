@@ -1,7 +1,7 @@
 //! Socket reads and writes with timeouts and disconnect detection.
 //!
 //! All of a connection's waits go through this module, so `timeouts.rs` applies to them. Failures
-//! of the remote side are reported as [`Trouble`].
+//! of the remote side are reported as [`TransferError`].
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::buffer::Buffer;
 use super::recipient::Recipient;
-use super::timeouts::{Interrupt, LOOK, Lane, Timers};
+use super::timeouts::{Interrupt, Lane, SWEEP_INTERVAL, Timers};
 use super::transport::ReadHalf;
 use crate::balancer::Picked;
 use crate::retry::RetryBudget;
@@ -26,7 +26,7 @@ const HALF_CLOSED: Duration = Duration::from_secs(5);
 
 /// Why a read or write failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Trouble {
+pub(super) enum TransferError {
     #[error("the transfer timed out")]
     Overdue,
     #[error("the proxy stopped")]
@@ -35,16 +35,16 @@ pub(super) enum Trouble {
     ClientLeft,
     /// The endpoint was abandoned for a retry, which has been charged to the budget.
     #[error("it stopped responding while other endpoints still respond")]
-    Forsaken,
+    Abandoned,
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-impl From<Interrupt> for Trouble {
+impl From<Interrupt> for TransferError {
     fn from(interrupt: Interrupt) -> Self {
         match interrupt {
-            Interrupt::Overdue => Trouble::Overdue,
-            Interrupt::Lifecycle => Trouble::Stopped,
+            Interrupt::Overdue => TransferError::Overdue,
+            Interrupt::Lifecycle => TransferError::Stopped,
         }
     }
 }
@@ -56,7 +56,7 @@ pub(super) async fn read(
     limit: Duration,
     stream: &mut (impl AsyncRead + Unpin),
     buffer: &mut Buffer,
-) -> Result<usize, Trouble> {
+) -> Result<usize, TransferError> {
     let read = poll_fn(|cx| {
         let polled = buffer.poll_read(cx, stream);
         if polled.is_pending() {
@@ -75,7 +75,7 @@ pub(super) async fn write(
     limit: Duration,
     stream: &mut (impl AsyncWrite + Unpin),
     rest: &mut &[u8],
-) -> Result<(), Trouble> {
+) -> Result<(), TransferError> {
     while !rest.is_empty() {
         let write = poll_fn(|cx| Pin::new(&mut *stream).poll_write(cx, rest));
         match timers.within(lane, limit, write).await?? {
@@ -89,7 +89,7 @@ pub(super) async fn write(
 /// Lets a waiting request abandon an endpoint that is presumed lost, at the cost of one retry from
 /// the budget. While the budget is exhausted, the request keeps waiting.
 #[derive(Clone, Copy)]
-pub(super) struct WayOut<'a> {
+pub(super) struct Failover<'a> {
     pub(super) picked: &'a Picked,
     /// Whether a stalled app is reason enough to leave. Otherwise its node must have failed.
     pub(super) retry_stalled: bool,
@@ -97,32 +97,32 @@ pub(super) struct WayOut<'a> {
 }
 
 /// Reads once from `endpoint` and returns the byte count, zero at EOF. With `client`, a disconnect
-/// ends the wait. With `way_out`, so does the loss of the endpoint.
-pub(super) async fn hear(
+/// ends the wait. With `failover`, so does the loss of the endpoint.
+pub(super) async fn read_upstream(
     timers: &Timers,
     limit: Duration,
     endpoint: &mut ReadHalf<'_>,
     client: Option<&mut impl Recipient>,
-    way_out: Option<WayOut<'_>>,
+    failover: Option<Failover<'_>>,
     buffer: &mut Buffer,
-) -> Result<usize, Trouble> {
+) -> Result<usize, TransferError> {
     // Most responses arrive before it is worth releasing the buffer and watching the client.
     let read_soon = poll_fn(|cx| buffer.poll_read(cx, endpoint));
     match timers
-        .within(Lane::Response, limit.min(LOOK), read_soon)
+        .within(Lane::Response, limit.min(SWEEP_INTERVAL), read_soon)
         .await
     {
-        Err(Interrupt::Overdue) if limit > LOOK => buffer.rest(),
+        Err(Interrupt::Overdue) if limit > SWEEP_INTERVAL => buffer.rest(),
         outcome => return Ok(outcome??),
     }
-    match await_either(timers, limit - LOOK, endpoint, client, way_out).await? {
-        Heard::Endpoint => read(timers, Lane::Response, limit, endpoint, buffer).await,
-        Heard::LossOfClient => Err(Trouble::ClientLeft),
-        Heard::LossOfHope => Err(Trouble::Forsaken),
-        Heard::EndOfClient => {
+    match await_either(timers, limit - SWEEP_INTERVAL, endpoint, client, failover).await? {
+        ReadEvent::Endpoint => read(timers, Lane::Response, limit, endpoint, buffer).await,
+        ReadEvent::LossOfClient => Err(TransferError::ClientLeft),
+        ReadEvent::Abandoned => Err(TransferError::Abandoned),
+        ReadEvent::EndOfClient => {
             let limit = limit.min(HALF_CLOSED);
             match read(timers, Lane::Response, limit, endpoint, buffer).await {
-                Err(Trouble::Overdue) => Err(Trouble::ClientLeft),
+                Err(TransferError::Overdue) => Err(TransferError::ClientLeft),
                 outcome => outcome,
             }
         }
@@ -135,28 +135,29 @@ async fn await_either(
     limit: Duration,
     endpoint: &ReadHalf<'_>,
     mut client: Option<&mut impl Recipient>,
-    way_out: Option<WayOut<'_>>,
-) -> Result<Heard, Trouble> {
-    let way_out = way_out.map(|way_out| (timers.watch(way_out.picked.prospect()), way_out));
+    failover: Option<Failover<'_>>,
+) -> Result<ReadEvent, TransferError> {
+    let failover =
+        failover.map(|failover| (timers.watch(failover.picked.endpoint_watch()), failover));
     let either = poll_fn(|cx| {
         if let Poll::Ready(ready) = endpoint.poll_read_ready(cx) {
-            return Poll::Ready(ready.map(|()| Heard::Endpoint));
+            return Poll::Ready(ready.map(|()| ReadEvent::Endpoint));
         }
         if let Some(waiting) = &mut client {
-            match waiting.poll_heard(cx) {
+            match waiting.poll_peek(cx) {
                 Poll::Pending => {}
                 // A pipelined request, which is handled later.
                 Poll::Ready(Ok(1..)) => client = None,
-                Poll::Ready(Ok(0)) => return Poll::Ready(Ok(Heard::EndOfClient)),
-                Poll::Ready(Err(_)) => return Poll::Ready(Ok(Heard::LossOfClient)),
+                Poll::Ready(Ok(0)) => return Poll::Ready(Ok(ReadEvent::EndOfClient)),
+                Poll::Ready(Err(_)) => return Poll::Ready(Ok(ReadEvent::LossOfClient)),
             }
         }
-        if let Some((watch, way_out)) = &way_out
+        if let Some((watch, failover)) = &failover
             && watch.is_lost()
-            && (way_out.retry_stalled || way_out.picked.prospect().has_failed())
-            && way_out.budget.borrow_mut().withdraw(timers.now())
+            && (failover.retry_stalled || failover.picked.endpoint_watch().has_failed())
+            && failover.budget.borrow_mut().withdraw(timers.now())
         {
-            return Poll::Ready(Ok(Heard::LossOfHope));
+            return Poll::Ready(Ok(ReadEvent::Abandoned));
         }
         Poll::Pending
     });
@@ -164,12 +165,12 @@ async fn await_either(
 }
 
 /// The event that ended the wait for an endpoint.
-enum Heard {
+enum ReadEvent {
     Endpoint,
     /// The client closed its write side.
     EndOfClient,
     /// The client's connection is broken.
     LossOfClient,
     /// The endpoint was abandoned.
-    LossOfHope,
+    Abandoned,
 }

@@ -33,14 +33,14 @@ pub(super) async fn tunnel(
     let moved = Cell::new(false);
     let (mut endpoint_reads, mut endpoint_writes) = upstream.transport.split();
     let buffers = &worker.buffers;
-    let up = carry(
+    let up = copy_half(
         buffers,
         client_reads,
         &mut endpoint_writes,
         from_client,
         &moved,
     );
-    let down = carry(
+    let down = copy_half(
         buffers,
         &mut endpoint_reads,
         client_writes,
@@ -63,7 +63,7 @@ pub(super) async fn tunnel(
 }
 
 /// Copies one direction until EOF, then shuts down the writer.
-async fn carry(
+async fn copy_half(
     buffers: &Rc<Buffers>,
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),

@@ -11,7 +11,7 @@ use super::buffer::{Buffer, Buffers};
 use super::problem::Failure;
 use super::request::Payload;
 use super::timeouts::{Lane, Timers};
-use super::transfer::{self, Trouble};
+use super::transfer::{self, TransferError};
 use super::transport::WriteHalf;
 use crate::config::Timeouts;
 
@@ -35,11 +35,12 @@ pub(super) async fn read_body(
     let left = payload.timers(timers.now(), limit);
     match transfer::read(timers, Lane::Request, left, client, buffer).await {
         Ok(1..) => Ok(payload.take(buffer)?),
-        Ok(0) | Err(Trouble::Io(_) | Trouble::ClientLeft | Trouble::Forsaken) => {
+        Ok(0)
+        | Err(TransferError::Io(_) | TransferError::ClientLeft | TransferError::Abandoned) => {
             Err(Failure::ClientLeft)
         }
-        Err(Trouble::Overdue) => Err(Failure::BodyStalled(limit)),
-        Err(Trouble::Stopped) => Err(Failure::Stopped),
+        Err(TransferError::Overdue) => Err(Failure::BodyStalled(limit)),
+        Err(TransferError::Stopped) => Err(Failure::Stopped),
     }
 }
 
@@ -63,7 +64,7 @@ pub(super) async fn upload(
         let mut ready = payload.ready(buffer);
         match transfer::write(timers, Lane::Request, limit, endpoint, &mut ready).await {
             Ok(()) => payload.sent(buffer),
-            Err(Trouble::Stopped) => return Err(UploadError::Client(Failure::Stopped)),
+            Err(TransferError::Stopped) => return Err(UploadError::Client(Failure::Stopped)),
             Err(_) => return Err(UploadError::Endpoint),
         }
     }

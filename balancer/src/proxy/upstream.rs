@@ -29,14 +29,14 @@ impl ConnectError {
     /// Distinguishes local resource exhaustion from an endpoint failure.
     pub(super) fn kind(&self) -> FailureKind {
         /// Local resource errors: ENOMEM, ENFILE, EMFILE, EADDRNOTAVAIL, ENOBUFS (connect(2), socket(2)).
-        const LACKS: [i32; 5] = [12, 23, 24, 99, 105];
+        const RESOURCE_ERRORS: [i32; 5] = [12, 23, 24, 99, 105];
         match self {
             Self::Refused(error)
                 // A custom connector at capacity reports `ResourceBusy`.
                 if error.kind() == io::ErrorKind::ResourceBusy
                     || error
                         .raw_os_error()
-                        .is_some_and(|code| LACKS.contains(&code)) =>
+                        .is_some_and(|code| RESOURCE_ERRORS.contains(&code)) =>
             {
                 FailureKind::NoRoom
             }
@@ -49,7 +49,7 @@ impl ConnectError {
 pub(super) struct Upstream {
     pub(super) transport: Transport,
     /// Whether the TCP user timeout is currently extended for a slow reader.
-    is_patient: bool,
+    is_timeout_extended: bool,
 }
 
 impl Upstream {
@@ -77,7 +77,7 @@ impl Upstream {
             .map_err(ConnectError::Refused)?;
         Ok(Self {
             transport,
-            is_patient: false,
+            is_timeout_extended: false,
         })
     }
 
@@ -86,13 +86,13 @@ impl Upstream {
     /// The timeout does not distinguish a dead host from a server that is not reading: it also runs
     /// while the receive window is zero, even though the probes are acknowledged. This matters only
     /// for bodies that exceed the receiver's buffer.
-    pub(super) fn be_patient(&mut self, limit: Duration) {
-        self.is_patient = self.set_user_timeout(limit);
+    pub(super) fn extend_user_timeout(&mut self, limit: Duration) {
+        self.is_timeout_extended = self.set_user_timeout(limit);
     }
 
     /// Restores the normal timeout before the connection is reused.
-    pub(super) fn be_strict_again(&mut self, timeouts: &Timeouts) {
-        if std::mem::take(&mut self.is_patient) {
+    pub(super) fn restore_user_timeout(&mut self, timeouts: &Timeouts) {
+        if std::mem::take(&mut self.is_timeout_extended) {
             // Setting the option succeeded before, so the result is ignored.
             self.set_user_timeout(timeouts.unheard);
         }
@@ -107,7 +107,7 @@ impl Upstream {
 async fn connect_tcp(address: SocketAddr, timeouts: &Timeouts) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
-    end_when_unheard(&stream, timeouts.unheard)?;
+    set_user_timeout(&stream, timeouts.unheard)?;
     Ok(stream)
 }
 
@@ -124,7 +124,7 @@ async fn connect_otherwise(target: &Target, version: HttpVersion) -> io::Result<
 /// Otherwise a request to a host that vanishes would wait as if the endpoint were merely slow. Sent
 /// data must be acknowledged in time (`TCP_USER_TIMEOUT`, RFC 5482), and keepalive probes cover
 /// periods with no data in flight.
-fn end_when_unheard(stream: &TcpStream, limit: Duration) -> io::Result<()> {
+fn set_user_timeout(stream: &TcpStream, limit: Duration) -> io::Result<()> {
     // Keepalive times are in whole seconds, and the kernel rejects zero.
     let second = Duration::from_secs(1);
     let socket = SockRef::from(stream);
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn want_of_room_is_no_fault_of_the_endpoint() {
+    fn local_resource_exhaustion_is_no_fault_of_the_endpoint() {
         let full = ConnectError::Refused(io::ErrorKind::ResourceBusy.into());
         assert_eq!(full.kind(), FailureKind::NoRoom);
         let kind = |code| ConnectError::Refused(io::Error::from_raw_os_error(code)).kind();
@@ -163,12 +163,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_kernel_is_told_how_long_a_silent_host_is_waited_for() {
+    async fn the_tcp_user_timeout_is_set() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap())
             .await
             .unwrap();
-        end_when_unheard(&stream, Duration::from_secs(8)).unwrap();
+        set_user_timeout(&stream, Duration::from_secs(8)).unwrap();
         let socket = SockRef::from(&stream);
         assert!(socket.keepalive().unwrap());
         assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(4));

@@ -21,19 +21,19 @@ use tokio::task::spawn_local;
 use tokio::time::MissedTickBehavior;
 
 use super::Lifecycle;
-use super::acceptor::{Accepted, Acceptor, Colleague, HandedOver};
-use super::access_log::{AccessLog, End, Journal, Notes};
+use super::acceptor::{Accepted, Acceptor, HandedOver, PeerWorker};
+use super::access_log::{AccessLog, End, Journal, LogContext};
 use super::affinity::Affinity;
 use super::buffer::{Buffer, Buffers};
 use super::client_connections::ClientConnections;
 use super::connection;
 use super::headers::{Client, Hop};
-use super::http2::Links;
+use super::http2::Http2Pool;
 use super::pool::Pool;
-use super::problem::{Asked, Failure, Problem};
+use super::problem::{Failure, Problem, RequestInfo};
 use super::request::ClientRequest;
-use super::request_options::{Guide, RequestOptions};
-use super::timeouts::{LOOK, Sweep};
+use super::request_options::{RequestOptions, RequestPolicy};
+use super::timeouts::{SWEEP_INTERVAL, Sweep};
 use super::trace::Randoms;
 use crate::balancer::{Balancer, Outcome, Picked};
 use crate::config::{ProxyConfig, Timeouts};
@@ -45,7 +45,7 @@ use crate::routes::Routes;
 use crate::spans::{RequestSpan, RequestTracer, TraceContext};
 
 /// How often idle upstream connections are evicted and the cached date is refreshed.
-const UPKEEP: Duration = Duration::from_secs(1);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a worker shares with the others.
 pub(super) struct Context {
@@ -65,7 +65,7 @@ pub(super) struct Context {
     pub(super) client_connections: Arc<ClientConnections>,
     /// Its own open connections.
     pub(super) load: Arc<AtomicUsize>,
-    pub(super) others: Vec<Colleague>,
+    pub(super) others: Vec<PeerWorker>,
 }
 
 /// The state shared by a worker's connections.
@@ -76,7 +76,7 @@ pub(super) struct Worker {
     pub(super) sweep: Rc<Sweep>,
     pub(super) buffers: Rc<Buffers>,
     pub(super) pool: Pool,
-    pub(super) links: Links,
+    pub(super) http2_pool: Http2Pool,
     pub(super) budget: RefCell<RetryBudget>,
     /// Scratch space for writing a head before it is copied into a buffer.
     pub(super) scratch: RefCell<Vec<u8>>,
@@ -84,7 +84,7 @@ pub(super) struct Worker {
     pub(super) date: RefCell<Vec<u8>>,
     pub(super) journal: Option<RefCell<Journal>>,
     pub(super) hop: Hop,
-    pub(super) guide: Guide,
+    pub(super) guide: RequestPolicy,
     pub(super) gate: Option<Arc<dyn WriteGate>>,
     pub(super) response_gate: Option<Arc<dyn ResponseGate>>,
     pub(super) tracer: Option<Arc<dyn RequestTracer>>,
@@ -107,7 +107,7 @@ impl Worker {
             sweep: Rc::new(Sweep::new()),
             buffers: Rc::default(),
             pool: Pool::new(config.pool.clone()),
-            links: Links::new(&config.pool, &context.metrics),
+            http2_pool: Http2Pool::new(&config.pool, &context.metrics),
             budget: RefCell::new(budget),
             scratch: RefCell::default(),
             date: RefCell::new(date()),
@@ -116,7 +116,7 @@ impl Worker {
                 .clone()
                 .map(|log| RefCell::new(Journal::new(log, Arc::clone(&context.metrics)))),
             hop: Hop::new(&config.instance, config.trusted.clone()),
-            guide: Guide::new(
+            guide: RequestPolicy::new(
                 config.affinity.clone().map(Affinity::new),
                 context.routes.clone(),
             ),
@@ -131,20 +131,20 @@ impl Worker {
         self.timeouts.get()
     }
 
-    /// Parses the request at the front of `buffer` into `order` and `notes`. Returns false if its
+    /// Parses the request at the front of `buffer` into `client_request` and `notes`. Returns false if its
     /// head is incomplete.
-    pub(super) fn take_order(
+    pub(super) fn take_request(
         &self,
-        order: &mut ClientRequest,
+        client_request: &mut ClientRequest,
         buffer: &mut Buffer,
         client: &Client,
-        notes: &mut Notes,
+        notes: &mut LogContext,
     ) -> Result<bool, HeadRefusal> {
         let randoms = Randoms {
             trace: self.random.borrow_mut().random(),
         };
         let mut scratch = self.scratch.borrow_mut();
-        let Notes { id, entry, span } = notes;
+        let LogContext { id, entry, span } = notes;
         let note = |request: &Request<'_, '_>| {
             if let Some(tracer) = &self.tracer {
                 let sent = request.fields.only(Field::Traceparent);
@@ -159,10 +159,10 @@ impl Worker {
             }
         };
         let by = (&self.hop, &self.guide);
-        let taken = order.take((buffer, &mut scratch), by, client, randoms, id, note)?;
+        let taken = client_request.take((buffer, &mut scratch), by, client, randoms, id, note)?;
         if let (Some(span), Some(tracer), true) = (span, &self.tracer, taken) {
-            span.is_write = order.terms.options.is_write();
-            order.payload.set_traceparent(buffer, span);
+            span.is_write = client_request.properties.options.is_write();
+            client_request.payload.set_traceparent(buffer, span);
             tracer.begin(span);
         }
         Ok(taken)
@@ -173,16 +173,16 @@ impl Worker {
         self.random.borrow_mut().random()
     }
 
-    /// Records a response at `now` to an attempt that started at `began`.
-    pub(super) fn record_answer(
+    /// Records a response at `now` to an attempt that started at `started`.
+    pub(super) fn record_response(
         &self,
         now: Instant,
         picked: &Picked,
-        began: Instant,
+        started: Instant,
         options: &RequestOptions,
         status: u16,
     ) {
-        let waited = now.saturating_duration_since(began);
+        let waited = now.saturating_duration_since(started);
         if let Some(route) = options.route() {
             route.counters.of(&self.metrics).answers.add(status, waited);
         }
@@ -199,7 +199,7 @@ impl Worker {
     }
 
     /// Reports a finished request to the tracer and the access log.
-    pub(super) fn write_down(&self, notes: &Notes, end: &End<'_>) {
+    pub(super) fn write_down(&self, notes: &LogContext, end: &End<'_>) {
         if let (Some(span), Some(tracer)) = (&notes.span, &self.tracer) {
             tracer.end(RequestSpan {
                 time: span.time.start..SystemTime::now(),
@@ -224,24 +224,29 @@ impl Worker {
         client: &Client,
         seen: &[u8],
         problem: &Problem,
-        asked: &Asked<'_>,
+        info: &RequestInfo<'_>,
     ) -> Vec<u8> {
-        let mut answer = Vec::new();
-        problem.write(&mut answer, asked);
+        let mut response_bytes = Vec::new();
+        problem.write(&mut response_bytes, info);
         if let Some(journal) = &self.journal {
             let mut journal = journal.borrow_mut();
-            journal.refuse(client.address(), seen, problem.status(), answer.len());
+            journal.refuse(
+                client.address(),
+                seen,
+                problem.status(),
+                response_bytes.len(),
+            );
         }
-        answer
+        response_bytes
     }
 
-    fn keep_up(&self) {
+    fn maintain(&self) {
         if let Some(journal) = &self.journal {
             journal.borrow_mut().flush();
         }
         let now = Instant::now();
         self.pool.evict_idle(now);
-        self.links.evict_idle(now);
+        self.http2_pool.evict_idle(now);
         *self.date.borrow_mut() = date();
     }
 }
@@ -293,15 +298,15 @@ async fn serve(
     load: &Arc<AtomicUsize>,
     timeouts: &ArcSwap<Timeouts>,
 ) -> usize {
-    let tally = Rc::new(Tally::default());
-    let mut look = tokio::time::interval(LOOK);
-    let mut upkeep = tokio::time::interval(UPKEEP);
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    upkeep.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let counts = Rc::new(ConnectionCounts::default());
+    let mut sweep = tokio::time::interval(SWEEP_INTERVAL);
+    let mut maintenance = tokio::time::interval(MAINTENANCE_INTERVAL);
+    sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    maintenance.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut is_open = true;
-    let mut is_told = true;
+    let mut has_lifecycle = true;
     let take = |accepted| {
-        let open = Open::new(&worker.metrics, load, &tally);
+        let open = Open::new(&worker.metrics, load, &counts);
         // Spawning moves the future several times, which costs more than boxing its kilobytes.
         spawn_local(Box::pin(connection::serve(
             Rc::clone(&worker),
@@ -310,7 +315,7 @@ async fn serve(
         )));
     };
     // The other workers close their ends of the inbox when they stop accepting.
-    while acceptor.is_some() || is_open || tally.open.get() > 0 {
+    while acceptor.is_some() || is_open || counts.open.get() > 0 {
         tokio::select! {
             accepted = next(&mut acceptor) => take(accepted),
             accepted = inbox.recv(), if is_open => match accepted {
@@ -323,19 +328,19 @@ async fn serve(
                 },
                 None => is_open = false,
             },
-            () = tally.all_closed.notified() => {}
-            _ = look.tick() => {
+            () = counts.all_closed.notified() => {}
+            _ = sweep.tick() => {
                 let now = Instant::now();
-                worker.balancer.look(now);
-                worker.sweep.look(now);
+                worker.balancer.check_stalls(now);
+                worker.sweep.sweep(now);
                 if let Some(acceptor) = &mut acceptor {
-                    acceptor.look();
+                    acceptor.sample_lifetimes();
                 }
             }
-            _ = upkeep.tick() => worker.keep_up(),
-            changed = lifecycle.changed(), if is_told => {
-                is_told = changed.is_ok();
-                let now = if is_told { *lifecycle.borrow_and_update() } else { Lifecycle::Stopped };
+            _ = maintenance.tick() => worker.maintain(),
+            changed = lifecycle.changed(), if has_lifecycle => {
+                has_lifecycle = changed.is_ok();
+                let now = if has_lifecycle { *lifecycle.borrow_and_update() } else { Lifecycle::Stopped };
                 let closed = acceptor.take_if(|_| now != Lifecycle::Serving);
                 if let (Some(acceptor), Lifecycle::Draining) = (closed, now) {
                     let last = acceptor.close().into_iter();
@@ -346,7 +351,7 @@ async fn serve(
             }
         }
     }
-    tally.cut.get()
+    counts.cut.get()
 }
 
 /// The next connection, if there is an acceptor.
@@ -359,7 +364,7 @@ async fn next(acceptor: &mut Option<Acceptor>) -> Accepted {
 
 /// Counts a worker's connections, which are too many and too short-lived to be joined individually.
 #[derive(Default)]
-struct Tally {
+struct ConnectionCounts {
     open: Cell<usize>,
     /// Requests that were in flight when their connections ended.
     cut: Cell<usize>,
@@ -370,23 +375,27 @@ struct Tally {
 pub(super) struct Open {
     metrics: Arc<ProxyMetrics>,
     load: Arc<AtomicUsize>,
-    tally: Rc<Tally>,
+    counts: Rc<ConnectionCounts>,
 }
 
 impl Open {
-    fn new(metrics: &Arc<ProxyMetrics>, load: &Arc<AtomicUsize>, tally: &Rc<Tally>) -> Self {
+    fn new(
+        metrics: &Arc<ProxyMetrics>,
+        load: &Arc<AtomicUsize>,
+        counts: &Rc<ConnectionCounts>,
+    ) -> Self {
         metrics.connections.add_one();
-        tally.open.update(|open| open + 1);
+        counts.open.update(|open| open + 1);
         Self {
             metrics: Arc::clone(metrics),
             load: Arc::clone(load),
-            tally: Rc::clone(tally),
+            counts: Rc::clone(counts),
         }
     }
 
     /// Counts aborted requests of this connection.
     pub(super) fn count_cut(&self, requests: usize) {
-        self.tally.cut.update(|cut| cut + requests);
+        self.counts.cut.update(|cut| cut + requests);
     }
 }
 
@@ -398,9 +407,9 @@ impl Drop for Open {
         }
         self.metrics.connections.subtract_one();
         self.load.fetch_sub(1, Ordering::Relaxed);
-        self.tally.open.update(|open| open - 1);
-        if self.tally.open.get() == 0 {
-            self.tally.all_closed.notify_one();
+        self.counts.open.update(|open| open - 1);
+        if self.counts.open.get() == 0 {
+            self.counts.all_closed.notify_one();
         }
     }
 }

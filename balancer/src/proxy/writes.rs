@@ -93,7 +93,7 @@ impl<'a> Write<'a> {
         let Some(client) = client else {
             return Ok(());
         };
-        match poll_fn(|cx| Poll::Ready(client.poll_heard(cx))).await {
+        match poll_fn(|cx| Poll::Ready(client.poll_peek(cx))).await {
             Poll::Ready(Ok(0)) => Err(Failure::HalfClosed),
             Poll::Ready(Err(_)) => Err(Failure::ClientLeft),
             Poll::Ready(Ok(_)) | Poll::Pending => Ok(()),
@@ -113,7 +113,7 @@ impl<'a> Write<'a> {
     }
 
     /// Notes that a failed attempt may have reached the app.
-    pub(super) fn note_sent(&self) {
+    pub(super) fn record_sent(&self) {
         self.was_sent.set(true);
     }
 

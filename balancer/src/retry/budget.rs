@@ -131,14 +131,14 @@ mod tests {
     }
 
     #[test]
-    fn quiet_times_may_repeat_the_allowance_of_a_window() {
+    fn an_idle_window_allows_the_minimum_of_retries() {
         let now = Instant::now();
         let mut budget = RetryBudget::new(now, &config(0.2, 10));
         assert_eq!(withdrawals(&mut budget, now), 100);
     }
 
     #[test]
-    fn requests_pay_for_a_share_of_repeats() {
+    fn requests_earn_a_share_of_retries() {
         let now = Instant::now();
         let mut budget = RetryBudget::new(now, &config(0.2, 0));
         for _ in 0..1_000 {
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_that_is_no_number_is_none() {
+    fn a_nan_share_counts_as_zero() {
         assert_eq!(
             [
                 deposit_of(f64::NAN),

@@ -23,7 +23,7 @@ pub(crate) struct Request {
     /// The request is idempotent.
     pub(crate) idempotent: bool,
     /// Its whole body is buffered and can be resent.
-    pub(crate) body_kept: bool,
+    pub(crate) body_buffered: bool,
 }
 
 /// How an attempt failed.
@@ -56,7 +56,7 @@ pub(crate) enum Decision {
     /// On an endpoint that has not been tried.
     Elsewhere,
     /// On the same endpoint over a new connection. The old one was stale, which is not the endpoint's fault.
-    SamePlaceNewConnection,
+    SameEndpointNewConnection,
 }
 
 /// Why a request is not retried.
@@ -65,9 +65,9 @@ pub(crate) enum Refused {
     /// It is not idempotent and may have been processed.
     NotIdempotent,
     /// Its body exceeded the retry buffer.
-    BodyNotKept,
+    BodyNotBuffered,
     /// It reached the attempt limit.
-    AttemptsSpent,
+    AttemptsExhausted,
     /// The retry budget is exhausted.
     OverBudget,
 }
@@ -81,8 +81,10 @@ pub(crate) struct Attempts {
 
 impl Attempts {
     /// Whether the current attempt may be abandoned for another, subject to the budget.
-    pub(crate) fn may_repeat(&self, request: Request, config: &RetryConfig) -> bool {
-        request.idempotent && request.body_kept && self.sent.saturating_add(1) < config.attempts_max
+    pub(crate) fn may_retry(&self, request: Request, config: &RetryConfig) -> bool {
+        request.idempotent
+            && request.body_buffered
+            && self.sent.saturating_add(1) < config.attempts_max
     }
 
     /// Decides whether and where to retry after a failure.
@@ -101,17 +103,17 @@ impl Attempts {
         if !request.idempotent {
             return Err(Refused::NotIdempotent);
         }
-        if !request.body_kept {
-            return Err(Refused::BodyNotKept);
+        if !request.body_buffered {
+            return Err(Refused::BodyNotBuffered);
         }
         if self.sent >= config.attempts_max {
-            return Err(Refused::AttemptsSpent);
+            return Err(Refused::AttemptsExhausted);
         }
         if !failed.paid && !budget.withdraw(now) {
             return Err(Refused::OverBudget);
         }
         if failed.reused && failed.kind == FailureKind::Reset {
-            Ok(Decision::SamePlaceNewConnection)
+            Ok(Decision::SameEndpointNewConnection)
         } else {
             Ok(Decision::Elsewhere)
         }
@@ -123,13 +125,13 @@ impl Attempts {
         config: &RetryConfig,
     ) -> Result<Decision, Refused> {
         if failed.reused {
-            return Ok(Decision::SamePlaceNewConnection);
+            return Ok(Decision::SameEndpointNewConnection);
         }
         self.connect_failures = self.connect_failures.saturating_add(1);
         if self.connect_failures < config.connect_attempts_max {
             Ok(Decision::Elsewhere)
         } else {
-            Err(Refused::AttemptsSpent)
+            Err(Refused::AttemptsExhausted)
         }
     }
 }
@@ -152,11 +154,11 @@ mod tests {
 
     const GET: Request = Request {
         idempotent: true,
-        body_kept: true,
+        body_buffered: true,
     };
     const POST: Request = Request {
         idempotent: false,
-        body_kept: true,
+        body_buffered: true,
     };
     const REFUSED: Failed = Failed {
         kind: FailureKind::Connect,
@@ -172,7 +174,7 @@ mod tests {
     };
 
     #[test]
-    fn what_was_never_sent_goes_elsewhere_whatever_it_is() {
+    fn an_unsent_request_is_always_retried_elsewhere() {
         assert_eq!(decide(REFUSED, GET), Ok(Decision::Elsewhere));
         assert_eq!(decide(REFUSED, POST), Ok(Decision::Elsewhere));
     }
@@ -184,26 +186,29 @@ mod tests {
             reused: true,
             ..RESET
         };
-        assert_eq!(decide(unsent, POST), Ok(Decision::SamePlaceNewConnection));
+        assert_eq!(
+            decide(unsent, POST),
+            Ok(Decision::SameEndpointNewConnection)
+        );
         let sent = Failed {
             reused: true,
             ..RESET
         };
-        assert_eq!(decide(sent, GET), Ok(Decision::SamePlaceNewConnection));
+        assert_eq!(decide(sent, GET), Ok(Decision::SameEndpointNewConnection));
     }
 
     #[test]
     fn an_idempotent_request_goes_elsewhere_unless_its_body_is_gone() {
         assert_eq!(decide(RESET, GET), Ok(Decision::Elsewhere));
         let upload = Request {
-            body_kept: false,
+            body_buffered: false,
             ..GET
         };
-        assert_eq!(decide(RESET, upload), Err(Refused::BodyNotKept));
+        assert_eq!(decide(RESET, upload), Err(Refused::BodyNotBuffered));
     }
 
     #[test]
-    fn connecting_fails_only_so_often() {
+    fn connect_attempts_are_limited() {
         let now = Instant::now();
         let config = RetryConfig {
             connect_attempts_max: 4,
@@ -215,7 +220,7 @@ mod tests {
             assert_eq!(decision, Ok(Decision::Elsewhere));
         }
         let decision = attempts.after_failure(now, REFUSED, POST, &config, &mut budget);
-        assert_eq!(decision, Err(Refused::AttemptsSpent));
+        assert_eq!(decision, Err(Refused::AttemptsExhausted));
     }
 
     #[test]

@@ -96,13 +96,13 @@ impl Candidates {
     }
 
     /// A weighted random choice.
-    pub(crate) fn drawn(&self, random: u64) -> Option<&Candidate> {
+    pub(crate) fn pick_random(&self, random: u64) -> Option<&Candidate> {
         self.at(scaled(random, self.length))
     }
 
     /// Two weighted random choices, without replacement. The second is `None` if there is only one candidate.
-    pub(crate) fn two_drawn(&self, random: u64) -> Option<(&Candidate, Option<&Candidate>)> {
-        let first = self.drawn(random)?;
+    pub(crate) fn pick_two(&self, random: u64) -> Option<(&Candidate, Option<&Candidate>)> {
+        let first = self.pick_random(random)?;
         // Draw from the points that the first does not own.
         let point = scaled(mixed(random), self.length - first.weight);
         let skipped = if point < first.start() {

@@ -19,8 +19,8 @@ pub(super) fn choose(
     now: Instant,
     memory: Duration,
 ) -> Option<&Candidate> {
-    let (first, Some(second)) = candidates.two_drawn(random)? else {
-        return candidates.drawn(random);
+    let (first, Some(second)) = candidates.pick_two(random)? else {
+        return candidates.pick_random(random);
     };
     let mean = candidates.length() as f64 / candidates.len() as f64;
     let cost = |candidate| cost(candidate, mean, now, memory);
@@ -36,7 +36,7 @@ fn cost(candidate: &Candidate, mean: f64, now: Instant, memory: Duration) -> f64
     let latency = &candidate.entry.learned.latency;
     match candidate.in_flight() {
         // An endpoint that has never responded is tried immediately, with a single request.
-        0 => latency.faded(now, memory).unwrap_or(0.0),
+        0 => latency.decayed(now, memory).unwrap_or(0.0),
         in_flight => {
             let busy = in_flight as f64 * mean / candidate.weight as f64;
             latency.average().unwrap_or(f64::INFINITY) * (busy + 1.0)

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_one_with_the_least_to_do_for_its_weight_is_chosen() {
+    fn the_least_loaded_endpoint_for_its_weight_is_chosen() {
         let candidates = candidates(&[100, 100, 300]);
         load(&candidates, 0, 2);
         load(&candidates, 1, 1);
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_endpoints_share_as_their_weights_say() {
+    fn idle_endpoints_share_by_weight() {
         let (candidates, clock) = (candidates(&[100, 100, 300]), Due::default());
         let mut counts = [0usize; 3];
         for _ in 0..1_000 {

@@ -80,7 +80,7 @@ impl Strategy {
     ) -> Option<&'c Candidate> {
         match self {
             // A retry must not consume a turn, or the next endpoint in the rotation would lose it.
-            Strategy::RoundRobin if !ask.tried.is_empty() => candidates.drawn(ask.random),
+            Strategy::RoundRobin if !ask.tried.is_empty() => candidates.pick_random(ask.random),
             Strategy::RoundRobin => round_robin::choose(candidates, turns),
             Strategy::LeastConnections => least_connections::choose(candidates, clock),
             Strategy::TwoChoices => two_choices::choose(candidates, ask.random),

@@ -29,7 +29,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_chosen_from_nobody() {
+    fn nothing_is_chosen_without_candidates() {
         let turns = Turns::default();
         assert!(choose(&candidates(&[]), &turns).is_none());
         assert_eq!(turns.next(), 0);

@@ -9,7 +9,7 @@ use super::least_connections::load;
 
 /// The less loaded of two samples, or the first on a tie; `None` if there are no candidates.
 pub(super) fn choose(candidates: &Candidates, random: u64) -> Option<&Candidate> {
-    let (first, second) = candidates.two_drawn(random)?;
+    let (first, second) = candidates.pick_two(random)?;
     let better = second.filter(|second| load(second) < load(first));
     Some(better.unwrap_or(first))
 }
@@ -21,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_busy_gets_what_nobody_else_was_drawn_for() {
+    fn a_busy_endpoint_is_chosen_only_if_both_picks_are_busy() {
         let candidates = candidates(&[100; 4]);
         load(&candidates, 2, 5);
         let chosen = (0..10_000).map(|number| choose(&candidates, mixed(number)).map(index));
@@ -40,7 +40,7 @@ mod tests {
     }
 
     #[test]
-    fn one_alone_is_chosen_and_of_none_nobody() {
+    fn a_single_candidate_is_chosen_and_none_gives_nothing() {
         assert_eq!(choose(&candidates(&[7]), 3).map(index), Some(0));
         assert!(choose(&candidates(&[]), 3).is_none());
     }

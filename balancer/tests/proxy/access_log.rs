@@ -8,7 +8,7 @@ use crate::harness::http2::{Http2Client, Http2Server, request, whole};
 use crate::harness::{Backend, TestProxy, eventually, get, with_body};
 
 #[tokio::test]
-async fn a_line_tells_who_answered_how_often_it_was_tried_and_what_came_of_it() {
+async fn a_line_has_the_server_the_attempts_and_the_outcome() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("access.log");
     let good = Backend::answering("fine").await;
@@ -51,7 +51,7 @@ async fn a_line_tells_who_answered_how_often_it_was_tried_and_what_came_of_it() 
     };
     eventually("there are four lines", || lines().len() == 4).await;
     let lines = lines();
-    let told = |index: usize| {
+    let reported = |index: usize| {
         let line = &lines[index];
         let text = |name: &str| line[name].as_str().unwrap().to_owned();
         (
@@ -60,10 +60,10 @@ async fn a_line_tells_who_answered_how_often_it_was_tried_and_what_came_of_it() 
             text("node"),
         )
     };
-    assert_eq!(told(0), ("/first".into(), 200, "n2".into()));
-    assert_eq!(told(1), ("/second".into(), 200, "n2".into()));
-    assert_eq!(told(2), ("/none".into(), 503, String::new()));
-    assert_eq!(told(3).0, "/cut");
+    assert_eq!(reported(0), ("/first".into(), 200, "n2".into()));
+    assert_eq!(reported(1), ("/second".into(), 200, "n2".into()));
+    assert_eq!(reported(2), ("/none".into(), 503, String::new()));
+    assert_eq!(reported(3).0, "/cut");
     assert_eq!(lines[0]["attempts"], 2, "it met the dead server first");
     assert!(lines[0]["bytes"].as_u64().unwrap() > 4);
     assert_eq!(lines[0]["request_id"].as_str().unwrap().len(), 32);
@@ -99,7 +99,7 @@ async fn a_request_refused_for_its_head_leaves_a_line_whatever_the_sample() {
 
     let text = || std::fs::read_to_string(&path).unwrap();
     eventually("there are four lines", || text().lines().count() == 4).await;
-    let mut told: Vec<_> = text()
+    let mut reported: Vec<_> = text()
         .lines()
         .map(|line| {
             let line: serde_json::Value = serde_json::from_str(line).unwrap();
@@ -109,11 +109,11 @@ async fn a_request_refused_for_its_head_leaves_a_line_whatever_the_sample() {
             (line["status"].as_u64().unwrap(), target.to_owned())
         })
         .collect();
-    // Each worker writes its own.
-    told.sort();
-    let statuses: Vec<_> = told.iter().map(|(status, _)| *status).collect();
+    // Each worker writes its own lines, so the order varies.
+    reported.sort();
+    let statuses: Vec<_> = reported.iter().map(|(status, _)| *status).collect();
     assert_eq!(statuses, [400, 408, 414, 505]);
-    let targets: Vec<_> = told.iter().map(|(_, target)| target.as_str()).collect();
+    let targets: Vec<_> = reported.iter().map(|(_, target)| target.as_str()).collect();
     assert_eq!(targets, ["", "/late", &long[..2048], "/old"]);
 }
 
@@ -132,7 +132,7 @@ fn a_log_that_cannot_be_written_is_refused_at_the_start_and_named() {
 }
 
 #[tokio::test]
-async fn a_line_tells_by_which_version_its_request_came() {
+async fn a_line_has_the_http_version_of_its_request() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("access.log");
     let server = Http2Server::start(|_| async { http::Response::new(whole("fine")) }).await;

@@ -66,7 +66,7 @@ async fn a_dead_server_costs_no_request_of_any_method_and_is_ejected() {
 }
 
 #[tokio::test]
-async fn servers_that_are_all_thought_dead_are_asked_all_the_same() {
+async fn servers_that_are_all_presumed_dead_are_still_tried() {
     let backend = Backend::answering("ok").await;
     let proxy = TestProxy::over(&[]);
     let mut unhealthy = endpoints(&[backend.addr, dead_address()]);
@@ -99,7 +99,7 @@ async fn without_servers_the_answer_is_503_with_advice() {
 }
 
 #[tokio::test]
-async fn when_every_server_is_dead_the_answer_says_that_nothing_was_sent() {
+async fn when_every_server_is_dead_the_response_reports_that_nothing_was_sent() {
     let proxy = TestProxy::over(&[dead_address(), dead_address()]);
     let response = proxy.ask(&with_body("POST", "/", "", "x")).await;
     assert_eq!(response.status, 503);
@@ -208,9 +208,9 @@ async fn a_client_with_the_cookie_stays_and_moves_once_when_its_server_dies() {
     assert_eq!((moves, answers.len()), (2, 2), "{answers:?}");
 }
 
-/// Else a request could meet the news that its connection is closed, and not every request can be sent again.
+/// Otherwise a request could race with the server's close, and not every request can be retried.
 #[tokio::test]
-async fn a_connection_is_let_go_of_before_its_server_closes_it() {
+async fn an_idle_connection_is_closed_before_its_server_closes_it() {
     for (answer, connections) in [
         (
             "HTTP/1.1 200 OK\r\nKeep-Alive: timeout=1\r\nContent-Length: 0\r\n\r\n",

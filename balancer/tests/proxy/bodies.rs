@@ -23,7 +23,7 @@ fn chunked(body: &[u8], size: usize) -> Vec<u8> {
     bytes
 }
 
-/// A server that answers with the hash of each body.
+/// A server that responds with the hash of each body.
 async fn hashing() -> Backend {
     Backend::start(|mut connection| async move {
         while let Some(request) = connection.request().await {
@@ -160,7 +160,7 @@ async fn responses_without_body_are_passed_with_their_headers_and_nothing_hangs(
 }
 
 #[tokio::test]
-async fn a_client_that_waits_for_100_is_told_to_continue() {
+async fn a_client_that_expects_100_continue_gets_it() {
     let backend = hashing().await;
     let proxy = TestProxy::over(&[backend.addr]);
     for method in ["POST", "PUT"] {
@@ -186,14 +186,14 @@ async fn a_client_that_waits_for_100_is_told_to_continue() {
 }
 
 #[tokio::test]
-async fn a_response_that_is_cut_short_is_seen_to_be_cut() {
+async fn a_truncated_response_is_visible_as_truncated() {
     let cases = [
         ("1.1", "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc"),
         (
             "1.1",
             "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n",
         ),
-        // For an old client the end of the connection is the end of the body: it needs a reset.
+        // An HTTP/1.0 client takes a close for the end of the body, so truncation needs a reset.
         (
             "1.0",
             "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n",
@@ -203,7 +203,7 @@ async fn a_response_that_is_cut_short_is_seen_to_be_cut() {
         let backend = Backend::start(move |mut connection| async move {
             connection.request().await;
             connection.send(partial).await;
-            // The head goes out by itself, so that what follows is the body breaking off.
+            // The head is sent separately, so that the failure happens in the body.
             connection.request().await;
         })
         .await;
@@ -223,8 +223,8 @@ async fn a_response_that_is_cut_short_is_seen_to_be_cut() {
     }
 }
 
-/// Broken chunks that come later than the head can only cut the response; those that come with it are
-/// no answer at all (`retries.rs`).
+/// Malformed chunks after the head can only truncate the response. Those that arrive with the head
+/// count as no response at all (`retries.rs`).
 #[tokio::test]
 async fn chunks_that_break_after_the_beginning_cut_the_response() {
     let (seen, mut is_seen) = mpsc::channel::<()>(1);
@@ -355,7 +355,7 @@ async fn a_client_that_leaves_a_silent_stream_of_events_frees_the_server() {
 }
 
 #[tokio::test]
-async fn a_client_that_has_nothing_more_to_say_is_still_answered() {
+async fn a_client_that_half_closes_still_gets_its_response() {
     let backend = Backend::start(|mut connection| async move {
         while connection.request().await.is_some() {
             // Long enough for the proxy to notice.
@@ -374,7 +374,7 @@ async fn a_client_that_has_nothing_more_to_say_is_still_answered() {
 }
 
 #[tokio::test]
-async fn a_server_that_answers_before_it_has_read_is_heard() {
+async fn an_early_response_is_forwarded() {
     let backend = Backend::start(|mut connection| async move {
         Request::read_head(&mut connection.stream).await;
         let answer = "HTTP/1.1 413 Too Large\r\nConnection: close\r\nContent-Length: 3\r\n\r\nbig";
@@ -383,7 +383,7 @@ async fn a_server_that_answers_before_it_has_read_is_heard() {
     })
     .await;
     let proxy = TestProxy::over(&[backend.addr]);
-    let response = proxy.ask_with_more_than_is_read().await;
+    let response = proxy.send_with_unread_body().await;
     assert_eq!((response.status, response.text().as_str()), (413, "big"));
 }
 
@@ -412,7 +412,7 @@ async fn pipelined_requests_are_answered_in_order() {
     }
 }
 
-/// A server that answers with a trailer that it may send, and one that it may not.
+/// A server that responds with one allowed and one forbidden trailer.
 async fn with_trailers() -> Backend {
     Backend::start(|mut connection| async move {
         while connection.request().await.is_some() {
@@ -428,14 +428,14 @@ async fn with_trailers() -> Backend {
 }
 
 #[tokio::test]
-async fn trailers_are_passed_on_but_for_those_that_frame_or_lead() {
+async fn trailers_are_forwarded_except_for_framing_and_routing_fields() {
     let backend = with_trailers().await;
     let proxy = TestProxy::over(&[backend.addr]);
     let mut client = proxy.client().await;
     let head = "POST / HTTP/1.1\r\nHost: a\r\nTE: gzip, trailers\r\nTrailer: X-T\r\n\
                 Transfer-Encoding: chunked\r\n\r\n";
     let trailers = "X-T: 1\r\nHost: evil\r\nX-Forwarded-For: 10.0.0.1\r\n\r\n";
-    // One that is kept to be sent again, and one that is not.
+    // One body that is buffered for retries, and one that is streamed.
     for length in [2, 100_000] {
         let body = format!("{length:x}\r\n{}\r\n0\r\n", "x".repeat(length));
         let response = client.ask(&format!("{head}{body}{trailers}")).await;
@@ -471,8 +471,8 @@ async fn a_client_of_http_1_0_gets_the_data_without_trailers() {
     assert_eq!(response.text(), "ok");
 }
 
-/// A host that is gone acknowledges nothing. A server that does not read for a while looks much alike to the
-/// kernel.
+/// A dead host acknowledges nothing. To the kernel, a server that stops reading for a while looks
+/// similar.
 #[tokio::test]
 async fn a_long_body_may_wait_unread_for_longer_than_a_host_may_be_silent() {
     let backend = Backend::start(|mut connection| async move {

@@ -4,7 +4,7 @@ use crate::harness::http2::{Http2Client, request};
 use crate::harness::{Backend, TestProxy, eventually, get, with_body};
 
 #[tokio::test]
-async fn a_server_sees_who_asked_for_what_and_nothing_of_the_hop_before() {
+async fn a_server_sees_the_client_and_host_but_no_hop_by_hop_headers() {
     let backend = Backend::answering("ok").await;
     let proxy = TestProxy::over(&[backend.addr]);
     let response = proxy
@@ -75,7 +75,7 @@ async fn a_request_without_ids_is_given_some_and_the_client_learns_its_id() {
 }
 
 #[tokio::test]
-async fn a_request_that_comes_round_again_is_refused() {
+async fn a_request_that_loops_is_refused() {
     let backend = Backend::answering("ok").await;
     let proxy = TestProxy::over(&[backend.addr]);
     let around = "GET / HTTP/1.1\r\nHost: a\r\nVia: 1.1 basic-agent-test, 1.1 other\r\n\r\n";
@@ -148,10 +148,10 @@ async fn an_old_client_is_served_in_its_own_version() {
 }
 
 #[tokio::test]
-async fn who_names_no_host_means_this_one() {
+async fn a_request_without_a_host_gets_this_one() {
     let backend = Backend::answering("ok").await;
     let proxy = TestProxy::over(&[backend.addr]);
-    // What many a health check sends.
+    // A typical health check request.
     let response = proxy.ask("OPTIONS / HTTP/1.0\r\n\r\n").await;
     assert_eq!(response.status, 200);
     assert_eq!(backend.received()[0].header("host"), Some("localhost"));
@@ -167,7 +167,7 @@ async fn a_target_is_encoded_where_a_uri_could_not_have_it() {
 }
 
 #[tokio::test]
-async fn nobody_passes_for_another_address() {
+async fn a_client_cannot_spoof_its_address() {
     let backend = Backend::answering("ok").await;
     let says = "GET / HTTP/1.1\r\nHost: a\r\nX-Real-IP: 10.9.8.7\r\n\r\n";
     for trusted in [Vec::new(), vec!["127.0.0.0/8".parse().unwrap()]] {
@@ -175,8 +175,8 @@ async fn nobody_passes_for_another_address() {
         assert_eq!(proxy.ask(says).await.status, 200);
     }
     let received = backend.received();
-    let told = received.iter().map(|request| request.header("x-real-ip"));
-    assert!(told.eq([Some("127.0.0.1"), Some("10.9.8.7")]));
+    let reported = received.iter().map(|request| request.header("x-real-ip"));
+    assert!(reported.eq([Some("127.0.0.1"), Some("10.9.8.7")]));
 }
 
 #[tokio::test]

@@ -57,7 +57,7 @@ async fn a_slow_upload_is_not_late_as_long_as_it_moves() {
 }
 
 #[tokio::test]
-async fn a_body_of_known_length_may_not_drip_and_one_without_may() {
+async fn only_a_body_of_known_length_has_a_minimum_rate() {
     let backend = Backend::answering("ok").await;
     let proxy = TestProxy::with(&[backend.addr], |config| {
         config.timeouts.body_idle = Duration::from_secs(1);
@@ -69,7 +69,7 @@ async fn a_body_of_known_length_may_not_drip_and_one_without_may() {
             let head = format!("POST / HTTP/1.1\r\nHost: a\r\n{framing}\r\n\r\n");
             writes.write_all(head.as_bytes()).await.unwrap();
             for _ in 0..60 {
-                // A proxy that has answered takes no more.
+                // The proxy stops reading once it has responded.
                 let _ = writes.write_all(piece.as_bytes()).await;
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -84,15 +84,18 @@ async fn a_body_of_known_length_may_not_drip_and_one_without_may() {
 }
 
 #[tokio::test]
-async fn a_connection_brings_as_many_requests_as_it_may_and_the_last_is_told_so() {
+async fn the_last_request_of_a_connection_gets_connection_close() {
     let backend = Backend::answering("ok").await;
     let proxy = TestProxy::with(&[backend.addr], |config| {
         config.connection_requests_max = Some(2);
     });
     let mut client = proxy.client().await;
-    for told in [None, Some("close")] {
+    for reported in [None, Some("close")] {
         let answer = client.ask(&get("/")).await;
-        assert_eq!((answer.status, answer.header("connection")), (200, told));
+        assert_eq!(
+            (answer.status, answer.header("connection")),
+            (200, reported)
+        );
     }
     assert!(client.sees_end().await);
 }
@@ -115,7 +118,7 @@ async fn a_connection_without_requests_is_closed() {
 }
 
 #[tokio::test]
-async fn a_client_that_takes_nothing_is_cut_off() {
+async fn a_client_that_does_not_read_is_disconnected() {
     let backend = Backend::start(|mut connection| async move {
         connection.request().await;
         connection
@@ -154,9 +157,9 @@ async fn a_head_that_is_too_large_is_answered_with_431() {
     assert_eq!(proxy.ask(&many).await.status, 431);
 }
 
-/// There is nothing to read in it yet, and all the same an end to what is kept.
+/// The buffer is bounded even while it holds no complete line to parse.
 #[tokio::test]
-async fn a_head_without_the_end_of_any_line_is_answered_when_there_is_no_more_room() {
+async fn a_head_without_a_line_ending_is_refused_when_the_buffer_is_full() {
     let proxy = TestProxy::over(&[]);
     for (begin, status) in [("GET /", 414), ("GET", 431)] {
         let mut client = proxy.client().await;
@@ -214,7 +217,8 @@ async fn more_connections_than_allowed_wait_until_one_closes() {
     assert_eq!(third.response().await.status, 200);
 }
 
-/// A listener whose queue is full: it takes part in no handshake for as long as what comes with it lives.
+/// A listener with a full accept queue. It completes no handshake while the other returned values
+/// are alive.
 async fn swallowing() -> (SocketAddr, impl Sized) {
     let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     socket.bind(&loopback().into()).unwrap();
@@ -234,7 +238,7 @@ async fn swallowing() -> (SocketAddr, impl Sized) {
 }
 
 #[tokio::test]
-async fn who_has_little_time_waits_no_longer_for_a_connection() {
+async fn a_client_timeout_limits_the_wait_for_a_connection() {
     let (full, _queue) = swallowing().await;
     let proxy = TestProxy::with(&[full], |config| {
         config.timeouts.connect = Duration::from_secs(60);
@@ -307,7 +311,7 @@ async fn a_bound_proxy_keeps_clients_waiting_until_it_runs() {
 }
 
 #[tokio::test]
-async fn requests_beyond_those_allowed_are_refused_at_once_and_told_to_come_back() {
+async fn requests_over_the_limit_are_refused_at_once_with_retry_after() {
     let slow = Backend::start(|mut connection| async move {
         connection.request().await;
         connection.closed().await;
@@ -333,16 +337,16 @@ async fn requests_beyond_those_allowed_are_refused_at_once_and_told_to_come_back
     .await;
 }
 
-/// Each endpoint has at most so many requests at once.
-fn each_taking(requests: u64) -> Config {
+/// A configuration that limits each endpoint's requests in flight.
+fn with_in_flight_max(requests: u64) -> Config {
     Config {
         in_flight_max: Some(requests),
         ..Config::default()
     }
 }
 
-/// A server that answers each request after the time that its path says, in milliseconds.
-async fn taking_time() -> Backend {
+/// A server that delays each response by the milliseconds in the request's path.
+async fn slow_backend() -> Backend {
     Backend::start(|mut connection| async move {
         while let Some(request) = connection.request().await {
             let time = request.target.trim_matches('/').parse().unwrap();
@@ -355,8 +359,8 @@ async fn taking_time() -> Backend {
 
 #[tokio::test]
 async fn requests_wait_for_their_turn_while_all_servers_are_full() {
-    let backends = [taking_time().await, taking_time().await];
-    let balancer = each_taking(2);
+    let backends = [slow_backend().await, slow_backend().await];
+    let balancer = with_in_flight_max(2);
     let addresses = backends.each_ref().map(|backend| backend.addr);
     let proxy = TestProxy::balanced(&addresses, balancer, |config| {
         config.workers = NonZeroUsize::new(1);
@@ -367,14 +371,14 @@ async fn requests_wait_for_their_turn_while_all_servers_are_full() {
     let metrics = proxy.running.metrics();
     assert!(metrics.queued.value() >= 30, "{}", metrics.queued.value());
     assert_eq!((metrics.waiting.value(), metrics.shed.value()), (0, 0));
-    // With more at once than allowed there would have been more connections.
+    // Exceeding the limit would have opened more connections.
     assert_eq!(backends.each_ref().map(Backend::connections), [2, 2]);
 }
 
 #[tokio::test]
-async fn who_waits_for_a_full_server_for_too_long_is_told_to_come_back() {
-    let backend = taking_time().await;
-    let balancer = each_taking(1);
+async fn a_queue_timeout_is_refused_with_retry_after() {
+    let backend = slow_backend().await;
+    let balancer = with_in_flight_max(1);
     let proxy = TestProxy::balanced(&[backend.addr], balancer, |config| {
         config.timeouts.queue = Duration::from_secs(1);
     });
@@ -388,7 +392,7 @@ async fn who_waits_for_a_full_server_for_too_long_is_told_to_come_back() {
     );
     let with_timeout = "GET /0 HTTP/1.1\r\nHost: a\r\nBasic-Timeout: 0.1\r\n\r\n";
     assert_eq!(proxy.ask(with_timeout).await.status, 504);
-    // Who has left is not waited for, and its request not sent.
+    // A client that has disconnected leaves the queue, and its request is not sent.
     let mut left = proxy.client().await;
     left.send(get("/0")).await;
     let metrics = proxy.running.metrics();
@@ -396,7 +400,7 @@ async fn who_waits_for_a_full_server_for_too_long_is_told_to_come_back() {
     drop(left);
     eventually("it is forgotten", || metrics.waiting.value() == 0).await;
     assert_eq!(backend.received().len(), 1);
-    // The end of the busy one makes room.
+    // Closing the busy connection frees a slot.
     let request = get("/0");
     let next = proxy.ask(&request);
     let free = async {
@@ -409,9 +413,9 @@ async fn who_waits_for_a_full_server_for_too_long_is_told_to_come_back() {
 }
 
 #[tokio::test]
-async fn no_more_wait_for_a_full_server_than_may() {
-    let backend = taking_time().await;
-    let balancer = each_taking(1);
+async fn the_queue_length_is_limited() {
+    let backend = slow_backend().await;
+    let balancer = with_in_flight_max(1);
     let proxy = TestProxy::balanced(&[backend.addr], balancer, |config| config.queue_max = 2);
     let mut clients = Vec::new();
     for _ in 0..3 {
@@ -432,9 +436,9 @@ async fn no_more_wait_for_a_full_server_than_may() {
 }
 
 #[tokio::test]
-async fn who_waits_for_a_full_server_is_not_sent_to_one_that_is_down() {
-    let backend = taking_time().await;
-    let balancer = each_taking(1);
+async fn a_queued_request_is_not_sent_to_a_server_that_is_down() {
+    let backend = slow_backend().await;
+    let balancer = with_in_flight_max(1);
     let proxy = TestProxy::balanced(&[backend.addr, dead_address()], balancer, |_| {});
     // One of them finds out.
     for _ in 0..2 {
@@ -447,10 +451,10 @@ async fn who_waits_for_a_full_server_is_not_sent_to_one_that_is_down() {
 }
 
 #[tokio::test]
-async fn a_request_whose_server_dies_waits_for_room_at_another() {
-    let backend = taking_time().await;
+async fn a_request_whose_server_dies_queues_for_another() {
+    let backend = slow_backend().await;
     let mortal = tokio::net::TcpListener::bind(loopback()).await.unwrap();
-    let balancer = each_taking(1);
+    let balancer = with_in_flight_max(1);
     let addresses = [mortal.local_addr().unwrap(), backend.addr];
     let proxy = TestProxy::balanced(&addresses, balancer, |_| {});
     let dies = async {
@@ -467,7 +471,7 @@ async fn a_request_whose_server_dies_waits_for_room_at_another() {
 }
 
 #[tokio::test]
-async fn a_client_with_as_many_connections_as_it_may_have_gets_no_more() {
+async fn a_client_at_its_connection_limit_gets_no_more() {
     let backend = Backend::answering("ok").await;
     let proxy = TestProxy::with(&[backend.addr], |config| {
         config.client_connections_max = Some(2);
@@ -478,7 +482,7 @@ async fn a_client_with_as_many_connections_as_it_may_have_gets_no_more() {
     }
     assert!(proxy.client().await.sees_end().await);
     assert_eq!(proxy.running.metrics().clients_over_limit.value(), 1);
-    // Who has left makes room.
+    // A client that disconnects frees its slot.
     let [stays, leaves] = clients;
     drop(leaves);
     eventually("one is left", || {
@@ -490,7 +494,7 @@ async fn a_client_with_as_many_connections_as_it_may_have_gets_no_more() {
 }
 
 #[tokio::test]
-async fn a_response_head_that_comes_in_drops_is_late_all_the_same() {
+async fn a_response_head_that_trickles_in_still_times_out() {
     let backend = Backend::start(|mut connection| async move {
         connection.request().await;
         connection.send("HTTP/1.1 200 OK\r\n").await;

@@ -6,7 +6,6 @@
 #![forbid(unsafe_code)]
 
 mod access_log;
-mod answers;
 mod balancing;
 mod bodies;
 mod forwarding;
@@ -14,6 +13,7 @@ mod harness;
 mod http2;
 mod limits;
 mod probing;
+mod responses;
 mod retries;
 mod routes;
 mod secure;

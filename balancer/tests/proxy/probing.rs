@@ -24,7 +24,7 @@ async fn becomes(health: &mut watch::Receiver<AppHealth>, state: AppState) -> Ap
     soon("the verdict", reached).await.unwrap().clone()
 }
 
-/// A server that answers with a status that can be changed.
+/// A server that responds with a status that can be changed.
 async fn with_status(status: &Arc<AtomicU16>) -> Backend {
     let status = Arc::clone(status);
     Backend::start(move |mut connection| {

@@ -9,7 +9,7 @@ use futures_util::future::{join, join_all};
 
 use crate::harness::{Backend, TestProxy, endpoints, eventually, get, with_body};
 
-/// A server that misbehaves beside one that answers. A request of `method` goes to each first.
+/// One faulty and one healthy server. A request of `method` goes to each of them first.
 async fn both_first(
     bad: &Backend,
     good: &Backend,
@@ -155,7 +155,7 @@ async fn a_spent_budget_stops_repeats() {
 }
 
 #[tokio::test]
-async fn the_apps_own_errors_are_answers() {
+async fn the_apps_own_errors_are_not_retried() {
     let failing = Backend::sending(
         "HTTP/1.1 503 Downstream Is Gone\r\nX-App: 1\r\nContent-Length: 4\r\n\r\ndead",
     )
@@ -235,8 +235,8 @@ async fn a_server_that_is_killed_under_load_fails_no_get_and_repeats_no_post() {
     assert_eq!(posts.len(), distinct.len(), "no POST arrived twice");
 }
 
-/// No write is sent twice, even where that is hardest: connections that have served before are
-/// reset at any moment, before and after requests are read.
+/// No write is sent twice, even if reused connections are reset at any moment, before or after a
+/// request is read.
 #[tokio::test]
 async fn in_a_storm_of_resets_no_post_arrives_twice_and_every_success_arrived() {
     let mut backends = Vec::new();
@@ -270,7 +270,7 @@ async fn in_a_storm_of_resets_no_post_arrives_twice_and_every_success_arrived() 
             let mut outcomes = Vec::new();
             for index in 0..150 {
                 let id = format!("{client}-{index}");
-                // Half of them without a body, which could be repeated without keeping anything.
+                // Half of them have no body, so a retry would need no buffer.
                 let body = if index % 2 == 0 { "" } else { &id };
                 let request = with_body("POST", "/", &format!("X-Id: {id}\r\n"), body);
                 outcomes.push((id, connection.ask(&request).await.status));
@@ -306,7 +306,7 @@ async fn in_a_storm_of_resets_no_post_arrives_twice_and_every_success_arrived() 
     assert!(failed < outcomes.len(), "and must leave something");
 }
 
-/// A server that takes requests and answers none, as a stopped process does.
+/// A server that accepts requests and never responds, like a stopped process.
 async fn stopped() -> Backend {
     Backend::start(|mut connection| async move {
         connection.request().await;
@@ -316,7 +316,7 @@ async fn stopped() -> Backend {
 }
 
 #[tokio::test]
-async fn who_waits_at_a_server_that_is_given_up_goes_elsewhere_if_that_does_no_harm() {
+async fn a_request_abandons_a_lost_server_if_it_is_safe_to_retry() {
     let (stopped, good) = (stopped().await, Backend::answering("ok").await);
     let proxy = TestProxy::over(&[stopped.addr]);
     let request = with_body("PUT", "/", "", "body");
@@ -332,7 +332,7 @@ async fn who_waits_at_a_server_that_is_given_up_goes_elsewhere_if_that_does_no_h
     let (answer, ()) = join(put, give_up).await;
     assert_eq!((answer.status, answer.text()), (200, "ok".into()));
     assert_eq!(good.received()[0].body, b"body");
-    // Nothing but its own server may answer the other.
+    // The other request cannot be retried elsewhere.
     stopped.kill();
     assert_eq!(post.response().await.status, 502);
     assert_eq!(good.received().len(), 1);
@@ -355,9 +355,9 @@ async fn a_route_can_opt_in_to_leaving_a_stalled_server() {
     assert_eq!(known.ejections.iter().sum::<u64>(), 1, "{known:?}");
 }
 
-/// One that has been everywhere has nowhere to go.
+/// A request that has tried every server has no other to fail over to.
 #[tokio::test]
-async fn who_waits_at_the_last_server_stays_there_when_it_is_given_up() {
+async fn a_request_keeps_waiting_at_the_last_server_when_it_is_presumed_lost() {
     let once = Backend::start(|mut connection| async move {
         connection.request().await;
         if connection.index == 0 {
@@ -389,7 +389,7 @@ async fn who_waits_at_the_last_server_stays_there_when_it_is_given_up() {
         endpoints[1].admission = Admission::Refusing(Refusal::Unreachable);
         proxy.balancer.set_endpoints(endpoints);
         assert_eq!(proxy.ask(&request).await.text(), "other");
-        // Whoever may leave does so within a tenth of a second.
+        // A request that may fail over does so within a tenth of a second.
         tokio::time::sleep(Duration::from_millis(500)).await;
         answer.send(true).unwrap();
     };

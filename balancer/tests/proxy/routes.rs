@@ -36,7 +36,7 @@ async fn requests_below_a_path_are_spread_and_counted_by_its_rule() {
                     .unwrap()
                     .to_owned(),
             );
-            // Others take turns all the while.
+            // Other requests are balanced round robin meanwhile.
             client.send(&get("/")).await;
             client.response().await;
         }
@@ -85,7 +85,7 @@ async fn requests_in_flight_are_counted_by_their_rule() {
 }
 
 #[tokio::test]
-async fn what_is_decided_while_a_proxy_runs_holds_for_the_next_request() {
+async fn a_runtime_override_applies_to_the_next_request() {
     let backends = [
         Backend::answering("ok").await,
         Backend::answering("ok").await,
@@ -111,7 +111,7 @@ async fn what_is_decided_while_a_proxy_runs_holds_for_the_next_request() {
 }
 
 #[tokio::test]
-async fn a_rule_says_how_long_an_answer_may_take_and_what_may_be_repeated() {
+async fn a_rule_sets_the_response_timeout_and_idempotency() {
     let silent = Backend::start(|mut connection| async move {
         connection.request().await;
         std::future::pending::<()>().await;
@@ -136,9 +136,9 @@ async fn a_rule_says_how_long_an_answer_may_take_and_what_may_be_repeated() {
             config.routes = rules.clone().into();
         })
     };
-    let began = Instant::now();
+    let started = Instant::now();
     assert_eq!(over(&silent).ask(&get("/once")).await.status, 504);
-    assert!(began.elapsed() < Duration::from_secs(10));
+    assert!(started.elapsed() < Duration::from_secs(10));
     let proxy = over(&closing);
     for (request, sent) in [
         (get("/once"), 1),
@@ -153,7 +153,7 @@ async fn a_rule_says_how_long_an_answer_may_take_and_what_may_be_repeated() {
 }
 
 #[tokio::test]
-async fn who_waits_for_a_short_time_is_told_when_it_is_over_and_the_server_is_not_blamed() {
+async fn a_client_timeout_does_not_count_against_the_server() {
     let slow = Backend::start(|mut connection| async move {
         while connection.request().await.is_some() {
             tokio::time::sleep(Duration::from_secs(2)).await;
@@ -175,14 +175,14 @@ async fn who_waits_for_a_short_time_is_told_when_it_is_over_and_the_server_is_no
     );
     assert_eq!(proxy.ask(&request("60")).await.status, 200);
     assert_eq!(proxy.balancer.snapshot(Instant::now())[0].failures, 0);
-    let told = slow.received()[0]
+    let reported = slow.received()[0]
         .header("basic-timeout")
         .map(str::to_owned);
-    assert_eq!(told.as_deref(), Some("0.2"));
+    assert_eq!(reported.as_deref(), Some("0.2"));
 }
 
 #[tokio::test]
-async fn a_second_server_is_told_what_is_left_of_the_time() {
+async fn a_retry_forwards_the_remaining_time() {
     let dying = Backend::start(|mut connection| async move {
         connection.request().await;
         tokio::time::sleep(Duration::from_millis(300)).await;
@@ -195,15 +195,15 @@ async fn a_second_server_is_told_what_is_left_of_the_time() {
         assert_eq!(proxy.ask(request).await.status, 200);
     }
     assert_eq!(dying.received().len(), 1);
-    let told = good.received();
-    let told: Vec<f64> = told
+    let reported = good.received();
+    let reported: Vec<f64> = reported
         .iter()
         .map(|request| request.header("basic-timeout").unwrap().parse().unwrap())
         .collect();
-    assert!(told.contains(&50.0), "{told:?}");
+    assert!(reported.contains(&50.0), "{reported:?}");
     assert!(
-        told.iter().any(|left| (20.0..=49.7).contains(left)),
-        "{told:?}"
+        reported.iter().any(|left| (20.0..=49.7).contains(left)),
+        "{reported:?}"
     );
     assert!(
         good.received()

@@ -69,7 +69,7 @@ async fn clients_with_and_without_tls_are_served_at_one_address() {
 }
 
 #[tokio::test]
-async fn a_response_that_breaks_off_does_not_end_in_good_order() {
+async fn a_truncated_response_ends_without_close_notify() {
     let endings = [
         ("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nabc", false),
         (
@@ -97,7 +97,7 @@ async fn a_response_that_breaks_off_does_not_end_in_good_order() {
 }
 
 #[tokio::test]
-async fn who_has_chosen_http_2_is_answered_in_nothing_else() {
+async fn a_client_that_negotiated_http_2_gets_only_http_2() {
     let backend = Backend::answering("ok").await;
     let (server, mut client) = certificate();
     client.alpn_protocols = vec![b"h2".to_vec()];
@@ -113,7 +113,7 @@ async fn who_has_chosen_http_2_is_answered_in_nothing_else() {
 }
 
 #[tokio::test]
-async fn a_new_certificate_is_shown_to_whoever_connects_next() {
+async fn a_new_certificate_is_used_for_the_next_connection() {
     let backend = Backend::answering("ok").await;
     let ((server, client), (next_server, next_client)) = (certificate(), certificate());
     let tls = ServerTls::new(server);

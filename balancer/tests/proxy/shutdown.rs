@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use tokio::sync::Notify;
 
-use crate::harness::{Backend, Client, PATIENCE, TestProxy, eventually, get, soon, with_body};
+use crate::harness::{Backend, Client, TIMEOUT, TestProxy, eventually, get, soon, with_body};
 
 #[tokio::test]
 async fn steady_clients_lose_no_request_while_it_drains() {
@@ -34,7 +34,7 @@ async fn steady_clients_lose_no_request_while_it_drains() {
         answered.load(Ordering::Relaxed) > 200
     })
     .await;
-    let drained = soon("shutdown", proxy.running.shutdown(PATIENCE)).await;
+    let drained = soon("shutdown", proxy.running.shutdown(TIMEOUT)).await;
     assert_eq!(drained.cut, 0);
     for client in soon("the clients", clients).await {
         client.unwrap();
@@ -60,7 +60,7 @@ async fn a_request_in_flight_is_finished_and_its_connection_closed() {
     client.send(get("/")).await;
     eventually("the request arrives", || backend.received().len() == 1).await;
     let address = proxy.addr();
-    let shutdown = tokio::spawn(proxy.running.shutdown(PATIENCE));
+    let shutdown = tokio::spawn(proxy.running.shutdown(TIMEOUT));
     eventually("new clients are refused", || {
         std::net::TcpStream::connect(address).is_err()
     })
@@ -113,11 +113,11 @@ async fn idle_connections_do_not_hold_it_up() {
         proxy.running.metrics().connections.value() == 2
     })
     .await;
-    let began = Instant::now();
-    let drained = soon("shutdown", proxy.running.shutdown(PATIENCE)).await;
+    let started = Instant::now();
+    let drained = soon("shutdown", proxy.running.shutdown(TIMEOUT)).await;
     assert_eq!(drained.cut, 0);
     assert!(
-        began.elapsed() < PATIENCE,
+        started.elapsed() < TIMEOUT,
         "it did not wait for the grace period"
     );
     assert!(used.sees_end().await && unused.sees_end().await);
@@ -126,11 +126,11 @@ async fn idle_connections_do_not_hold_it_up() {
 #[tokio::test]
 async fn a_request_that_comes_while_it_drains_is_still_answered() {
     let backend = Backend::answering("ok").await;
-    let proxy = TestProxy::with(&[backend.addr], |config| config.drain_idle = PATIENCE);
+    let proxy = TestProxy::with(&[backend.addr], |config| config.drain_idle = TIMEOUT);
     let mut client = proxy.client().await;
     assert_eq!(client.ask(&get("/")).await.header("connection"), None);
     let address = proxy.addr();
-    let shutdown = tokio::spawn(proxy.running.shutdown(PATIENCE));
+    let shutdown = tokio::spawn(proxy.running.shutdown(TIMEOUT));
     eventually("it drains", || {
         std::net::TcpStream::connect(address).is_err()
     })
@@ -162,7 +162,7 @@ async fn a_restart_on_the_same_port_serves_again_at_once() {
     let address = first.addr();
     let mut client = first.client().await;
     client.ask(&get("/")).await;
-    soon("shutdown", first.running.shutdown(PATIENCE)).await;
+    soon("shutdown", first.running.shutdown(TIMEOUT)).await;
     let config = basic_balancer::ProxyConfig::new("again");
     let again = basic_balancer::Proxy::bind(address, first.balancer, config)
         .unwrap()
@@ -170,5 +170,5 @@ async fn a_restart_on_the_same_port_serves_again_at_once() {
         .unwrap();
     let mut client = Client::connect(again.local_addr()).await;
     assert_eq!(client.ask(&get("/")).await.status, 200);
-    soon("shutdown", again.shutdown(PATIENCE)).await;
+    soon("shutdown", again.shutdown(TIMEOUT)).await;
 }

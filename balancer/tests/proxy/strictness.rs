@@ -4,7 +4,7 @@ use basic_balancer::metrics::RefusalReason;
 
 use crate::harness::{Backend, TestProxy, get};
 
-/// Malformed or ambiguous requests, and the one right answer to each.
+/// Malformed or ambiguous requests, and the one right status to each.
 const CASES: &[(&str, u16)] = &[
     ("GET / HTTP/1.1\r\n\r\n", 400),
     ("GET / HTTP/1.1\r\nHost: a\r\nHost: a\r\n\r\n", 400),
@@ -115,12 +115,12 @@ const CHUNKS: &[&str] = &[
 ];
 
 #[tokio::test]
-async fn a_request_without_one_meaning_is_answered_with_its_problem_and_reaches_no_server() {
+async fn an_ambiguous_request_is_refused_and_reaches_no_server() {
     let backend = Backend::answering("ok").await;
     let proxy = TestProxy::over(&[backend.addr]);
     for (bytes, status) in CASES {
         let mut client = proxy.client().await;
-        // What follows must not be taken for a request either.
+        // The following bytes must not be parsed as a request either.
         client.send(format!("{bytes}{}", get("/smuggled"))).await;
         let response = client.response().await;
         assert_eq!(response.status, *status, "{bytes:?}: {}", response.text());
@@ -137,7 +137,7 @@ async fn a_request_without_one_meaning_is_answered_with_its_problem_and_reaches_
 }
 
 #[tokio::test]
-async fn what_was_wrong_with_a_request_is_counted_apart() {
+async fn refusals_are_counted_by_reason() {
     use RefusalReason as R;
     let proxy = TestProxy::over(&[]);
     let long = format!("GET /{} HTTP/1.1\r\nHost: a\r\n\r\n", "a".repeat(20_000));

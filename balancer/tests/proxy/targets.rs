@@ -23,13 +23,13 @@ use crate::harness::http2::{Http2Client, Http2Server, request, whole};
 
 use crate::harness::{Backend, Request, TestProxy, dead_address, get, soon, with_body};
 
-/// A way of ours: over TCP, with its connections counted.
-struct Detour {
+/// A custom connector over TCP that counts its connections.
+struct CountingConnector {
     to: SocketAddr,
     opened: Arc<AtomicUsize>,
 }
 
-impl Connect for Detour {
+impl Connect for CountingConnector {
     fn connect(&self, _: HttpVersion) -> Connecting<'_> {
         Box::pin(async {
             let stream = TcpStream::connect(self.to).await?;
@@ -39,17 +39,17 @@ impl Connect for Detour {
     }
 }
 
-/// A target behind a [`Detour`], and how many connections have been opened to it.
-fn detour(name: &str, to: SocketAddr) -> (Target, Arc<AtomicUsize>) {
+/// A target behind a [`CountingConnector`], and how many connections have been opened to it.
+fn counting_target(name: &str, to: SocketAddr) -> (Target, Arc<AtomicUsize>) {
     let opened = Arc::new(AtomicUsize::new(0));
-    let connect = Arc::new(Detour {
+    let connect = Arc::new(CountingConnector {
         to,
         opened: Arc::clone(&opened),
     });
     (Target::Via(Way::new(name, connect)), opened)
 }
 
-/// Puts a server behind a socket file, until the task is ended.
+/// Serves a backend on a Unix socket, until the task is aborted.
 fn at_file(path: &Path, backend: &Backend) -> (Target, JoinHandle<()>) {
     let listener = UnixListener::bind(path).unwrap();
     let address = backend.addr;
@@ -112,46 +112,46 @@ async fn a_server_behind_a_socket_file_is_served_and_probed_as_any_other() {
 }
 
 #[tokio::test]
-async fn a_server_behind_a_way_of_others_is_served_as_any_other() {
+async fn a_server_behind_a_custom_connector_is_served_as_any_other() {
     let backend = Backend::answering("ok").await;
-    let (target, opened) = detour("detour", backend.addr);
+    let (target, opened) = counting_target("detour", backend.addr);
     serves_as_any_other(target, &backend).await;
     assert_eq!(opened.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test]
-async fn a_long_response_comes_whole_through_a_way() {
+async fn a_long_response_arrives_completely_through_a_connector() {
     let backend = Backend::start(|mut connection| async move {
         while connection.request().await.is_some() {
             connection.answer(&"0123456789".repeat(200_000)).await;
         }
     })
     .await;
-    let proxy = TestProxy::to(&[detour("detour", backend.addr).0], |_| {});
+    let proxy = TestProxy::to(&[counting_target("detour", backend.addr).0], |_| {});
     let response = proxy.ask(&get("/")).await;
     assert!(response.is_whole && response.body.len() == 2_000_000);
 }
 
 #[tokio::test]
-async fn a_server_that_answers_before_it_has_heard_all_is_heard_through_a_way() {
+async fn an_early_response_arrives_through_a_connector() {
     let backend = Backend::start(|mut connection| async move {
         Request::read_head(&mut connection.stream).await;
         let answer = "HTTP/1.1 413 Too Large\r\nConnection: close\r\nContent-Length: 3\r\n\r\nbig";
         connection.send(answer).await;
-        // With what it has not read, its connection ends in a reset.
+        // The unread data makes the close a reset.
     })
     .await;
-    let proxy = TestProxy::to(&[detour("detour", backend.addr).0], |_| {});
+    let proxy = TestProxy::to(&[counting_target("detour", backend.addr).0], |_| {});
     for _ in 0..20 {
-        let response = proxy.ask_with_more_than_is_read().await;
+        let response = proxy.send_with_unread_body().await;
         assert_eq!((response.status, response.text().as_str()), (413, "big"));
     }
 }
 
 #[tokio::test]
-async fn where_there_is_no_way_even_a_post_goes_elsewhere() {
+async fn a_post_is_retried_elsewhere_if_the_connector_fails() {
     let good = Backend::answering("ok").await;
-    let (lost, _) = detour("lost", dead_address());
+    let (lost, _) = counting_target("lost", dead_address());
     let proxy = TestProxy::to(&[lost, good.addr.into()], |_| {});
     for _ in 0..2 {
         let response = proxy.ask(&with_body("POST", "/", "", "once")).await;
@@ -160,19 +160,19 @@ async fn where_there_is_no_way_even_a_post_goes_elsewhere() {
     assert_eq!(good.received().len(), 2);
 }
 
-/// Opens nothing, ever.
-struct Nowhere;
+/// A connector that never completes.
+struct HangingConnector;
 
-impl Connect for Nowhere {
+impl Connect for HangingConnector {
     fn connect(&self, _: HttpVersion) -> Connecting<'_> {
         Box::pin(std::future::pending::<io::Result<Box<dyn Stream>>>())
     }
 }
 
 #[tokio::test]
-async fn a_way_has_as_long_as_an_address_to_lead_somewhere() {
+async fn a_connector_gets_the_connect_timeout() {
     let good = Backend::answering("ok").await;
-    let nowhere = Target::Via(Way::new("nowhere", Arc::new(Nowhere)));
+    let nowhere = Target::Via(Way::new("nowhere", Arc::new(HangingConnector)));
     let proxy = TestProxy::to(&[nowhere, good.addr.into()], |config| {
         config.timeouts.connect = Duration::from_millis(50);
     });
@@ -182,7 +182,7 @@ async fn a_way_has_as_long_as_an_address_to_lead_somewhere() {
 }
 
 #[tokio::test]
-async fn a_response_that_ends_with_its_connection_is_whole_only_if_that_ended_in_order() {
+async fn a_close_delimited_response_is_complete_only_after_a_clean_close() {
     for is_reset in [false, true] {
         let is_read = Arc::new(Notify::new());
         let reading = Arc::clone(&is_read);
@@ -198,7 +198,7 @@ async fn a_response_that_ends_with_its_connection_is_whole_only_if_that_ended_in
             }
         })
         .await;
-        let proxy = TestProxy::to(&[detour("detour", backend.addr).0], |_| {});
+        let proxy = TestProxy::to(&[counting_target("detour", backend.addr).0], |_| {});
         let mut client = proxy.client().await;
         client
             .send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
@@ -217,14 +217,14 @@ async fn a_response_that_ends_with_its_connection_is_whole_only_if_that_ended_in
 }
 
 #[tokio::test]
-async fn a_server_that_closes_after_each_answer_fails_no_get_through_a_way() {
+async fn a_server_that_closes_after_each_response_fails_no_get_through_a_connector() {
     let closing = Backend::start(|mut connection| async move {
         if connection.request().await.is_some() {
             connection.answer("ok").await;
         }
     })
     .await;
-    let proxy = TestProxy::to(&[detour("detour", closing.addr).0], |_| {});
+    let proxy = TestProxy::to(&[counting_target("detour", closing.addr).0], |_| {});
     let mut client = proxy.client().await;
     for _ in 0..100 {
         assert_eq!(client.ask(&get("/")).await.status, 200);
@@ -232,7 +232,7 @@ async fn a_server_that_closes_after_each_answer_fails_no_get_through_a_way() {
 }
 
 #[tokio::test]
-async fn two_that_have_switched_protocols_talk_through_a_way_until_both_have_ended() {
+async fn an_upgraded_connection_lasts_through_a_connector_until_both_sides_end() {
     let backend = Backend::start(|mut connection| async move {
         connection.request().await;
         let switch =
@@ -244,7 +244,7 @@ async fn two_that_have_switched_protocols_talk_through_a_way_until_both_have_end
         connection.send(said).await;
     })
     .await;
-    let proxy = TestProxy::to(&[detour("detour", backend.addr).0], |_| {});
+    let proxy = TestProxy::to(&[counting_target("detour", backend.addr).0], |_| {});
     let mut client = proxy.client().await;
     let upgrade = "GET / HTTP/1.1\r\nHost: a\r\nUpgrade: x\r\nConnection: upgrade\r\n\r\n";
     assert_eq!(client.ask(upgrade).await.status, 101);
@@ -257,13 +257,13 @@ async fn two_that_have_switched_protocols_talk_through_a_way_until_both_have_end
 }
 
 #[tokio::test]
-async fn calls_of_grpc_share_one_connection_through_a_way() {
+async fn grpc_calls_share_one_connection_through_a_connector() {
     let server = Http2Server::start(|call| async {
         let body = call.into_body().collect().await.unwrap().to_bytes();
         Response::new(whole(body))
     })
     .await;
-    let (target, opened) = detour("detour", server.addr);
+    let (target, opened) = counting_target("detour", server.addr);
     let proxy = TestProxy::to(&[target], |config| config.workers = NonZeroUsize::new(1));
     let message = "x".repeat(300_000);
     let call = || async {
@@ -274,7 +274,7 @@ async fn calls_of_grpc_share_one_connection_through_a_way() {
         assert_eq!(client.ask(call).await.text(), message);
     };
     join_all((0..10).map(|_| call())).await;
-    // As long as a connection may take to end that was given up: this one was not.
+    // Long enough for an abandoned connection to close. This one must stay open.
     tokio::time::sleep(Duration::from_millis(5_200)).await;
     call().await;
     assert_eq!(opened.load(Ordering::SeqCst), 1);

@@ -67,7 +67,7 @@ async fn both_sides_speak_freely_after_a_switch_and_end_one_after_the_other() {
 }
 
 #[tokio::test]
-async fn a_server_that_does_not_switch_answers_as_ever() {
+async fn a_server_that_declines_an_upgrade_responds_normally() {
     let backend = Backend::answering("plain").await;
     let proxy = TestProxy::over(&[backend.addr]);
     let mut client = proxy.client().await;
@@ -119,7 +119,7 @@ async fn hints_reach_the_client_before_the_response_and_old_clients_get_none() {
 }
 
 #[tokio::test]
-async fn a_server_that_switches_has_answered() {
+async fn a_protocol_switch_counts_as_a_response() {
     let backend = echoing().await;
     let proxy = TestProxy::over(&[backend.addr]);
     let mut clients = Vec::new();

@@ -20,9 +20,9 @@ use crate::transport::forge::{self, Entry, Op};
 use crate::transport::keyring::GossipKey;
 use crate::transport::sealed::Envelope;
 
-mod contested;
+mod clock_rollback;
+mod duplicate_ids;
 mod leaving;
-mod outrun;
 mod removal;
 mod roster;
 
@@ -290,7 +290,7 @@ async fn a_node_that_leaves_is_left_everywhere_when_leave_returns() {
 }
 
 #[tokio::test]
-async fn a_node_that_stops_without_a_word_is_failed_with_evidence_and_returns_newer() {
+async fn a_crashed_node_fails_with_evidence_and_returns_with_a_newer_incarnation() {
     let [one, two, three] = three().await;
     let mut events = one.cluster.events();
     let first = three.cluster.identity().incarnation;
@@ -346,7 +346,7 @@ async fn a_node_that_stops_without_a_word_is_failed_with_evidence_and_returns_ne
 }
 
 #[tokio::test]
-async fn agents_of_different_secrets_stay_apart_and_both_say_why() {
+async fn agents_with_different_secrets_stay_apart_and_both_report_why() {
     let (here, there) = (
         plan("n1"),
         Plan {
@@ -366,7 +366,7 @@ async fn agents_of_different_secrets_stay_apart_and_both_say_why() {
 }
 
 #[tokio::test]
-async fn agents_of_different_clusters_stay_apart_and_both_say_why_though_one_asks() {
+async fn agents_of_different_clusters_stay_apart_and_both_report_why() {
     let here = plan("n1");
     let there = Plan {
         cluster: "other",
@@ -388,7 +388,7 @@ async fn agents_of_different_clusters_stay_apart_and_both_say_why_though_one_ask
 }
 
 #[tokio::test]
-async fn a_seed_that_never_answers_is_named() {
+async fn an_unresponsive_seed_is_reported() {
     let silent = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let seed = silent.local_addr().unwrap();
     let own = plan("n1");
@@ -422,7 +422,7 @@ async fn a_seed_given_by_name_is_found() {
 }
 
 #[tokio::test]
-async fn keys_rotate_under_gossip_and_drop_nobody() {
+async fn keys_rotate_during_gossip_without_losing_a_member() {
     let nodes = three().await;
     let mut events = nodes[0].cluster.events();
     let new = GossipKey::from_bytes([2; 32]);
@@ -478,7 +478,7 @@ async fn the_socket_is_closed_when_stop_returns() {
 }
 
 #[tokio::test]
-async fn what_cannot_work_is_refused_before_anything_starts() {
+async fn an_invalid_configuration_is_refused_before_anything_starts() {
     let join = async |change: fn(&mut Config)| {
         let plan = plan("n1");
         let identity =
@@ -531,13 +531,13 @@ impl Attacker {
         self.send(to.address, &forge::frame(&ring(1), &envelope, message));
     }
 
-    fn was_answered(&self) -> bool {
+    fn got_response(&self) -> bool {
         self.socket.recv_from(&mut [0; 2048]).is_ok()
     }
 }
 
 #[tokio::test]
-async fn a_flood_of_garbage_changes_nothing_and_gets_no_answer() {
+async fn a_flood_of_garbage_changes_nothing_and_gets_no_response() {
     let [one, two, three] = three().await;
     let attacker = Attacker::new();
     let before = one.cluster.members();
@@ -565,12 +565,12 @@ async fn a_flood_of_garbage_changes_nothing_and_gets_no_answer() {
             .collect::<Vec<_>>()
     };
     assert_eq!(ids(&before), ids(&after));
-    assert!(!attacker.was_answered());
+    assert!(!attacker.got_response());
     stop_all([one, two, three]).await;
 }
 
 #[tokio::test]
-async fn attacks_with_the_key_bounce_and_are_named() {
+async fn authenticated_attacks_are_rejected_and_reported() {
     let [one, two, three] = three().await;
     let chitchat_id = |node: &Node| {
         let identity = node.cluster.identity();
@@ -648,7 +648,7 @@ async fn invented_members_do_not_drive_out_the_real_ones() {
 }
 
 #[tokio::test]
-async fn a_node_whose_state_was_forged_comes_back_in_a_new_life_that_is_believed() {
+async fn a_node_whose_state_was_forged_recovers_with_a_new_incarnation() {
     let [one, two, three] = three().await;
     let victim = one.cluster.identity().clone();
     let id = victim.id.as_str();

@@ -30,7 +30,7 @@ struct State {
     rejections: HashMap<(SocketAddr, RejectReason), Entry>,
     warnings: u32,
     warnings_since: Option<Instant>,
-    crowd_warned: Option<Instant>,
+    table_full_warned: Option<Instant>,
     unresolved: BTreeMap<String, String>,
     observed: Observed,
 }
@@ -105,7 +105,7 @@ impl Journal {
     }
 
     /// Records or clears a seed name's resolution error. Bounded by the number of configured seeds.
-    pub(crate) fn note_seed(&self, name: &str, problem: Option<String>) {
+    pub(crate) fn record_seed(&self, name: &str, problem: Option<String>) {
         let unresolved = &mut self.state.lock().unresolved;
         match problem {
             Some(problem) => drop(unresolved.insert(name.to_owned(), problem)),
@@ -152,7 +152,7 @@ impl Journal {
         entry.rejection.cluster = refused.cluster;
         entry.rejection.detail = refused.detail;
 
-        if !is_worth_a_warning(refused.reason)
+        if !is_actionable(refused.reason)
             || entry
                 .warned
                 .is_some_and(|at| now.saturating_duration_since(at) < WARN_INTERVAL)
@@ -175,14 +175,14 @@ impl Journal {
     }
 
     /// Counts members ignored because the table is full. Returns whether to log a warning now.
-    pub(crate) fn crowd_out(&self, members: usize, now: Instant) -> bool {
+    pub(crate) fn count_overflow(&self, members: usize, now: Instant) -> bool {
         let mut state = self.state.lock();
         state.counters.members_crowded_out += members as u64;
         let due = state
-            .crowd_warned
+            .table_full_warned
             .is_none_or(|at| now.saturating_duration_since(at) >= WARN_INTERVAL);
         if due {
-            state.crowd_warned = Some(now);
+            state.table_full_warned = Some(now);
         }
         due
     }
@@ -214,7 +214,7 @@ impl Journal {
 }
 
 /// Unrelated traffic and network duplicates are counted but not logged: they are not actionable.
-fn is_worth_a_warning(reason: RejectReason) -> bool {
+fn is_actionable(reason: RejectReason) -> bool {
     match reason {
         RejectReason::OtherSecret
         | RejectReason::Forged
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn noise_is_counted_and_not_told() {
+    fn noise_is_counted_and_not_logged() {
         let journal = Journal::default();
         assert_eq!(
             journal.reject(refused(1, RejectReason::NotGossip), Instant::now()),

@@ -14,68 +14,68 @@ use crate::directive::Directives;
 use crate::heartbeat::Moment;
 use crate::member::Members;
 use crate::name::ClusterName;
-use crate::roster::caller::Caller;
-use crate::roster::keeper::Keeper;
+use crate::roster::reconnector::Reconnector;
+use crate::roster::writer::RosterWriter;
 
 /// Maintains the roster for the driver.
 #[derive(Debug)]
 pub(super) struct Memory {
     shared: Arc<Shared>,
-    keeper: Option<Keeper>,
-    caller: Caller,
+    writer: Option<RosterWriter>,
+    reconnector: Reconnector,
     changed: bool,
 }
 
 impl Memory {
     /// Loads the roster from `path`, if one is configured.
     pub(super) fn open(path: Option<PathBuf>, cluster: ClusterName, shared: Arc<Shared>) -> Memory {
-        let keeper = path.map(|path| {
-            let (keeper, roster) = Keeper::open(path, cluster);
+        let writer = path.map(|path| {
+            let (writer, roster) = RosterWriter::open(path, cluster);
             *shared.roster() = roster;
-            keeper
+            writer
         });
         Memory {
             shared,
-            keeper,
-            caller: Caller::default(),
+            writer,
+            reconnector: Reconnector::default(),
             changed: false,
         }
     }
 
     /// Updates the roster from the current members.
-    pub(super) fn note(&mut self, members: &Members, directives: &Directives, now: Moment) {
+    pub(super) fn record(&mut self, members: &Members, directives: &Directives, now: Moment) {
         let mut roster = self.shared.roster();
-        self.changed |= roster.note(members, directives, now.wall);
+        self.changed |= roster.record(members, directives, now.wall);
     }
 
     /// The address to contact on this tick, if any.
     pub(super) fn call(&mut self, members: &Members, now: Instant) -> Option<SocketAddr> {
-        self.caller.next(&self.shared.roster(), members, now)
+        self.reconnector.next(&self.shared.roster(), members, now)
     }
 
     /// Starts a background write if one is due. Never waits for the disk.
     pub(super) async fn keep(&mut self, now: Instant) {
-        let Some(keeper) = &mut self.keeper else {
+        let Some(writer) = &mut self.writer else {
             return;
         };
-        if keeper.is_due(self.changed, now).await {
+        if writer.is_due(self.changed, now).await {
             let roster = self.shared.roster().clone();
-            keeper.begin(roster, now);
+            writer.begin(roster, now);
             self.changed = false;
         }
     }
 
     /// Writes the roster one last time and waits for the write.
     pub(super) async fn finish(&mut self, now: Instant) {
-        let Some(keeper) = &mut self.keeper else {
+        let Some(writer) = &mut self.writer else {
             return;
         };
         let roster = self.shared.roster().clone();
-        keeper.finish(roster, now).await;
+        writer.finish(roster, now).await;
     }
 
     /// A description of the problem with the roster file, if any.
     pub(super) fn problem(&self) -> Option<String> {
-        self.keeper.as_ref().and_then(Keeper::problem)
+        self.writer.as_ref().and_then(RosterWriter::problem)
     }
 }

@@ -33,7 +33,7 @@ pub(crate) struct Protocol {
     handle: ChitchatHandle,
     endpoint: Arc<Endpoint>,
     journal: Arc<Journal>,
-    news: Arc<Notify>,
+    key_changes: Arc<Notify>,
     ended: Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>>,
     decoded: HashMap<ChitchatId, Decoded>,
 }
@@ -80,10 +80,10 @@ impl Protocol {
         };
         let transport = GossipTransport(Arc::clone(&endpoint));
         let handle = spawn_chitchat(settings, values, &transport).await?;
-        let news = Arc::new(Notify::new());
+        let key_changes = Arc::new(Notify::new());
         let notify = |chitchat: &mut Chitchat| {
-            let news = Arc::clone(&news);
-            let every_key = move |_: KeyChangeEvent<'_>| news.notify_one();
+            let key_changes = Arc::clone(&key_changes);
+            let every_key = move |_: KeyChangeEvent<'_>| key_changes.notify_one();
             chitchat.subscribe_event("", every_key).forever();
         };
         handle.with_chitchat(notify).await;
@@ -92,15 +92,15 @@ impl Protocol {
             handle,
             endpoint,
             journal,
-            news,
+            key_changes,
             ended,
             decoded: HashMap::new(),
         })
     }
 
     /// Notified whenever any node changes a key.
-    pub(crate) fn news(&self) -> Arc<Notify> {
-        Arc::clone(&self.news)
+    pub(crate) fn key_changes(&self) -> Arc<Notify> {
+        Arc::clone(&self.key_changes)
     }
 
     /// Waits for chitchat to exit. Must not be called again after it completes.
@@ -127,7 +127,7 @@ impl Protocol {
             state.max_version()
         };
         let version = self.handle.with_chitchat(write).await;
-        self.endpoint.screen().note_own_version(version);
+        self.endpoint.validator().record_own_version(version);
         Ok(version)
     }
 
@@ -146,12 +146,12 @@ impl Protocol {
         let live: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
         let states = chitchat.node_states();
         self.decoded.retain(|member, _| states.contains_key(member));
-        let mut screen = self.endpoint.screen();
-        screen.retain_members(|member| states.contains_key(member), now);
+        let mut validator = self.endpoint.validator();
+        validator.retain_members(|member| states.contains_key(member), now);
         let mut observations = Vec::with_capacity(states.len());
         for (member, state) in states {
             if member == own {
-                screen.note_own_version(state.max_version());
+                validator.record_own_version(state.max_version());
             }
             // The transport lets no other id through.
             let Ok(id) = member.node_id.parse::<NodeId>() else {
@@ -170,8 +170,8 @@ impl Protocol {
                 peer: member.gossip_advertise_addr,
                 metadata,
                 live: live.contains(member),
-                silence: screen.heartbeats().silence(member, now),
-                clock_offset: screen.clock_offset(&id),
+                silence: validator.heartbeats().silence(member, now),
+                clock_offset: validator.clock_offset(&id),
                 is_self: member == own,
                 id,
             });

@@ -17,9 +17,9 @@ use super::{Desired, Driver};
 use crate::event::EventKind;
 
 /// Minimum interval between abandoning incarnations, since a peer can forge state repeatedly.
-const RENOUNCE_INTERVAL: Duration = Duration::from_secs(30);
-const RESTART_PAUSE_MIN: Duration = Duration::from_millis(50);
-const RESTART_PAUSE_MAX: Duration = Duration::from_secs(5);
+const ABANDON_INTERVAL: Duration = Duration::from_secs(30);
+const RESTART_BACKOFF_MIN: Duration = Duration::from_millis(50);
+const RESTART_BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// How long a restarted protocol may take to rediscover all members.
 const RELEARN_TIME: Duration = Duration::from_secs(5);
 
@@ -28,18 +28,18 @@ impl Driver {
     /// invented state for it, which others relay; a new incarnation supersedes that state. Or peers
     /// have seen a later incarnation, which this node forgot or another process used, and reject
     /// this one as a replay.
-    pub(super) async fn reason_to_renounce(&mut self) -> Option<&'static str> {
+    pub(super) async fn reason_to_abandon(&mut self) -> Option<&'static str> {
         let rested = self
-            .renounced
-            .is_none_or(|at| at.elapsed() >= RENOUNCE_INTERVAL);
+            .abandoned_at
+            .is_none_or(|at| at.elapsed() >= ABANDON_INTERVAL);
         if !rested {
             return None;
         }
         let now = Instant::now();
         let (claim, outrun, outlived) = {
-            let screen = self.endpoint.screen();
-            let (outrun, outlived) = (screen.outrun_by(now), screen.outlived(now));
-            (screen.newest_claim(), outrun, outlived)
+            let validator = self.endpoint.validator();
+            let (outrun, outlived) = (validator.superseded_by(now), validator.outlived(now));
+            (validator.newest_claim(), outrun, outlived)
         };
         if outrun.is_some() {
             return Some(
@@ -55,8 +55,8 @@ impl Driver {
     }
 
     /// Abandons the current incarnation and restarts gossip.
-    pub(super) async fn renounce(&mut self, reason: &str) -> Option<()> {
-        self.renounced = Some(Instant::now());
+    pub(super) async fn abandon_incarnation(&mut self, reason: &str) -> Option<()> {
+        self.abandoned_at = Some(Instant::now());
         self.protocol.end().await;
         warn!(reason, "this node continues as a new incarnation");
         self.restart(Some(reason.to_owned())).await
@@ -68,11 +68,11 @@ impl Driver {
         self.shared
             .journal
             .count(|counters| counters.gossip_restarts += 1);
-        let mut pause = RESTART_PAUSE_MIN;
+        let mut backoff = RESTART_BACKOFF_MIN;
         let started = loop {
-            self.pause_unless_stopped(pause).await?;
-            pause = (pause * 2).min(RESTART_PAUSE_MAX);
-            match self.start_again().await {
+            self.sleep_unless_stopped(backoff).await?;
+            backoff = (backoff * 2).min(RESTART_BACKOFF_MAX);
+            match self.start_next_incarnation().await {
                 Ok(started) => break started,
                 Err(error) => {
                     error!(
@@ -96,15 +96,15 @@ impl Driver {
         Some(())
     }
 
-    async fn start_again(&mut self) -> anyhow::Result<Protocol> {
+    async fn start_next_incarnation(&mut self) -> anyhow::Result<Protocol> {
         let now = Instant::now();
         let former = {
-            let screen = self.endpoint.screen();
-            screen.outrun_by(now).max(screen.outlived(now))
+            let validator = self.endpoint.validator();
+            validator.superseded_by(now).max(validator.outlived(now))
         };
         self.config.identity.advance(former, SystemTime::now())?;
         let own = self.config.identity.chitchat_id(self.config.advertise);
-        self.endpoint.screen().renew(own);
+        self.endpoint.validator().renew(own);
         let mut seeds = self.seeds.addresses.clone();
         seeds.extend(self.live_peers().map(|(_, peer)| peer));
         let Desired {
@@ -122,9 +122,9 @@ impl Driver {
         Ok(protocol)
     }
 
-    async fn pause_unless_stopped(&mut self, pause: Duration) -> Option<()> {
+    async fn sleep_unless_stopped(&mut self, backoff: Duration) -> Option<()> {
         tokio::select! {
-            () = sleep(pause) => Some(()),
+            () = sleep(backoff) => Some(()),
             // A leave cannot be announced now, so its reply channel is dropped.
             _ = self.commands.recv() => None,
         }

@@ -156,18 +156,18 @@ fn send_sealed(to: &Node, incarnation: u64, messages: &[Vec<u8>]) {
 }
 
 #[tokio::test]
-async fn a_panic_of_the_library_restarts_gossip_and_nobody_is_called_failed() {
+async fn a_panic_of_the_library_restarts_gossip_and_fails_no_member() {
     let one = Node::start("n1", None).await;
     let mut two = Node::start("n2", Some(one.address)).await;
     wait("both see each other", || {
         one.state_of(&two).is_some() && two.state_of(&one).is_some()
     })
     .await;
-    two.endpoint.screen().set_inspection(false);
+    two.endpoint.validator().set_inspection(false);
 
     // Decreasing versions trigger an assertion when chitchat applies them.
     let phantom = forge::member("phantom", 1, 9999);
-    let hearsay = forge::syn(
+    let unconfirmed = forge::syn(
         "c",
         &[Entry {
             max_version: 0,
@@ -175,9 +175,9 @@ async fn a_panic_of_the_library_restarts_gossip_and_nobody_is_called_failed() {
         }],
     );
     let backwards = forge::ack(&[Op::node(phantom), Op::set("state", 9), Op::MaxVersion(3)]);
-    send_sealed(&two, 1, &[hearsay, backwards]);
+    send_sealed(&two, 1, &[unconfirmed, backwards]);
     wait("gossip has restarted", || two.restarts() == 1).await;
-    two.endpoint.screen().set_inspection(true);
+    two.endpoint.validator().set_inspection(true);
     let first = two.incarnation;
     wait("the other sees the new incarnation", || {
         one.incarnation_of(&two) > first
@@ -216,11 +216,11 @@ async fn a_panic_of_the_library_restarts_gossip_and_nobody_is_called_failed() {
 }
 
 #[tokio::test]
-async fn a_digest_too_large_for_an_answer_restarts_gossip_again_and_again() {
+async fn an_oversized_digest_restarts_gossip_repeatedly() {
     let mut node = Node::start("n1", None).await;
-    node.endpoint.screen().set_inspection(false);
+    node.endpoint.validator().set_inspection(false);
     for restarts in 1..=2 {
-        // Nine hundred members of seventy bytes each leave no room for a delta.
+        // Nine hundred members of seventy bytes each leave no space for a delta.
         let phantoms = |range: std::ops::Range<usize>| -> Vec<Entry> {
             range
                 .map(|n| Entry::of(forge::member(&format!("{n:0>60}-{restarts}"), 1, 9999)))
@@ -313,7 +313,7 @@ impl StalledNode {
     }
 
     /// Asserts that no node was marked failed or treated as absent.
-    fn assert_nobody_was_missed(&mut self) {
+    fn assert_no_failures(&mut self) {
         while let Ok(event) = self.node.events.try_recv() {
             let kind = &event.kind;
             assert!(!matches!(kind, EventKind::Failed { .. }), "{event:?}");
@@ -322,7 +322,7 @@ impl StalledNode {
 }
 
 #[tokio::test]
-async fn a_process_that_stalls_calls_nobody_failed_when_it_wakes() {
+async fn a_stalled_process_fails_no_member_when_it_resumes() {
     let mut stalled = StalledNode::start(INTERVAL).await;
     stalled.stall();
     wait("the stall is noticed", || stalled.is_held()).await;
@@ -330,13 +330,13 @@ async fn a_process_that_stalls_calls_nobody_failed_when_it_wakes() {
     wait("the hold is over", || !stalled.is_held()).await;
     assert!(stalled.node.shared.journal.snapshot().tick_delay_max > Duration::from_secs(2));
     assert_eq!(stalled.state(), MemberState::Active);
-    stalled.assert_nobody_was_missed();
+    stalled.assert_no_failures();
     stalled.node.stop().await;
     stalled.cluster.stop().await;
 }
 
 #[tokio::test]
-async fn short_stalls_of_a_process_with_quick_gossip_call_nobody_failed() {
+async fn short_stalls_with_fast_gossip_fail_no_member() {
     // Six rounds take 300 ms: some of these stalls are longer and some shorter.
     let mut stalled = StalledNode::start(Duration::from_millis(50)).await;
     for stall in [120, 200, 280, 350, 400, 480] {
@@ -347,13 +347,13 @@ async fn short_stalls_of_a_process_with_quick_gossip_call_nobody_failed() {
         })
         .await;
     }
-    stalled.assert_nobody_was_missed();
+    stalled.assert_no_failures();
     stalled.node.stop().await;
     stalled.cluster.stop().await;
 }
 
 #[tokio::test]
-async fn what_died_during_a_stall_is_called_failed_after_the_hold_and_not_before() {
+async fn a_node_that_died_during_a_stall_fails_only_after_the_hold() {
     let stalled = StalledNode::start(INTERVAL).await;
     stalled.cluster.stop().await;
     stalled.stall();

@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_a_node_comes_to_announce_fits_beside_the_longest_labels() {
+    fn any_announced_state_fits_with_the_longest_labels() {
         let host = [63, 63, 63, 61].map(|len| "h".repeat(len)).join(".");
         let metadata = Metadata {
             announced: AnnouncedState::CatchingUp,

@@ -68,20 +68,20 @@ pub(super) fn load(path: &Path, cluster: &ClusterName) -> Result<Roster, RosterE
     match decode(&bytes) {
         Ok((of, roster)) if of == *cluster => Ok(roster),
         Ok((of, _)) => {
-            let aside = path.with_extension("json.other-cluster");
-            fs::rename(path, &aside).map_err(failed)?;
+            let quarantine = path.with_extension("json.other-cluster");
+            fs::rename(path, &quarantine).map_err(failed)?;
             Err(RosterError::OtherCluster {
                 path: path.to_owned(),
-                aside,
+                quarantine,
                 of,
             })
         }
         Err(what) => {
-            let aside = path.with_extension("json.damaged");
-            fs::rename(path, &aside).map_err(failed)?;
+            let quarantine = path.with_extension("json.damaged");
+            fs::rename(path, &quarantine).map_err(failed)?;
             Err(RosterError::Damaged {
                 path: path.to_owned(),
-                aside,
+                quarantine,
                 what,
             })
         }

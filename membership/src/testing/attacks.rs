@@ -42,7 +42,7 @@ impl Stranger {
         let _ = self.socket.send_to(datagram, to.address);
     }
 
-    fn heard_anything(&self) -> bool {
+    fn received_anything(&self) -> bool {
         self.socket.recv_from(&mut [0; 2048]).is_ok()
     }
 
@@ -60,7 +60,12 @@ impl Stranger {
 }
 
 /// Resends the datagrams until the rejection count for `reason` has grown by their number.
-async fn insist(from: &Stranger, to: &Node, reason: RejectReason, datagrams: &[Vec<u8>]) {
+async fn send_until_rejected(
+    from: &Stranger,
+    to: &Node,
+    reason: RejectReason,
+    datagrams: &[Vec<u8>],
+) {
     let enough = to.rejected(reason) + datagrams.len() as u64;
     let attempts = async {
         while to.rejected(reason) < enough {
@@ -74,7 +79,7 @@ async fn insist(from: &Stranger, to: &Node, reason: RejectReason, datagrams: &[V
     assert!(outcome.is_ok(), "not counted as {reason:?}");
 }
 
-async fn nobody_was_called_failed(mut events: EventStream) {
+async fn assert_no_failure_events(mut events: EventStream) {
     while let Ok(Some(event)) = timeout(Duration::ZERO, events.next()).await {
         let event = event.unwrap();
         assert!(!matches!(event.kind, EventKind::Failed { .. }), "{event:?}");
@@ -82,7 +87,7 @@ async fn nobody_was_called_failed(mut events: EventStream) {
 }
 
 #[tokio::test]
-async fn without_the_key_nothing_changes_any_state_or_gets_an_answer() {
+async fn unauthenticated_datagrams_change_no_state_and_get_no_response() {
     let nodes @ [one, _] = &cluster::<2>().await;
     // Capture an authentic frame by giving a third node the tap as its seed.
     let tap = Stranger::new();
@@ -101,7 +106,7 @@ async fn without_the_key_nothing_changes_any_state_or_gets_an_answer() {
     let before: Vec<_> = nodes.iter().map(Node::roll).collect();
     let events = one.cluster.events();
     let memory = PeakMemory::watch();
-    insist(
+    send_until_rejected(
         &stranger,
         one,
         RejectReason::Replayed,
@@ -116,13 +121,13 @@ async fn without_the_key_nothing_changes_any_state_or_gets_an_answer() {
             bytes
         })
         .collect();
-    insist(&stranger, one, RejectReason::NotGossip, &random).await;
+    send_until_rejected(&stranger, one, RejectReason::NotGossip, &random).await;
 
     let header = 32;
     let truncated: Vec<_> = (header..recorded.len())
         .map(|len| recorded[..len].to_vec())
         .collect();
-    insist(&stranger, one, RejectReason::Forged, &truncated).await;
+    send_until_rejected(&stranger, one, RejectReason::Forged, &truncated).await;
     let flipped: Vec<_> = (8 * 8..recorded.len() * 8)
         .step_by(5)
         .map(|bit| {
@@ -131,7 +136,7 @@ async fn without_the_key_nothing_changes_any_state_or_gets_an_answer() {
             altered
         })
         .collect();
-    insist(&stranger, one, RejectReason::Forged, &flipped).await;
+    send_until_rejected(&stranger, one, RejectReason::Forged, &flipped).await;
 
     let syn = forge::syn(CLUSTER, &[Entry::of(forge::member("n9", 1, 9))]);
     let of_another_key = forge::envelope("n2", CLUSTER, stranger.address());
@@ -140,13 +145,13 @@ async fn without_the_key_nothing_changes_any_state_or_gets_an_answer() {
         .iter()
         .map(|envelope| forge::frame(&ring(9), envelope, &syn))
         .collect();
-    insist(&stranger, one, RejectReason::OtherSecret, &foreign).await;
+    send_until_rejected(&stranger, one, RejectReason::OtherSecret, &foreign).await;
 
     let after: Vec<_> = nodes.iter().map(Node::roll).collect();
     assert_eq!(before, after);
-    assert!(!stranger.heard_anything());
+    assert!(!stranger.received_anything());
     memory.assert_growth_below(GROWTH_MAX);
-    nobody_was_called_failed(events).await;
+    assert_no_failure_events(events).await;
     assert_eq!(one.cluster.diagnostics().counters.gossip_restarts, 0);
     for node in nodes {
         node.cluster.stop().await;
@@ -155,7 +160,7 @@ async fn without_the_key_nothing_changes_any_state_or_gets_an_answer() {
 }
 
 #[tokio::test]
-async fn a_flood_without_the_key_parts_nobody_and_takes_no_memory() {
+async fn an_unauthenticated_flood_disconnects_no_member_and_takes_no_memory() {
     const DATAGRAMS: usize = 100_000;
     let nodes: [Node; 2] = cluster().await;
     let events: Vec<_> = nodes.iter().map(|node| node.cluster.events()).collect();
@@ -184,7 +189,7 @@ async fn a_flood_without_the_key_parts_nobody_and_takes_no_memory() {
     }
     memory.assert_growth_below(GROWTH_MAX);
     for events in events {
-        nobody_was_called_failed(events).await;
+        assert_no_failure_events(events).await;
     }
     stop_all(nodes).await;
 }
@@ -203,7 +208,7 @@ impl FaultyPeer {
         }
     }
 
-    fn say(&mut self, to: &Node, message: &[u8]) {
+    fn send_signed(&mut self, to: &Node, message: &[u8]) {
         self.sequence += 1;
         let envelope = Envelope {
             sequence: self.sequence,
@@ -218,7 +223,7 @@ impl FaultyPeer {
 /// Sends each message fifty times to the first of two nodes, which must reject all of them with a
 /// reason that contains `word`. Then checks that the cluster is unaffected: updates propagate, a
 /// leave is detected, and memory has not grown.
-async fn bounces(word: &str, messages: impl Fn(&[Node; 2]) -> Vec<Vec<u8>>) {
+async fn assert_rejected(word: &str, messages: impl Fn(&[Node; 2]) -> Vec<Vec<u8>>) {
     const TIMES: u64 = 50;
     let nodes: [Node; 2] = cluster().await;
     let [one, two] = &nodes;
@@ -229,7 +234,7 @@ async fn bounces(word: &str, messages: impl Fn(&[Node; 2]) -> Vec<Vec<u8>>) {
     let mut faulty = FaultyPeer::new();
     for round in 0..TIMES {
         for (sent, message) in (1..).zip(&messages) {
-            faulty.say(one, message);
+            faulty.send_signed(one, message);
             let refused = round * messages.len() as u64 + sent;
             wait("the message is refused", || {
                 one.rejected(RejectReason::Faulty) >= refused
@@ -241,9 +246,12 @@ async fn bounces(word: &str, messages: impl Fn(&[Node; 2]) -> Vec<Vec<u8>>) {
 
     let diagnostics = one.cluster.diagnostics();
     let mut rejections = diagnostics.rejections.iter();
-    let said = rejections.find(|rejection| rejection.reason == RejectReason::Faulty);
-    let said = said.unwrap().to_string();
-    assert!(said.contains("faulty") && said.contains(word), "{said}");
+    let message = rejections.find(|rejection| rejection.reason == RejectReason::Faulty);
+    let message = message.unwrap().to_string();
+    assert!(
+        message.contains("faulty") && message.contains(word),
+        "{message}"
+    );
     assert_eq!(diagnostics.counters.gossip_restarts, 0);
     let after: Vec<_> = nodes.iter().map(Node::roll).collect();
     assert_eq!(before, after);
@@ -261,7 +269,7 @@ async fn bounces(word: &str, messages: impl Fn(&[Node; 2]) -> Vec<Vec<u8>>) {
             == 7
     })
     .await;
-    nobody_was_called_failed(events).await;
+    assert_no_failure_events(events).await;
     two.cluster.leave().await.unwrap();
     wait("the leave is seen", || {
         one.state_of("n2") == Some(MemberState::Left)
@@ -271,8 +279,8 @@ async fn bounces(word: &str, messages: impl Fn(&[Node; 2]) -> Vec<Vec<u8>>) {
 }
 
 #[tokio::test]
-async fn a_heartbeat_at_the_end_of_numbers_bounces() {
-    bounces("implausible heartbeat", |[_, two]| {
+async fn a_maximal_heartbeat_is_rejected() {
+    assert_rejected("implausible heartbeat", |[_, two]| {
         let leap = || Entry {
             heartbeat: u64::MAX,
             ..Entry::of(two.chitchat_id())
@@ -286,14 +294,14 @@ async fn a_heartbeat_at_the_end_of_numbers_bounces() {
 }
 
 #[tokio::test]
-async fn a_heartbeat_at_the_end_of_numbers_does_not_hide_the_death_that_follows() {
+async fn a_maximal_heartbeat_does_not_hide_a_later_failure() {
     let nodes: [Node; 2] = cluster().await;
     let [one, two] = &nodes;
     let leap = Entry {
         heartbeat: u64::MAX,
         ..Entry::of(two.chitchat_id())
     };
-    FaultyPeer::new().say(one, &forge::syn_ack(&[leap], &[]));
+    FaultyPeer::new().send_signed(one, &forge::syn_ack(&[leap], &[]));
     wait("it is refused", || one.rejected(RejectReason::Faulty) > 0).await;
     two.cluster.stop().await;
     wait("the death is seen", || {
@@ -304,8 +312,8 @@ async fn a_heartbeat_at_the_end_of_numbers_does_not_hide_the_death_that_follows(
 }
 
 #[tokio::test]
-async fn a_reset_of_a_nodes_own_keys_bounces() {
-    bounces("deletes or resets", |[one, two]| {
+async fn a_reset_of_a_nodes_own_keys_is_rejected() {
+    assert_rejected("deletes or resets", |[one, two]| {
         let reset = |node: &Node| Op::Node {
             member: node.chitchat_id(),
             collected_version: 99,
@@ -325,8 +333,8 @@ async fn a_reset_of_a_nodes_own_keys_bounces() {
 }
 
 #[tokio::test]
-async fn state_of_the_node_itself_bounces() {
-    bounces("own state", |[one, _]| {
+async fn state_about_the_receiver_itself_is_rejected() {
+    assert_rejected("own state", |[one, _]| {
         vec![forge::ack(&[
             Op::node(one.chitchat_id()),
             Op::set("state", 1 << 30),
@@ -336,8 +344,8 @@ async fn state_of_the_node_itself_bounces() {
 }
 
 #[tokio::test]
-async fn versions_that_would_panic_the_library_bounce() {
-    bounces("versions", |[_, two]| {
+async fn versions_that_would_panic_the_library_are_rejected() {
+    assert_rejected("versions", |[_, two]| {
         let member = || two.chitchat_id();
         vec![
             forge::ack(&[Op::node(member()), Op::set("state", 9), Op::MaxVersion(3)]),
@@ -349,8 +357,8 @@ async fn versions_that_would_panic_the_library_bounce() {
 }
 
 #[tokio::test]
-async fn a_key_that_would_panic_the_library_bounces() {
-    bounces("key or value", |[_, two]| {
+async fn a_key_that_would_panic_the_library_is_rejected() {
+    assert_rejected("key or value", |[_, two]| {
         let key = |key| Op::Set {
             key,
             value: String::new(),
@@ -366,8 +374,8 @@ async fn a_key_that_would_panic_the_library_bounces() {
 }
 
 #[tokio::test]
-async fn a_digest_that_leaves_no_room_for_an_answer_bounces() {
-    bounces("too many members", |_| {
+async fn a_digest_that_leaves_no_space_for_a_response_is_rejected() {
+    assert_rejected("too many members", |_| {
         let crowd: Vec<_> = (0..1200)
             .map(|n| Entry::of(forge::member(&format!("n{n}"), 1, 9999)))
             .collect();
@@ -377,13 +385,13 @@ async fn a_digest_that_leaves_no_room_for_an_answer_bounces() {
 }
 
 #[tokio::test]
-async fn a_bomb_of_compressed_blocks_bounces() {
-    bounces("decompressed size", |_| vec![forge::bomb(2500)]).await;
+async fn a_decompression_bomb_is_rejected() {
+    assert_rejected("decompressed size", |_| vec![forge::bomb(2500)]).await;
 }
 
 #[tokio::test]
-async fn lengths_that_lie_bounce() {
-    bounces("not a message", |_| {
+async fn false_lengths_are_rejected() {
+    assert_rejected("not a message", |_| {
         let syn = forge::syn(CLUSTER, &[Entry::of(forge::member("n7", 1, 7))]);
         let mut many_entries = syn.clone();
         many_entries[4..6].fill(0xFF);
@@ -397,8 +405,8 @@ async fn lengths_that_lie_bounce() {
 }
 
 #[tokio::test]
-async fn a_member_at_an_impossible_address_bounces() {
-    bounces("invalid id, address", |_| {
+async fn a_member_at_an_impossible_address_is_rejected() {
+    assert_rejected("invalid id, address", |_| {
         let at = |address: ([u8; 4], u16)| {
             let member = chitchat::ChitchatId::new("n7", 1, address.into());
             forge::syn(CLUSTER, &[Entry::of(member)])
@@ -422,7 +430,7 @@ async fn a_member_at_an_invented_address_is_never_active_and_disturbs_nobody() {
     let phantom = forge::member("phantom", 1, silent.address().port());
     let mut faulty = FaultyPeer::new();
     let announcement = [Op::node(phantom.clone()), Op::set("state", 1)];
-    faulty.say(one, &forge::syn_ack(&[Entry::of(phantom)], &announcement));
+    faulty.send_signed(one, &forge::syn_ack(&[Entry::of(phantom)], &announcement));
     // A datagram at this address shows that the nodes accepted the phantom.
     silent.receive().await;
     for node in [one, two] {
@@ -440,6 +448,6 @@ async fn a_member_at_an_invented_address_is_never_active_and_disturbs_nobody() {
         assert_ne!(node.state_of("phantom"), Some(MemberState::Active));
     }
     memory.assert_growth_below(GROWTH_MAX);
-    nobody_was_called_failed(events).await;
+    assert_no_failure_events(events).await;
     stop_all(nodes).await;
 }

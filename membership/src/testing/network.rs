@@ -36,7 +36,7 @@ pub(crate) struct Network {
 }
 
 struct State {
-    lots: Lots,
+    random: Random,
     /// The packet loss rate.
     loss: f64,
     ports: HashMap<SocketAddr, Port>,
@@ -62,7 +62,7 @@ pub(crate) struct Traffic {
 impl Network {
     pub(crate) fn new(seed: u64, loss: f64) -> Network {
         let state = State {
-            lots: Lots(seed),
+            random: Random(seed),
             loss,
             ports: HashMap::new(),
             traffic: Traffic::default(),
@@ -100,8 +100,8 @@ impl Network {
     }
 
     /// A seeded random number in `[0, 1)`.
-    pub(crate) fn lot(&self) -> f64 {
-        self.state.lock().lots.draw()
+    pub(crate) fn random_fraction(&self) -> f64 {
+        self.state.lock().random.draw()
     }
 
     pub(crate) fn traffic(&self) -> Traffic {
@@ -109,7 +109,7 @@ impl Network {
     }
 
     /// Carries a datagram, or loses it.
-    fn carry(&self, from: SocketAddr, to: SocketAddr, datagram: &[u8]) {
+    fn deliver_datagram(&self, from: SocketAddr, to: SocketAddr, datagram: &[u8]) {
         let mut state = self.state.lock();
         if !state.ports.contains_key(&from) {
             return;
@@ -135,7 +135,7 @@ impl Network {
     }
 
     /// Carries a frame over a connection.
-    fn convey(&self, from: SocketAddr, to: SocketAddr, frame: Bytes) {
+    fn deliver_frame(&self, from: SocketAddr, to: SocketAddr, frame: Bytes) {
         let mut state = self.state.lock();
         if !state.ports.contains_key(&from) {
             return;
@@ -162,11 +162,11 @@ impl Network {
 
 impl State {
     fn is_lost(&mut self) -> bool {
-        self.lots.draw() < self.loss
+        self.random.draw() < self.loss
     }
 
     fn latency(&mut self) -> Duration {
-        LATENCY_MIN + LATENCY_SPREAD.mul_f64(self.lots.draw())
+        LATENCY_MIN + LATENCY_SPREAD.mul_f64(self.random.draw())
     }
 }
 
@@ -180,7 +180,7 @@ pub(crate) struct Plug {
 #[async_trait]
 impl Datagrams for Plug {
     async fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
-        self.network.carry(self.address, to, datagram);
+        self.network.deliver_datagram(self.address, to, datagram);
         Ok(())
     }
 
@@ -201,16 +201,16 @@ struct Connections {
 
 impl LargeFrames for Connections {
     fn send(&self, to: SocketAddr, frame: Bytes) -> Result<(), LargeFrameError> {
-        self.network.convey(self.address, to, frame);
+        self.network.deliver_frame(self.address, to, frame);
         Ok(())
     }
 }
 
 /// A seeded splitmix64 generator (Steele, Lea and Flood, "Fast splittable pseudorandom number
 /// generators", 2014).
-struct Lots(u64);
+struct Random(u64);
 
-impl Lots {
+impl Random {
     /// At least 0 and less than 1.
     fn draw(&mut self) -> f64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);

@@ -14,7 +14,7 @@ const TARGET: Duration = Duration::from_secs(2);
 /// For the last node to see a crash, in most runs.
 const WORST: Duration = Duration::from_millis(2300);
 /// Only a hang takes this long.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn plan(nodes: usize) -> Plan {
     Plan {
@@ -28,7 +28,7 @@ fn plan(nodes: usize) -> Plan {
 /// Starts a swarm, waits for convergence, and prints the time and traffic.
 async fn forms(plan: Plan) -> Swarm {
     let swarm = Swarm::start(plan).await;
-    swarm.until_complete(PATIENCE).await;
+    swarm.until_complete(TIMEOUT).await;
     let complete = swarm.age();
     let traffic = swarm.traffic().await;
     eprintln!(
@@ -39,7 +39,7 @@ async fn forms(plan: Plan) -> Swarm {
     for node in swarm.running() {
         let diagnostics = node.cluster.diagnostics();
         let inbound = diagnostics.last_inbound;
-        assert!(inbound.is_some_and(|age| age < PATIENCE), "{inbound:?}");
+        assert!(inbound.is_some_and(|age| age < TIMEOUT), "{inbound:?}");
         assert!(diagnostics.counters.exchanges_received > 0);
         assert!(diagnostics.clock_offset_median.is_some());
         assert_eq!(diagnostics.counters.rejected.values().sum::<u64>(), 0);
@@ -55,7 +55,7 @@ async fn detects(mut swarm: Swarm, crashes: usize) {
     let mut worst = Vec::new();
     for _ in 0..crashes {
         let dead = swarm.crash(1).await;
-        let detections = swarm.detections(&dead, PATIENCE).await;
+        let detections = swarm.detections(&dead, TIMEOUT).await;
         worst.extend(detections.last());
         all.extend(detections);
     }
@@ -74,27 +74,27 @@ fn middle(mut times: Vec<Duration>) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn three_nodes_soon_know_each_other_and_soon_miss_one() {
+async fn three_nodes_converge_and_detect_a_failure_quickly() {
     detects(forms(plan(3)).await, 1).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn ten_nodes_soon_know_each_other_and_soon_miss_one() {
+async fn ten_nodes_converge_and_detect_a_failure_quickly() {
     detects(forms(plan(10)).await, 5).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn thirty_nodes_soon_know_each_other_and_soon_miss_one() {
+async fn thirty_nodes_converge_and_detect_a_failure_quickly() {
     detects(forms(plan(30)).await, 5).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hundred_nodes_soon_know_each_other_and_soon_miss_one() {
+async fn a_hundred_nodes_converge_and_detect_a_failure_quickly() {
     detects(forms(plan(100)).await, 3).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hundred_nodes_soon_know_each_other_without_connections_too() {
+async fn a_hundred_nodes_converge_quickly_without_connections_too() {
     let plan = Plan {
         connections: false,
         ..plan(100)
@@ -103,11 +103,11 @@ async fn a_hundred_nodes_soon_know_each_other_without_connections_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn thirty_of_a_hundred_that_die_at_once_are_missed_and_nobody_else() {
+async fn thirty_simultaneous_failures_among_a_hundred_are_detected_exactly() {
     let mut swarm = Swarm::start(plan(100)).await;
-    swarm.until_complete(PATIENCE).await;
+    swarm.until_complete(TIMEOUT).await;
     let dead = swarm.crash(30).await;
-    let detections = swarm.detections(&dead, PATIENCE).await;
+    let detections = swarm.detections(&dead, TIMEOUT).await;
     let (median, worst) = (middle(detections.clone()), detections.last().unwrap());
     eprintln!(
         "30 of 100 dead: all seen by the median node after {median:?}, by all after {worst:?}"
@@ -118,13 +118,13 @@ async fn thirty_of_a_hundred_that_die_at_once_are_missed_and_nobody_else() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ten_minutes_of_twenty_per_cent_loss_call_nobody_failed() {
+async fn ten_minutes_of_twenty_per_cent_loss_fail_no_member() {
     let plan = Plan {
         loss: 0.2,
         ..plan(10)
     };
     let swarm = Swarm::start(plan).await;
-    swarm.until_complete(PATIENCE).await;
+    swarm.until_complete(TIMEOUT).await;
     let mut events: Vec<_> = swarm.running().map(|node| node.cluster.events()).collect();
     let traffic = swarm.traffic().await;
     for _ in 0..60 {

@@ -31,7 +31,7 @@ pub(crate) struct Plan {
     pub(crate) connections: bool,
 }
 
-/// Nodes `n0`, `n1` and so on; the first three are everybody's seeds.
+/// Nodes `n0`, `n1` and so on; the first three are the seeds of all.
 pub(crate) struct Swarm {
     network: Network,
     nodes: Vec<SwarmNode>,
@@ -59,7 +59,7 @@ impl Swarm {
             let id: NodeId = format!("n{n}").parse().unwrap();
             let directory = data_dir.path().join(id.as_str());
             // Give the nodes different uptimes, and therefore different incarnations.
-            let born = SystemTime::now() - UPTIME_SPREAD.mul_f64(network.lot());
+            let born = SystemTime::now() - UPTIME_SPREAD.mul_f64(network.random_fraction());
             let identity = Identity::load_or_create(&directory, Some(id.clone()), born).unwrap();
             let mut config = Config::new(CLUSTER.parse().unwrap(), identity, address);
             config.seeds = addresses

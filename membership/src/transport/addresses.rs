@@ -3,7 +3,7 @@
 //! A request must be encrypted with a key that is installed at its destination. Each frame reveals
 //! two keys: the sender's primary key and the one that encrypted the frame. Both are recorded under
 //! the sender's advertised address. A peer that missed a rotation therefore receives the old key's
-//! frames until it starts using the new key. An address not heard from for [`HEARD_LATELY`] may
+//! frames until it starts using the new key. An address not heard from for [`KEYS_TTL`] may
 //! have a different keyring, so the caller tries all installed keys.
 //!
 //! An address belongs to the node that advertises it, and a node that moves releases its old
@@ -25,7 +25,7 @@ use crate::name::NodeId;
 
 /// How long an address's keys stay valid after a frame. In a 100-node cluster, each node hears from
 /// every other about twenty times in this period.
-pub(crate) const HEARD_LATELY: Duration = Duration::from_secs(60);
+pub(crate) const KEYS_TTL: Duration = Duration::from_secs(60);
 
 /// How a frame arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,7 +98,7 @@ impl AddressTable {
     /// The keys of the node at this address, if it was heard from recently.
     pub(crate) fn keys(&self, address: SocketAddr, now: Instant) -> Option<PeerKeys> {
         let holder = self.holders.get(&address)?;
-        let lately = now.saturating_duration_since(holder.heard) < HEARD_LATELY;
+        let lately = now.saturating_duration_since(holder.heard) < KEYS_TTL;
         lately.then_some(holder.keys)
     }
 
@@ -125,7 +125,7 @@ mod tests {
     }
 
     /// How long a holder counts as alive in these tests.
-    const LIVES: Duration = Duration::from_secs(6);
+    const HOLDER_TTL: Duration = Duration::from_secs(6);
 
     fn claim(
         table: &mut AddressTable,
@@ -136,7 +136,7 @@ mod tests {
         now: Instant,
     ) -> bool {
         let node = node.parse().unwrap();
-        let lives = |_: &NodeId, heard| now.saturating_duration_since(heard) < LIVES;
+        let lives = |_: &NodeId, heard| now.saturating_duration_since(heard) < HOLDER_TTL;
         table.claim(address(port), &node, from, keys(seed), now, lives)
     }
 
@@ -149,12 +149,12 @@ mod tests {
             assert!(claim(&mut table, "n1", 1, from, seed, now));
             assert_eq!(table.keys(address(1), now), Some(keys(seed)));
         }
-        assert_eq!(table.keys(address(1), now + HEARD_LATELY), None);
+        assert_eq!(table.keys(address(1), now + KEYS_TTL), None);
         assert!(table.knows(address(1)));
     }
 
     #[test]
-    fn the_address_of_a_node_that_is_heard_is_not_to_be_had() {
+    fn the_address_of_a_live_node_cannot_be_taken() {
         let mut table = AddressTable::default();
         let now = Instant::now();
         let own = Source::Datagram(address(1));
@@ -182,8 +182,8 @@ mod tests {
         assert!(!claim(&mut table, "n3", 1, behind_nat, 3, now));
         let connected = Source::Connection(address(1));
         assert!(!claim(&mut table, "n3", 1, connected, 3, now));
-        assert!(claim(&mut table, "n3", 1, behind_nat, 3, now + LIVES));
-        let later = now + LIVES * 2;
+        assert!(claim(&mut table, "n3", 1, behind_nat, 3, now + HOLDER_TTL));
+        let later = now + HOLDER_TTL * 2;
         assert!(claim(&mut table, "n4", 1, connected, 4, later));
     }
 
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_bounded_and_forgets_who_was_heard_least_recently() {
+    fn the_table_is_bounded_and_evicts_the_least_recently_heard() {
         let mut table = AddressTable::default();
         let start = Instant::now();
         let ports = (1..).take(MEMBERS_MAX + 1);

@@ -41,22 +41,25 @@ pub(crate) struct ClockTable {
 struct Clock {
     /// Oldest first.
     offsets: VecDeque<i64>,
-    noted: Instant,
+    recorded_at: Instant,
 }
 
 impl ClockTable {
     /// Records a node's clock reading from a frame that arrived at `now`.
-    pub(crate) fn note(&mut self, node: &NodeId, clock_ms: u64, now: Moment) {
+    pub(crate) fn record(&mut self, node: &NodeId, clock_ms: u64, now: Moment) {
         if !self.clocks.contains_key(node) && self.clocks.len() >= MEMBERS_MAX {
-            let oldest = self.clocks.iter().min_by_key(|(_, clock)| clock.noted);
+            let oldest = self
+                .clocks
+                .iter()
+                .min_by_key(|(_, clock)| clock.recorded_at);
             let oldest = oldest.map(|(node, _)| node.clone());
             oldest.map(|node| self.clocks.remove(&node));
         }
         let clock = self.clocks.entry(node.clone()).or_insert_with(|| Clock {
             offsets: VecDeque::with_capacity(SAMPLES),
-            noted: now.instant,
+            recorded_at: now.instant,
         });
-        clock.noted = now.instant;
+        clock.recorded_at = now.instant;
         if clock.offsets.len() >= SAMPLES {
             clock.offsets.pop_front();
         }
@@ -130,7 +133,7 @@ mod tests {
     /// Records enough samples for the offset to be trusted.
     fn hear(table: &mut ClockTable, node: &NodeId, clock_ms: u64, now: Moment) {
         for _ in 0..FRAMES_MIN {
-            table.note(node, clock_ms, now);
+            table.record(node, clock_ms, now);
         }
     }
 
@@ -143,23 +146,23 @@ mod tests {
         ] {
             let mut table = ClockTable::default();
             for late in waited {
-                table.note(&node(1), 5_250, at(5_000 + late));
+                table.record(&node(1), 5_250, at(5_000 + late));
             }
             assert_eq!(table.offset(&node(1)), Some(ClockOffset(250)), "{waited:?}");
         }
     }
 
     #[test]
-    fn the_first_frames_say_nothing_of_a_clock_unless_they_cannot_have_waited_so_long() {
+    fn the_first_frames_give_no_offset_unless_it_exceeds_any_delay() {
         let mut table = ClockTable::default();
         assert_eq!(table.offset(&node(1)), None);
         for _ in 1..FRAMES_MIN {
-            table.note(&node(1), 50_000, at(51_500));
+            table.record(&node(1), 50_000, at(51_500));
             assert_eq!(table.offset(&node(1)), None);
         }
-        table.note(&node(1), 50_000, at(51_500));
+        table.record(&node(1), 50_000, at(51_500));
         assert_eq!(table.offset(&node(1)), Some(ClockOffset(-1_500)));
-        table.note(&node(2), 50_000, at(60_001));
+        table.record(&node(2), 50_000, at(60_001));
         assert_eq!(table.offset(&node(2)), Some(ClockOffset(-10_001)));
     }
 
@@ -167,11 +170,11 @@ mod tests {
     fn a_clock_that_is_set_right_is_right_a_few_frames_later() {
         let mut table = ClockTable::default();
         for _ in 0..100 {
-            table.note(&node(1), 3_600_000, at(0));
+            table.record(&node(1), 3_600_000, at(0));
         }
         assert_eq!(table.offset(&node(1)), Some(ClockOffset(3_600_000)));
         for _ in 0..SAMPLES {
-            table.note(&node(1), 10, at(10));
+            table.record(&node(1), 10, at(10));
         }
         assert_eq!(table.offset(&node(1)), Some(ClockOffset(0)));
     }
@@ -189,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn of_three_nodes_only_the_one_whose_clock_is_off_finds_itself_off() {
+    fn of_three_nodes_only_the_skewed_one_detects_skew() {
         const HOUR: u64 = 3_600_000;
         let clocks = [2 * HOUR, 2 * HOUR + 5, HOUR];
         let seen_by = |own: usize| {
@@ -203,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_nodes_and_of_two_halves_nobody_finds_itself_off() {
+    fn of_two_nodes_or_two_halves_none_detects_skew() {
         for theirs in [1_000, 5_000] {
             let mut table = ClockTable::default();
             hear(&mut table, &node(1), theirs, at(3_000));
@@ -215,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_of_a_node_that_is_gone_has_no_say() {
+    fn the_clock_of_a_departed_node_is_ignored() {
         let mut table = ClockTable::default();
         for n in 1..=3 {
             let clock_ms = if n == 3 { 5_000 } else { 9_000 };
@@ -227,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_bounded_and_forgets_who_was_heard_least_recently() {
+    fn the_table_is_bounded_and_evicts_the_least_recently_heard() {
         let mut table = ClockTable::default();
         let start = at(0);
         for n in 0..=MEMBERS_MAX {

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_socket_for_every_address_speaks_to_ipv4_and_calls_it_so() {
+    async fn a_dual_stack_socket_reaches_ipv4_and_reports_ipv4_addresses() {
         let every = UdpSocket::bind("[::]:0").await.unwrap();
         let four = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = four.local_addr().unwrap();

@@ -22,8 +22,8 @@ use super::clocks;
 use super::datagrams::Datagrams;
 use super::keyring::{KeyId, Keyring};
 use super::large_frames::{FRAME_LEN_MAX, LargeFrameLink, LargeFrames, ReceivedFrame};
-use super::screening::{Accepted, Screen, Sender, Verdict};
 use super::sealed::{self, Envelope, FrameKind};
+use super::validation::{Accepted, Sender, Validator, Verdict};
 use super::{DATAGRAM_LEN_MAX, DATAGRAM_LEN_MAX_FRAGMENTED};
 use crate::diagnostics::RejectReason;
 use crate::diagnostics::journal::{Journal, Refused};
@@ -55,7 +55,7 @@ impl Destination {
     /// The destination for a response: the sender's authenticated, advertised address. The source
     /// address is not used, because a captured frame can be resent from anywhere. An attacker
     /// therefore can neither receive a response nor reflect it to another host.
-    pub(crate) fn answer_to(sender: &Sender) -> Destination {
+    pub(crate) fn reply_destination(sender: &Sender) -> Destination {
         Destination {
             address: sender.address,
             recipient: Some(sender.node.clone()),
@@ -77,7 +77,7 @@ pub(crate) struct Endpoint {
     /// Increases with each frame, across incarnations.
     sequence: AtomicU64,
     /// Held for a few microseconds at a time, never across an await.
-    screen: Mutex<Screen>,
+    validator: Mutex<Validator>,
 }
 
 impl Endpoint {
@@ -86,7 +86,7 @@ impl Endpoint {
             Some(link) => (Some(link.outgoing), Some(link.incoming)),
             None => (None, None),
         };
-        let screen = Screen::new(
+        let validator = Validator::new(
             config.cluster.clone(),
             config.keyring.clone(),
             config.identity.id.clone(),
@@ -103,20 +103,20 @@ impl Endpoint {
             incoming: tokio::sync::Mutex::new(incoming),
             journal: config.journal,
             sequence: AtomicU64::new(0),
-            screen: Mutex::new(screen),
+            validator: Mutex::new(validator),
         }
     }
 
     /// Locks the per-sender validation state.
-    pub(crate) fn screen(&self) -> MutexGuard<'_, Screen> {
-        self.screen.lock()
+    pub(crate) fn validator(&self) -> MutexGuard<'_, Validator> {
+        self.validator.lock()
     }
 
     /// The destination for any node at `address`. Its keys are known if it was heard from recently.
     /// Otherwise each frame uses a random installed key, since an agent that was offline may have
     /// only one of them.
-    pub(crate) fn anyone_at(&self, address: SocketAddr) -> Destination {
-        let known = self.screen().keys_at(address, Instant::now());
+    pub(crate) fn destination_at(&self, address: SocketAddr) -> Destination {
+        let known = self.validator().keys_at(address, Instant::now());
         Destination {
             address,
             recipient: None,
@@ -132,7 +132,7 @@ impl Endpoint {
         let envelope = Envelope {
             kind,
             sender: self.node.clone(),
-            incarnation: Incarnation(self.screen().own().generation_id),
+            incarnation: Incarnation(self.validator().own().generation_id),
             sequence: self.sequence.fetch_add(1, Ordering::Relaxed),
             cluster: self.cluster.clone(),
             recipient: to.recipient.clone(),
@@ -163,7 +163,7 @@ impl Endpoint {
                         self.accept(Source::Datagram(from), frame, Moment::now()).await
                     }
                     Err(error) => {
-                        pause_after(&error).await;
+                        back_off_after(&error).await;
                         None
                     }
                 },
@@ -180,22 +180,22 @@ impl Endpoint {
     }
 
     async fn accept(&self, source: Source, frame: &[u8], now: Moment) -> Option<Accepted> {
-        let verdict = self.screen().examine(source, frame, now);
+        let verdict = self.validator().examine(source, frame, now);
         match verdict {
             Verdict::Accepted(accepted) => {
                 if accepted.begins_exchange {
                     self.journal
                         .count(|counters| counters.exchanges_received += 1);
                 }
-                self.note_left_out(&accepted, now.instant);
+                self.record_excluded(&accepted, now.instant);
                 return Some(accepted);
             }
             Verdict::Ignored => {}
             Verdict::Refused(refused) => self.refuse(refused, now.instant),
-            Verdict::OtherCluster { refused, tell } => {
+            Verdict::OtherCluster { refused, notify } => {
                 self.refuse(refused, now.instant);
-                if let Some(sender) = tell {
-                    let to = Destination::answer_to(&sender);
+                if let Some(sender) = notify {
+                    let to = Destination::reply_destination(&sender);
                     self.send(&to, FrameKind::OtherCluster, &[]).await;
                 }
             }
@@ -203,7 +203,7 @@ impl Endpoint {
         None
     }
 
-    fn note_left_out(&self, accepted: &Accepted, now: Instant) {
+    fn record_excluded(&self, accepted: &Accepted, now: Instant) {
         if accepted.implausible > 0 {
             let Sender { source, node, .. } = &accepted.sender;
             let refused = Refused::by(source.address(), RejectReason::Faulty);
@@ -213,9 +213,9 @@ impl Endpoint {
             });
             self.refuse(refused.because("it relays an implausible heartbeat"), now);
         }
-        if accepted.crowded_out > 0 && self.journal.crowd_out(accepted.crowded_out, now) {
+        if accepted.overflow > 0 && self.journal.count_overflow(accepted.overflow, now) {
             warn!(
-                members = accepted.crowded_out,
+                members = accepted.overflow,
                 "member limit reached; new members are ignored until others are removed"
             );
         }
@@ -282,7 +282,7 @@ async fn next_large_frame(incoming: &mut Option<mpsc::Receiver<ReceivedFrame>>) 
 }
 
 /// Datagram socket errors are not fatal, but some recur immediately, so back off.
-async fn pause_after(error: &io::Error) {
+async fn back_off_after(error: &io::Error) {
     debug!(%error, "receiving a datagram failed");
     sleep(Duration::from_millis(10)).await;
 }

@@ -270,9 +270,9 @@ impl Keyring {
         change(&mut keys)?;
         let ids = keys.ids();
         // Sent under the lock, so that watchers see changes in order.
-        self.shared.installed.send_if_modified(|told| {
-            let differs = *told != ids;
-            *told = ids;
+        self.shared.installed.send_if_modified(|notified| {
+            let differs = *notified != ids;
+            *notified = ids;
             differs
         });
         Ok(())
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_keyring_is_replaced_at_once_and_tells_those_who_follow_it() {
+    fn a_keyring_is_replaced_atomically_and_notifies_its_subscribers() {
         let ring = Keyring::new(key(1));
         let mut followed = ring.watch();
         let two_and_one = [key(2).id(), key(1).id()];

@@ -42,12 +42,12 @@ pub(crate) struct ReplayTable {
 
 #[derive(Debug)]
 struct Sender {
-    lives: Vec<Life>,
+    incarnations: Vec<IncarnationState>,
     heard: u64,
 }
 
 #[derive(Debug)]
-struct Life {
+struct IncarnationState {
     incarnation: Incarnation,
     window: Window,
     heard: u64,
@@ -64,15 +64,15 @@ impl ReplayTable {
         self.clock += 1;
         let key = (envelope.cluster.clone(), envelope.sender.clone());
         if !self.senders.contains_key(&key) && self.senders.len() >= SENDERS_MAX {
-            self.forget_least_recent();
+            self.evict_least_recent();
         }
         let entry = self.senders.entry(key).or_insert(Sender {
-            lives: Vec::new(),
+            incarnations: Vec::new(),
             heard: self.clock,
         });
         entry.heard = self.clock;
-        let lives = &mut entry.lives;
-        if let Some(life) = lives
+        let incarnations = &mut entry.incarnations;
+        if let Some(life) = incarnations
             .iter_mut()
             .find(|life| life.incarnation == incarnation)
         {
@@ -82,15 +82,18 @@ impl ReplayTable {
             life.heard = self.clock;
             return Admission::Fresh;
         }
-        if lives.iter().any(|life| life.incarnation > incarnation) {
+        if incarnations
+            .iter()
+            .any(|life| life.incarnation > incarnation)
+        {
             return Admission::FormerLife;
         }
-        if lives.len() >= INCARNATIONS_MAX {
+        if incarnations.len() >= INCARNATIONS_MAX {
             // Evict by inactivity, because the lowest incarnation may be the live one.
-            let longest_silent = (0..lives.len()).min_by_key(|at| lives[*at].heard);
-            longest_silent.map(|at| lives.swap_remove(at));
+            let longest_silent = (0..incarnations.len()).min_by_key(|at| incarnations[*at].heard);
+            longest_silent.map(|at| incarnations.swap_remove(at));
         }
-        lives.push(Life {
+        incarnations.push(IncarnationState {
             incarnation,
             window: Window::starting_with(sequence),
             heard: self.clock,
@@ -98,7 +101,7 @@ impl ReplayTable {
         Admission::Fresh
     }
 
-    fn forget_least_recent(&mut self) {
+    fn evict_least_recent(&mut self) {
         let oldest = self.senders.iter().min_by_key(|(_, sender)| sender.heard);
         if let Some(key) = oldest.map(|(key, _)| key.clone()) {
             self.senders.remove(&key);
@@ -232,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_former_life_is_refused_once_a_later_one_was_heard() {
+    fn an_earlier_incarnation_is_refused_once_a_later_one_was_heard() {
         let mut table = ReplayTable::default();
         assert!(admit(&mut table, 1, 5, 1));
         assert!(admit(&mut table, 1, 9, 1));
@@ -242,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_life_that_goes_on_is_heard_through_any_number_of_later_ones() {
+    fn an_active_incarnation_is_accepted_despite_any_number_of_later_ones() {
         let mut table = ReplayTable::default();
         for incarnation in 1..20 {
             assert!(admit(&mut table, 1, incarnation, 1));
@@ -259,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_bounded_and_forgets_who_was_heard_least_recently() {
+    fn the_table_is_bounded_and_evicts_the_least_recently_heard() {
         let mut table = ReplayTable::default();
         for n in 0..SENDERS_MAX {
             assert!(admit(&mut table, n, 1, 1));

@@ -15,8 +15,8 @@ use chitchat::{ChitchatMessage, Serializable};
 use tracing::debug;
 
 use super::endpoint::{Destination, Endpoint};
-use super::screening::Sender;
 use super::sealed::FrameKind;
+use super::validation::Sender;
 
 /// Opens sockets for chitchat, all backed by the same endpoint.
 pub(crate) struct GossipTransport(pub(crate) Arc<Endpoint>);
@@ -27,7 +27,7 @@ impl Transport for GossipTransport {
         Ok(Box::new(GossipSocket {
             endpoint: Arc::clone(&self.0),
             buffer: vec![0; DATAGRAM_BUFFER_LEN],
-            asker: None,
+            requester: None,
         }))
     }
 }
@@ -37,7 +37,7 @@ struct GossipSocket {
     buffer: Vec<u8>,
     /// The sender of the message that chitchat is processing. chitchat responds to one message
     /// before it receives the next.
-    asker: Option<Sender>,
+    requester: Option<Sender>,
 }
 
 /// Large enough for any UDP datagram.
@@ -46,9 +46,11 @@ const DATAGRAM_BUFFER_LEN: usize = 65_536;
 #[async_trait]
 impl Socket for GossipSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        let destination = match (&message, &self.asker) {
-            (ChitchatMessage::Syn { .. }, _) => self.endpoint.anyone_at(to),
-            (_, Some(asker)) if asker.address == to => Destination::answer_to(asker),
+        let destination = match (&message, &self.requester) {
+            (ChitchatMessage::Syn { .. }, _) => self.endpoint.destination_at(to),
+            (_, Some(requester)) if requester.address == to => {
+                Destination::reply_destination(requester)
+            }
             (_, _) => {
                 debug!(%to, "dropped a response that has no matching request");
                 return Ok(());
@@ -64,7 +66,7 @@ impl Socket for GossipSocket {
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         let accepted = self.endpoint.receive(&mut self.buffer).await;
         let from = accepted.sender.address;
-        self.asker = Some(accepted.sender);
+        self.requester = Some(accepted.sender);
         Ok((from, accepted.message))
     }
 }

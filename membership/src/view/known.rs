@@ -1,7 +1,7 @@
 //! Per-member state kept between rounds, including suspicion and events.
 //!
 //! [`Known`] combines its node's observation, if any, with operator directives and derives the next
-//! state with [`MemberState::concluded`]. It adds the stateful parts: suspicion has hysteresis,
+//! state with [`MemberState::derived`]. It adds the stateful parts: suspicion has hysteresis,
 //! silence during a hold causes suspicion instead of failure, and each state change emits one event
 //! with its cause.
 
@@ -14,23 +14,23 @@ use crate::directive::Directive;
 use crate::event::{Cause, Event, EventKind};
 use crate::heartbeat::{Moment, Silence};
 use crate::identity::Incarnation;
-use crate::member::{Life, Member, MemberState};
+use crate::member::{Liveness, Member, MemberState};
 use crate::metadata::{AnnouncedState, Metadata};
 
 /// Suspicion starts at this fraction of the phi threshold.
-const DOUBT_BEGINS: f64 = 0.75;
+const SUSPICION_START: f64 = 0.75;
 /// Suspicion ends below this fraction. The hysteresis prevents flapping.
-const DOUBT_ENDS: f64 = 0.5;
+const SUSPICION_END: f64 = 0.5;
 /// A silence shorter than `silence_min` divided by this raises no suspicion, regardless of phi. A
 /// resumed node responds to its backlog in a burst, after which a normal gap spans many mean
 /// intervals.
-const DOUBT_SILENCE_PART: u32 = 3;
+const SUSPICION_SILENCE_DIVISOR: u32 = 3;
 
 /// A member and the failure detector's verdict on it.
 #[derive(Debug)]
 pub(super) struct Known {
     member: Member,
-    life: Life,
+    liveness: Liveness,
     /// When its state began.
     since: Instant,
 }
@@ -59,13 +59,13 @@ impl Known {
         round: &Round,
         outcome: &mut Outcome,
     ) -> Known {
-        let life = if observation.live {
-            Life::Heard
+        let liveness = if observation.live {
+            Liveness::Heard
         } else {
-            Life::Silent
+            Liveness::Silent
         };
         let metadata = observation.metadata;
-        let state = MemberState::concluded(&metadata, life, &round.directive);
+        let state = MemberState::derived(&metadata, liveness, &round.directive);
         let member = Member {
             id: observation.id,
             incarnation: observation.incarnation,
@@ -82,7 +82,7 @@ impl Known {
         };
         let known = Known {
             member,
-            life,
+            liveness,
             since: round.now.instant,
         };
         outcome.changed = true;
@@ -105,7 +105,7 @@ impl Known {
 
         let previous = self.member.incarnation;
         let restarted = previous != observation.incarnation;
-        let updated = differs_beside_state(&self.member.metadata, &observation.metadata)
+        let updated = differs_except_state(&self.member.metadata, &observation.metadata)
             || self.member.peer != observation.peer;
         let announced = self.member.metadata.announced != observation.metadata.announced;
         outcome.changed |= restarted || updated || announced;
@@ -115,17 +115,17 @@ impl Known {
 
         if restarted {
             // The suspicion applied to the previous incarnation.
-            self.life = match self.life {
-                Life::Doubted => Life::Heard,
-                life => life,
+            self.liveness = match self.liveness {
+                Liveness::Suspected => Liveness::Heard,
+                liveness => liveness,
             };
         }
-        self.life = self.life_now(observation.live, silence, round);
+        self.liveness = self.liveness_now(observation.live, silence, round);
         let change = Change {
             restarted: restarted.then_some(previous),
             announced,
         };
-        self.conclude(observation.live, change, round, outcome);
+        self.update_state(observation.live, change, round, outcome);
         if updated && !restarted {
             outcome.push(self.event(EventKind::Updated, round.now.wall));
         }
@@ -138,8 +138,8 @@ impl Known {
         forget_after: Duration,
         outcome: &mut Outcome,
     ) -> bool {
-        self.life = self.life_now(false, None, round);
-        self.conclude(false, Change::default(), round, outcome);
+        self.liveness = self.liveness_now(false, None, round);
+        self.update_state(false, Change::default(), round, outcome);
         let away = round.now.instant.saturating_duration_since(self.since);
         let forgettable =
             !self.member.state.is_running() && self.member.state != MemberState::Maintenance;
@@ -150,39 +150,42 @@ impl Known {
         false
     }
 
-    fn life_now(&self, live: bool, silence: Option<Silence>, round: &Round) -> Life {
-        let part = match self.life {
-            Life::Doubted => DOUBT_ENDS,
-            Life::Heard | Life::Silent => DOUBT_BEGINS,
+    fn liveness_now(&self, live: bool, silence: Option<Silence>, round: &Round) -> Liveness {
+        let part = match self.liveness {
+            Liveness::Suspected => SUSPICION_END,
+            Liveness::Heard | Liveness::Silent => SUSPICION_START,
         };
         let shorter = |than: Duration| silence.is_some_and(|silence| silence.age < than);
         let too_short = shorter(round.thresholds.silence_min);
         let phi = silence.and_then(|silence| silence.phi());
-        let phi = phi.filter(|_| !shorter(round.thresholds.silence_min / DOUBT_SILENCE_PART));
-        match (live, self.life) {
+        let phi =
+            phi.filter(|_| !shorter(round.thresholds.silence_min / SUSPICION_SILENCE_DIVISOR));
+        match (live, self.liveness) {
             (true, _) if phi.is_some_and(|phi| phi >= part * round.thresholds.phi_threshold) => {
-                Life::Doubted
+                Liveness::Suspected
             }
-            (true, _) => Life::Heard,
-            (false, Life::Heard | Life::Doubted) if round.held || too_short => Life::Doubted,
-            (false, _) => Life::Silent,
+            (true, _) => Liveness::Heard,
+            (false, Liveness::Heard | Liveness::Suspected) if round.held || too_short => {
+                Liveness::Suspected
+            }
+            (false, _) => Liveness::Silent,
         }
     }
 
-    fn conclude(&mut self, live: bool, change: Change, round: &Round, outcome: &mut Outcome) {
+    fn update_state(&mut self, live: bool, change: Change, round: &Round, outcome: &mut Outcome) {
         let directed = self.member.directive != round.directive;
-        let missed = self.life == Life::Silent;
+        let missed = self.liveness == Liveness::Silent;
         outcome.changed |= directed || self.member.live == missed;
         self.member.live = !missed;
         self.member.directive = round.directive;
 
         let from = self.member.state;
-        let concluded = MemberState::concluded(&self.member.metadata, self.life, &round.directive);
-        let detected = concluded == MemberState::Failed && !round.directive.failed;
+        let derived = MemberState::derived(&self.member.metadata, self.liveness, &round.directive);
+        let detected = derived == MemberState::Failed && !round.directive.failed;
         let to = if round.held && detected {
             from
         } else {
-            concluded
+            derived
         };
         let cause = if directed {
             Cause::Operator
@@ -233,7 +236,7 @@ impl Known {
     }
 }
 
-fn differs_beside_state(a: &Metadata, b: &Metadata) -> bool {
+fn differs_except_state(a: &Metadata, b: &Metadata) -> bool {
     let stateless = |metadata: &Metadata| Metadata {
         announced: AnnouncedState::Joining,
         ..metadata.clone()

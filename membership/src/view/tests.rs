@@ -6,7 +6,7 @@ use crate::event::{Cause, EventKind};
 use crate::member::MemberState;
 use crate::metadata::AnnouncedState;
 
-mod calmness;
+mod false_suspicion;
 mod laws;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -53,7 +53,8 @@ impl World {
 
     fn observe_held(&mut self, observations: &[Observation], held: bool) -> Vec<EventKind> {
         let mut observations = observations.to_vec();
-        self.view.judge(&mut observations, self.now.instant);
+        self.view
+            .detect_failures(&mut observations, self.now.instant);
         let outcome = self
             .view
             .observe(observations, &self.directives, held, self.now);
@@ -98,7 +99,7 @@ fn overdue(phi: f64) -> Observation {
     }
 }
 
-/// That many mean intervals.
+/// A silence of `phi` mean intervals.
 fn silence(phi: f64) -> Silence {
     Silence {
         age: MEAN.mul_f64(phi),
@@ -115,7 +116,7 @@ fn dead(id: &str, incarnation: u64) -> Observation {
 }
 
 #[test]
-fn a_short_silence_is_a_doubt_whatever_phi_is() {
+fn a_short_silence_is_only_a_suspicion_whatever_phi_is() {
     let mut world = World::new();
     world.observe(&[live("n1", 1)]);
     let mut silent = dead("n1", 1);
@@ -136,7 +137,7 @@ fn a_short_silence_is_a_doubt_whatever_phi_is() {
 }
 
 #[test]
-fn the_usual_pause_is_no_doubt_after_a_burst_of_heartbeats() {
+fn the_usual_interval_raises_no_suspicion_after_a_burst_of_heartbeats() {
     let mut world = World::new();
     world.observe(&[live("n1", 1)]);
     let heard = |age| Observation {
@@ -156,7 +157,7 @@ fn the_usual_pause_is_no_doubt_after_a_burst_of_heartbeats() {
 }
 
 #[test]
-fn a_silence_is_too_long_at_a_moment_that_the_view_knows_beforehand() {
+fn the_failure_deadline_is_known_in_advance() {
     // Phi sets the limit for infrequent heartbeats, and six rounds set it for frequent ones. Only
     // the six rounds apply once chitchat considers the node dead.
     for (mean, live, limit) in [
@@ -177,8 +178,13 @@ fn a_silence_is_too_long_at_a_moment_that_the_view_knows_beforehand() {
         let mut round = |age, live| {
             let mut observations = [heard(age, live), self::live("n2", 1)];
             world.observe(&observations);
-            let look_at = world.view.judge(&mut observations, world.now.instant);
-            (look_at.map(|at| at - world.now.instant), world.state("n1"))
+            let next_deadline = world
+                .view
+                .detect_failures(&mut observations, world.now.instant);
+            (
+                next_deadline.map(|at| at - world.now.instant),
+                world.state("n1"),
+            )
         };
         assert_eq!(round(Duration::ZERO, true).1, Some(MemberState::Active));
         for left in [mean / 4, Duration::from_nanos(1)] {
@@ -261,7 +267,7 @@ fn a_restart_that_nobody_missed_is_no_failure() {
 }
 
 #[test]
-fn a_later_life_that_is_over_does_not_make_a_short_silence_a_failure() {
+fn a_dead_later_incarnation_does_not_make_a_short_silence_a_failure() {
     let mut world = World::new();
     let over = Observation {
         silence: Some(silence(1000.0)),
@@ -280,7 +286,7 @@ fn a_later_life_that_is_over_does_not_make_a_short_silence_a_failure() {
 }
 
 #[test]
-fn who_outlived_another_with_its_id_fails_when_it_dies_though_the_other_had_left() {
+fn the_survivor_of_a_duplicate_id_fails_when_it_dies_though_the_other_had_left() {
     let mut world = World::new();
     world.observe(&[live("n1", 1)]);
     world.observe(&[live("n1", 1), live("n1", 2)]);
@@ -321,7 +327,7 @@ fn a_node_that_died_before_we_came_is_listed_after_a_while_and_without_alarm() {
 }
 
 #[test]
-fn a_hold_turns_silence_into_doubt_and_ends() {
+fn a_hold_turns_silence_into_suspicion_and_ends() {
     let mut world = World::new();
     world.observe(&[live("n1", 1), live("n2", 1)]);
     let suspected = world.observe_held(&[dead("n1", 1)], true);
@@ -350,7 +356,7 @@ fn a_hold_turns_silence_into_doubt_and_ends() {
 }
 
 #[test]
-fn a_doubt_begins_late_ends_early_and_is_told_once() {
+fn suspicion_has_hysteresis_and_is_reported_once() {
     let mut world = World::new();
     world.observe(&[live("n1", 1)]);
     assert_eq!(world.observe(&[overdue(5.9)]), []);
@@ -385,7 +391,7 @@ fn a_doubt_begins_late_ends_early_and_is_told_once() {
 }
 
 #[test]
-fn a_doubt_about_a_life_that_is_over_is_dropped() {
+fn suspicion_of_a_dead_incarnation_is_dropped() {
     let mut world = World::new();
     world.observe(&[live("n1", 1)]);
     world.observe(&[overdue(7.0)]);
@@ -476,7 +482,7 @@ fn a_node_that_an_operator_called_failed_stays_so_until_the_operator_revives_it(
 }
 
 #[test]
-fn a_removed_node_stays_removed_in_every_life_until_it_joins_again() {
+fn a_removed_node_stays_removed_in_every_incarnation_until_it_joins_again() {
     let mut world = World::new();
     let joined = |incarnation, mark| {
         let mut observation = live("n1", incarnation);
@@ -510,7 +516,7 @@ fn a_removed_node_stays_removed_in_every_life_until_it_joins_again() {
 }
 
 #[test]
-fn a_decision_about_a_stranger_waits_for_it_and_its_weight_is_used() {
+fn a_directive_for_an_unknown_node_applies_when_it_joins() {
     let mut world = World::new();
     world.decide(Directive {
         failed: true,

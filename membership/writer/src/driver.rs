@@ -106,7 +106,7 @@ impl Voter {
         self.change(|inputs| inputs.proposal = proposal);
     }
 
-    /// Gives up the vote. Waits as long as the other connected nodes could take it.
+    /// Gives up the vote. Waits while another connected node could take it over.
     pub async fn leave(&self) {
         self.change(|inputs| inputs.leaving = true);
         let is_done = |quorum: &Quorum| {

@@ -23,14 +23,14 @@ pub trait Position: Clone {
     fn covers(&self, other: &Self) -> bool;
 }
 
-/// What a node's data is good for.
+/// The roles that a node's data allows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Health {
     /// Nothing at the moment.
     #[default]
     Down,
-    /// If it is the writer it can go on, but no other node can follow it.
+    /// It can remain the writer, but no other node can follow it.
     Alone,
     /// It can write or follow.
     Ready,
@@ -44,9 +44,9 @@ pub struct Report<P> {
     pub id: Option<u64>,
     /// The newest record that it knows.
     pub version: Option<Version>,
-    /// What its data is good for.
+    /// The roles that its data allows.
     pub health: Health,
-    /// What it holds, if that is known and includes every write that it has acknowledged.
+    /// Its position, if that is known and includes every write that it has acknowledged.
     pub position: Option<P>,
     /// The newest term whose writer has accepted all of its data, and whose writes it had then.
     /// Zero from the time its data is replaced until that holds again.
@@ -63,7 +63,8 @@ pub struct Report<P> {
     pub sees_writer: bool,
     /// Its [`Election::waiting_for`] is not empty.
     pub waiting: bool,
-    /// What its writes have needed since before `position` was read. Only the writer's own counts.
+    /// The confirmation that its writes have required since before `position` was read. Only the
+    /// writer's is used.
     pub confirmation: Confirmation,
 }
 
@@ -87,7 +88,7 @@ enum Role<P> {
     Fencing {
         version: Version,
         since: Instant,
-        /// What the holders had once enough of them were fenced.
+        /// The holders' positions at the time when enough of them were fenced.
         targets: Option<BTreeMap<String, P>>,
     },
     /// It has them all, and waits for [`Election::prepared`].
@@ -102,7 +103,7 @@ enum Role<P> {
 }
 
 /// The input of one step.
-pub(crate) struct Scene<'a, P> {
+pub(crate) struct Inputs<'a, P> {
     pub(crate) now: Instant,
     pub(crate) quorum: &'a Quorum,
     pub(crate) record: &'a Record,
@@ -143,16 +144,16 @@ impl<P: Position> Election<P> {
             self.waiting_for.clear();
             return;
         };
-        let scene = Scene {
+        let inputs = Inputs {
             now,
             quorum,
             record,
             reports,
             own,
         };
-        self.waiting_for = scene.missing();
-        self.assume_role(&scene);
-        self.proposal = self.act(&scene);
+        self.waiting_for = inputs.missing();
+        self.assume_role(&inputs);
+        self.proposal = self.act(&inputs);
     }
 
     /// The change that this node wants.
@@ -262,7 +263,8 @@ impl<P: Position> Election<P> {
         }
     }
 
-    /// What a database that acknowledges writes by itself must wait for, in place of [`Election::is_durable`].
+    /// The confirmation required by a database that acknowledges writes itself, instead of using
+    /// [`Election::is_durable`].
     pub fn confirmation(&self, record: &Record) -> Confirmation {
         match &self.role {
             Role::Writer { standbys, .. } => standbys.confirmation(record),
@@ -270,8 +272,8 @@ impl<P: Position> Election<P> {
         }
     }
 
-    fn assume_role(&mut self, scene: &Scene<'_, P>) {
-        let record = scene.record;
+    fn assume_role(&mut self, inputs: &Inputs<'_, P>) {
+        let record = inputs.record;
         let is_fencing = matches!(record.phase, Phase::Fencing { .. });
         let stays = match &self.role {
             Role::Follower { .. } => true,
@@ -281,38 +283,38 @@ impl<P: Position> Election<P> {
             Role::Writer { version, .. } => version.same_term(&record.version),
         };
         let is_follower = matches!(self.role, Role::Follower { .. });
-        if !stays || !(is_follower || scene.is_writer()) {
+        if !stays || !(is_follower || inputs.is_writer()) {
             self.resign();
         }
-        if matches!(self.role, Role::Follower { .. }) && is_fencing && scene.is_writer() {
+        if matches!(self.role, Role::Follower { .. }) && is_fencing && inputs.is_writer() {
             self.role = Role::Fencing {
                 version: record.version,
-                since: scene.now,
+                since: inputs.now,
                 targets: None,
             };
         }
     }
 
-    fn act(&mut self, scene: &Scene<'_, P>) -> Option<Record> {
-        let (now, record) = (scene.now, scene.record);
+    fn act(&mut self, inputs: &Inputs<'_, P>) -> Option<Record> {
+        let (now, record) = (inputs.now, inputs.record);
         let take_over = |node: &Node| {
-            let term = next_term(record.version.term, scene.reports);
+            let term = next_term(record.version.term, inputs.reports);
             record.taken_over(node.clone(), term)
         };
         // Data of a group that has lost against this one may be of a later term.
         let is_outranked =
-            (scene.reports.values()).any(|report| report.data_term > record.version.term);
+            (inputs.reports.values()).any(|report| report.data_term > record.version.term);
         match &mut self.role {
-            Role::Follower { .. } if scene.is_writer() => Some(take_over(&record.writer)),
+            Role::Follower { .. } if inputs.is_writer() => Some(take_over(&record.writer)),
             Role::Follower { vacant_since } => {
-                let Some(delay) = scene.vacancy().filter(|_| self.waiting_for.is_empty()) else {
+                let Some(delay) = inputs.vacancy().filter(|_| self.waiting_for.is_empty()) else {
                     *vacant_since = None;
                     return None;
                 };
                 let is_due = now >= *vacant_since.get_or_insert(now) + delay;
-                let best = scene.best(|report| (report.data_term, report.preferred));
-                (is_due && best.as_ref() == Some(&scene.quorum.node))
-                    .then(|| take_over(&scene.quorum.node))
+                let best = inputs.best(|report| (report.data_term, report.preferred));
+                (is_due && best.as_ref() == Some(&inputs.quorum.node))
+                    .then(|| take_over(&inputs.quorum.node))
             }
             _ if is_outranked => Some(take_over(&record.writer)),
             Role::Fencing {
@@ -320,7 +322,7 @@ impl<P: Position> Election<P> {
                 since,
                 targets,
             } => {
-                if scene.has_collected(*since, targets) {
+                if inputs.has_collected(*since, targets) {
                     self.role = Role::Preparing { version: *version };
                 }
                 None
@@ -332,7 +334,7 @@ impl<P: Position> Election<P> {
                 ..
             } => {
                 let opening = matches!(record.phase, Phase::Fencing { .. });
-                if let Some(standbys) = standbys.step(scene, opening) {
+                if let Some(standbys) = standbys.step(inputs, opening) {
                     let phase = if opening {
                         Phase::Open
                     } else {
@@ -345,28 +347,28 @@ impl<P: Position> Election<P> {
                 }
                 let Phase::Draining { successor } = &record.phase else {
                     *draining_since = None;
-                    return scene
+                    return inputs
                         .replacement()
                         .filter(|_| !opening)
                         .map(|node| record.draining(node));
                 };
                 let is_ready =
                     |report: &Report<P>| report.health == Health::Ready && !report.leaving;
-                if scene.own.health == Health::Alone
-                    || !scene.report(successor).is_some_and(is_ready)
+                if inputs.own.health == Health::Alone
+                    || !inputs.report(successor).is_some_and(is_ready)
                 {
                     return Some(record.next(Phase::Open));
                 }
                 let is_quiet =
                     |report: &Report<P>| report.version == Some(record.version) && !report.busy;
                 let is_overdue = now >= *draining_since.get_or_insert(now) + DRAIN_TIMEOUT;
-                (is_overdue || scene.reports.values().all(is_quiet)).then(|| take_over(successor))
+                (is_overdue || inputs.reports.values().all(is_quiet)).then(|| take_over(successor))
             }
         }
     }
 }
 
-impl<P: Position> Scene<'_, P> {
+impl<P: Position> Inputs<'_, P> {
     /// Whether the record names this node, and it is fit for the role.
     fn is_writer(&self) -> bool {
         self.record.writer == self.quorum.node

@@ -32,7 +32,7 @@ pub struct Version {
     pub term: u64,
 }
 
-/// Who writes, and who has every acknowledged write.
+/// The writer, and the nodes that have every acknowledged write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Record {

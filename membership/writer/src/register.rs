@@ -1,7 +1,7 @@
 //! The record as a compare-and-swap register on Raft. No IO: messages and time go in, and
 //! [`Register::flush`] returns what to send.
 //!
-//! Every node, voter or not, tells all others the newest state that it knows and the change that it
+//! Every node, voter or not, sends all others the newest state that it knows and the change that it
 //! wants. So proposals need no retries, and a node that does not vote needs no log.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,7 @@ pub const TICK: Duration = Duration::from_millis(100);
 /// Raft's election timeout lies between one and two times this.
 const ELECTION_TICKS: usize = 8;
 const HEARTBEAT_TICKS: usize = 2;
-/// A proposal that has not taken effect is submitted again, by every voter that hears of it.
+/// A proposal that has not taken effect is submitted again, by every voter that receives it.
 const RESUBMIT_TICKS: usize = 5;
 /// A peer that is silent for this long counts as disconnected.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(1500);
@@ -34,9 +34,9 @@ const FORMAT: u32 = 1;
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Members {
-    /// Those that run or have failed.
+    /// The nodes that are running or have failed.
     pub expected: BTreeSet<String>,
-    /// Those that an operator has removed.
+    /// The nodes that an operator has removed.
     pub removed: BTreeSet<String>,
 }
 
@@ -46,11 +46,11 @@ pub struct Members {
 pub struct Quorum {
     /// This node.
     pub node: Node,
-    /// The newest record that it has heard of.
+    /// The newest record that this node knows.
     pub record: Option<Record>,
-    /// Who votes.
+    /// The current voters.
     pub voters: BTreeSet<Node>,
-    /// The nodes that it hears, and itself.
+    /// This node and its connected peers.
     pub connected: BTreeSet<Node>,
     /// The witnesses among those.
     pub witnesses: BTreeSet<String>,
@@ -204,7 +204,7 @@ impl Register {
     }
 
     /// Processes all input, saves the state if it changed, and returns the messages for each peer.
-    /// If `save` fails, the node goes on as after a crash.
+    /// If `save` fails, the node continues as after a crash.
     pub fn flush(&mut self, save: impl FnOnce(&[u8]) -> io::Result<()>) -> Vec<(String, Message)> {
         self.learn();
         if let Some(record) = self.own.proposal.clone()

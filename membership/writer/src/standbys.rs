@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use crate::election::{Health, Position, Reports, Scene};
+use crate::election::{Health, Inputs, Position, Reports};
 use crate::record::{Node, Record};
 
 /// The most in-sync standbys. A successor must reach all of them, so more would make a failover less likely.
@@ -18,14 +18,14 @@ const ABSENCE_MAX: Duration = Duration::from_secs(1);
 /// ... and how far it may lag.
 const LAG_MAX: Duration = Duration::from_secs(5);
 
-/// Who must have a write before it is acknowledged.
+/// The nodes that must have a write before it is acknowledged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Confirmation {
     /// Each write is checked with [`crate::Election::is_durable`].
     #[default]
     Checked,
-    /// Nobody.
+    /// No other node.
     NotRequired,
     /// One of these nodes. Without any, no write is acknowledged.
     ByOneOf(BTreeSet<Node>),
@@ -86,18 +86,18 @@ impl<P: Position> Standbys<P> {
     }
 
     /// The set to propose, if any. A successor must propose one even if nothing changes.
-    pub(crate) fn step(&mut self, scene: &Scene<'_, P>, opening: bool) -> Option<BTreeSet<Node>> {
-        let record = scene.record;
+    pub(crate) fn step(&mut self, inputs: &Inputs<'_, P>, opening: bool) -> Option<BTreeSet<Node>> {
+        let record = inputs.record;
         if std::mem::replace(&mut self.revision, record.version.revision) != self.revision {
             (self.considered, self.proposed) = (None, BTreeSet::new());
         }
-        if scene.own.health == Health::Alone {
+        if inputs.own.health == Health::Alone {
             self.considered = None;
             let is_settled = record.standbys.is_empty() && self.proposed.is_empty();
             return (opening || !is_settled).then(BTreeSet::new);
         }
-        let position = scene.own.position.as_ref()?;
-        let wanted = self.wanted(scene, position);
+        let position = inputs.own.position.as_ref()?;
+        let wanted = self.wanted(inputs, position);
         // Proposing the current set again cancels the other proposals.
         if wanted == record.standbys && self.proposed.is_empty() && !opening {
             self.considered = None;
@@ -105,25 +105,25 @@ impl<P: Position> Standbys<P> {
         }
         self.considered.take_if(|(set, _)| *set != wanted);
         let (set, target) = self.considered.get_or_insert((wanted, None));
-        if scene.own.confirmation.implies(set) {
+        if inputs.own.confirmation.implies(set) {
             target.get_or_insert_with(|| position.clone());
         }
-        covers(set, record, scene.reports, target.as_ref()).then(|| {
+        covers(set, record, inputs.reports, target.as_ref()).then(|| {
             self.proposed.insert(set.clone());
             set.clone()
         })
     }
 
-    fn wanted(&mut self, scene: &Scene<'_, P>, position: &P) -> BTreeSet<Node> {
-        let (now, record) = (scene.now, scene.record);
-        let peers = scene.reports.iter();
+    fn wanted(&mut self, inputs: &Inputs<'_, P>, position: &P) -> BTreeSet<Node> {
+        let (now, record) = (inputs.now, inputs.record);
+        let peers = inputs.reports.iter();
         let peers = peers.filter_map(|(name, report)| Some(Node::new(name, report.id?)));
         let mut nodes: BTreeSet<_> = peers.chain(record.standbys.iter().cloned()).collect();
         nodes.remove(&record.writer);
         self.progress.retain(|node, _| nodes.contains(node));
         let (mut kept, mut new) = (Vec::new(), Vec::new());
         for node in nodes {
-            let report = scene.reports.get(&node.name);
+            let report = inputs.reports.get(&node.name);
             let ready = report.filter(|report| {
                 report.health == Health::Ready && report.fenced(&node, record).is_some()
             });
@@ -139,8 +139,8 @@ impl<P: Position> Standbys<P> {
             if reached.is_some_and(|reached| reached.covers(&progress.target)) {
                 progress.keeps_up = now < progress.since + ABSENCE_MAX;
                 (progress.target, progress.since) = (position.clone(), now);
-            } else if !scene.quorum.has_majority() {
-                // It is this node that is cut off.
+            } else if !inputs.quorum.has_majority() {
+                // This node is the one that is isolated.
                 progress.since = now;
             }
             let limit = if ready.is_some() {
@@ -205,14 +205,17 @@ mod tests {
                 ("w".to_owned(), report(1, written)),
                 ("s".to_owned(), report(2, received)),
             ]);
-            let scene = Scene {
+            let inputs = Inputs {
                 now: Instant::now(),
                 quorum: &Quorum::default(),
                 record: &record,
                 reports: &reports,
                 own: &reports["w"],
             };
-            (standbys.step(&scene, false), standbys.confirmation(&record))
+            (
+                standbys.step(&inputs, false),
+                standbys.confirmation(&record),
+            )
         };
         let required = Confirmation::ByOneOf(set.clone());
         assert_eq!(

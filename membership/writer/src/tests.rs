@@ -212,7 +212,7 @@ impl World {
         !self.cut.contains(&(from, to)) && self.hosts[to].agent.is_some()
     }
 
-    /// Hears some reports and fetches some data. A report outlives its connection for a while.
+    /// Receives some reports and fetches some data. A report outlives its connection for a while.
     fn replicate(&mut self, at: usize, agent: &mut Agent) {
         for from in (0..self.hosts.len()).filter(|from| *from != at) {
             let name = self.hosts[from].name.clone();
@@ -294,7 +294,7 @@ impl World {
     }
 
     /// Overlapping faults that destroy no data.
-    fn torment(&mut self) {
+    fn inject_faults(&mut self) {
         let size = self.hosts.len();
         for _ in 0..12 {
             let other = self.rng.random_range(0..size);
@@ -329,7 +329,7 @@ fn no_acknowledged_write_is_lost_and_the_cluster_recovers() {
     let shapes = [(3, (3, 2)), (2, (1, 1)), (4, (3, 2)), (6, (5, 2))];
     for (seed, (size, shape)) in seeds().zip(shapes.into_iter().cycle()) {
         let mut world = World::new(seed, size);
-        world.torment();
+        world.inject_faults();
         assert!(!world.lost, "seed {seed}");
         assert!(world.run(50), "seed {seed}: {:#?}", world.quorum());
         assert_eq!(world.shape(), shape, "seed {seed}: {:#?}", world.quorum());
@@ -341,16 +341,16 @@ fn the_simulation_notices_a_writer_that_does_not_wait_for_a_standby() {
     assert!(seeds().any(|seed| {
         let mut world = World::new(seed, 3);
         world.unfenced = true;
-        world.torment();
+        world.inject_faults();
         world.lost
     }));
 }
 
 #[test]
-fn a_seed_always_does_the_same() {
+fn the_same_seed_gives_the_same_run() {
     let run = || {
         let mut world = World::new(7, 3);
-        world.torment();
+        world.inject_faults();
         (world.quorum(), world.acknowledged)
     };
     assert_eq!(run(), run());

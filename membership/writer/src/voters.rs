@@ -43,7 +43,7 @@ fn wanted(agreed: &Agreed, candidates: &[Candidate]) -> BTreeSet<Node> {
     nodes.collect()
 }
 
-/// What the Raft leader does next. Raft changes one voter at a time.
+/// The Raft leader's next change to the voters. Raft changes one voter at a time.
 pub(crate) fn next_step(agreed: &Agreed, leader: &Node, candidates: &[Candidate]) -> Option<Step> {
     let (voters, wanted) = (&agreed.voters, wanted(agreed, candidates));
     let is_connected = |node: &&Node| {

@@ -33,9 +33,9 @@ const FAILURES_LISTED: usize = 100;
 pub struct FilesRestored {
     /// Files and links that were written.
     pub restored: u64,
-    /// Those that were already as in the backup.
+    /// The files that already matched the backup.
     pub unchanged: u64,
-    /// Those that were changed or deleted since the backup, and were left so.
+    /// The files that were changed or deleted since the backup, and were not restored.
     pub superseded: u64,
     /// Paths that could not be restored.
     pub failed: u64,
@@ -75,7 +75,7 @@ pub struct Archive {
     writer: Option<JoinHandle<io::Result<Vec<String>>>>,
     /// The names of the directories.
     pub directories: Vec<String>,
-    /// What it lacks, in words. Known once it has been read to its end.
+    /// Descriptions of what the archive omits. Known once it has been read to its end.
     pub omitted: Vec<String>,
 }
 

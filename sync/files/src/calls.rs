@@ -18,14 +18,14 @@ use crate::{Directories, Stream, codec};
 pub(crate) const CALLS_MAX: usize = 16_384;
 
 #[derive(Encode, Decode)]
-pub(crate) enum Question {
+pub(crate) enum Request {
     /// Holds the response to a request that was sent this long ago.
     Hold { age: Duration, is_write: bool },
     /// Returns once the caller has applied everything in these directories; `Pending` if they are behind themselves.
     CatchUp(Vec<String>),
 }
 
-pub(crate) type Call = (Question, oneshot::Sender<Outcome>);
+pub(crate) type Call = (Request, oneshot::Sender<Outcome>);
 
 /// Sends the queued calls and delivers their responses, until the connection fails.
 pub(crate) async fn make(
@@ -38,9 +38,9 @@ pub(crate) async fn make(
         let (mut calls, mut number) = (Vec::new(), 0_u64);
         while queue.recv_many(&mut calls, 256).await > 0 {
             let mut bytes = Vec::new();
-            for (question, reply) in calls.drain(..) {
+            for (request, reply) in calls.drain(..) {
                 number += 1;
-                bytes.extend(codec::frame(&(number, question)));
+                bytes.extend(codec::frame(&(number, request)));
                 waiting.lock().insert(number, reply);
             }
             if waiting.lock().len() > 2 * CALLS_MAX {
@@ -72,11 +72,11 @@ pub(crate) async fn serve(
     stream: Box<dyn Stream>,
 ) -> io::Result<()> {
     let (reader, mut writer) = tokio::io::split(stream);
-    let questions = stream::unfold(BufReader::new(reader), |mut reader| async {
-        let question = codec::receive::<(u64, Question)>(&mut reader).await.ok()?;
-        Some((question, reader))
+    let requests = stream::unfold(BufReader::new(reader), |mut reader| async {
+        let request = codec::receive::<(u64, Request)>(&mut reader).await.ok()?;
+        Some((request, reader))
     });
-    let mut questions = std::pin::pin!(questions);
+    let mut requests = std::pin::pin!(requests);
     let mut running = FuturesUnordered::new();
     let mut bytes = Vec::new();
     loop {
@@ -84,9 +84,9 @@ pub(crate) async fn serve(
             // Responses that are ready together share one write.
             biased;
             Some(response) = running.next() => bytes.extend(codec::frame(&response)),
-            next = questions.next(), if running.len() < CALLS_MAX && bytes.len() < 4096 => match next {
-                Some((number, question)) => {
-                    running.push(async move { (number, respond(own, peer, question).await) });
+            next = requests.next(), if running.len() < CALLS_MAX && bytes.len() < 4096 => match next {
+                Some((number, request)) => {
+                    running.push(async move { (number, respond(own, peer, request).await) });
                 }
                 None => return Ok(()),
             },
@@ -98,14 +98,14 @@ pub(crate) async fn serve(
     }
 }
 
-async fn respond(own: &Directories, peer: &str, question: Question) -> Outcome {
-    match question {
-        Question::Hold { age, is_write } => {
+async fn respond(own: &Directories, peer: &str, request: Request) -> Outcome {
+    match request {
+        Request::Hold { age, is_write } => {
             let now = Instant::now();
             let sent = now.checked_sub(age).unwrap_or(now);
             own.hold_here(sent, is_write).await
         }
-        Question::CatchUp(names) => {
+        Request::CatchUp(names) => {
             let trees = || own.0.trees.iter().filter(|tree| names.contains(&tree.name));
             let is_current = || trees().all(|tree| tree.is_current());
             let was_current = is_current();

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use crate::calls::Question;
+use crate::calls::Request;
 use crate::peers::Link;
 use crate::report::ProblemKind;
 use crate::tree::Tree;
@@ -62,7 +62,7 @@ impl Directories {
     /// return while a directory is unavailable or its disk is full.
     pub async fn catch_up(&self) {
         self.fetch_all(&self.names()).await;
-        // Otherwise the first uploads to this node would not wait for anybody.
+        // Otherwise the first uploads to this node would not wait for any peer.
         let following = async {
             let members = self.0.members.borrow().clone();
             for tree in &self.0.trees {
@@ -101,7 +101,7 @@ impl Directories {
                 is_done &= lost.is_none() && !tree.has_problem(ProblemKind::Full);
             }
             if is_done {
-                return trees().for_each(|tree| tree.note_caught_up());
+                return trees().for_each(|tree| tree.record_caught_up());
             }
             sleep(Duration::from_secs(1)).await;
         }
@@ -129,8 +129,7 @@ impl Directories {
             match link {
                 Some(Link::Unsupported) => return Some(Outcome::Pending),
                 Some(Link::Up(_)) => {
-                    if let Some(outcome) = self.call(node, Question::CatchUp(names.to_vec())).await
-                    {
+                    if let Some(outcome) = self.call(node, Request::CatchUp(names.to_vec())).await {
                         return Some(outcome);
                     }
                     reached = Instant::now();
@@ -152,7 +151,7 @@ impl Tree {
         self.is_scanned() && self.behind_since.lock().is_none()
     }
 
-    fn note_caught_up(&self) {
+    fn record_caught_up(&self) {
         let mut behind_since = self.behind_since.lock();
         // A wipe ends the sessions first.
         if self.is_scanned() {

@@ -73,7 +73,7 @@ impl Databases {
         if self.configured_key.as_deref() == Some(key) {
             return Ok(true);
         }
-        // Held while the file is open, so that nobody is told of the database before it is closed.
+        // Held while the file is open, so that the database is not reported before it is closed.
         let mut inodes = self.inodes.lock();
         let mut found = None;
         if let Some(stat) = stat.filter(|stat| stat.kind().is_file()) {

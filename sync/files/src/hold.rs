@@ -85,8 +85,8 @@ impl Tree {
         if self.is_untouched(sent, is_write) {
             return Outcome::Replicated;
         }
-        let (mut target, began) = (None, Instant::now());
-        let is_late = || began.elapsed() >= WRITE_HOLD_MAX;
+        let (mut target, started) = (None, Instant::now());
+        let is_late = || started.elapsed() >= WRITE_HOLD_MAX;
         let waiting = async {
             if !self.settle(is_write.then_some(sent)).await {
                 return Outcome::Isolated;
@@ -98,7 +98,7 @@ impl Tree {
             target = Some(position);
             let mut progress = self.progress.subscribe();
             loop {
-                let outcome = (progress.borrow_and_update()).judge(
+                let outcome = (progress.borrow_and_update()).outcome_at(
                     position,
                     sent,
                     is_late(),
@@ -133,7 +133,7 @@ impl Tree {
         }
     }
 
-    /// Waits until every change so far is in the index. Returns `false` while the directory is being scanned anew.
+    /// Waits until every change so far is in the index. Returns `false` while the directory is being rescanned.
     pub(crate) async fn settle(&self, write_sent: Option<Instant>) -> bool {
         let ticket = self.watcher.demand(write_sent);
         let mut finished = self.watcher.finished.subscribe();
@@ -167,7 +167,7 @@ impl Tree {
 
 impl Progress {
     /// `None` while a follower is still expected to reach `position`. Once it is late, one copy is enough.
-    fn judge(
+    fn outcome_at(
         &self,
         position: u64,
         sent: Instant,

@@ -217,7 +217,7 @@ impl Store {
         self.reopen(index)
     }
 
-    /// What is not saved yet, if anything.
+    /// The unsaved changes, if any.
     pub(crate) fn begin(&self, index: &Index) -> Option<Checkpoint> {
         (!index.changes.is_empty() || index.summary != self.saved).then(|| Checkpoint {
             summary: index.summary.clone(),

@@ -305,13 +305,13 @@ impl Staged {
 
     /// Appends zeros as a hole.
     pub(crate) fn skip(&mut self, zeros: &[u8]) -> io::Result<()> {
-        self.note(zeros);
+        self.record(zeros);
         let (mut file, end) = (self.file()?, self.hasher.count());
         file.set_len(end)?;
         file.seek(SeekFrom::Start(end)).map(drop)
     }
 
-    fn note(&mut self, bytes: &[u8]) {
+    fn record(&mut self, bytes: &[u8]) {
         self.hasher.update(bytes);
         self.progress.fetch_add(bytes.len() as u64, Relaxed);
     }
@@ -347,7 +347,7 @@ impl Staged {
 impl Write for Staged {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file()?.write(bytes)?;
-        self.note(&bytes[..written]);
+        self.record(&bytes[..written]);
         Ok(written)
     }
 

@@ -17,9 +17,9 @@ use crate::root::{Place, Stat, require_space};
 
 const TRASH_FILES_MAX: usize = 100_000;
 /// In nanoseconds.
-const TRASH_LIFE: u64 = 7 * 24 * 3600 * 1_000_000_000;
+const TRASH_RETENTION: u64 = 7 * 24 * 3600 * 1_000_000_000;
 
-pub(crate) struct Shelf {
+pub(crate) struct VersionStore {
     directory: PathBuf,
     /// `None` keeps everything.
     bytes_max: Option<u64>,
@@ -32,7 +32,7 @@ struct Contents {
     bytes: u64,
 }
 
-impl Shelf {
+impl VersionStore {
     pub(crate) fn open(directory: PathBuf, bytes_max: Option<u64>) -> io::Result<Self> {
         fs::create_dir_all(&directory)?;
         let mut contents = Contents::default();
@@ -92,7 +92,7 @@ impl Shelf {
         while let Some((&id, _)) = contents.sizes.first_key_value() {
             let count = contents.sizes.len();
             let is_full = count > TRASH_FILES_MAX || (count > 1 && contents.bytes > bytes_max);
-            if !is_full && id.saturating_add(TRASH_LIFE) > now() {
+            if !is_full && id.saturating_add(TRASH_RETENTION) > now() {
                 break;
             }
             contents.remove(id);

@@ -4,7 +4,7 @@
 //! from a peer enters the node's own feed too, so any node can supply any other. Of concurrent versions the last wins.
 //!
 //! - `entry`, `index`: the versions of a path, and their storage.
-//! - `watcher`, `scanner`, `scan`, `upkeep`: find this node's changes, and tell deletions from a wipe.
+//! - `watcher`, `scanner`, `scan`, `maintenance`: find this node's changes, and distinguish deletions from a wipe.
 //! - `source`, `follower`, `transfer`, `install`: move versions between nodes and apply them.
 //! - `peers`, `calls`, `wire`, `codec`: connections and messages.
 //! - `hold`, `catch_up`: the waits of a response, and of a starting node.
@@ -23,6 +23,7 @@ mod ignore;
 mod index;
 mod install;
 mod kept;
+mod maintenance;
 mod owners;
 mod peers;
 mod report;
@@ -34,7 +35,6 @@ mod source;
 mod tests;
 mod transfer;
 mod tree;
-mod upkeep;
 mod verify;
 mod versions;
 mod watcher;
@@ -61,7 +61,7 @@ pub use report::{DirectoryProblem, DirectoryReport, DirectoryStatus, NodeReport,
 pub use verify::DirectoryCheck;
 pub use versions::{Kept, KeptFile};
 
-use calls::Question;
+use calls::Request;
 use peers::{Link, Links};
 use tree::Tree;
 
@@ -213,7 +213,7 @@ impl Directories {
             tokio::select! {
                 failed = tree.watcher.run() => failed,
                 _ = ended => Err(io::Error::other("the scanner has stopped")),
-                () = upkeep::run(tree.clone(), self.0.members.subscribe()) => Ok(()),
+                () = maintenance::run(tree.clone(), self.0.members.subscribe()) => Ok(()),
                 () = self.watch_refills(tree) => Ok(()),
             }
         });
@@ -223,7 +223,7 @@ impl Directories {
         }
     }
 
-    /// Tells which other nodes there are.
+    /// Sets the other nodes of the cluster.
     pub fn set_members(&self, members: Members) {
         (self.0.members).send_if_modified(|old| std::mem::replace(old, members.clone()) != members);
     }
@@ -258,7 +258,7 @@ impl Directories {
             loop {
                 let asked = Instant::now();
                 let age = asked.saturating_duration_since(sent) + allowance;
-                match self.call(node, Question::Hold { age, is_write }).await {
+                match self.call(node, Request::Hold { age, is_write }).await {
                     // If the question was delayed, the node has misjudged when the request began.
                     Some(Outcome::Replicated) if asked.elapsed() > hold::MARGIN + allowance => {
                         allowance = 2 * asked.elapsed();

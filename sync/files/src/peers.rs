@@ -12,7 +12,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use crate::calls::{self, CALLS_MAX, Call, Question};
+use crate::calls::{self, CALLS_MAX, Call, Request};
 use crate::hold::Outcome;
 use crate::tree::Tree;
 use crate::wire::{Blocking, Hello};
@@ -57,7 +57,7 @@ impl Directories {
         };
         let mut members = self.0.members.subscribe();
         let failing = async {
-            // Gossip may hear of a member after its first connection.
+            // Gossip may report a member after its first connection.
             for is_live in [true, false] {
                 let state =
                     |members: &crate::Members| members.get(&peer).is_some_and(|it| it.is_live);
@@ -70,13 +70,13 @@ impl Directories {
         }
     }
 
-    /// Asks a node. `None` if there is no connection, or it fails.
-    pub(crate) async fn call(&self, node: &str, question: Question) -> Option<Outcome> {
+    /// Sends a request to a node. `None` if there is no connection, or it fails.
+    pub(crate) async fn call(&self, node: &str, request: Request) -> Option<Outcome> {
         let Link::Up(queue) = self.0.links.borrow().get(node)?.clone() else {
             return None;
         };
         let (reply, response) = oneshot::channel();
-        queue.send((question, reply)).await.ok()?;
+        queue.send((request, reply)).await.ok()?;
         response.await.ok()
     }
 

@@ -67,7 +67,7 @@ pub struct DirectoryStatus {
     pub followers: Vec<String>,
     /// Kept losers of conflicts.
     pub conflicts: u64,
-    /// Those of the last 24 hours.
+    /// The conflicts of the last 24 hours.
     pub recent_conflicts: u64,
     /// Versions in the trash.
     pub trash_files: u64,

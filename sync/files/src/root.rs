@@ -1,6 +1,6 @@
 //! Access to the paths of one directory that never follows a symbolic link, and so never leaves the directory.
 //!
-//! The directory is opened anew for each operation, so that it can be unmounted, and so that a replacement is noticed.
+//! The directory is reopened for each operation, so that it can be unmounted, and so that a replacement is noticed.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,7 +15,7 @@ use rustix::io::Errno;
 
 const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
 
-/// What reveals that a path has changed. The times and size of a directory are left out.
+/// The metadata that shows whether a path has changed. It omits the times and size of a directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Stat {
     pub(crate) inode: u64,

@@ -71,7 +71,7 @@ impl Tree {
         };
         let previous = record.as_ref().map(|record| &record.entry);
         if !is_directory && previous.is_some_and(|entry| entry.content == Content::Directory) {
-            self.bury_below(key, now())?;
+            self.record_deletions_below(key, now())?;
         }
 
         let mut index = self.index();
@@ -80,7 +80,7 @@ impl Tree {
         let has_grown = current.is_some_and(|now| now.inode == stat.inode && now.size > stat.size);
         let is_stable = current == Some(stat) && !is_postponed();
         if !(is_stable || has_grown && reason == Reason::Write) {
-            self.watcher.note_open(key);
+            self.watcher.record_open(key);
             return Ok(current);
         }
         if index.get(key)? != record {
@@ -122,7 +122,7 @@ impl Tree {
         };
         let entry = entry.succeeding(previous, self.stamp(time.clamp(1, now().max(1))));
         self.publish(&mut index, key, entry, Some(stat))?;
-        self.note_own_change(&index);
+        self.record_own_change(&index);
         Ok(current)
     }
 
@@ -190,20 +190,20 @@ impl Tree {
     }
 
     /// Records the deletion of a path if it is missing.
-    pub(crate) fn bury(&self, key: &[u8], time: u64) -> io::Result<()> {
+    pub(crate) fn record_deletion(&self, key: &[u8], time: u64) -> io::Result<()> {
         let mut index = self.index();
         if let Some(record) = index.get(key)?
             && self.is_missing(key, &record)
         {
             let entry = Entry::default().succeeding(Some(&record.entry), self.stamp(time));
             self.publish(&mut index, key, entry, None)?;
-            self.note_own_change(&index);
+            self.record_own_change(&index);
         }
         Ok(())
     }
 
-    pub(crate) fn bury_below(&self, key: &[u8], time: u64) -> io::Result<()> {
-        self.each_below(key, |key, _| self.bury(key, time))
+    pub(crate) fn record_deletions_below(&self, key: &[u8], time: u64) -> io::Result<()> {
+        self.each_below(key, |key, _| self.record_deletion(key, time))
     }
 
     fn list(&self, key: &[u8], visit: &mut dyn FnMut(Key, Stat)) -> io::Result<()> {

@@ -1,4 +1,4 @@
-//! The thread that turns a directory's events into records, and that tells deletions from a wipe.
+//! The thread that turns a directory's events into records, and that distinguishes deletions from a wipe.
 //!
 //! Deletions are recorded only once their burst has ended. If the burst has emptied the directory and no write request
 //! accounts for it, the node forgets its index instead, and so fetches the files again.
@@ -19,17 +19,17 @@ use crate::watcher::{Change, Work};
 
 /// How often the directory is checked for a replacement, and open files for a SQLite header.
 const TICK: Duration = Duration::from_secs(1);
-/// The pause that ends a burst of deletions, ...
-const CALM: Duration = Duration::from_secs(1);
+/// The quiet period that ends a burst of deletions, ...
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
 /// ... while a response waits, ...
-const CALM_AWAITED: Duration = Duration::from_millis(200);
+const QUIET_PERIOD_AWAITED: Duration = Duration::from_millis(200);
 /// ... while it waits for fewer than [`WIPE_MIN`] deletions, ...
-const CALM_FEW: Duration = Duration::from_millis(25);
+const QUIET_PERIOD_FEW: Duration = Duration::from_millis(25);
 /// ... and while that response is to a write, which has probably made them.
-const CALM_FEW_WRITTEN: Duration = Duration::from_millis(5);
-/// The pause grows by a millisecond for each deletion, up to this, because a large wipe stalls now and then.
-const CALM_MAX: Duration = Duration::from_secs(2);
-/// A burst that lasts longer than [`CALM`] at a lower rate than this per second is ordinary churn.
+const QUIET_PERIOD_FEW_WRITTEN: Duration = Duration::from_millis(5);
+/// The period grows by a millisecond for each deletion, up to this, because a large wipe stalls now and then.
+const QUIET_PERIOD_MAX: Duration = Duration::from_secs(2);
+/// A burst that lasts longer than [`QUIET_PERIOD`] at a lower rate than this per second is ordinary churn.
 const CHURN_RATE: u64 = 200;
 /// The fewest files whose deletion can be a wipe while the agent runs.
 const WIPE_MIN: u64 = 5;
@@ -38,7 +38,7 @@ const WIPE_LEFT_MAX: u64 = 2;
 /// Beyond this many deleted paths, the whole index is checked.
 const BURST_MAX: usize = 100_000;
 /// A file in a new directory that is younger than this may still be open.
-const YOUNG: Duration = Duration::from_millis(40);
+const NEW_FILE_AGE: Duration = Duration::from_millis(40);
 /// How much later than a request its estimated start may be.
 const START_ERROR: Duration = Duration::from_millis(50);
 
@@ -95,12 +95,12 @@ fn start(tree: &Tree) -> io::Result<()> {
         scan()?;
     }
     // The time of these deletions is unknown, so they lose to every concurrent change.
-    tree.bury_below(b"", 0)?;
+    tree.record_deletions_below(b"", 0)?;
     tree.sessions.send_replace(tree.stop.child_token());
     Ok(())
 }
 
-/// Returns when the directory must be scanned anew.
+/// Returns when the directory must be rescanned.
 fn follow(tree: &Tree) -> io::Result<()> {
     let mut burst: Option<Burst> = None;
     let (mut limit, mut probed) = (TICK, Instant::now());
@@ -133,8 +133,8 @@ fn follow(tree: &Tree) -> io::Result<()> {
                 return refill(tree, "all of its files were deleted at once");
             }
             for top in ended.tops().rev() {
-                tree.bury_below(top, now())?;
-                tree.bury(top, now())?;
+                tree.record_deletions_below(top, now())?;
+                tree.record_deletion(top, now())?;
             }
         }
         limit = burst.as_ref().map_or(TICK, |burst| burst.time_left(&work));
@@ -157,7 +157,7 @@ fn record(
     let is_empty_file = |stat: Stat| stat.kind().is_file() && stat.size == 0;
     if change.is_only_created && matches!(tree.root.stat_of(key), Ok(Some(it)) if is_empty_file(it))
     {
-        tree.watcher.note_open(key);
+        tree.watcher.record_open(key);
         return Ok(false);
     }
     let known = tree.index().get(key)?;
@@ -178,7 +178,7 @@ fn record(
             return;
         }
         let age = now().abs_diff(stat.changed.unsigned_abs());
-        if !is_awaited && Duration::from_nanos(age) < YOUNG {
+        if !is_awaited && Duration::from_nanos(age) < NEW_FILE_AGE {
             // Now that its directory is watched, another write will reveal that it is open.
             tree.watcher.touch(key, false);
             *is_complete = false;
@@ -256,17 +256,19 @@ impl Burst {
 
     fn time_left(&self, work: &Work) -> Duration {
         let age = self.first.elapsed();
-        let grown = Duration::from_millis(self.count).min(CALM_MAX);
+        let grown = Duration::from_millis(self.count).min(QUIET_PERIOD_MAX);
         let calm = match work.is_awaited {
             // A slow wipe must not pass as churn piece by piece.
             _ if self.count < age.as_secs() * CHURN_RATE && self.count * 20 < self.files_before => {
                 Duration::ZERO
             }
-            _ if age > 30 * CALM && self.count < age.as_secs() * CHURN_RATE => Duration::ZERO,
-            true if self.count < WIPE_MIN && work.writes.is_empty() => CALM_FEW,
-            true if self.count < WIPE_MIN => CALM_FEW_WRITTEN,
-            true => CALM_AWAITED.max(grown),
-            false => CALM.max(grown),
+            _ if age > 30 * QUIET_PERIOD && self.count < age.as_secs() * CHURN_RATE => {
+                Duration::ZERO
+            }
+            true if self.count < WIPE_MIN && work.writes.is_empty() => QUIET_PERIOD_FEW,
+            true if self.count < WIPE_MIN => QUIET_PERIOD_FEW_WRITTEN,
+            true => QUIET_PERIOD_AWAITED.max(grown),
+            false => QUIET_PERIOD.max(grown),
         };
         calm.saturating_sub(self.last.elapsed())
     }

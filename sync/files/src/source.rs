@@ -13,15 +13,15 @@ use crate::tree::Tree;
 use crate::wire::{Applied, Blocking, Offer, Want};
 use crate::{codec, transfer};
 
-/// The longest pause between two offers.
+/// The longest interval between two offers.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(5);
 /// How long the follower may be silent. It may have to read a large file first.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The content after which an offer ends.
 const OFFER_BYTES: u64 = 16 << 20;
 /// How long responses stay held for the next version of a file that changed before it could be sent.
-const OWED_WAIT: Duration = Duration::from_millis(500);
-const OWED_POLL: Duration = Duration::from_millis(10);
+const REOFFER_WAIT: Duration = Duration::from_millis(500);
+const REOFFER_POLL: Duration = Duration::from_millis(10);
 /// How long versions from other nodes gather. No response waits for them, and the peer usually has them.
 const RELAY_DELAY: Duration = Duration::from_millis(50);
 
@@ -73,10 +73,10 @@ fn offer_all(
         position = offer.end;
         for number in applied.stale {
             let (key, entry) = offer.entries.get(number).ok_or_else(codec::corrupt)?;
-            owe(tree, key, entry)?;
+            reoffer(tree, key, entry)?;
             owed.push(key.clone());
         }
-        if owed.is_empty() || owed_since.get_or_insert_with(Instant::now).elapsed() > OWED_WAIT {
+        if owed.is_empty() || owed_since.get_or_insert_with(Instant::now).elapsed() > REOFFER_WAIT {
             (owed, owed_since) = (Vec::new(), None);
         }
         update(&|follower| {
@@ -91,7 +91,7 @@ fn offer_all(
         let pause = if owed.is_empty() {
             HEARTBEAT
         } else {
-            OWED_POLL
+            REOFFER_POLL
         };
         if is_last {
             link.wait(pause, async {
@@ -136,7 +136,7 @@ fn exchange(tree: &Tree, link: &mut Blocking, offer: &Offer) -> io::Result<Appli
 }
 
 /// Has the scanner offer the path again, whether or not it finds a change.
-fn owe(tree: &Tree, key: &[u8], offered: &Entry) -> io::Result<()> {
+fn reoffer(tree: &Tree, key: &[u8], offered: &Entry) -> io::Result<()> {
     let mut index = tree.index();
     if let Some(mut record) = index.get(key)?.filter(|record| record.entry == *offered) {
         record.is_owed = true;

@@ -18,7 +18,7 @@ const CHUNK_MIN: usize = 16 << 10;
 const CHUNK_AVERAGE: usize = 64 << 10;
 const CHUNK_MAX: usize = 256 << 10;
 const CHUNKS_MAX: usize = 1 << 20;
-/// References are so short that the receiver would otherwise hear nothing for gigabytes.
+/// References are so short that the receiver would otherwise receive nothing for gigabytes.
 const FLUSH_PIECES: usize = 256;
 static ZEROS: [u8; CHUNK_MAX] = [0; CHUNK_MAX];
 

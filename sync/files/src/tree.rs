@@ -19,7 +19,7 @@ use crate::entry::{Content, Entry, Key, Stamp, display};
 use crate::hold::Progress;
 use crate::ignore::Ignore;
 use crate::index::{Index, Record, Store};
-use crate::kept::Shelf;
+use crate::kept::VersionStore;
 use crate::owners::Owners;
 use crate::report::ProblemKind;
 use crate::root::{Root, Stat};
@@ -43,8 +43,8 @@ pub(crate) struct Tree {
     pub(crate) databases: Databases,
     pub(crate) owners: Owners,
     pub(crate) watcher: Watcher,
-    pub(crate) trash: Shelf,
-    pub(crate) conflicts: Shelf,
+    pub(crate) trash: VersionStore,
+    pub(crate) conflicts: VersionStore,
     /// The end of the feed.
     pub(crate) head: watch::Sender<u64>,
     /// The number of files and their size, for reports, which must not wait for the index.
@@ -100,8 +100,8 @@ impl Tree {
             watcher: Watcher::new(ignore.clone())?,
             ignore,
             owners: Owners::read(),
-            trash: Shelf::open(state.join("trash"), Some(config.trash_max))?,
-            conflicts: Shelf::open(state.join("conflicts"), None)?,
+            trash: VersionStore::open(state.join("trash"), Some(config.trash_max))?,
+            conflicts: VersionStore::open(state.join("conflicts"), None)?,
             head: watch::Sender::new(index.summary.head),
             totals: watch::Sender::new((index.summary.files, index.summary.bytes)),
             progress: watch::Sender::default(),
@@ -157,7 +157,7 @@ impl Tree {
     }
 
     /// Makes held responses wait for the feed up to here.
-    pub(crate) fn note_own_change(&self, index: &Index) {
+    pub(crate) fn record_own_change(&self, index: &Index) {
         let own = Some((index.summary.head, Instant::now()));
         self.progress
             .send_modify(|progress| progress.own_change = own);

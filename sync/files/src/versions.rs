@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 use crate::Directories;
 use crate::entry::{Content, Entry, display, now};
 use crate::install::Staged;
-use crate::kept::Shelf;
+use crate::kept::VersionStore;
 use crate::root::Stat;
 use crate::tree::Tree;
 
@@ -49,19 +49,22 @@ impl Directories {
     /// The newest 1,000 versions of each directory whose paths start with `prefix`. Reads the disk.
     pub fn kept(&self, kept: Kept, prefix: &str) -> Vec<KeptFile> {
         let all = self.0.trees.iter().flat_map(|tree| {
-            let shelf = shelf(tree, kept);
-            let files = shelf.versions().into_iter().filter_map(move |(id, bytes)| {
-                let path = display(&shelf.key(id).ok()?);
-                let time = jiff::Timestamp::from_second((id / 1_000_000_000).try_into().ok()?);
-                path.starts_with(prefix).then_some(KeptFile {
-                    id: id.to_string(),
-                    directory: tree.name.clone(),
-                    path,
-                    bytes,
-                    kept: time.ok()?.to_string(),
-                    file: shelf.file(id).display().to_string(),
-                })
-            });
+            let version_store = version_store(tree, kept);
+            let files = version_store
+                .versions()
+                .into_iter()
+                .filter_map(move |(id, bytes)| {
+                    let path = display(&version_store.key(id).ok()?);
+                    let time = jiff::Timestamp::from_second((id / 1_000_000_000).try_into().ok()?);
+                    path.starts_with(prefix).then_some(KeptFile {
+                        id: id.to_string(),
+                        directory: tree.name.clone(),
+                        path,
+                        bytes,
+                        kept: time.ok()?.to_string(),
+                        file: version_store.file(id).display().to_string(),
+                    })
+                });
             files.take(LISTED_MAX)
         });
         all.collect()
@@ -73,11 +76,11 @@ impl Directories {
     /// The version cannot be read, or its path cannot be written.
     pub fn restore_kept(&self, kept: Kept, id: u64) -> io::Result<u64> {
         for tree in &self.0.trees {
-            let shelf = shelf(tree, kept);
-            let Ok(key) = shelf.key(id) else {
+            let version_store = version_store(tree, kept);
+            let Ok(key) = version_store.key(id) else {
                 continue;
             };
-            let file = shelf.file(id);
+            let file = version_store.file(id);
             let stat = Stat::from(rustix::fs::lstat(&file)?);
             let (content, staged) = if stat.kind().is_symlink() {
                 let target = fs::read_link(&file)?.into_os_string().into_vec();
@@ -95,7 +98,7 @@ impl Directories {
                 ..Entry::default()
             };
             tree.put_back(&key, entry, staged)?;
-            return Ok(shelf.discard(Some(id)).max(1));
+            return Ok(version_store.discard(Some(id)).max(1));
         }
         Ok(0)
     }
@@ -103,7 +106,9 @@ impl Directories {
     /// Deletes one kept version, or all. Returns how many there were. Writes to the disk.
     pub fn discard_kept(&self, kept: Kept, id: Option<u64>) -> u64 {
         let trees = self.0.trees.iter();
-        trees.map(|tree| shelf(tree, kept).discard(id)).sum()
+        trees
+            .map(|tree| version_store(tree, kept).discard(id))
+            .sum()
     }
 }
 
@@ -128,7 +133,7 @@ impl Tree {
     }
 }
 
-fn shelf(tree: &Tree, kept: Kept) -> &Shelf {
+fn version_store(tree: &Tree, kept: Kept) -> &VersionStore {
     match kept {
         Kept::Conflicts => &tree.conflicts,
         Kept::Trash => &tree.trash,

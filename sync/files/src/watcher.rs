@@ -37,8 +37,8 @@ pub(crate) struct Watcher {
     ignore: Ignore,
     state: Mutex<State>,
     wake: Condvar,
-    began: Instant,
-    /// Microseconds from `began` to the last change; the maximum while changes may be unaccounted for.
+    started: Instant,
+    /// Microseconds from `started` to the last change; the maximum while changes may be unaccounted for.
     last_change: AtomicU64,
     /// The last ticket whose changes are in the index.
     pub(crate) finished: watch::Sender<u64>,
@@ -87,7 +87,7 @@ struct State {
     open: HashMap<Key, Writes>,
     ticket: u64,
     /// Until this ticket is finished, some directory may have no watch.
-    blind_until: u64,
+    unwatched_until: u64,
     awaited: u64,
     taken_awaited: u64,
     writes: Vec<Request>,
@@ -112,7 +112,7 @@ impl Watcher {
             ignore,
             state: Mutex::default(),
             wake: Condvar::new(),
-            began: Instant::now(),
+            started: Instant::now(),
             last_change: AtomicU64::new(0),
             finished: watch::Sender::new(0),
         })
@@ -180,10 +180,10 @@ impl Watcher {
     }
 
     /// Postpones a file until it is closed.
-    pub(crate) fn note_open(&self, key: &[u8]) {
+    pub(crate) fn record_open(&self, key: &[u8]) {
         let mut state = self.read();
         if !state.changes.contains_key(key) {
-            state.note_write(key.to_vec());
+            state.record_write(key.to_vec());
         }
     }
 
@@ -235,8 +235,8 @@ impl Watcher {
 
     pub(crate) fn finish(&self, ticket: u64) {
         let mut state = self.state.lock();
-        if (1..=ticket).contains(&state.blind_until) {
-            (state.blind_until, state.last_change) = (0, self.micros(Instant::now()) + 1);
+        if (1..=ticket).contains(&state.unwatched_until) {
+            (state.unwatched_until, state.last_change) = (0, self.micros(Instant::now()) + 1);
             self.last_change.store(state.last_change, SeqCst);
         }
         state.writes.retain(|write| write.ticket > ticket);
@@ -262,31 +262,31 @@ impl Watcher {
         while (count < EVENTS_MAX || !events.is_buffer_empty())
             && let Ok(event) = events.next()
         {
-            state.note(&event, &self.ignore);
+            state.record(&event, &self.ignore);
             count += 1;
         }
         if state.ticket != before || state.is_root_gone {
             state.last_change = self.micros(Instant::now()) + 1;
             self.wake.notify_one();
         }
-        if state.blind_until == 0 {
+        if state.unwatched_until == 0 {
             self.last_change.store(state.last_change, SeqCst);
         }
         state
     }
 
     fn micros(&self, time: Instant) -> u64 {
-        let since = time.saturating_duration_since(self.began);
+        let since = time.saturating_duration_since(self.started);
         since.as_micros().try_into().unwrap_or(0)
     }
 }
 
 impl State {
-    fn note(&mut self, event: &inotify::Event<'_>, ignore: &Ignore) {
+    fn record(&mut self, event: &inotify::Event<'_>, ignore: &Ignore) {
         let flags = event.events();
         if flags.contains(ReadFlags::QUEUE_OVERFLOW) {
             self.open.clear();
-            return self.note_tree(Key::new());
+            return self.record_tree(Key::new());
         }
         let Some(parent) = self.directories.get(&event.wd()) else {
             return;
@@ -313,7 +313,7 @@ impl State {
         }
         if is_directory {
             if flags.intersects(ReadFlags::CREATE | ReadFlags::MOVED_TO) {
-                return self.note_tree(key);
+                return self.record_tree(key);
             }
         } else if flags.contains(ReadFlags::MODIFY) {
             // Setting only the modification time causes this event too, and then no other follows.
@@ -321,7 +321,7 @@ impl State {
                 let change = self.change(key.clone());
                 (change.is_written, change.is_only_created) = (true, false);
             }
-            return self.note_write(key);
+            return self.record_write(key);
         }
         let was_written = !flags.contains(ReadFlags::ATTRIB) && self.open.remove(&key).is_some();
         let change = self.change(key);
@@ -329,12 +329,12 @@ impl State {
         change.is_only_created = flags.contains(ReadFlags::CREATE);
     }
 
-    fn note_tree(&mut self, key: Key) {
+    fn record_tree(&mut self, key: Key) {
         self.change(key).is_tree = true;
-        self.blind_until = self.ticket;
+        self.unwatched_until = self.ticket;
     }
 
-    fn note_write(&mut self, key: Key) {
+    fn record_write(&mut self, key: Key) {
         let now = Instant::now();
         if self.open.len() < PATHS_MAX {
             let writes = Writes {
@@ -348,7 +348,7 @@ impl State {
     fn change(&mut self, key: Key) -> &mut Change {
         if self.changes.len() >= PATHS_MAX {
             self.changes.clear();
-            self.note_tree(Key::new());
+            self.record_tree(Key::new());
         }
         self.ticket += 1;
         self.first_change.get_or_insert_with(Instant::now);

@@ -303,7 +303,7 @@ impl basic_sql::Primary for Primary {
 }
 
 impl Primary {
-    /// Those of this node's server, once it has applied `log`.
+    /// The checksums of this node's server, once it has applied `log`.
     pub(crate) async fn checksums(&self, log: &Log) -> Result<Checksums> {
         let caught_up = self.found(|view| {
             let server = view

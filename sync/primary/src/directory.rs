@@ -18,7 +18,8 @@ const SAVED: &str = ".saved-";
 /// With less free space than this, a node reports a full disk and gives up the writer's role.
 const FREE_MIN: u64 = 64 << 20;
 
-/// What makes a data directory part of a cluster. It is stored there, so it stays with the data.
+/// The record that makes a data directory part of a cluster. It is stored there, so it stays with
+/// the data.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Member {
     format: u32,
@@ -31,7 +32,7 @@ pub(crate) struct Member {
     pub(crate) led: bool,
 }
 
-/// What a directory that is replaced holds, and so what becomes of it.
+/// The contents of a directory that is replaced, which decide whether it is kept.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Previous {
     /// Perhaps the only copy of some rows. It is saved and reported.
@@ -173,7 +174,7 @@ impl Directory {
     }
 
     pub(crate) fn remove(&self, name: &str) -> Result<()> {
-        missing_is_fine(fs::remove_file(self.join(name))).map_err(failed(&self.join(name)))
+        ignore_not_found(fs::remove_file(self.join(name))).map_err(failed(&self.join(name)))
     }
 
     pub(crate) fn member(&self) -> Result<Option<Member>> {
@@ -225,14 +226,14 @@ impl Directory {
             Previous::WithoutTables => self.sibling(&format!(".empty-{time}")),
             Previous::Redundant => copy.parent().child("previous"),
         };
-        missing_is_fine(fs::rename(&self.path, &moved.path))
+        ignore_not_found(fs::rename(&self.path, &moved.path))
             .and_then(|()| fs::rename(&copy.path, &self.path))
             .and_then(|()| File::open(self.parent().path)?.sync_all())
             .map_err(failed(&self.path))
     }
 
     pub(crate) fn delete(&self) -> Result<()> {
-        missing_is_fine(fs::remove_dir_all(&self.path)).map_err(failed(&self.path))
+        ignore_not_found(fs::remove_dir_all(&self.path)).map_err(failed(&self.path))
     }
 
     /// The directories that copies have replaced, oldest first.
@@ -286,7 +287,7 @@ pub(crate) fn timestamp() -> String {
         .to_string()
 }
 
-fn missing_is_fine(result: io::Result<()>) -> io::Result<()> {
+fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,

@@ -1,7 +1,8 @@
-//! Positions in the engine's log, and whose log continues whose. No IO.
+//! Positions in the engine's log, and the lineage of the writers' logs. No IO.
 //!
-//! A deposed writer's log may go on past the point where its successor began, so two positions say
-//! nothing by themselves. Each writer therefore notes where it began, and its standbys keep that list.
+//! A deposed writer's log may continue past the point where its successor started, so two positions
+//! alone cannot be compared. Each writer therefore records its start, and its standbys keep that
+//! list.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +40,7 @@ pub(crate) struct Lineage {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Position {
     cluster: u64,
-    /// That of the last writer whose start it has reached.
+    /// The term of the last writer whose start it has reached.
     pub(crate) term: u64,
     pub(crate) log: Log,
 }

@@ -8,8 +8,8 @@
 //! - `history`: positions in the engine's log, and whose log continues whose. No IO.
 //! - `directory`, `tool`, `engine`: the data directory, and all that differs between the engines.
 //! - `view`, `report`: what this node knows about all nodes, and what follows from it. No IO.
-//! - `pursuit`: the loop that follows the view's goal.
-//! - `server`, `keeper`, `probe`: run the server, bring it to that goal, and observe it.
+//! - `control_loop`: the loop that follows the view's goal.
+//! - `server`, `reconciler`, `probe`: run the server, bring it to that goal, and observe it.
 //! - `pages`: the same for SQLite, which has no server.
 //! - `peers`, `relay`: the connections to other agents, and those of clients.
 //! - `admin`, `dump`: operators' commands.
@@ -17,15 +17,15 @@
 //! Gossip, peer TLS and process supervision are not known here: the agent supplies them.
 
 mod admin;
+mod control_loop;
 mod directory;
 mod dump;
 mod engine;
 mod history;
-mod keeper;
 mod pages;
 mod peers;
 mod probe;
-mod pursuit;
+mod reconciler;
 mod relay;
 mod report;
 mod server;
@@ -160,17 +160,18 @@ impl Primary {
     /// Runs until it is dropped, which stops the server. Set the membership before polling it.
     pub async fn run(&self) {
         let (primary, store) = (self.clone(), self.0.store.clone());
-        // The keeper waits for disks and processes, so it must not share a task with the others.
-        let mut keeper = tokio::task::JoinSet::new();
-        keeper.spawn(async move {
+        // The reconciler waits for disks and processes, so it must not share a task with the
+        // others.
+        let mut reconciler = tokio::task::JoinSet::new();
+        reconciler.spawn(async move {
             if !primary.0.config.has_server() {
                 primary.update(|view| view.listening = Some(Ok(())));
                 primary
                     .clone()
-                    .pursue(pages::Keeper::new(primary, store))
+                    .reconcile(pages::Reconciler::new(primary, store))
                     .await;
-            } else if let Ok(keeper) = keeper::Keeper::new(primary.clone()).await {
-                primary.pursue(keeper).await;
+            } else if let Ok(reconciler) = reconciler::Reconciler::new(primary.clone()).await {
+                primary.reconcile(reconciler).await;
             } else {
                 return tracing::error!("cannot listen on the loopback interface");
             }
@@ -178,7 +179,7 @@ impl Primary {
         });
         let has_server = self.0.config.has_server();
         tokio::select! {
-            _ = keeper.join_next() => {}
+            _ = reconciler.join_next() => {}
             () = self.follow_voter() => {}
             () = self.follow_peers() => {}
             () = self.probe(), if has_server => {}
@@ -218,7 +219,7 @@ impl Primary {
         self.update(|view| view.membership = membership);
     }
 
-    /// Notes that a cluster may exist that this node has not heard from, or ends that doubt.
+    /// Sets or clears the reason to suspect a cluster that this node has not reached.
     pub fn set_isolation(&self, reason: Option<String>) {
         self.update(|view| view.isolation = reason);
     }

@@ -279,8 +279,8 @@ impl Primary {
     }
 }
 
-/// Runs a tunnel where its packets do not wake the keeper. Unlike an aborted task, it has closed its
-/// connections by the time that dropping this returns, which fencing relies on.
+/// Runs a tunnel where its packets do not wake the reconciler. Unlike an aborted task, it has
+/// closed its connections by the time that dropping this returns, which fencing relies on.
 async fn on_own_task(
     tunnel: impl Future<Output = io::Result<()>> + Send + 'static,
 ) -> io::Result<()> {

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 
-use crate::keeper::HANG_MAX;
-use crate::server::Link;
+use crate::reconciler::HANG_MAX;
+use crate::server::ReconnectingSession;
 use crate::view::{Route, Sample, Service, View};
 use crate::{Primary, TICK};
 
@@ -29,8 +29,12 @@ impl Primary {
             let mut responded = Instant::now();
             let observing = async {
                 loop {
-                    self.observe(&Link::new(engine.clone(), current), current, &mut responded)
-                        .await;
+                    self.observe(
+                        &ReconnectingSession::new(engine.clone(), current),
+                        current,
+                        &mut responded,
+                    )
+                    .await;
                 }
             };
             tokio::select! {
@@ -42,10 +46,10 @@ impl Primary {
     }
 
     /// Returns after a timeout, which leaves the connection in an unknown state.
-    async fn observe(&self, link: &Link, port: u16, responded: &mut Instant) {
+    async fn observe(&self, connection: &ReconnectingSession, port: u16, responded: &mut Instant) {
         loop {
             let stamp = self.view().local.stamp.clone();
-            let observing = link.with(|session| async move { session.observe().await });
+            let observing = connection.with(|session| async move { session.observe().await });
             let outcome = timeout(RESPONSE_TIMEOUT, observing).await;
             let has_timed_out = outcome.is_err();
             match &outcome {
@@ -54,7 +58,7 @@ impl Primary {
             }
             let interval = self.update(|view| {
                 let observation = outcome.ok().and_then(Result::ok);
-                // A writer that nobody can replace is not given up for a stall.
+                // A stall does not depose a writer that no node can replace.
                 let is_alone = view.own.leading
                     && view
                         .record()
@@ -72,7 +76,7 @@ impl Primary {
                     }));
                 }
                 let is_changing = view.route() == Route::Pending
-                    && Instant::now() < view.term_began + TRANSITION_MAX;
+                    && Instant::now() < view.term_started + TRANSITION_MAX;
                 if is_changing {
                     TRANSITION_INTERVAL
                 } else {

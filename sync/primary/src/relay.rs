@@ -27,7 +27,7 @@ use crate::{Primary, Result, TICK};
 
 /// Connections to one relay. Further ones wait in the kernel's backlog.
 pub(crate) const CLIENTS_MAX: usize = 4096;
-/// Other nodes' connections to this node's server. They must leave room on the peer port.
+/// Other nodes' connections to this node's server. They must leave capacity on the peer port.
 pub(crate) const REMOTE_CLIENTS_MAX: usize = 800;
 /// How long a new connection or a write request waits for a writer.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -373,7 +373,8 @@ fn accept_tcp(listener: TcpListener) -> Accepted {
     stream::poll_fn(accept).boxed()
 }
 
-/// Anybody may connect, as to the server's own socket. It grants nothing that the TCP port does not.
+/// Any user may connect, as to the server's own socket. It grants nothing that the TCP port does
+/// not.
 async fn accept_unix(path: &Path) -> io::Result<Accepted> {
     let is_socket = path
         .symlink_metadata()

@@ -79,13 +79,13 @@ impl View {
             Route::Open(_) => None,
             Route::Refused(error) => Some(error),
             Route::Pending => self
-                .unfounded()
+                .why_not_founded()
                 .or_else(|| Failover::refusal(&self.quorum, self.election.waiting_for())),
         }
     }
 
     /// Why this node's data is not part of a cluster, if there is no writer to copy from.
-    fn unfounded(&self) -> Option<Error> {
+    fn why_not_founded(&self) -> Option<Error> {
         let contents = self
             .local
             .contents

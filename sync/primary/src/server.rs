@@ -37,7 +37,7 @@ pub(crate) struct Process {
 }
 
 /// A session that is opened again once if it was lost.
-pub(crate) struct Link {
+pub(crate) struct ReconnectingSession {
     engine: Arc<dyn Engine>,
     port: u16,
     session: Mutex<Option<Arc<dyn Session>>>,
@@ -67,7 +67,7 @@ impl Process {
         self.stop.token().is_cancelled()
     }
 
-    /// Waits for an exit that nobody has asked for.
+    /// Waits for an unexpected exit.
     pub(crate) async fn exit(&self) -> Error {
         failure(&self.ended().await)
     }
@@ -103,7 +103,7 @@ fn failure((code, output): &(i32, String)) -> Error {
     )
 }
 
-impl Link {
+impl ReconnectingSession {
     pub(crate) fn new(engine: Arc<dyn Engine>, port: u16) -> Self {
         let session = Mutex::default();
         Self {

@@ -152,7 +152,7 @@ impl Tool {
     pub(crate) async fn feed(&self, input: &str) -> Result<String> {
         let mut running = self.spawn(Stdio::piped(), Stdio::piped())?;
         if let Some(mut pipe) = running.child.stdin.take() {
-            // If it has exited already, it says why.
+            // If it has already exited, its error is reported.
             let _ = pipe.write_all(input.as_bytes()).await;
         }
         running.finish().await

@@ -63,7 +63,7 @@ pub(crate) struct Sample {
     pub(crate) observation: Observation,
 }
 
-/// What the keeper has put in force.
+/// The settings that the reconciler has applied.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Stamp {
     /// Raised with every change, so that none can be undone unseen.
@@ -83,7 +83,7 @@ pub(crate) enum Service {
     Closed,
 }
 
-/// What the keeper should bring about.
+/// The state that the reconciler works towards.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Goal {
     /// Run the server, if its data is the cluster's, without a source.
@@ -99,7 +99,7 @@ pub(crate) enum Goal {
     Stop,
 }
 
-/// This node's server, as the keeper and the probe have left it.
+/// The state of this node's server, as set by the reconciler and the probe.
 #[derive(Default)]
 pub(crate) struct Local {
     pub(crate) engine: Option<Arc<dyn Engine>>,
@@ -137,7 +137,7 @@ pub(crate) enum Adoption {
     AsSource,
 }
 
-/// What each relayed connection must know. It changes rarely.
+/// The state that each relayed connection watches. It changes rarely.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Access {
     pub(crate) route: Route,
@@ -171,7 +171,7 @@ pub(crate) struct View {
     pub(crate) election: Election<Position>,
     /// The first version of the record's term that this node has seen, and when.
     pub(crate) term: Option<Version>,
-    pub(crate) term_began: Instant,
+    pub(crate) term_started: Instant,
     pub(crate) local: Local,
     /// `local` has had a membership. It is erased when another cluster turns up.
     pub(crate) was_member: bool,
@@ -231,7 +231,7 @@ impl View {
             quorum,
             election: Election::default(),
             term: None,
-            term_began: now,
+            term_started: now,
             local: Local::default(),
             was_member: false,
             own: Status::default(),
@@ -286,7 +286,7 @@ impl View {
             .zip(self.term)
             .is_some_and(|(version, term)| version.same_term(&term))
         {
-            (self.term, self.term_began, self.held) = (version, now, None);
+            (self.term, self.term_started, self.held) = (version, now, None);
             self.requests.end_term();
         }
         self.own = self.describe();

@@ -27,9 +27,9 @@ pub(super) const CONTENT_MAX: usize = 4 * 1024 * 1024;
 pub(super) const BODY_MAX: usize = CONTENT_MAX + 64 * 1024;
 /// Starts the zstd skippable frame that wraps a chunk of the attachment. Its length follows.
 pub(super) const ATTACHMENT: [u8; 4] = 0x184D_2A50_u32.to_le_bytes();
-/// The same for a chunk of the replicated directories.
+/// Like [`ATTACHMENT`], for a chunk of the replicated directories.
 pub(super) const FILES: [u8; 4] = 0x184D_2A51_u32.to_le_bytes();
-/// The same for the notes.
+/// Like [`ATTACHMENT`], for the notes.
 pub(super) const NOTES: [u8; 4] = 0x184D_2A52_u32.to_le_bytes();
 pub(super) type Checksum = [u8; CHECKSUM_BYTES];
 

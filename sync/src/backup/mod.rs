@@ -8,7 +8,7 @@
 //! for any input.
 //!
 //! **Consistency.** A backup is a pull by an empty replica (`storage/scan.rs`). It reads the store
-//! in portions while writes continue, then reads what changed, until nothing has. It contains the
+//! in batches while writes continue, then reads what changed, until nothing has. It contains the
 //! state at its end, including every write acknowledged before it began. One long read transaction
 //! would capture the state at the start instead, but it would prevent page reuse, and reads must
 //! not block the journal. As a result, a document that changes during the backup may appear twice,
@@ -46,7 +46,7 @@
 //!             of names, or null for all); unknown members are ignored
 //! writes      one after the other: length of the key (2), the key as in the store's table
 //!             `entries`, the write as in an entry of kind 2 (`storage/records.rs`)
-//! claim       one after the other: origin (24), count (4), and so many pairs of the first (8)
+//! claim       one after the other: origin (24), count (4), and that many pairs of the first (8)
 //!             and the last (8) of a range of sequence numbers
 //! end         JSON object: ended_ms, writes, deletions, bytes (of the contents of all frames
 //!             of writes), passes

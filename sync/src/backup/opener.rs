@@ -125,7 +125,7 @@ impl Opener {
             return Ok(None);
         };
         let (number, at) = (chain.next, self.at);
-        let damaged = BackupError::Damaged { frame: number, at };
+        let corrupted = BackupError::Damaged { frame: number, at };
         let [n0, n1, n2, n3, kind, l0, l1, l2, l3] = head;
         let found = u32::from_be_bytes([n0, n1, n2, n3]);
         if found != number {
@@ -134,7 +134,7 @@ impl Opener {
         }
         let length = usize::try_from(u32::from_be_bytes([l0, l1, l2, l3])).unwrap_or(usize::MAX);
         let Some(kind) = Kind::of(kind).filter(|_| length <= BODY_MAX) else {
-            return Err(damaged);
+            return Err(corrupted);
         };
         let whole = FRAME_HEAD_BYTES + length + CHECKSUM_BYTES;
         if self.buffer.len() < whole {
@@ -146,7 +146,7 @@ impl Opener {
         let body = frame.slice(FRAME_HEAD_BYTES..);
         let sum = chain.checksum(&head, &body);
         if checksum != sum[..] {
-            return Err(damaged);
+            return Err(corrupted);
         }
         let packed = chain.open(kind, &head, body);
         let packed = packed.ok_or(BackupError::Forged { frame: number, at })?;

@@ -121,17 +121,17 @@ impl Reader {
             }
             Kind::Claim => Item::Claim(content::decode_claim(&content)?),
             Kind::End => {
-                let told: Totals = content::decode_text(&content)?;
+                let reported: Totals = content::decode_text(&content)?;
                 let sums = |totals: &Totals| (totals.writes, totals.deletions, totals.bytes);
-                if sums(&told) != sums(&self.counted) {
+                if sums(&reported) != sums(&self.counted) {
                     let counted = self.counted.writes;
                     let detail = format!(
                         "it declares {} writes, but {counted} were read",
-                        told.writes
+                        reported.writes
                     );
                     return Err(Fault::Content(detail));
                 }
-                Item::End(told)
+                Item::End(reported)
             }
         })
     }

@@ -11,20 +11,20 @@ use super::content;
 use super::frame::Kind;
 use super::{BackupError, Manifest, Sealer, Totals};
 use crate::model::{Collection, Delta, Key, VersionVector};
-use crate::storage::scan::{Bounds, Portion, Scan};
+use crate::storage::scan::{Bounds, Scan, ScanBatch};
 use crate::storage::{self, Storage, StoreError, Table, state};
 
 /// A frame ends once its content reaches this size. A single write is at most about 2 MiB.
 const CONTENT_BYTES: usize = 512 * 1024;
 /// The limits of one read, which other work may have to wait for. They match a pull chunk.
-const PORTION: Bounds = Bounds {
+const BATCH: Bounds = Bounds {
     bytes: CONTENT_BYTES,
     writes: 4096,
 };
-/// After this many passes, larger portions are read, so that a pass can end with no new changes
-/// even while writes continue.
+/// After this many passes, larger batches are read, so that a pass can end with no new changes even
+/// while writes continue.
 const PASSES_SMALL: u32 = 4;
-const PORTION_LATE: Bounds = Bounds {
+const BATCH_LATE: Bounds = Bounds {
     bytes: 8 * CONTENT_BYTES,
     writes: 32_768,
 };
@@ -78,8 +78,8 @@ pub struct Backup {
     content: Vec<u8>,
     totals: Totals,
     ended: bool,
-    /// The portion limits for early and for late passes.
-    portions: [Bounds; 2],
+    /// The batch limits for early and for late passes.
+    batch_bounds: [Bounds; 2],
 }
 
 impl Backup {
@@ -123,7 +123,7 @@ impl Backup {
             content: Vec::new(),
             totals: Totals::default(),
             ended: false,
-            portions: [PORTION, PORTION_LATE],
+            batch_bounds: [BATCH, BATCH_LATE],
         };
         let header = Bytes::copy_from_slice(&backup.sealer.header());
         backup.ready.push_back(header);
@@ -199,17 +199,17 @@ impl Backup {
         Ok(self.ready.pop_front())
     }
 
-    /// Sets the writes per portion, so that a small store yields many portions.
+    /// Sets the writes per batch, so that a small store yields many batchs.
     #[cfg(test)]
-    pub(super) fn set_portions(&mut self, early: usize, late: usize) {
+    pub(super) fn set_batch_sizes(&mut self, early: usize, late: usize) {
         let bounds = |writes| Bounds {
             bytes: usize::MAX,
             writes,
         };
-        self.portions = [bounds(early), bounds(late)];
+        self.batch_bounds = [bounds(early), bounds(late)];
     }
 
-    /// Reads one portion and returns the bytes produced so far.
+    /// Reads one batch and returns the bytes produced so far.
     #[cfg(test)]
     pub(super) fn step(&mut self, now_ms: u64) -> Result<Option<Vec<u8>>, BackupFailed> {
         if self.ended && self.ready.is_empty() {
@@ -231,9 +231,9 @@ impl Backup {
         if passes > PASSES_MAX {
             return Err(BackupFailed::Restless { passes });
         }
-        let [early, late] = self.portions;
+        let [early, late] = self.batch_bounds;
         let bounds = if passes > PASSES_SMALL { late } else { early };
-        let Portion { changes, claim } = self.portion(bounds)?;
+        let ScanBatch { changes, claim } = self.read_batch(bounds)?;
         for delta in &changes {
             self.add(delta)?;
         }
@@ -244,21 +244,21 @@ impl Backup {
         Ok(())
     }
 
-    fn portion(&mut self, bounds: Bounds) -> Result<Portion, BackupFailed> {
-        let mut portion = Some(Portion::default());
+    fn read_batch(&mut self, bounds: Bounds) -> Result<ScanBatch, BackupFailed> {
+        let mut read_batch = Some(ScanBatch::default());
         let (scan, wanted) = (&mut self.scan, &self.wanted);
         let is_wanted = |key: &Key| {
             let wanted = wanted.as_ref();
             wanted.is_none_or(|wanted| wanted.contains(key.collection()))
         };
         self.storage.read(&mut |reader| {
-            portion = match storage::unindexed(reader)? {
+            read_batch = match storage::unindexed(reader)? {
                 None => Some(scan.next(reader, &state::vector, bounds, &is_wanted)?),
                 Some(_) => None,
             };
             Ok(())
         })?;
-        portion.ok_or(BackupFailed::Filling)
+        read_batch.ok_or(BackupFailed::Filling)
     }
 
     fn add(&mut self, delta: &Delta) -> Result<(), BackupError> {

@@ -48,12 +48,12 @@ pub(super) enum WireMessage<'f> {
         floor: u64,
         sound: bool,
         asks: bool,
-        roster: Vec<WireLine<'f>>,
+        roster: Vec<WireRosterLine<'f>>,
     },
     SnapshotRequest {
         session: u64,
         after: Option<WireKey<'f>>,
-        line: WireLine<'f>,
+        line: WireRosterLine<'f>,
     },
     SnapshotChunk {
         session: u64,
@@ -65,13 +65,13 @@ pub(super) enum WireMessage<'f> {
         vectors: WireVectors<'f>,
         floor: u64,
         /// The roster, in the last chunk only.
-        end: Option<Vec<WireLine<'f>>>,
+        end: Option<Vec<WireRosterLine<'f>>>,
     },
     Tree(WireTree<'f>),
 }
 
 #[derive(Encode, BorrowDecode)]
-pub(super) struct WireLine<'f> {
+pub(super) struct WireRosterLine<'f> {
     pub(super) replica: [u8; 16],
     pub(super) name: &'f str,
     pub(super) fenced: bool,
@@ -96,7 +96,7 @@ impl<'f> WireMessage<'f> {
             floor: standing.floor.0,
             sound: standing.sound,
             asks: standing.asks,
-            roster: standing.roster.iter().map(WireLine::from).collect(),
+            roster: standing.roster.iter().map(WireRosterLine::from).collect(),
         }
     }
 
@@ -118,12 +118,12 @@ impl<'f> WireMessage<'f> {
                 None => WireVectors::new([&chunk.vector, &chunk.claim]),
             },
             floor: chunk.floor.0,
-            end: end.map(|(_, roster)| roster.iter().map(WireLine::from).collect()),
+            end: end.map(|(_, roster)| roster.iter().map(WireRosterLine::from).collect()),
         }
     }
 }
 
-impl<'f> From<&'f RosterLine> for WireLine<'f> {
+impl<'f> From<&'f RosterLine> for WireRosterLine<'f> {
     fn from(line: &'f RosterLine) -> Self {
         Self {
             replica: line.replica.0,
@@ -139,10 +139,10 @@ const NAME_BYTES_MAX: usize = 512;
 /// The maximum number of replicas in a roster.
 const ROSTER_MAX: usize = 8192;
 
-impl TryFrom<WireLine<'_>> for RosterLine {
+impl TryFrom<WireRosterLine<'_>> for RosterLine {
     type Error = DecodeError;
 
-    fn try_from(wire: WireLine<'_>) -> Result<Self, DecodeError> {
+    fn try_from(wire: WireRosterLine<'_>) -> Result<Self, DecodeError> {
         if wire.name.len() > NAME_BYTES_MAX {
             return Err(DecodeError::Unsound("the name of a node is too long"));
         }
@@ -164,7 +164,9 @@ pub(super) fn date_from_wire(date: u64) -> Result<Timestamp, DecodeError> {
     }
 }
 
-pub(super) fn roster_from_wire(roster: Vec<WireLine<'_>>) -> Result<Vec<RosterLine>, DecodeError> {
+pub(super) fn roster_from_wire(
+    roster: Vec<WireRosterLine<'_>>,
+) -> Result<Vec<RosterLine>, DecodeError> {
     if roster.len() > ROSTER_MAX {
         return Err(DecodeError::Unsound("a roster is too long"));
     }

@@ -256,7 +256,7 @@ fn snapshot_chunk() -> impl Strategy<Value = Message> {
 
 proptest! {
     #[test]
-    fn a_message_survives_the_wire(message in message()) {
+    fn a_message_round_trips(message in message()) {
         let frame = encode_message(&message).unwrap();
         let length = frame_length(frame[..4].try_into().unwrap(), FRAME_BYTES_MAX).unwrap();
         prop_assert_eq!(length, frame.len() - LENGTH_BYTES);
@@ -274,7 +274,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_message_is_a_message_or_an_error_and_never_a_panic(
+    fn a_corrupt_message_never_panics(
         message in message(), at in any::<proptest::sample::Index>(), bit in 0u8..8, cut in any::<proptest::sample::Index>(),
     ) {
         let mut frame = encode_message(&message).unwrap().to_vec();
@@ -295,7 +295,7 @@ fn a_count_that_the_frame_cannot_hold_is_refused_before_it_is_allocated() {
 }
 
 #[test]
-fn a_date_after_the_last_is_refused() {
+fn a_timestamp_beyond_the_maximum_is_refused() {
     let part = PartWrite {
         part: Part::Root,
         value: None,
@@ -340,7 +340,7 @@ fn trailing_bytes_unknown_codecs_and_wrong_lengths_are_refused() {
 /// Pins the wire format of protocol version 2. If this test fails, the protocol has changed and
 /// needs a new version number.
 #[test]
-fn the_bytes_of_protocol_2_are_as_promised() {
+fn protocol_2_matches_its_golden_bytes() {
     let origin = Origin {
         replica: ReplicaId([0x11; 16]),
         epoch: Epoch(3),
@@ -386,7 +386,7 @@ fn framed(parts: &[&[u8]]) -> Vec<u8> {
 }
 
 #[test]
-fn the_bytes_about_what_is_settled_are_as_promised() {
+fn stability_messages_match_their_golden_bytes() {
     let origin = Origin {
         replica: ReplicaId([0x11; 16]),
         epoch: Epoch(3),
@@ -481,7 +481,7 @@ fn the_bytes_about_what_is_settled_are_as_promised() {
 }
 
 /// The vector of a replica that was started `lives` times.
-fn vector_of_lives(lives: u64) -> VersionVector {
+fn vector_of_runs(lives: u64) -> VersionVector {
     let life = |number: u64| {
         let replica = ReplicaId([1; 16]);
         // A few hours each.
@@ -493,7 +493,7 @@ fn vector_of_lives(lives: u64) -> VersionVector {
     (0..lives).map(life).collect()
 }
 
-fn standing_of(vector: VersionVector) -> Message {
+fn status_of(vector: VersionVector) -> Message {
     let line = |number: u128| RosterLine {
         replica: ReplicaId(number.to_be_bytes()),
         name: PeerId::new("n1"),
@@ -518,24 +518,24 @@ fn standing_of(vector: VersionVector) -> Message {
 }
 
 #[test]
-fn vectors_are_told_whole_up_to_the_longest_that_fit_a_frame_and_then_not_at_all() {
-    let of_none = encode_message(&standing_of(VersionVector::default())).unwrap();
-    let an_origin = vector_bytes(&vector_of_lives(2000)) - vector_bytes(&vector_of_lives(1000));
+fn vectors_are_sent_whole_or_not_at_all() {
+    let of_none = encode_message(&status_of(VersionVector::default())).unwrap();
+    let an_origin = vector_bytes(&vector_of_runs(2000)) - vector_bytes(&vector_of_runs(1000));
     assert_eq!(an_origin, 7_000);
-    let room = FRAME_BYTES_MAX - of_none.len() - 40;
-    let most = u64::try_from(room / 7).unwrap();
+    let capacity = FRAME_BYTES_MAX - of_none.len() - 40;
+    let most = u64::try_from(capacity / 7).unwrap();
     assert!(most > 500_000);
-    let standing = standing_of(vector_of_lives(most));
+    let standing = status_of(vector_of_runs(most));
     let frame = encode_message(&standing).unwrap();
     assert!(decode_message(&frame[LENGTH_BYTES..]) == Ok(standing));
-    let refused = encode_message(&standing_of(vector_of_lives(most + 20))).unwrap_err();
+    let refused = encode_message(&status_of(vector_of_runs(most + 20))).unwrap_err();
     assert!(refused.bytes > FRAME_BYTES_MAX);
 }
 
 #[test]
-fn the_end_of_a_snapshot_has_room_for_a_quarter_of_a_million_lives() {
-    let vector = vector_of_lives(250_000);
-    let Message::Standing(standing) = standing_of(vector.clone()) else {
+fn the_last_snapshot_chunk_fits_a_quarter_of_a_million_origins() {
+    let vector = vector_of_runs(250_000);
+    let Message::Standing(standing) = status_of(vector.clone()) else {
         unreachable!("it was made so");
     };
     let key = Key::new(Collection::new("users").unwrap(), "u1").unwrap();

@@ -38,7 +38,7 @@ pub(super) enum WireTree<'f> {
     Present {
         origin: WireOrigin,
         own: Option<u64>,
-        others: Vec<WireAnswer<'f>>,
+        others: Vec<WireResponse<'f>>,
     },
     Census {
         number: u64,
@@ -60,7 +60,7 @@ pub(super) struct WireCounted {
 
 /// A roll call response: the sequence number up to which a node has the queried origin's writes.
 #[derive(Encode, BorrowDecode)]
-pub(super) struct WireAnswer<'f> {
+pub(super) struct WireResponse<'f> {
     name: &'f str,
     upto: u64,
 }
@@ -102,7 +102,7 @@ impl<'f> From<&'f TreeMessage> for WireTree<'f> {
                 own: *own,
                 others: others
                     .iter()
-                    .map(|(name, upto)| WireAnswer {
+                    .map(|(name, upto)| WireResponse {
                         name: name.as_str(),
                         upto: *upto,
                     })
@@ -164,7 +164,7 @@ impl TryFrom<WireTree<'_>> for TreeMessage {
                 own,
                 others: others
                     .into_iter()
-                    .map(answer_from_wire)
+                    .map(response_from_wire)
                     .collect::<Result<_, _>>()?,
             },
             WireTree::Census {
@@ -210,9 +210,9 @@ fn counted_from_wire(line: WireCounted) -> (ReplicaId, Counted) {
     (ReplicaId(replica), line)
 }
 
-fn answer_from_wire(answer: WireAnswer<'_>) -> Result<(PeerId, u64), DecodeError> {
-    match answer.name.len() <= NAME_BYTES_MAX {
-        true => Ok((PeerId::new(answer.name), answer.upto)),
+fn response_from_wire(response: WireResponse<'_>) -> Result<(PeerId, u64), DecodeError> {
+    match response.name.len() <= NAME_BYTES_MAX {
+        true => Ok((PeerId::new(response.name), response.upto)),
         false => Err(DecodeError::Unsound("the name of a node is too long")),
     }
 }
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_as_promised() {
+    fn the_encoding_matches_its_golden_bytes() {
         let mut vector = VersionVector::default();
         vector.insert_range(ORIGIN, SeqRange { first: 1, last: 9 });
         let origin = ORIGIN;
@@ -256,8 +256,8 @@ mod tests {
             vector: vector.clone(),
         };
         // Length, replica id, origin count, then the origin's encoding.
-        let told = |length, rest: &[u8]| [&[length], &[0x11; 16][..], &[1], rest].concat();
-        let alone = told(24, &[6, 0, 0, 0, 0, 0, 10]);
+        let reported = |length, rest: &[u8]| [&[length], &[0x11; 16][..], &[1], rest].concat();
+        let alone = reported(24, &[6, 0, 0, 0, 0, 0, 10]);
         let expected = [with_origin(&[10, 1], &[5, 6, 7, 8]), alone.clone()].concat();
         assert_eq!(body(TreeMessage::Have(have)), expected);
         let graft = TreeMessage::Graft {
@@ -305,7 +305,7 @@ mod tests {
         let lines = [&[2], &[0x11; 16][..], &[1, 1, 0], &[0x12; 16], &[0, 0, 1]].concat();
         let expected = [
             vec![10, 7, 4, 5],
-            told(28, &[7, 0, 0, 0, 0, 0, 10, 1, 1, 9, 1]),
+            reported(28, &[7, 0, 0, 0, 0, 0, 10, 1, 1, 9, 1]),
             lines,
         ];
         assert_eq!(body(census), expected.concat());
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_longer_than_any_is_refused() {
+    fn an_overlong_name_is_refused() {
         let present = |length| TreeMessage::Present {
             origin: ORIGIN,
             own: None,

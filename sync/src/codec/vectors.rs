@@ -46,7 +46,7 @@ impl WireVectors<'_> {
     pub(super) fn new<const N: usize>(vectors: [&VersionVector; N]) -> Self {
         let mut bytes = Vec::new();
         let mut rest = vectors.map(|vector| vector.iter().peekable());
-        let mut lives = Lives::default();
+        let mut origins_of_replica = ReplicaOrigins::default();
         loop {
             let next = rest.iter_mut().filter_map(|one| one.peek());
             let Some(origin) = next.map(|(origin, _)| *origin).min() else {
@@ -56,15 +56,15 @@ impl WireVectors<'_> {
                 let found = one.next_if(|(next, _)| *next == origin);
                 found.map(|(_, set)| set)
             });
-            if lives
+            if origins_of_replica
                 .last
                 .is_some_and(|last| last.replica != origin.replica)
             {
-                lives.end(&mut bytes);
+                origins_of_replica.end(&mut bytes);
             }
-            lives.push(origin, &sets);
+            origins_of_replica.push(origin, &sets);
         }
-        lives.end(&mut bytes);
+        origins_of_replica.end(&mut bytes);
         Self(bytes.into())
     }
 
@@ -75,7 +75,7 @@ impl WireVectors<'_> {
 
     /// Decodes exactly `N` vectors.
     pub(super) fn read<const N: usize>(&self) -> Result<[VersionVector; N], DecodeError> {
-        let mut rest = Rest(&self.0);
+        let mut rest = Input(&self.0);
         let most = self.0.len() / ORIGIN_BYTES_MIN;
         let mut vectors: [Vec<(Origin, SeqSet)>; N] = array::from_fn(|_| Vec::with_capacity(most));
         let mut before = None;
@@ -86,7 +86,7 @@ impl WireVectors<'_> {
                     "the replicas of a vector are out of order",
                 ));
             }
-            rest.lives(replica, &mut vectors)?;
+            rest.origins_of_replica(replica, &mut vectors)?;
         }
         Ok(vectors.map(VersionVector::from_iter))
     }
@@ -94,13 +94,13 @@ impl WireVectors<'_> {
 
 /// The encoder's buffer for one replica's origins.
 #[derive(Default)]
-struct Lives {
+struct ReplicaOrigins {
     count: u64,
     last: Option<Origin>,
     bytes: Vec<u8>,
 }
 
-impl Lives {
+impl ReplicaOrigins {
     fn push(&mut self, origin: Origin, sets: &[Option<&SeqSet>]) {
         let before = self.last.replace(origin).map_or(0, |last| last.epoch.0);
         let above = origin.epoch.0 - before;
@@ -108,8 +108,8 @@ impl Lives {
         let lowest = (above << 1 | u64::from(differ)).to_le_bytes();
         self.bytes.extend_from_slice(&lowest[..EPOCH_BYTES]);
         put_number(&mut self.bytes, above >> (8 * EPOCH_BYTES - 1));
-        let told = if differ { sets } else { &sets[..1] };
-        for set in told {
+        let reported = if differ { sets } else { &sets[..1] };
+        for set in reported {
             put_set(&mut self.bytes, *set);
         }
         self.count += 1;
@@ -151,9 +151,9 @@ fn put_number(bytes: &mut Vec<u8>, mut number: u64) {
 }
 
 /// The remaining input.
-struct Rest<'f>(&'f [u8]);
+struct Input<'f>(&'f [u8]);
 
-impl Rest<'_> {
+impl Input<'_> {
     fn take<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let (taken, rest) = self
             .0
@@ -181,7 +181,7 @@ impl Rest<'_> {
     }
 
     /// Decodes one replica's origins.
-    fn lives<const N: usize>(
+    fn origins_of_replica<const N: usize>(
         &mut self,
         replica: ReplicaId,
         vectors: &mut [Vec<(Origin, SeqSet)>; N],

@@ -29,8 +29,8 @@ pub fn decode_request(frame: &[u8]) -> Result<Request, DecodeError> {
 }
 
 /// Encodes a response as a whole frame.
-pub fn encode_answer(answer: &Answer) -> Bytes {
-    frame(&WireAnswer::from(answer))
+pub fn encode_answer(response: &Answer) -> Bytes {
+    frame(&WireResponse::from(response))
 }
 
 /// Decodes a response from a frame without its length prefix.
@@ -38,7 +38,7 @@ pub fn encode_answer(answer: &Answer) -> Bytes {
 /// # Errors
 /// [`DecodeError`].
 pub fn decode_answer(frame: &[u8]) -> Result<Answer, DecodeError> {
-    decode::<WireAnswer<'_>, FRAME_BYTES_MAX>(frame)?.try_into()
+    decode::<WireResponse<'_>, FRAME_BYTES_MAX>(frame)?.try_into()
 }
 
 #[derive(Encode, BorrowDecode)]
@@ -60,12 +60,12 @@ enum WireRequest<'f> {
         row: &'f [u8],
     },
     Mend {
-        work: Vec<WireMend<'f>>,
+        work: Vec<WireRepair<'f>>,
     },
 }
 
 #[derive(Encode, BorrowDecode)]
-enum WireMend<'f> {
+enum WireRepair<'f> {
     Replace {
         key: &'f [u8],
         expected: [u8; 32],
@@ -89,7 +89,7 @@ enum WireMend<'f> {
 }
 
 #[derive(Encode, BorrowDecode)]
-enum WireAnswer<'f> {
+enum WireResponse<'f> {
     Digests(Vec<WireRange>),
     Items {
         items: Vec<WireItem<'f>>,
@@ -104,7 +104,7 @@ enum WireAnswer<'f> {
         faults: Vec<WireFault<'f>>,
         next: Option<(WireStage, &'f [u8])>,
     },
-    Mended(Vec<WireMended>),
+    Mended(Vec<WireRepairOutcome>),
     Busy,
     Failed(&'f str),
 }
@@ -178,7 +178,7 @@ enum WireFaultKind {
 }
 
 #[derive(Encode, Decode)]
-enum WireMended {
+enum WireRepairOutcome {
     Done,
     More,
     Changed,
@@ -208,7 +208,15 @@ macro_rules! same_names {
 }
 
 same_names!(Stage, WireStage, Entries, Dots, Feed);
-same_names!(Mended, WireMended, Done, More, Changed, WasWrong, Lost);
+same_names!(
+    Mended,
+    WireRepairOutcome,
+    Done,
+    More,
+    Changed,
+    WasWrong,
+    Lost
+);
 same_names!(
     FaultKind,
     WireFaultKind,
@@ -322,7 +330,7 @@ impl<'f> From<&'f Request> for WireRequest<'f> {
                 row: &from.row,
             },
             Request::Mend { work } => Self::Mend {
-                work: work.iter().map(WireMend::from).collect(),
+                work: work.iter().map(WireRepair::from).collect(),
             },
         }
     }
@@ -377,7 +385,7 @@ impl TryFrom<WireRequest<'_>> for Request {
     }
 }
 
-impl<'f> From<&'f Mend> for WireMend<'f> {
+impl<'f> From<&'f Mend> for WireRepair<'f> {
     fn from(mend: &'f Mend) -> Self {
         match mend {
             Mend::Replace {
@@ -406,13 +414,13 @@ impl<'f> From<&'f Mend> for WireMend<'f> {
     }
 }
 
-impl TryFrom<WireMend<'_>> for Mend {
+impl TryFrom<WireRepair<'_>> for Mend {
     type Error = DecodeError;
 
-    fn try_from(wire: WireMend<'_>) -> Result<Self, DecodeError> {
+    fn try_from(wire: WireRepair<'_>) -> Result<Self, DecodeError> {
         let copy = Bytes::copy_from_slice;
         Ok(match wire {
-            WireMend::Replace {
+            WireRepair::Replace {
                 key,
                 expected,
                 document,
@@ -427,20 +435,20 @@ impl TryFrom<WireMend<'_>> for Mend {
                     document,
                 }
             }
-            WireMend::Entry { key } => Self::Entry { key: copy(key) },
-            WireMend::Dot { dot, key } => Self::Dot {
+            WireRepair::Entry { key } => Self::Entry { key: copy(key) },
+            WireRepair::Dot { dot, key } => Self::Dot {
                 dot: dot.into(),
                 key: copy(key),
             },
-            WireMend::Feed { position } => Self::Feed { position },
-            WireMend::Sum { id, begin, settle } => Self::Sum { id, begin, settle },
+            WireRepair::Feed { position } => Self::Feed { position },
+            WireRepair::Sum { id, begin, settle } => Self::Sum { id, begin, settle },
         })
     }
 }
 
-impl<'f> From<&'f Answer> for WireAnswer<'f> {
-    fn from(answer: &'f Answer) -> Self {
-        match answer {
+impl<'f> From<&'f Answer> for WireResponse<'f> {
+    fn from(response: &'f Answer) -> Self {
+        match response {
             Answer::Digests(ranges) => {
                 let range = |range: &RangeDigest| WireRange {
                     sum: range.sum.to_bytes(),
@@ -485,20 +493,20 @@ impl<'f> From<&'f Answer> for WireAnswer<'f> {
     }
 }
 
-impl TryFrom<WireAnswer<'_>> for Answer {
+impl TryFrom<WireResponse<'_>> for Answer {
     type Error = DecodeError;
 
-    fn try_from(wire: WireAnswer<'_>) -> Result<Self, DecodeError> {
+    fn try_from(wire: WireResponse<'_>) -> Result<Self, DecodeError> {
         let copy = Bytes::copy_from_slice;
         Ok(match wire {
-            WireAnswer::Digests(ranges) => {
+            WireResponse::Digests(ranges) => {
                 let range = |range: WireRange| RangeDigest {
                     sum: Digest::from_bytes(&range.sum),
                     count: range.count,
                 };
                 Self::Digests(ranges.into_iter().map(range).collect())
             }
-            WireAnswer::Items { items, more } => {
+            WireResponse::Items { items, more } => {
                 let item = |item: WireItem<'_>| Item {
                     key: copy(item.key),
                     content: Digest::from_bytes(&item.content),
@@ -508,14 +516,14 @@ impl TryFrom<WireAnswer<'_>> for Answer {
                     more,
                 }
             }
-            WireAnswer::Documents { vector, held } => Self::Documents {
+            WireResponse::Documents { vector, held } => Self::Documents {
                 vector: vector_from_wire(vector)?,
                 held: held
                     .into_iter()
                     .map(Held::try_from)
                     .collect::<Result<_, _>>()?,
             },
-            WireAnswer::Checked { rows, faults, next } => {
+            WireResponse::Checked { rows, faults, next } => {
                 let fault = |fault: WireFault<'_>| Fault {
                     kind: fault.kind.into(),
                     key: copy(fault.key),
@@ -532,11 +540,11 @@ impl TryFrom<WireAnswer<'_>> for Answer {
                     next: next.map(place),
                 }
             }
-            WireAnswer::Mended(outcomes) => {
+            WireResponse::Mended(outcomes) => {
                 Self::Mended(outcomes.into_iter().map(Mended::from).collect())
             }
-            WireAnswer::Busy => Self::Busy,
-            WireAnswer::Failed(reason) => Self::Failed(reason.to_owned()),
+            WireResponse::Busy => Self::Busy,
+            WireResponse::Failed(reason) => Self::Failed(reason.to_owned()),
         })
     }
 }

@@ -84,7 +84,7 @@ fn the_corpus_of_frames_has_messages_of_every_kind() {
 }
 
 #[test]
-fn the_corpus_of_comparisons_has_questions_and_answers_of_every_kind() {
+fn the_corpus_of_comparisons_has_requests_and_responses_of_every_kind() {
     let inputs: Vec<_> = corpus("comparison")
         .into_iter()
         .map(|(_, bytes)| bytes)
@@ -173,7 +173,7 @@ fn change_at(bytes: &mut Vec<u8>, at: Index, kind: u8, by: u64) {
 
 proptest! {
     #[test]
-    fn inputs_that_were_changed_keep_every_property((property, bytes) in changed_input()) {
+    fn mutated_inputs_keep_every_property((property, bytes) in changed_input()) {
         check(property.1, &bytes);
     }
 
@@ -202,7 +202,7 @@ fn a_count_in_a_short_frame_takes_no_more_memory_than_its_length_allows() {
 
 /// An origin takes seven bytes on the wire and is decoded into three vectors.
 #[test]
-fn vectors_that_say_the_same_take_no_more_memory_than_their_length_allows() {
+fn identical_vectors_take_no_more_memory_than_their_length_allows() {
     for origins in [100, 10_000, 100_000] {
         let mut vector = VersionVector::default();
         for epoch in (1..=origins).map(Epoch) {
@@ -225,7 +225,7 @@ fn vectors_that_say_the_same_take_no_more_memory_than_their_length_allows() {
 }
 
 #[test]
-fn a_greeting_longer_than_any_is_refused_though_it_could_be_read() {
+fn an_overlong_hello_is_refused_even_if_it_is_well_formed() {
     let hello = Hello {
         protocol: codec::PROTOCOL,
         cluster: "c".repeat(HELLO_BYTES_MAX),

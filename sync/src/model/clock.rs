@@ -141,7 +141,7 @@ mod tests {
         }
 
         #[test]
-        fn a_tick_after_what_was_taken_over_is_later_than_it(seen in 0u64..1 << 56, wall in 0u64..1 << 40) {
+        fn a_tick_is_later_than_an_adopted_timestamp(seen in 0u64..1 << 56, wall in 0u64..1 << 40) {
             let mut clock = HybridClock::default();
             if clock.observe(Timestamp(seen), wall, BOUND_MS) {
                 prop_assert!(clock.tick(wall, BOUND_MS) > Timestamp(seen));
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_too_far_ahead_is_not_taken_over() {
+    fn a_clock_too_far_ahead_is_not_adopted() {
         let mut clock = HybridClock::default();
         assert!(!clock.observe(Timestamp::from_millis(10_501), 10_000, BOUND_MS));
         assert_eq!(clock.last(), Timestamp::default());
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn no_wall_clock_issues_a_date_after_which_there_is_none() {
+    fn no_wall_clock_issues_the_maximum_timestamp() {
         let mut clock = HybridClock::default();
         for _ in 0..3 {
             assert!(clock.tick(u64::MAX, BOUND_MS) < Timestamp::LAST);

@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_only_ever_reaches_further() {
+    fn a_frontier_only_advances() {
         let mut frontier = Frontier::default();
         assert!(frontier.note(dot(1, 5)));
         assert!(!frontier.note(dot(1, 5)) && !frontier.note(dot(1, 3)));
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_vector_it_is_what_comes_before_the_first_gap() {
+    fn the_frontier_of_a_vector_ends_at_the_first_gap() {
         let mut vector = VersionVector::default();
         for (number, first, last) in [(1, 1, 4), (1, 6, 9), (2, 2, 3)] {
             vector.insert_range(origin(number), SeqRange { first, last });

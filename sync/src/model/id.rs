@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copies_that_begin_under_a_clock_that_was_set_back_are_told_apart() {
+    fn copies_started_under_a_clock_that_was_set_back_are_distinguished() {
         let first = Epoch(0).next(5_000, 7);
         assert_ne!(first.next(1_000, 1), first.next(1_000, 2));
     }

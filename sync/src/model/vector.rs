@@ -382,7 +382,7 @@ mod tests {
         }
 
         #[test]
-        fn the_next_that_is_missing_is_not_in_it(a in ranges(), from in 1u64..60) {
+        fn the_next_missing_number_is_not_in_the_set(a in ranges(), from in 1u64..60) {
             let (set, model) = set(&a);
             let next = (from..).find(|seq| !model.contains(seq));
             prop_assert_eq!(set.next_missing(from), next);
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn the_highest_numbers_there_are_do_not_overflow() {
+    fn the_highest_numbers_do_not_overflow() {
         let mut set = SeqSet::default();
         set.insert(SeqRange {
             first: SEQ_MAX,

@@ -89,7 +89,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_version_survives_its_text(clock: u64, replica: [u8; 16], epoch: u64, seq: u64) {
+        fn a_version_round_trips_as_text(clock: u64, replica: [u8; 16], epoch: u64, seq: u64) {
             let origin = Origin { replica: ReplicaId(replica), epoch: Epoch(epoch) };
             let version = Version { clock: Timestamp(clock), dot: Dot { origin, seq } };
             prop_assert_eq!(version.to_string().parse::<Version>(), Ok(version));

@@ -48,19 +48,19 @@ pub(super) struct Stuck(pub(super) Duration);
 /// Disk health, shared by the driver and its callers.
 #[derive(Debug)]
 pub(super) struct Disk {
-    patience: Duration,
-    began: Instant,
-    /// The start of the current commit, in milliseconds since `began`, plus one. 0 means idle.
+    limit: Duration,
+    started: Instant,
+    /// The start of the current commit, in milliseconds since `started`, plus one. 0 means idle.
     entered: AtomicU64,
     failure: Mutex<Option<DiskFailure>>,
 }
 
 impl Disk {
-    pub(super) fn new(patience: Duration) -> Self {
+    pub(super) fn new(limit: Duration) -> Self {
         Self {
             // With a zero timeout, a waiter would never yield.
-            patience: patience.max(Duration::from_millis(1)),
-            began: Instant::now(),
+            limit: limit.max(Duration::from_millis(1)),
+            started: Instant::now(),
             entered: AtomicU64::new(0),
             failure: Mutex::default(),
         }
@@ -125,7 +125,7 @@ impl Disk {
     /// `Some` if the current commit has exceeded the timeout.
     pub(super) fn stuck(&self) -> Option<Stuck> {
         self.waited()
-            .filter(|waited| *waited >= self.patience)
+            .filter(|waited| *waited >= self.limit)
             .map(Stuck)
     }
 
@@ -134,11 +134,11 @@ impl Disk {
         let mut awaited = pin!(awaited);
         loop {
             let waited = self.waited().unwrap_or_default();
-            if waited >= self.patience {
+            if waited >= self.limit {
                 return Err(Stuck(waited));
             }
             // A commit that starts later cannot time out before this timer fires.
-            if let Ok(output) = timeout(self.patience - waited, awaited.as_mut()).await {
+            if let Ok(output) = timeout(self.limit - waited, awaited.as_mut()).await {
                 return Ok(output);
             }
         }
@@ -151,7 +151,7 @@ impl Disk {
     }
 
     fn millis(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 }
 
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn work_that_is_a_part_of_other_work_does_not_end_it() {
+    async fn nested_work_does_not_end_the_outer_work() {
         let disk = Disk::new(Duration::from_millis(1));
         let whole = async {
             disk.within(|| ());

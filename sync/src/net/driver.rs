@@ -43,7 +43,7 @@ use tracing::{debug, error, info, warn};
 use super::background::Background;
 use super::disk::Disk;
 use super::hub::EndHub;
-use super::lag::OriginLacks;
+use super::lag::OriginGaps;
 use super::links::Links;
 use super::ring::Ring;
 use crate::codec;
@@ -65,20 +65,20 @@ const GATHER_FROM: u64 = 4;
 /// How long after such a commit pushes are held for batching. The timer rounds it up.
 const GATHER_TIME: Duration = Duration::from_millis(1);
 /// How long peer messages are held for batching during bootstrap.
-const FILL_GATHER_TIME: Duration = Duration::from_millis(20);
+const BOOTSTRAP_BATCH_TIME: Duration = Duration::from_millis(20);
 /// The snapshot bytes that end a batch early. It is half of the in-flight window, so that the other
 /// half arrives while this one is installed.
-const FILL_GATHER_BYTES: usize = 4 * 1024 * 1024;
+const BOOTSTRAP_BATCH_BYTES: usize = 4 * 1024 * 1024;
 /// The minimum interval between status updates.
 const STATUS_INTERVAL: Duration = Duration::from_millis(50);
 /// The backoff after a failed attempt to reload the replica from the store.
-const RELOAD_PAUSE: Duration = Duration::from_millis(200);
+const RELOAD_BACKOFF: Duration = Duration::from_millis(200);
 
 /// The reply channel for a write or a part of a backup.
 pub(super) type Reply<T> = oneshot::Sender<Result<T, WriteRefused>>;
 
 /// The reply channel for repair steps. An error explains why nothing was done.
-pub(super) type MendReply = oneshot::Sender<Result<Vec<Mended>, String>>;
+pub(super) type RepairReply = oneshot::Sender<Result<Vec<Mended>, String>>;
 
 /// A command for the driver. Its permit, if any, bounds the pending bytes and is released when the
 /// command completes.
@@ -103,7 +103,7 @@ pub(super) enum Command {
     },
     Mend {
         work: Vec<Mend>,
-        reply: MendReply,
+        reply: RepairReply,
     },
     Decide {
         numbers: Vec<u64>,
@@ -129,18 +129,18 @@ pub(super) struct Driver {
     pub(super) links: Arc<Links>,
     pub(super) ring: Arc<Ring>,
     pub(super) status: watch::Sender<Arc<Status>>,
-    pub(super) lacks: watch::Sender<OriginLacks>,
+    pub(super) gaps: watch::Sender<OriginGaps>,
     pub(super) hub: EndHub,
     pub(super) reached: watch::Sender<Frontier>,
     pub(super) disk: Arc<Disk>,
-    pub(super) began: Instant,
+    pub(super) started: Instant,
 }
 
 /// State kept between iterations of the loop.
-struct Turn {
+struct LoopState {
     background: Background,
     replies: HashMap<RequestId, Reply<WriteReceipt>>,
-    mending: HashMap<RequestId, MendReply>,
+    repair_replies: HashMap<RequestId, RepairReply>,
     taken_replies: HashMap<RequestId, Reply<TakenIn>>,
     next_request: u64,
     /// Inputs of a failed commit that must be retried, because their senders will not repeat them.
@@ -162,7 +162,7 @@ struct Batch {
     inputs: Vec<Input>,
     permits: Vec<OwnedSemaphorePermit>,
     writes: Vec<RequestId>,
-    mends: Vec<RequestId>,
+    repairs: Vec<RequestId>,
     published: Vec<oneshot::Sender<()>>,
     /// The number of push messages.
     pushes: usize,
@@ -176,10 +176,10 @@ struct Batch {
 impl Driver {
     /// Runs until told to stop. Blocks the thread it is called on.
     pub(super) async fn run(mut self) {
-        let mut turn = Turn {
+        let mut turn = LoopState {
             background: Background::default(),
             replies: HashMap::new(),
-            mending: HashMap::new(),
+            repair_replies: HashMap::new(),
             taken_replies: HashMap::new(),
             next_request: 0,
             again: Vec::new(),
@@ -204,22 +204,22 @@ impl Driver {
     }
 
     /// Waits for a command or a deadline, then drains the queue up to [`BATCH_MAX`] and
-    /// [`FILL_GATHER_BYTES`]. Under heavy peer traffic, it also waits briefly for more messages.
-    async fn gather(&mut self, turn: &mut Turn) -> Batch {
+    /// [`BOOTSTRAP_BATCH_BYTES`]. Under heavy peer traffic, it also waits briefly for more messages.
+    async fn gather(&mut self, turn: &mut LoopState) -> Batch {
         let mut batch = Batch {
             urgent: !turn.again.is_empty(),
             inputs: std::mem::take(&mut turn.again),
             ..Batch::default()
         };
-        let elapsed = self.began.elapsed();
-        let status_due = turn.published.duration_since(self.began) + STATUS_INTERVAL;
+        let elapsed = self.started.elapsed();
+        let status_due = turn.published.duration_since(self.started) + STATUS_INTERVAL;
         let due = self.replica.next_deadline();
         let mut deadline = due;
         if turn.unpublished {
             deadline = deadline.min(status_due);
         }
         if turn.broken {
-            deadline = elapsed + RELOAD_PAUSE;
+            deadline = elapsed + RELOAD_BACKOFF;
         }
         match self.first(deadline.saturating_sub(elapsed)).await {
             Ok(command) => {
@@ -229,10 +229,10 @@ impl Driver {
             Err(TryRecvError::Disconnected) => batch.stop = true,
             Err(TryRecvError::Empty) => batch.urgent = true,
         }
-        let gather_until = turn.gather_until.min(self.began + due);
+        let gather_until = turn.gather_until.min(self.started + due);
         let mut has_yielded = false;
         while batch.inputs.len() < BATCH_MAX
-            && batch.snapshot_bytes < FILL_GATHER_BYTES
+            && batch.snapshot_bytes < BOOTSTRAP_BATCH_BYTES
             && !batch.stop
         {
             match self.next(&batch, gather_until).await {
@@ -249,15 +249,15 @@ impl Driver {
     }
 
     /// The first command of a batch, if one arrives before the timeout.
-    async fn first(&mut self, patience: Duration) -> Result<Command, TryRecvError> {
+    async fn first(&mut self, limit: Duration) -> Result<Command, TryRecvError> {
         // Even an expired timer takes a millisecond, which is longer than a snapshot step.
-        if patience.is_zero() && self.replica.moves_snapshot() {
+        if limit.is_zero() && self.replica.moves_snapshot() {
             return self.commands.try_recv().or_else(|_| {
                 thread::yield_now();
                 self.commands.try_recv()
             });
         }
-        match timeout(patience, self.commands.recv()).await {
+        match timeout(limit, self.commands.recv()).await {
             Ok(command) => command.ok_or(TryRecvError::Disconnected),
             Err(_) => Err(TryRecvError::Empty),
         }
@@ -275,7 +275,7 @@ impl Driver {
         next.await.ok().flatten()
     }
 
-    async fn turn(&mut self, turn: &mut Turn, batch: &mut Batch) {
+    async fn turn(&mut self, turn: &mut LoopState, batch: &mut Batch) {
         if turn.broken {
             match self.reload() {
                 Ok(()) => turn.broken = false,
@@ -318,17 +318,17 @@ impl Driver {
                     if disk.works() {
                         info!("the store has recovered; writes are accepted");
                     }
-                    self.hub.0.tell(&watched, changes, head);
+                    self.hub.0.dispatch(&watched, changes, head);
                     if batch.pushes > 1 && head - head_before >= GATHER_FROM {
                         turn.gather_until = Instant::now() + GATHER_TIME;
                     }
                 }
-                let fills = self.replica.takes_over();
-                self.storage.set_filling(fills);
-                if fills {
-                    turn.gather_until = Instant::now() + FILL_GATHER_TIME;
+                let bootstrapping = self.replica.takes_over();
+                self.storage.set_filling(bootstrapping);
+                if bootstrapping {
+                    turn.gather_until = Instant::now() + BOOTSTRAP_BATCH_TIME;
                 }
-                self.tell_reached();
+                self.publish_frontier();
                 let acknowledges =
                     matches!(outputs.first(), Some(Output::Send(_, Message::Ack { .. })));
                 if is_watched && acknowledges {
@@ -374,7 +374,7 @@ impl Driver {
     /// there are pushes to send during the sync.
     async fn finish(
         &mut self,
-        turn: &mut Turn,
+        turn: &mut LoopState,
         now: Now,
         pushes: bool,
     ) -> Result<Vec<Output>, StoreError> {
@@ -414,7 +414,7 @@ impl Driver {
     }
 
     /// Reads a chunk of a snapshot, if a peer wants one.
-    fn serve(&mut self, turn: &mut Turn) {
+    fn serve(&mut self, turn: &mut LoopState) {
         let disk = self.disk.clone();
         match disk.within(|| serve(&mut self.replica, &*self.storage)) {
             Ok(outputs) => outputs
@@ -426,7 +426,7 @@ impl Driver {
         }
     }
 
-    fn failed(&self, turn: &mut Turn, batch: &Batch, error: &StoreError) {
+    fn failed(&self, turn: &mut LoopState, batch: &Batch, error: &StoreError) {
         if self.disk.failed(error) {
             error!(error = %chain(error), "the store failed; writes are refused until it recovers");
         }
@@ -439,14 +439,14 @@ impl Driver {
                 let _ = reply.send(Err(WriteRefused::from(error)));
             }
         }
-        for id in &batch.mends {
-            if let Some(reply) = turn.mending.remove(id) {
+        for id in &batch.repairs {
+            if let Some(reply) = turn.repair_replies.remove(id) {
                 let _ = reply.send(Err(chain(error)));
             }
         }
     }
 
-    fn output(&self, turn: &mut Turn, output: Output) {
+    fn output(&self, turn: &mut LoopState, output: Output) {
         match output {
             Output::Reply(id, result) => {
                 if let Some(reply) = turn.replies.remove(&id) {
@@ -454,7 +454,7 @@ impl Driver {
                 }
             }
             Output::Mended(id, outcomes) => {
-                if let Some(reply) = turn.mending.remove(&id) {
+                if let Some(reply) = turn.repair_replies.remove(&id) {
                     let _ = reply.send(Ok(outcomes));
                 }
             }
@@ -472,13 +472,13 @@ impl Driver {
         }
     }
 
-    fn publish(&self, turn: &mut Turn) {
+    fn publish(&self, turn: &mut LoopState) {
         turn.published = Instant::now();
         turn.unpublished = false;
         let status = Arc::new(self.replica.status());
-        self.tell_of_dates(&status);
-        self.lacks
-            .send_modify(|lacks| lacks.note(&status, self.began.elapsed()));
+        self.warn_of_future_timestamps(&status);
+        self.gaps
+            .send_modify(|gaps| gaps.record(&status, self.started.elapsed()));
         self.status.send_if_modified(|published| {
             let changed = **published != *status;
             *published = status;
@@ -488,7 +488,7 @@ impl Driver {
 
     /// Publishes the frontier. It runs before the replies, so that a client never waits for a write
     /// that was already acknowledged to it.
-    fn tell_reached(&mut self) {
+    fn publish_frontier(&mut self) {
         let advanced = self.replica.take_advanced();
         if !advanced.is_empty() {
             self.reached.send_if_modified(|reached| {
@@ -499,7 +499,7 @@ impl Driver {
     }
 
     /// Warns once per origin about timestamps that are far ahead.
-    fn tell_of_dates(&self, status: &Status) {
+    fn warn_of_future_timestamps(&self, status: &Status) {
         let published = self.status.borrow();
         let is_known = |origin| published.dated_ahead.iter().any(|one| one.origin == origin);
         for one in &status.dated_ahead {
@@ -512,12 +512,12 @@ impl Driver {
     fn now(&self) -> Now {
         Now {
             wall_ms: super::wall_ms(),
-            elapsed: self.began.elapsed(),
+            elapsed: self.started.elapsed(),
         }
     }
 }
 
-impl Turn {
+impl LoopState {
     fn take(&mut self, command: Command, batch: &mut Batch) {
         let message = match &command {
             Command::Message { message, .. } => Some(message),
@@ -566,8 +566,8 @@ impl Turn {
             Command::Mend { work, reply } => {
                 self.next_request += 1;
                 let id = RequestId(self.next_request);
-                self.mending.insert(id, reply);
-                batch.mends.push(id);
+                self.repair_replies.insert(id, reply);
+                batch.repairs.push(id);
                 Input::Mend(id, work)
             }
             Command::Decide {

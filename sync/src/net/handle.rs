@@ -16,7 +16,7 @@ use super::disk::{Disk, DiskStatus, Stuck};
 use super::driver::{Command, Driver, Reply};
 use super::hub::{EndHub, Hub};
 use super::incoming::{Arrivals, Greeting, Incoming};
-use super::lag::{OriginLacks, OriginLag, PeerLag};
+use super::lag::{OriginGaps, OriginLag, PeerLag};
 use super::linking::ReadOnly;
 use super::links::{LinkStatus, Links, Peer};
 use super::readers::Readers;
@@ -146,10 +146,10 @@ pub fn start(
     let (identity, seed) = random.split_at(16);
     let identity = ReplicaId(identity.try_into().unwrap_or_default());
     let seed = u64::from_be_bytes(seed.try_into().unwrap_or_default());
-    let began = Instant::now();
+    let started = Instant::now();
     let now = Now {
         wall_ms: wall_ms(),
-        elapsed: began.elapsed(),
+        elapsed: started.elapsed(),
     };
     let policies = Arc::new(options.protocol.policies.clone());
     let protocol = Config {
@@ -160,7 +160,7 @@ pub fn start(
 
     let (commands, commands_taken) = mpsc::channel(options.commands_max);
     let (status, status_seen) = watch::channel(Arc::new(replica.status()));
-    let (lacks, lacks_seen) = watch::channel(OriginLacks::default());
+    let (gaps, lacks_seen) = watch::channel(OriginGaps::default());
     let hub = Hub::new(replica.feed().head);
     let (reached, reached_seen) = watch::channel(Frontier::of_vector(&replica.status().vector));
     let ring = Ring::new(options.ring_bytes_max);
@@ -190,11 +190,11 @@ pub fn start(
         links: links.clone(),
         ring,
         status,
-        lacks,
+        gaps,
         hub: EndHub(hub.clone()),
         reached,
         disk: disk.clone(),
-        began,
+        started,
     };
     runtime.spawn(verifier.clone().heal(storage.clone(), links.clone()));
     let connections = runtime.handle().clone();
@@ -221,13 +221,13 @@ pub fn start(
         verifier,
         connections,
         status: status_seen,
-        lacks: lacks_seen,
+        gaps: lacks_seen,
         hub,
         reached: reached_seen,
         policies,
         name,
         mesh,
-        began,
+        started,
         disk,
         sealed: Arc::new(AtomicBool::new(false)),
         held_back: Arc::default(),
@@ -248,7 +248,7 @@ pub struct Handle {
     /// The runtime of the replica's thread.
     connections: tokio::runtime::Handle,
     status: watch::Receiver<Arc<Status>>,
-    lacks: watch::Receiver<OriginLacks>,
+    gaps: watch::Receiver<OriginGaps>,
     hub: Arc<Hub>,
     /// Each origin's writes that this node has without a gap.
     pub(super) reached: watch::Receiver<Frontier>,
@@ -258,7 +258,7 @@ pub struct Handle {
     name: PeerId,
     mesh: Mesh,
     /// The origin of the replica's monotonic clock.
-    began: Instant,
+    started: Instant,
     disk: Arc<Disk>,
     sealed: Arc<AtomicBool>,
     /// The reasons why writes are suspended, by holder.
@@ -319,7 +319,7 @@ impl Handle {
         }
         let permits = self.permits(bytes + WRITE_OVERHEAD_BYTES);
         let (reply, replied) = oneshot::channel();
-        if let Some((permit, place)) = self.room_now(permits) {
+        if let Some((permit, place)) = self.try_reserve(permits) {
             place.send(command(reply, permit));
         } else {
             let accepted = async {
@@ -347,7 +347,10 @@ impl Handle {
     }
 
     /// Reserves permits and a queue slot, if both are available without waiting.
-    fn room_now(&self, permits: u32) -> Option<(OwnedSemaphorePermit, mpsc::Permit<'_, Command>)> {
+    fn try_reserve(
+        &self,
+        permits: u32,
+    ) -> Option<(OwnedSemaphorePermit, mpsc::Permit<'_, Command>)> {
         let permit = self.pending_bytes.clone().try_acquire_many_owned(permits);
         Some((permit.ok()?, self.commands.try_reserve().ok()?))
     }
@@ -654,12 +657,12 @@ impl Handle {
     /// The replication lag to and from each peer, sorted by name.
     pub fn lags(&self) -> Vec<PeerLag> {
         let status = self.status.borrow().clone();
-        PeerLag::all(&status, self.links(), self.began.elapsed())
+        PeerLag::all(&status, self.links(), self.started.elapsed())
     }
 
     /// This node's lag for each origin. Origins with no missing writes are omitted.
     pub fn origin_lags(&self) -> BTreeMap<Origin, OriginLag> {
-        self.lacks.borrow().lags(self.began.elapsed())
+        self.gaps.borrow().lags(self.started.elapsed())
     }
 
     /// The health of the store's disk.

@@ -136,7 +136,7 @@ impl Hub {
 
     /// Dispatches the collected changes of a commit that ends at `head`. Watchers of other
     /// collections that became live during the commit fall back to the store's feed.
-    pub(super) fn tell(
+    pub(super) fn dispatch(
         &self,
         collected: &Arc<Watched>,
         changes: Vec<(Key, EntryRecord)>,
@@ -148,7 +148,7 @@ impl Hub {
             state.pass_over(collected);
         }
         for (key, record) in changes {
-            state.tell(key, &record, &mut filled);
+            state.dispatch(key, &record, &mut filled);
         }
         state.head = head;
         drop(state);
@@ -223,10 +223,10 @@ impl Hub {
 
 impl State {
     /// Dispatches one change, and adds the mailboxes that need a wake-up to `filled`.
-    fn tell(&self, key: Key, record: &EntryRecord, filled: &mut Vec<Arc<Mailbox>>) {
-        let mut concerned = self.concerned(&key).peekable();
+    fn dispatch(&self, key: Key, record: &EntryRecord, filled: &mut Vec<Arc<Mailbox>>) {
+        let mut matching = self.matching(&key).peekable();
         // Skip rendering a change that has no watchers.
-        if concerned.peek().is_none() {
+        if matching.peek().is_none() {
             return;
         }
         if let Some(mut item) = FeedItem::of(key.clone(), record) {
@@ -234,7 +234,7 @@ impl State {
             let value = &mut item.change.entry.value;
             *value = value.as_deref().map(Bytes::copy_from_slice);
             let seen = Seen::new(item);
-            filled.extend(concerned.filter(|mailbox| mailbox.put(&seen)).cloned());
+            filled.extend(matching.filter(|mailbox| mailbox.put(&seen)).cloned());
         }
     }
 
@@ -256,7 +256,7 @@ impl State {
     }
 
     /// The mailboxes of the watchers that match a key.
-    fn concerned<'s>(&'s self, key: &'s Key) -> impl Iterator<Item = &'s Arc<Mailbox>> {
+    fn matching<'s>(&'s self, key: &'s Key) -> impl Iterator<Item = &'s Arc<Mailbox>> {
         let collections = [Some(key.collection().clone()), None];
         let watched = collections.into_iter();
         let watched = watched.filter_map(|collection| self.watched.get(&collection));
@@ -432,8 +432,8 @@ mod tests {
     }
 
     /// Dispatches changes as if all collections were collected.
-    fn tell(hub: &Hub, changes: Vec<(Key, EntryRecord)>, head: u64) {
-        hub.tell(&Arc::new(Watched::All), changes, head);
+    fn dispatch(hub: &Hub, changes: Vec<(Key, EntryRecord)>, head: u64) {
+        hub.dispatch(&Arc::new(Watched::All), changes, head);
     }
 
     fn positions(subscription: &Subscription) -> Vec<u64> {
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn each_watcher_gets_what_it_asked_for() {
+    fn each_watcher_gets_only_its_own_changes() {
         let hub = Hub::new(10);
         let watching =
             |collection, prefix| hub.subscribe_at(10, &filter(collection, prefix)).unwrap();
@@ -453,12 +453,12 @@ mod tests {
         let users = watching(Some("users"), "");
         let one = watching(Some("users"), "u1");
         let anywhere = watching(None, "梁");
-        tell(
+        dispatch(
             &hub,
             vec![change("users", "u1", 1, 11), change("users", "u2", 1, 12)],
             12,
         );
-        tell(
+        dispatch(
             &hub,
             vec![change("jobs", "u1", 1, 13), change("jobs", "梁鑫", 1, 14)],
             14,
@@ -478,13 +478,13 @@ mod tests {
     }
 
     #[test]
-    fn a_watcher_that_is_too_slow_is_told_where_it_stands() {
+    fn a_slow_watcher_is_given_its_position() {
         let hub = Hub::new(0);
         let slow = hub.subscribe_at(0, &filter(None, "")).unwrap();
         let large = change("users", "u1", MAILBOX_BYTES_MAX * 2, 1);
-        tell(&hub, vec![large], 1);
-        tell(&hub, vec![change("users", "u1", 1, 2)], 2);
-        tell(&hub, vec![change("users", "u1", 1, 3)], 3);
+        dispatch(&hub, vec![large], 1);
+        dispatch(&hub, vec![change("users", "u1", 1, 2)], 2);
+        dispatch(&hub, vec![change("users", "u1", 1, 3)], 3);
         assert!(matches!(slow.take(), Found::Change(seen) if seen.item.position == 1));
         assert!(
             matches!(slow.take(), Found::Overflow),
@@ -492,14 +492,14 @@ mod tests {
         );
         let many = hub.subscribe_at(3, &filter(None, "")).unwrap();
         for position in 4..4 + 2 * MAILBOX_ITEMS_MAX as u64 {
-            tell(&hub, vec![change("users", "u1", 1, position)], position);
+            dispatch(&hub, vec![change("users", "u1", 1, position)], position);
         }
         assert_eq!(positions(&many).len(), MAILBOX_ITEMS_MAX);
         assert!(matches!(many.take(), Found::Overflow));
     }
 
     #[tokio::test]
-    async fn who_came_while_others_were_collected_goes_on_from_the_feed() {
+    async fn a_watcher_that_joins_during_a_commit_resumes_from_the_feed() {
         let hub = Hub::new(3);
         let users = filter(Some("users"), "");
         let jobs = filter(Some("jobs"), "");
@@ -508,20 +508,20 @@ mod tests {
         let _since = hub.interest(jobs.collection.clone());
         let known = hub.subscribe_at(3, &users).unwrap();
         let new = hub.subscribe_at(3, &jobs).unwrap();
-        hub.tell(&collected, vec![change("users", "u1", 1, 5)], 5);
+        hub.dispatch(&collected, vec![change("users", "u1", 1, 5)], 5);
         new.filled().await;
         assert!(matches!(new.take(), Found::Overflow));
         assert_eq!(positions(&known), [5]);
         drop(new);
         // The next commit collects the new collection.
         let new = hub.subscribe_at(5, &jobs).unwrap();
-        hub.tell(&hub.watched(), vec![change("jobs", "j1", 1, 6)], 6);
+        hub.dispatch(&hub.watched(), vec![change("jobs", "j1", 1, 6)], 6);
         assert_eq!(positions(&new), [6]);
         assert!(matches!(known.take(), Found::Nothing(6)));
     }
 
     #[test]
-    fn changes_are_collected_for_as_long_as_somebody_wants_them() {
+    fn changes_are_collected_while_there_is_a_watcher() {
         let hub = Hub::new(0);
         let users = filter(Some("users"), "").collection;
         let includes = |wanted: &Option<Collection>| hub.watched().includes(wanted.as_ref());
@@ -538,7 +538,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_end_wakes_those_who_wait() {
+    async fn closing_the_hub_wakes_all_watchers() {
         let hub = Hub::new(0);
         let watching = hub.subscribe_at(0, &filter(None, "")).unwrap();
         drop(EndHub(hub.clone()));

@@ -51,8 +51,8 @@ enum HelloRefused {
         "the peer belongs to the cluster \"{theirs}\" and this node to \"{ours}\"; set the same [node] cluster on both"
     )]
     Cluster { theirs: String, ours: String },
-    #[error("the peer identifies as \"{said}\" but its certificate says \"{certified}\"")]
-    Node { said: String, certified: PeerId },
+    #[error("the peer identifies as \"{claimed}\" but its certificate says \"{certified}\"")]
+    Node { claimed: String, certified: PeerId },
     #[error("the peer has this node's own name, \"{0}\"; every node needs its own [node] id")]
     OwnName(String),
 }
@@ -67,7 +67,7 @@ impl Greeting {
             }
         } else if hello.node != certified.as_str() {
             HelloRefused::Node {
-                said: hello.node.clone(),
+                claimed: hello.node.clone(),
                 certified: certified.clone(),
             }
         } else if hello.node == self.node {

@@ -84,20 +84,20 @@ pub struct OriginLag {
 /// become a goal, and the age grows until all of them have arrived. A node that keeps up with a
 /// busy writer therefore always lacks some writes, but their age stays low.
 #[derive(Clone, Debug, Default)]
-pub(super) struct OriginLacks(BTreeMap<Origin, Lack>);
+pub(super) struct OriginGaps(BTreeMap<Origin, Gap>);
 
 #[derive(Clone, Copy, Debug)]
-struct Lack {
+struct Gap {
     writes: u64,
     /// The highest sequence number that was missing at `since`.
     goal: Seq,
     since: Duration,
 }
 
-impl OriginLacks {
+impl OriginGaps {
     /// Records the writes that are missing at `now`, on the replica's clock. If no peer is ahead,
     /// it compares no vectors and keeps no state.
-    pub(super) fn note(&mut self, status: &Status, now: Duration) {
+    pub(super) fn record(&mut self, status: &Status, now: Duration) {
         let ahead = status.peers.iter().filter(|peer| peer.behind > 0);
         let mut lacking = VersionVector::default();
         for theirs in ahead.filter_map(|peer| peer.progress.vector.as_deref()) {
@@ -111,8 +111,8 @@ impl OriginLacks {
             let writes = writes.fold(0, u64::saturating_add);
             let first = missing.ranges().next().map_or(0, |range| range.first);
             let lack = match before.get(&origin) {
-                Some(lack) if first <= lack.goal => Lack { writes, ..*lack },
-                _ => Lack {
+                Some(lack) if first <= lack.goal => Gap { writes, ..*lack },
+                _ => Gap {
                     writes,
                     goal: missing.highest(),
                     since: now,
@@ -124,12 +124,12 @@ impl OriginLacks {
 
     /// Each origin's lag at `now`.
     pub(super) fn lags(&self, now: Duration) -> BTreeMap<Origin, OriginLag> {
-        let lag = |lack: &Lack| OriginLag {
+        let lag = |lack: &Gap| OriginLag {
             lacking: lack.writes,
             lacking_for: now.saturating_sub(lack.since),
         };
-        let lacks = self.0.iter();
-        lacks.map(|(origin, lack)| (*origin, lag(lack))).collect()
+        let gaps = self.0.iter();
+        gaps.map(|(origin, lack)| (*origin, lag(lack))).collect()
     }
 }
 
@@ -192,32 +192,32 @@ mod tests {
     }
 
     /// Records a status at second `at`. Returns (origin, missing writes, age in seconds) per origin.
-    fn noted(lacks: &mut OriginLacks, at: u64, status: &Status) -> Vec<(u8, u64, u64)> {
+    fn noted(gaps: &mut OriginGaps, at: u64, status: &Status) -> Vec<(u8, u64, u64)> {
         let now = Duration::from_secs(at);
-        lacks.note(status, now);
-        let lags = lacks.lags(now).into_iter();
-        let told = lags.map(|(origin, lag)| {
+        gaps.record(status, now);
+        let lags = gaps.lags(now).into_iter();
+        let reported = lags.map(|(origin, lag)| {
             let number = origin.replica.0[0];
             (number, lag.lacking, lag.lacking_for.as_secs())
         });
-        told.collect()
+        reported.collect()
     }
 
     /// The busy origin's latest write is always in flight.
     #[test]
-    fn an_origin_that_does_not_come_grows_old_beside_one_that_does() {
-        let mut lacks = OriginLacks::default();
+    fn a_stalled_origin_ages_independently_of_one_that_progresses() {
+        let mut gaps = OriginGaps::default();
         for at in 1..100 {
             let status = status(&[(1, 5), (2, at)], &[&[(1, 9), (2, at + 1)]]);
             let expected = [(1, 4, at - 1), (2, 1, 0)];
-            assert_eq!(noted(&mut lacks, at, &status), expected);
+            assert_eq!(noted(&mut gaps, at, &status), expected);
         }
     }
 
     #[test]
-    fn a_lack_is_as_old_as_its_first_writes_until_all_of_them_are_in() {
-        let mut lacks = OriginLacks::default();
-        let mut noted = |at, here, there| noted(&mut lacks, at, &status(&[(1, here)], there));
+    fn a_gap_keeps_the_age_of_its_first_writes_until_all_of_them_arrive() {
+        let mut gaps = OriginGaps::default();
+        let mut noted = |at, here, there| noted(&mut gaps, at, &status(&[(1, here)], there));
         assert_eq!(noted(1, 5, &[&[(1, 5)]]), []);
         // Two peers have the same writes.
         assert_eq!(noted(2, 5, &[&[(1, 8)], &[(1, 9)]]), [(1, 4, 0)]);

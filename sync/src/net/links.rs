@@ -39,7 +39,7 @@ const QUEUE_MAX: usize = 192;
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 /// A connection that lasts this long resets the backoff.
-const LASTED: Duration = Duration::from_secs(5);
+const STABLE_AFTER: Duration = Duration::from_secs(5);
 /// The write timeout, after which a connection is closed.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The idle timeout of a bulk connection.
@@ -92,7 +92,7 @@ pub struct Queued {
 pub(super) struct Links {
     /// All peers, sorted by name. Beyond a full mesh, most of them have no link.
     peers: Mutex<Vec<Peer>>,
-    links: Mutex<HashMap<PeerId, Link>>,
+    links: Mutex<HashMap<PeerId, PeerConnection>>,
     shared: Shared,
 }
 
@@ -105,7 +105,7 @@ struct Shared {
     runtime: tokio::runtime::Handle,
 }
 
-struct Link {
+struct PeerConnection {
     live: mpsc::Sender<Message>,
     bulk: mpsc::Sender<Message>,
     status: Arc<Mutex<LinkStatus>>,
@@ -181,7 +181,7 @@ impl Links {
         for peer in peers {
             links
                 .entry(peer.id.clone())
-                .or_insert_with(|| Link::open(&self.shared, peer));
+                .or_insert_with(|| PeerConnection::open(&self.shared, peer));
         }
         ended
     }
@@ -216,7 +216,7 @@ impl Links {
     }
 }
 
-impl Link {
+impl PeerConnection {
     fn open(shared: &Shared, peer: Peer) -> Self {
         let (live, live_queue) = mpsc::channel(QUEUE_MAX);
         let (bulk, bulk_queue) = mpsc::channel(QUEUE_MAX);
@@ -231,14 +231,14 @@ impl Link {
         // No reader has this number.
         let reader = Arc::new(AtomicU64::new(u64::MAX));
         let back = Arc::new(Notify::new());
-        let task = LinkTask {
+        let task = LaneTask {
             shared: shared.clone(),
             peer,
             status: status.clone(),
             reader: reader.clone(),
             back: back.clone(),
         };
-        let bulk_task = LinkTask {
+        let bulk_task = LaneTask {
             shared: shared.clone(),
             peer: task.peer.clone(),
             status: status.clone(),
@@ -272,7 +272,7 @@ impl Link {
     }
 }
 
-struct LinkTask {
+struct LaneTask {
     shared: Shared,
     peer: Peer,
     status: Arc<Mutex<LinkStatus>>,
@@ -280,19 +280,19 @@ struct LinkTask {
     back: Arc<Notify>,
 }
 
-impl LinkTask {
+impl LaneTask {
     /// Keeps the live lane connected while the peer is in the list.
     async fn run_live(self, mut queue: mpsc::Receiver<Message>) {
-        let mut pause = RETRY_MIN;
+        let mut backoff = RETRY_MIN;
         loop {
             match self.connect(Lane::Live).await {
                 Ok((reader, writer)) => {
-                    let began = Instant::now();
+                    let started = Instant::now();
                     let ended = self.live(reader, writer, &mut queue).await;
-                    if began.elapsed() >= LASTED {
-                        pause = RETRY_MIN;
+                    if started.elapsed() >= STABLE_AFTER {
+                        backoff = RETRY_MIN;
                     }
-                    self.note_down(&ended);
+                    self.record_down(&ended);
                     if self
                         .shared
                         .commands
@@ -303,15 +303,15 @@ impl LinkTask {
                         return;
                     }
                 }
-                Err(error) => self.note_down(&error),
+                Err(error) => self.record_down(&error),
             }
             // Discard messages that were queued for the old connection.
             while queue.try_recv().is_ok() {}
             // Always wait the minimum backoff, however often the peer reconnects.
             sleep(jittered(RETRY_MIN)).await;
-            pause = match timeout(jittered(pause - RETRY_MIN), self.back.notified()).await {
+            backoff = match timeout(jittered(backoff - RETRY_MIN), self.back.notified()).await {
                 Ok(()) => RETRY_MIN,
-                Err(_) => (pause * 2).min(RETRY_MAX),
+                Err(_) => (backoff * 2).min(RETRY_MAX),
             };
         }
     }
@@ -469,7 +469,7 @@ impl LinkTask {
         Ok(tokio::io::split(stream))
     }
 
-    fn note_down(&self, error: &io::Error) {
+    fn record_down(&self, error: &io::Error) {
         let mut status = self.status.lock();
         let text = super::driver::chain(error);
         let news = status.up || status.last_error.as_deref() != Some(text.as_str());
@@ -483,7 +483,7 @@ impl LinkTask {
     }
 }
 
-impl Drop for Link {
+impl Drop for PeerConnection {
     fn drop(&mut self) {
         self.tasks.iter().for_each(JoinHandle::abort);
     }
@@ -500,11 +500,11 @@ async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -
 
 /// Scales a backoff by a random factor from 0.75 to 1.25, so that nodes that failed together do not
 /// reconnect together.
-fn jittered(pause: Duration) -> Duration {
+fn jittered(backoff: Duration) -> Duration {
     let mut byte = [128];
     // If the random source fails, there is no jitter.
     let _ = getrandom::fill(&mut byte);
-    pause.mul_f64(0.75 + f64::from(byte[0]) / 510.0)
+    backoff.mul_f64(0.75 + f64::from(byte[0]) / 510.0)
 }
 
 #[cfg(test)]
@@ -513,9 +513,9 @@ mod tests {
     use super::*;
 
     /// An unreachable peer that records the time of each connection attempt.
-    struct Away(mpsc::UnboundedSender<tokio::time::Instant>);
+    struct Unreachable(mpsc::UnboundedSender<tokio::time::Instant>);
 
-    impl Connector for Away {
+    impl Connector for Unreachable {
         fn connect<'c>(&'c self, _: &'c Peer) -> Connecting<'c> {
             let _ = self.0.send(tokio::time::Instant::now());
             Box::pin(async { Err(io::ErrorKind::ConnectionRefused.into()) })
@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn attempts_come_seldom_until_the_peer_shows_that_it_is_back() {
+    async fn reconnection_backs_off_until_the_peer_is_seen_again() {
         let (tried, mut attempts) = mpsc::unbounded_channel();
         let greeting = Greeting {
             cluster: "c".to_owned(),
@@ -531,7 +531,7 @@ mod tests {
         };
         let links = Links::new(
             greeting,
-            Arc::new(Away(tried)),
+            Arc::new(Unreachable(tried)),
             mpsc::channel(8).0,
             Ring::new(1),
             tokio::runtime::Handle::current(),
@@ -549,7 +549,10 @@ mod tests {
             before = next;
         }
         let longest = RETRY_MAX.mul_f64(1.25) + Duration::from_millis(2);
-        assert!(pauses.iter().all(|pause| *pause <= longest), "{pauses:?}");
+        assert!(
+            pauses.iter().all(|backoff| *backoff <= longest),
+            "{pauses:?}"
+        );
         assert!(pauses[9] >= RETRY_MAX.mul_f64(0.7), "{pauses:?}");
         // Each inbound connection triggers a retry, but no sooner than the minimum backoff.
         for _ in 0..3 {
@@ -557,9 +560,12 @@ mod tests {
             links.is_back(&peer.id);
             links.is_back(&peer.id);
             let next = attempts.recv().await.unwrap();
-            let pause = next - before;
+            let backoff = next - before;
             let shortest = RETRY_MIN.mul_f64(0.7);
-            assert!(pause >= shortest && pause <= 2 * RETRY_MIN, "{pause:?}");
+            assert!(
+                backoff >= shortest && backoff <= 2 * RETRY_MIN,
+                "{backoff:?}"
+            );
             before = next;
         }
         let after = attempts.recv().await.unwrap() - before;

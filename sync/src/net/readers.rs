@@ -78,7 +78,7 @@ mod tests {
     #[derive(Default)]
     struct Hanging {
         storage: MemoryStorage,
-        answers: Mutex<bool>,
+        is_released: Mutex<bool>,
         changed: Condvar,
     }
 
@@ -88,7 +88,7 @@ mod tests {
             work: &mut dyn FnMut(&dyn Reader) -> Result<(), StoreError>,
         ) -> Result<(), StoreError> {
             self.changed
-                .wait_while(&mut self.answers.lock(), |answers| !*answers);
+                .wait_while(&mut self.is_released.lock(), |is_released| !*is_released);
             self.storage.read(work)
         }
 
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_for_the_disk_leaves_a_worker_to_others() {
+    fn a_read_that_waits_for_the_disk_leaves_a_worker_free() {
         for workers in 1..=3 {
             let disk = Arc::new(Hanging::default());
             let readers = Arc::new(Readers::new(disk.clone()));
@@ -119,7 +119,7 @@ mod tests {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
                 tokio::spawn(async {}).await.unwrap();
-                *disk.answers.lock() = true;
+                *disk.is_released.lock() = true;
                 disk.changed.notify_all();
                 for one in reading {
                     one.await.unwrap().unwrap();

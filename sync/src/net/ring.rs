@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_reader_is_told_what_it_lost_and_the_ring_stays_within_its_bound() {
+    fn a_slow_reader_is_notified_of_lost_frames_and_the_ring_stays_bounded() {
         let ring = Ring::new(10);
         let reader = ring.subscribe();
         assert_eq!(reader.next(), Next::Empty);

@@ -5,7 +5,7 @@ mod disk;
 mod lanes;
 mod links;
 mod sessions;
-mod settled;
+mod stability;
 mod tree;
 mod verify;
 
@@ -29,7 +29,7 @@ use crate::protocol::{AckTarget, Condition, Operation, WriteRefused};
 use crate::storage::{MemoryStorage, Storage};
 
 /// Long enough for a busy machine. A test that reaches this timeout has failed.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An in-memory network: a table from address to node.
 #[derive(Clone, Default)]
@@ -38,13 +38,13 @@ struct Network {
 }
 
 /// One node's connector to the network.
-struct Door {
+struct NodeConnector {
     network: Network,
     own: PeerId,
     open: Arc<AtomicBool>,
 }
 
-impl Connector for Door {
+impl Connector for NodeConnector {
     fn connect<'c>(&'c self, peer: &'c Peer) -> Connecting<'c> {
         let target = self.network.nodes.lock().get(&peer.address).cloned();
         Box::pin(async move {
@@ -83,25 +83,27 @@ fn node_with(
     storage: impl Storage + 'static,
     options: Options,
 ) -> Node {
-    node_behind(network, number, storage, options, |door| Arc::new(door))
+    node_behind(network, number, storage, options, |connector| {
+        Arc::new(connector)
+    })
 }
 
-/// `way` builds the node's connector from its `Door`.
+/// `wrap` builds the node's connector from its `NodeConnector`.
 fn node_behind(
     network: &Network,
     number: u16,
     storage: impl Storage + 'static,
     options: Options,
-    way: impl FnOnce(Door) -> Arc<dyn Connector>,
+    wrap: impl FnOnce(NodeConnector) -> Arc<dyn Connector>,
 ) -> Node {
     let name = format!("n{number}");
     let open = Arc::new(AtomicBool::new(true));
-    let door = Door {
+    let connector = NodeConnector {
         network: network.clone(),
         own: PeerId::new(&name),
         open: open.clone(),
     };
-    let handle = start(Arc::new(storage), options, way(door)).unwrap();
+    let handle = start(Arc::new(storage), options, wrap(connector)).unwrap();
     network
         .nodes
         .lock()
@@ -141,7 +143,7 @@ fn put(name: &str, value: impl Into<Bytes>) -> Vec<Operation> {
 
 async fn write(node: &Node, operations: Vec<Operation>) -> Result<(), WriteError> {
     node.handle
-        .write(operations, AckTarget::Local, PATIENCE)
+        .write(operations, AckTarget::Local, TIMEOUT)
         .await
         .map(drop)
 }
@@ -160,7 +162,7 @@ async fn shows(node: &Node, name: &str, value: &Bytes) {
             }
         }
     };
-    timeout(PATIENCE, seen).await.expect("the change arrives");
+    timeout(TIMEOUT, seen).await.expect("the change arrives");
 }
 
 #[tokio::test]
@@ -180,13 +182,13 @@ async fn a_write_with_acks_is_on_the_disks_of_all_when_it_returns() {
     let linked = |status: &Arc<crate::protocol::Status>| {
         status.peers.len() == 2 && status.peers.iter().all(|peer| peer.linked && peer.heard)
     };
-    timeout(PATIENCE, nodes[0].handle.status().wait_for(linked))
+    timeout(TIMEOUT, nodes[0].handle.status().wait_for(linked))
         .await
         .unwrap()
         .unwrap();
     let receipt = nodes[0]
         .handle
-        .write(put("u1", "{}"), AckTarget::All, PATIENCE)
+        .write(put("u1", "{}"), AckTarget::All, TIMEOUT)
         .await
         .unwrap();
     assert_eq!((receipt.acks, receipt.complete), (2, true));
@@ -226,7 +228,7 @@ async fn a_node_that_could_not_be_reached_gets_what_it_missed() {
     shows(&nodes[0], "k3", &"\"written elsewhere\"".into()).await;
     let mut status = nodes[1].handle.status();
     let caught_up = status.wait_for(|status| status.peers.iter().all(|peer| peer.behind == 0));
-    timeout(PATIENCE, caught_up).await.unwrap().unwrap();
+    timeout(TIMEOUT, caught_up).await.unwrap().unwrap();
     assert_eq!(
         nodes[1].handle.entry(&key("k3")).unwrap(),
         nodes[0].handle.entry(&key("k3")).unwrap()
@@ -282,7 +284,7 @@ async fn a_watch_resumes_from_its_cursor_and_sees_each_change_once() {
 
 /// The mailbox overflows while the watcher is not reading, and writes continue while it catches up.
 #[tokio::test]
-async fn a_slow_watcher_goes_on_from_the_store_and_misses_nothing() {
+async fn a_slow_watcher_resumes_from_the_store_and_misses_nothing() {
     const WRITES: usize = 1500;
     let nodes = cluster(1).await;
     let users = Collection::new("users").unwrap();
@@ -310,7 +312,7 @@ async fn a_slow_watcher_goes_on_from_the_store_and_misses_nothing() {
             .is_ok();
         assert!(half);
         for number in 0..WRITES {
-            let seen = timeout(PATIENCE, watch.next()).await.unwrap().unwrap();
+            let seen = timeout(TIMEOUT, watch.next()).await.unwrap().unwrap();
             assert_eq!(seen.item.change.key.name(), format!("k{number}"));
         }
     };
@@ -339,7 +341,7 @@ async fn conditions_are_checked_and_a_refused_write_changes_nothing() {
     };
     let document = Some(Bytes::from("{}"));
     let handle = &nodes[0].handle;
-    let go = |operations| handle.write(operations, AckTarget::Local, PATIENCE);
+    let go = |operations| handle.write(operations, AckTarget::Local, TIMEOUT);
     assert!(go(with(Condition::Exists, document.clone())).await.is_err());
     let first = go(with(Condition::Absent, document.clone()))
         .await
@@ -377,7 +379,7 @@ async fn conditions_are_checked_and_a_refused_write_changes_nothing() {
 }
 
 #[tokio::test]
-async fn nodes_of_different_clusters_refuse_each_other_and_say_so() {
+async fn nodes_of_different_clusters_refuse_each_other_with_a_reason() {
     let network = Network::default();
     let nodes = [node(&network, 1, "one"), node(&network, 2, "two")];
     for (node, other) in [(0, 2), (1, 1)] {
@@ -402,7 +404,7 @@ async fn nodes_of_different_clusters_refuse_each_other_and_say_so() {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(PATIENCE, said).await.expect("both sides say so");
+        timeout(TIMEOUT, said).await.expect("both sides say so");
     }
     assert!(nodes[1].handle.entry(&key("u1")).unwrap().is_none());
 }
@@ -436,18 +438,18 @@ async fn garbage_from_a_peer_ends_its_connection_and_nothing_else() {
             // The other side may disconnect in the middle of the write.
             let _ = near.write_all(case).await;
             let _ = near.shutdown().await;
-            let mut answer = Vec::new();
-            let _ = timeout(PATIENCE, near.read_to_end(&mut answer))
+            let mut response = Vec::new();
+            let _ = timeout(TIMEOUT, near.read_to_end(&mut response))
                 .await
                 .expect("it hangs up");
-            timeout(PATIENCE, serving).await.unwrap().unwrap();
+            timeout(TIMEOUT, serving).await.unwrap().unwrap();
         }
     }
     write(&nodes[0], put("u1", "{}")).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_stopped_node_says_so_to_writers_and_watchers() {
+async fn writers_and_watchers_of_a_stopped_node_get_an_error() {
     let nodes = cluster(1).await;
     let mut watch = nodes[0].handle.watch(None, "", None).unwrap();
     nodes[0].handle.shutdown().await;
@@ -456,7 +458,7 @@ async fn a_stopped_node_says_so_to_writers_and_watchers() {
         Err(WriteError::Stopped)
     ));
     assert!(matches!(
-        timeout(PATIENCE, watch.next()).await.unwrap(),
+        timeout(TIMEOUT, watch.next()).await.unwrap(),
         Err(WatchError::Stopped)
     ));
 }

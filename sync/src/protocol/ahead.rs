@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_date_that_there_is_stops_one_document_and_says_so() {
+    fn the_maximum_timestamp_blocks_one_document_with_an_error() {
         let storage = MemoryStorage::default();
         let now = Now {
             wall_ms: 1_000,
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_is_named_with_its_latest_date_until_that_has_come() {
+    fn a_writer_is_recorded_until_its_latest_timestamp_has_passed() {
         let mut record = AheadRecord::default();
         for millis in [3_000, 9_000, 5_000] {
             record.add(&delta(1, millis));
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn the_record_is_bounded_and_keeps_the_dates_that_come_last() {
+    fn the_record_is_bounded_and_keeps_the_latest_timestamps() {
         let mut record = AheadRecord::default();
         for writer in 0..=u8::MAX {
             record.add(&delta(writer, 1_000 * u64::from(writer) + 1));

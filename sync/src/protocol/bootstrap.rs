@@ -53,7 +53,7 @@ use crate::storage::{
 const STEP: usize = 1024;
 
 /// How far a server's low watermark may be ahead of this node's wall clock, in milliseconds.
-const FLOOR_AHEAD_MS: u64 = 24 * 3600 * 1000;
+const WATERMARK_AHEAD_MS: u64 = 24 * 3600 * 1000;
 
 /// Target size of a chunk in bytes. Client writes wait while a chunk is read, so that should take
 /// no longer than an fsync on a fast disk.
@@ -112,12 +112,13 @@ pub(super) struct ServingSnapshot {
 
 impl Replica {
     /// Whether a peer can be asked for a snapshot.
-    pub(super) fn can_fill_from(&self, peer: &PeerId) -> bool {
+    pub(super) fn can_bootstrap_from(&self, peer: &PeerId) -> bool {
         let Some(known) = self.peers.get(peer) else {
             return false;
         };
-        let stood = known.stood.as_ref();
-        let sound = stood.is_some_and(|one| one.sound && !self.settled.is_fenced(one.replica));
+        let last_status = known.last_status.as_ref();
+        let sound =
+            last_status.is_some_and(|one| one.sound && !self.settled.is_fenced(one.replica));
         // A peer that is new itself may not have this replica's whole horizon yet.
         sound && known.has_horizon && !known.foreign
     }
@@ -166,7 +167,7 @@ impl Replica {
     pub(super) fn want_more_snapshot(&mut self, now: Now, peer: &PeerId, session: u64) {
         let mut found = self.snapshots.iter_mut();
         if let Some(one) = found.find(|one| one.peer == *peer && one.session == session) {
-            one.window.answered();
+            one.window.acknowledge();
             one.deadline = now.elapsed + self.config.pull_timeout;
         }
     }
@@ -177,7 +178,7 @@ impl Replica {
     }
 
     /// Notes that the roster is durable, including all current requesters.
-    pub(super) fn note_admitted(&mut self) {
+    pub(super) fn record_admitted(&mut self) {
         self.snapshots
             .iter_mut()
             .for_each(|one| one.admitted = true);
@@ -245,7 +246,7 @@ impl Replica {
         let has_room = pull.parts.len() <= self.config.snapshot_window
             && pull.parts.iter().map(SnapshotChunk::weight).sum::<usize>() <= WAITING_BYTES_MAX;
         let expected = !ended && follows && has_room;
-        if !expected || !chunk.is_sound() || !can_write || !pull.put_together(&mut chunk) {
+        if !expected || !chunk.is_sound() || !can_write || !pull.reassemble(&mut chunk) {
             self.abandon_pull(now);
             return Ok(());
         }
@@ -373,19 +374,19 @@ impl Replica {
         let (horizon, roster) = part.end.unwrap_or_default();
         self.dirty.extend(self.vector.merge(&claim));
         self.settled.horizon.merge(&horizon);
-        self.look_for_horizon_everywhere();
+        self.check_all_horizons();
         self.settled.floor = self.settled.floor.max(floor);
         self.settled.learn(&roster);
         // Adopt the server's `born` for this replica: others have garbage-collected up to that time.
         let own = self.header.origin.replica;
-        let told = roster.iter().find(|line| line.replica == own);
-        if let Some((told, line)) = told.zip(self.settled.roster.get_mut(&own))
+        let reported = roster.iter().find(|line| line.replica == own);
+        if let Some((reported, line)) = reported.zip(self.settled.roster.get_mut(&own))
             && fill.needed
         {
-            line.born = line.born.max(told.born);
+            line.born = line.born.max(reported.born);
         }
         self.settled.fill = None;
-        self.settled.tell = true;
+        self.settled.broadcast_due = true;
         self.pulling = None;
         self.counters.snapshots_taken += 1;
         if let Some(next) = self.caught_up_with(&peer) {
@@ -402,7 +403,7 @@ impl Replica {
         self.dirty.extend(self.vector.merge(&held));
     }
 
-    /// Applies the next portion of a chunk's range. Returns the last key processed if more may remain.
+    /// Applies the next part of a chunk's range. Returns the last key processed if more may remain.
     fn take_range(
         &mut self,
         now: Now,
@@ -441,7 +442,7 @@ impl Replica {
         for (key, before) in ours {
             self.take_document(now, part, past_is_lost, key, before, Vec::new(), writer)?;
         }
-        self.gathered_upto(bound.as_ref().or(part.upto.as_ref()));
+        self.buffered_upto(bound.as_ref().or(part.upto.as_ref()));
         Ok(bound)
     }
 
@@ -478,12 +479,12 @@ impl Replica {
             if leaves.contains(&version.dot) {
                 let (key, write) = (key.clone(), write.clone());
                 storage::export(writer, Delta { key, write })?;
-                self.aside = None;
+                self.quarantined = None;
                 self.counters.exported += 1;
                 continue;
             }
             document.merge(write);
-            self.note(version.dot);
+            self.add_to_vector(version.dot);
         }
         self.gather_taken(&key, &document);
         if document == before.document {
@@ -495,7 +496,7 @@ impl Replica {
             index: false,
         };
         self.counters.taken_in += 1;
-        self.put_in_place(now, key, &before, document, placing, writer)
+        self.replace_document(now, key, &before, document, placing, writer)
     }
 
     /// The writes of a document that a fenced or stale replica must quarantine instead of replicating.
@@ -507,7 +508,7 @@ impl Replica {
         };
         let past = || document.writes().iter().filter(is_past);
         let leaves = |write: &&Write| {
-            write.version.clock <= part.floor || goes_on_counting(write, &part.vector)
+            write.version.clock <= part.floor || continues_tally(write, &part.vector)
         };
         // A write that superseded parts of another must not be removed alone: the other would lack those parts here but
         // be complete elsewhere. By timestamp, a write supersedes only older ones, which are removed anyway. Tallies
@@ -616,14 +617,14 @@ fn read_on(
     })
 }
 
-/// Whether a peer's low watermark is plausible: at most `FLOOR_AHEAD_MS` ahead of this node's wall clock.
+/// Whether a peer's low watermark is plausible: at most `WATERMARK_AHEAD_MS` ahead of this node's wall clock.
 pub(super) fn is_possible(floor: Timestamp, now: Now) -> bool {
-    floor.millis() <= now.wall_ms.saturating_add(FLOOR_AHEAD_MS)
+    floor.millis() <= now.wall_ms.saturating_add(WATERMARK_AHEAD_MS)
 }
 
 /// Whether a write continues a tally that other replicas know. They may have reset the tally and garbage-collected the
 /// reset, regardless of this write's timestamp. The amount to subtract from its total would then be unknown.
-fn goes_on_counting(write: &Write, known: &VersionVector) -> bool {
+fn continues_tally(write: &Write, known: &VersionVector) -> bool {
     let counts = |part: &Part| matches!(part, Part::Tally(origin) if known.of(*origin).is_some());
     write.parts.iter().any(|one| counts(&one.part))
 }

@@ -106,7 +106,7 @@ impl Replica {
         };
         self.clock = clock;
         let mut revisions = Vec::with_capacity(planned.len());
-        self.marks.note(self.written() + 1, now.elapsed);
+        self.write_times.record(self.written() + 1, now.elapsed);
         for one in planned {
             revisions.push(one.revision);
             self.put(now, one, writer)?;
@@ -133,7 +133,7 @@ impl Replica {
             reader,
             wall_ms: now.wall_ms,
             clock: self.clock,
-            floor: self.floor_for_writes(now),
+            floor: self.watermark_for_writes(now),
             dot: Dot {
                 origin: self.header.origin,
                 seq: self.written(),
@@ -165,7 +165,7 @@ impl Replica {
     }
 
     /// Permanently deletes an expired document.
-    pub(super) fn bury(
+    pub(super) fn delete_expired(
         &mut self,
         now: Now,
         key: Key,
@@ -182,7 +182,7 @@ impl Replica {
         };
         let version = Version { clock, dot };
         let write = Write { version, parts };
-        self.marks.note(dot.seq, now.elapsed);
+        self.write_times.record(dot.seq, now.elapsed);
         self.counters.buried += 1;
         self.put_delta(now, Delta { key, write }, None, writer)
     }
@@ -201,9 +201,9 @@ impl Replica {
         let version = delta.write.version;
         let stored = self.store(now, writer, &delta.key, version.dot, merging)?;
         if let Some(stored) = stored {
-            self.note_stored(delta.key.clone(), stored);
+            self.record_stored(delta.key.clone(), stored);
         }
-        self.note(version.dot);
+        self.add_to_vector(version.dot);
         self.pushes.push(delta);
         Ok(())
     }
@@ -246,7 +246,7 @@ impl Replica {
     }
 
     /// Adds a write to the version vector.
-    pub(super) fn note(&mut self, dot: Dot) {
+    pub(super) fn add_to_vector(&mut self, dot: Dot) {
         self.vector.insert(dot);
         self.dirty.insert(dot.origin);
         self.changed = true;
@@ -272,11 +272,11 @@ impl Replica {
         }
     }
 
-    pub(super) fn settle(&mut self, elapsed: Duration) {
+    pub(super) fn on_durable(&mut self, elapsed: Duration) {
         if self.waiting.len() > 0 {
             let members = self.peers.values().filter(|peer| peer.member);
             let acked: Vec<Seq> = members.map(|peer| peer.acked).collect();
-            self.waiting.settle(elapsed, &acked, &mut self.replies);
+            self.waiting.on_durable(elapsed, &acked, &mut self.replies);
         }
     }
 }

@@ -129,7 +129,7 @@ mod tests {
 
     /// Staged writes can still be lost here, so no other replica may claim them.
     #[test]
-    fn a_snapshot_tells_of_nothing_that_is_only_staged() {
+    fn a_snapshot_includes_nothing_that_is_only_staged() {
         let directory = tempfile::tempdir().unwrap();
         let storage = JournaledStorage::open(directory.path(), 1 << 20).unwrap();
         let now = Now {
@@ -150,13 +150,13 @@ mod tests {
                 acks_timeout: Duration::ZERO,
             })
         };
-        let asker = PeerId::new("n2");
+        let requester = PeerId::new("n2");
         let request = Message::SnapshotRequest {
             session: 1,
             after: None,
             line: RosterLine {
                 replica: ReplicaId([2; 16]),
-                name: asker.clone(),
+                name: requester.clone(),
                 fenced: false,
                 born: Timestamp::default(),
                 absent_ms: 0,
@@ -171,7 +171,7 @@ mod tests {
         };
 
         commit(&mut replica, &storage, now, vec![write("a"), write("b")]).unwrap();
-        let asked = vec![Input::Message(asker, request)];
+        let asked = vec![Input::Message(requester, request)];
         stage(&mut replica, &storage, now, asked).unwrap();
         assert_eq!(next(&mut replica), None, "the asker is not known for good");
         finish(&mut replica, &storage, now).unwrap();

@@ -6,7 +6,7 @@ use std::ops::Add;
 /// sums. Each entry's doc comment is also its help text at run time.
 macro_rules! counters {
     ($($(#[doc = $text:literal])+ $name:ident,)+) => {
-        /// What a replica has done since it was opened.
+        /// A replica's counters since it was opened.
         #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
         pub struct Counters {
             $($(#[doc = $text])+ pub $name: u64,)+
@@ -34,55 +34,54 @@ macro_rules! counters {
 counters! {
     /// Operations written by clients.
     written,
-    /// Changes of others taken in.
+    /// Remote changes applied.
     taken_in,
-    /// Changes of others that a newer version had already superseded.
+    /// Remote changes that a newer version had already superseded.
     superseded,
-    /// Changes of others that had come before.
+    /// Remote changes received more than once.
     repeated,
-    /// Pulls begun.
+    /// Pulls started.
     pulls_begun,
-    /// Pulls brought to their end.
+    /// Pulls completed.
     pulls_completed,
-    /// Pulls given up.
+    /// Pulls cancelled.
     pulls_abandoned,
-    /// Pulls of others served to their end.
+    /// Pulls of peers served to completion.
     pulls_served,
-    /// Pulls of others turned away.
+    /// Pulls of peers refused.
     pulls_refused,
-    /// Changes of others taken in with a date too far ahead for this replica's clock to
-    /// take it over.
+    /// Remote changes applied with a timestamp too far ahead for this replica's clock to adopt.
     dated_ahead,
-    /// Of the changes dated far ahead, those whose writer is on record no longer, because its
-    /// dates have come.
+    /// Changes with a timestamp far ahead whose writer is no longer on record, because its
+    /// timestamps have passed.
     dates_come,
-    /// Documents whose expiry this replica's watchers were told of.
+    /// Document expiries reported to this replica's watchers.
     expired,
-    /// New epochs begun: one with the first write of each life.
+    /// Epochs started: one with the first write of each run.
     epochs_begun,
-    /// Snapshots taken over.
+    /// Snapshots installed.
     snapshots_taken,
-    /// Snapshots served to their end.
+    /// Snapshots served to completion.
     snapshots_served,
-    /// Documents that let go of what only remembered a deletion.
+    /// Documents whose tombstones were garbage-collected.
     collected,
-    /// Expired documents that this replica deleted for good.
+    /// Expired documents that this replica deleted permanently.
     buried,
     /// Replicas that this one fenced.
     fencings,
-    /// How often this replica found itself fenced, and went on as another.
+    /// How often this replica found itself fenced, and continued under a new id.
     fenced,
-    /// Writes that were taken out and kept aside.
+    /// Writes quarantined.
     exported,
-    /// Pushes and pulls that were not taken in because their sender is not trusted.
+    /// Pushes and pulls ignored because their sender is not trusted.
     untrusted,
-    /// Changes of others passed on along the tree.
+    /// Remote changes forwarded along the tree.
     forwarded,
-    /// Links made lazy because a push on them came later than by another.
+    /// Links made lazy because they delivered a duplicate push.
     pruned,
-    /// Links made eager because a write did not come, or another link went down.
+    /// Links made eager because a write did not arrive, or another link went down.
     grafted,
-    /// Calls of the roll, to learn who has writes beyond the neighbours.
+    /// Roll calls, which find the holders of writes beyond the neighbours.
     roll_calls,
 }
 
@@ -98,11 +97,11 @@ mod tests {
             ..Counters::default()
         };
         let sum = one + one;
-        let told: Vec<_> = sum.list().filter(|(_, _, count)| *count > 0).collect();
-        let ahead = "Changes of others taken in with a date too far ahead for this replica's clock to \
-                     take it over.";
+        let reported: Vec<_> = sum.list().filter(|(_, _, count)| *count > 0).collect();
+        let ahead = "Remote changes applied with a timestamp too far ahead for this replica's clock to \
+                     adopt.";
         assert_eq!(
-            told,
+            reported,
             [
                 ("written", "Operations written by clients.", 6),
                 ("dated_ahead", ahead, 8),

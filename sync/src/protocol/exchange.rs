@@ -25,7 +25,7 @@ impl Replica {
                 self.counters.untrusted += 1;
             }
             Message::Push { changes } => self.pushed(now, peer, changes, writer)?,
-            Message::Vector { origin, vector } => self.told_vector(now, peer, origin, vector),
+            Message::Vector { origin, vector } => self.on_vector(now, peer, origin, vector),
             Message::Ack { origin, upto } => self.acknowledged(&peer, origin, upto),
             Message::PullRequest { session, vector } => {
                 self.serve_pull(now, peer, session, vector, writer)?;
@@ -35,7 +35,7 @@ impl Replica {
                 self.serve_more(now, &peer, session, writer)?;
                 self.want_more_snapshot(now, &peer, session);
             }
-            Message::Standing(standing) => self.told_standing(now, peer, *standing),
+            Message::Standing(standing) => self.on_status(now, peer, *standing),
             Message::SnapshotRequest {
                 session,
                 after,
@@ -78,7 +78,7 @@ impl Replica {
         Ok(())
     }
 
-    pub(super) fn told_vector(
+    pub(super) fn on_vector(
         &mut self,
         now: Now,
         peer: PeerId,
@@ -95,7 +95,7 @@ impl Replica {
         };
         known.origin = Some(origin);
         known.acked = acked;
-        let behind = known.note_vector(Arc::new(vector), &self.vector, now.elapsed);
+        let behind = known.record_vector(Arc::new(vector), &self.vector, now.elapsed);
         known.has_horizon = covers;
         if !behind && self.settled.fill.is_none() {
             known.behind_in_a_row = 0;
@@ -135,7 +135,7 @@ impl Replica {
             self.counters.repeated += 1;
             return Ok(());
         }
-        if !self.settled.is_sound() && version.clock <= self.floor_for_writes(now) {
+        if !self.settled.is_sound() && version.clock <= self.watermark_for_writes(now) {
             // The write may have been in flight since before this bootstrap, and the snapshot's server may have
             // garbage-collected its tombstone. If the write is still live, the snapshot or a later pull delivers it.
             self.counters.untrusted += 1;
@@ -149,11 +149,11 @@ impl Replica {
         match self.store(now, writer, &key, version.dot, merging)? {
             Some(stored) => {
                 self.counters.taken_in += 1;
-                self.note_stored(key, stored);
+                self.record_stored(key, stored);
             }
             None => self.counters.superseded += 1,
         }
-        self.note(version.dot);
+        self.add_to_vector(version.dot);
         Ok(())
     }
 }

@@ -12,7 +12,7 @@
 //!
 //! Setting the wall clock forward expires documents early, as it does for readers. Setting it back
 //! makes them readable again, but watchers are not notified twice. A store failure is retried after
-//! [`PAUSE`].
+//! [`RETRY_BACKOFF`].
 //!
 //! **Why the values are kept.** A write made on another node before the expiry, such as one that
 //! extends it, may arrive afterwards and make earlier values visible again. A node that had dropped
@@ -33,7 +33,7 @@ const EXPIRED_MAX: usize = 256;
 /// Approximate limit on the bytes of documents that expire in one transaction.
 const EXPIRED_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Backoff after a store failure.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The expiry schedule.
 #[derive(Clone, Copy, Debug, Default)]
@@ -62,7 +62,7 @@ impl Expiries {
     pub(super) fn after_failure(self, before: Self) -> Self {
         Self {
             at: before.at,
-            resumes_at: before.at.elapsed + PAUSE,
+            resumes_at: before.at.elapsed + RETRY_BACKOFF,
             ..self
         }
     }
@@ -73,7 +73,7 @@ impl Expiries {
         Some(self.at.elapsed.saturating_add(wait).max(self.resumes_at))
     }
 
-    fn note(&mut self, record: &EntryRecord) {
+    fn record(&mut self, record: &EntryRecord) {
         if let Some(at_ms) = record.expires_at() {
             self.next_ms = Some(self.next_ms.map_or(at_ms, |next_ms| next_ms.min(at_ms)));
             self.from_ms = self.from_ms.min(at_ms);
@@ -102,7 +102,7 @@ impl Replica {
             if let Some(record) = expiries::expire(writer, &mut self.header, &due, storing)? {
                 bytes += record.document.weight();
                 self.counters.expired += 1;
-                self.note_change(key, record);
+                self.record_change(key, record);
             }
         }
         self.expiries.next_ms = expiries::first(writer, self.expiries.from_ms)?;
@@ -118,14 +118,14 @@ impl Replica {
     }
 
     /// Records a stored write for watchers and in the expiry schedule.
-    pub(super) fn note_stored(&mut self, key: Key, stored: Stored) {
+    pub(super) fn record_stored(&mut self, key: Key, stored: Stored) {
         let Stored { ended, record } = stored;
         if let Some(ended) = ended {
             self.counters.expired += 1;
-            self.note_change(key.clone(), ended);
+            self.record_change(key.clone(), ended);
         }
-        self.expiries.note(&record);
-        self.note_change(key, record);
+        self.expiries.record(&record);
+        self.record_change(key, record);
     }
 }
 

@@ -74,8 +74,8 @@ impl Replica {
             self.changed = true;
         }
         for dot in decided {
-            if !self.vector.contains(dot) && self.is_nowhere(dot) {
-                self.note(dot);
+            if !self.vector.contains(dot) && self.is_missing_everywhere(dot) {
+                self.add_to_vector(dot);
             }
         }
         Ok(Ok(WriteReceipt {
@@ -95,13 +95,13 @@ impl Replica {
     }
 
     /// Whether every other member is connected and reports that it lacks the write.
-    fn is_nowhere(&self, dot: Dot) -> bool {
+    fn is_missing_everywhere(&self, dot: Dot) -> bool {
         let own = self.header.origin.replica;
         let lacks = |replica| {
             let mut peers = self.peers.values().filter(|known| known.linked);
             let known = peers.find(|known| {
-                let stood = known.stood.as_ref();
-                stood.is_some_and(|stood| stood.replica == replica)
+                let last_status = known.last_status.as_ref();
+                last_status.is_some_and(|last_status| last_status.replica == replica)
             });
             let vector = known.and_then(|known| known.vector.as_ref());
             vector.is_some_and(|vector| !vector.contains(dot))
@@ -111,17 +111,17 @@ impl Replica {
     }
 
     /// Quarantines a doubtful write from a backup. Returns `false` if it was already quarantined.
-    pub(super) fn keep_aside(
+    pub(super) fn quarantine(
         &mut self,
         change: Delta,
         writer: &mut dyn Writer,
     ) -> Result<bool, StoreError> {
         let dot = change.dot();
-        if self.aside(writer)?.contains(dot) {
+        if self.quarantined(writer)?.contains(dot) {
             return Ok(false);
         }
         storage::export(writer, change)?;
-        self.aside(writer)?.insert(dot);
+        self.quarantined(writer)?.insert(dot);
         self.changed = true;
         Ok(true)
     }
@@ -133,18 +133,18 @@ impl Replica {
         reader: &dyn Reader,
     ) -> Result<VersionVector, StoreError> {
         let mut claimed = VersionVector::default();
-        for (origin, range) in self.aside(reader)?.missing_from(claim) {
+        for (origin, range) in self.quarantined(reader)?.missing_from(claim) {
             claimed.insert_range(origin, range);
         }
         Ok(claimed)
     }
 
     /// The dots of the quarantined writes, loaded on first use.
-    fn aside(&mut self, reader: &dyn Reader) -> Result<&mut VersionVector, StoreError> {
-        if self.aside.is_none() {
-            self.aside = Some(all_aside(reader)?);
+    fn quarantined(&mut self, reader: &dyn Reader) -> Result<&mut VersionVector, StoreError> {
+        if self.quarantined.is_none() {
+            self.quarantined = Some(read_quarantined(reader)?);
         }
-        Ok(self.aside.get_or_insert_default())
+        Ok(self.quarantined.get_or_insert_default())
     }
 
     /// Whether a write from a backup was already applied here, and its document has since been deleted.
@@ -154,8 +154,8 @@ impl Replica {
         change: &Delta,
         reader: &dyn Reader,
     ) -> Result<bool, StoreError> {
-        let says_something = change.write.parts.iter().any(|part| part.value.is_some());
-        if !says_something || !self.vector.contains(change.dot()) {
+        let has_content = change.write.parts.iter().any(|part| part.value.is_some());
+        if !has_content || !self.vector.contains(change.dot()) {
             return Ok(false);
         }
         let entry = state::entry(reader, &change.key)?;
@@ -164,16 +164,16 @@ impl Replica {
 }
 
 /// Reads the dots of all quarantined writes.
-fn all_aside(reader: &dyn Reader) -> Result<VersionVector, StoreError> {
-    let (mut aside, mut next) = (VersionVector::default(), 0);
+fn read_quarantined(reader: &dyn Reader) -> Result<VersionVector, StoreError> {
+    let (mut quarantined, mut next) = (VersionVector::default(), 0);
     loop {
         let (page, more) = storage::exported_page(reader, next, PAGE, PAGE_BYTES)?;
         for one in &page {
-            aside.insert(one.delta.dot());
+            quarantined.insert(one.delta.dot());
             next = one.number + 1;
         }
         if !more {
-            return Ok(aside);
+            return Ok(quarantined);
         }
     }
 }

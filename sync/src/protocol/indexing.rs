@@ -12,7 +12,7 @@
 //! snapshot and a restart.
 //!
 //! Concurrent writes index themselves and remove the collected dots that they supersede
-//! ([`Indexing::note`]). Any other event (a failed commit, a repair, a snapshot that starts
+//! ([`Indexing::record`]). Any other event (a failed commit, a repair, a snapshot that starts
 //! elsewhere) discards the collected dots. The documents after the last indexed key are then reread
 //! once no more are arriving.
 //!
@@ -33,7 +33,7 @@ const LENGTH_BYTES: usize = 2;
 
 /// A buffered dot, or its removal. The last entry for a dot wins.
 #[derive(Clone, Copy, Debug)]
-struct Gathered {
+struct BufferedDot {
     seq: Seq,
     /// Index of its origin in [`Indexing::origins`].
     origin: u32,
@@ -41,7 +41,7 @@ struct Gathered {
     at: u32,
 }
 
-impl Gathered {
+impl BufferedDot {
     fn place(&self) -> (u32, Seq) {
         (self.origin, self.seq)
     }
@@ -68,7 +68,7 @@ pub(super) struct Indexing {
     /// The inverse of `origins`.
     by_place: Vec<Origin>,
     /// In order of arrival; sorted when the flush begins.
-    dots: Vec<Gathered>,
+    dots: Vec<BufferedDot>,
     /// Document keys, each with a `u16` length prefix. An empty key, which no document has, marks a removed dot.
     keys: Vec<u8>,
     /// During a flush: the index of the next dot to write.
@@ -85,7 +85,7 @@ impl Indexing {
             complete: false,
             origins: BTreeMap::new(),
             by_place: Vec::new(),
-            dots: Vec::with_capacity(bytes_max / size_of::<Gathered>()),
+            dots: Vec::with_capacity(bytes_max / size_of::<BufferedDot>()),
             keys: Vec::with_capacity(bytes_max),
             writing: None,
             bytes_max,
@@ -93,14 +93,14 @@ impl Indexing {
     }
 
     /// Clears the buffer after a flush.
-    fn go_on(&mut self) {
+    fn clear_flushed(&mut self) {
         self.dots.clear();
         self.keys.clear();
         self.writing = None;
     }
 
     /// Removes the dots that `before` had and its replacement `after` does not.
-    pub(super) fn note(&mut self, before: &Document, after: &Document) {
+    pub(super) fn record(&mut self, before: &Document, after: &Document) {
         for write in before.writes() {
             let dot = write.version.dot;
             if !after.writes().iter().any(|one| one.version.dot == dot) {
@@ -115,7 +115,7 @@ impl Indexing {
             return;
         };
         let at = self.put_key(None);
-        let out = Gathered { seq, origin, at };
+        let out = BufferedDot { seq, origin, at };
         let Some(next) = self.writing else {
             self.dots.push(out);
             self.write_if_full();
@@ -135,7 +135,7 @@ impl Indexing {
         for write in document.writes() {
             let Dot { origin, seq } = write.version.dot;
             let origin = self.place_of(origin);
-            self.dots.push(Gathered { seq, origin, at });
+            self.dots.push(BufferedDot { seq, origin, at });
         }
     }
 
@@ -153,7 +153,7 @@ impl Indexing {
         u32::try_from(at).unwrap_or(u32::MAX)
     }
 
-    fn key_of(&self, dot: &Gathered) -> &[u8] {
+    fn key_of(&self, dot: &BufferedDot) -> &[u8] {
         let at = usize::try_from(dot.at).unwrap_or(usize::MAX);
         let item = self.keys.get(at..).unwrap_or_default();
         let Some((length, rest)) = item.split_first_chunk::<LENGTH_BYTES>() else {
@@ -171,7 +171,7 @@ impl Indexing {
     }
 
     /// Notes that all documents up to `upto` are buffered; `None` means up to the end.
-    fn gathered_upto(&mut self, upto: Option<Key>) {
+    fn buffered_upto(&mut self, upto: Option<Key>) {
         match upto {
             Some(upto) => self.upto = Some(upto),
             None => self.complete = true,
@@ -182,7 +182,7 @@ impl Indexing {
     fn write_if_full(&mut self) {
         let bytes = self.keys.len() + size_of_val(self.dots.as_slice());
         if self.writing.is_none() && (self.complete || bytes >= self.bytes_max) {
-            self.dots.sort_unstable_by_key(Gathered::rank);
+            self.dots.sort_unstable_by_key(BufferedDot::rank);
             self.writing = Some(0);
         }
     }
@@ -262,9 +262,9 @@ impl Replica {
     }
 
     /// Notes that all documents of a snapshot range were applied.
-    pub(super) fn gathered_upto(&mut self, upto: Option<&Key>) {
+    pub(super) fn buffered_upto(&mut self, upto: Option<&Key>) {
         if let Some(indexing) = &mut self.indexing {
-            indexing.gathered_upto(upto.cloned());
+            indexing.buffered_upto(upto.cloned());
         }
     }
 
@@ -311,7 +311,7 @@ impl Replica {
                     }),
                 };
                 if !indexing.complete {
-                    indexing.go_on();
+                    indexing.clear_flushed();
                     self.indexing = Some(indexing);
                 }
                 return Ok(());
@@ -350,7 +350,7 @@ impl Replica {
             }
         })?;
         let upto = indexing.upto.clone().filter(|_| full);
-        indexing.gathered_upto(upto);
+        indexing.buffered_upto(upto);
         Ok(())
     }
 }

@@ -159,8 +159,8 @@ pub enum AckTarget {
     Local,
     /// And on those of this many peers.
     Peers(usize),
-    /// And on those of every peer that is known when the write comes. Beyond a full mesh,
-    /// those that are not linked to are asked (`tree/calls.rs`).
+    /// Durable on every peer that is known when the write arrives. Beyond a full mesh, peers
+    /// without a direct link are queried (`tree/calls.rs`).
     All,
 }
 

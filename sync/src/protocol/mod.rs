@@ -39,7 +39,6 @@ mod expiry;
 mod exported;
 mod indexing;
 mod input;
-mod marks;
 mod message;
 mod overlay;
 mod peers;
@@ -56,6 +55,7 @@ mod tree;
 mod waiting;
 mod watched;
 mod window;
+mod write_times;
 
 pub use bootstrap::SnapshotChunk;
 pub use commit::{commit, finish, serve, stage, write_requests};

@@ -70,7 +70,7 @@ impl Mesh {
         for other in others {
             let theirs = places(other);
             for (ring, closest) in closest.iter_mut().enumerate() {
-                closest.note(start[ring], theirs[ring], other);
+                closest.record(start[ring], theirs[ring], other);
             }
         }
         let both = closest.into_iter().flat_map(|one| [one.before, one.after]);
@@ -100,7 +100,7 @@ struct Closest<'p> {
 }
 
 impl<'p> Closest<'p> {
-    fn note(&mut self, own: u64, theirs: u64, peer: &'p PeerId) {
+    fn record(&mut self, own: u64, theirs: u64, peer: &'p PeerId) {
         let before = (own.wrapping_sub(theirs), peer);
         let after = (theirs.wrapping_sub(own), peer);
         if self.before.is_none_or(|closest| before < closest) {
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn those_who_are_left_reach_each_other_when_a_third_fails_at_once() {
+    fn the_survivors_stay_connected_when_a_third_fails_at_once() {
         let mut random = SplitMix64(7);
         for size in [66, 150, 300] {
             let links = links(&names(0..size));
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn who_joins_comes_between_two_on_each_ring_and_moves_nobody_else() {
+    fn a_new_member_is_inserted_into_each_ring_and_moves_no_other() {
         for size in [66, 100, 200] {
             let rings = Mesh::default().rings(size + 1);
             let before = links(&names(0..size));
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn all_compute_it_alike_whatever_the_order_of_their_lists() {
+    fn the_overlay_does_not_depend_on_the_order_of_members() {
         let members = names(0..90);
         let mut reversed = members.clone();
         reversed.reverse();

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::counters::Counters;
-use super::marks::Marks;
-use super::replica_status::{Stood, Trust};
+use super::replica_status::{LastStatus, Trust};
 use super::tree::Branch;
+use super::write_times::WriteTimes;
 use crate::model::{Dot, Frontier, Origin, PeerId, Seq, SeqSet, Timestamp, VersionVector};
 use crate::storage::state::{Digest, FeedEnds};
 use crate::storage::{DatedAhead, RosterLine};
@@ -48,9 +48,9 @@ pub(super) struct Peer {
     /// Whether we have had all its writes at some point since the link came up.
     pub(super) caught_up: bool,
     /// When this replica's status was last sent to it, since the link came up.
-    pub(super) told_at: Option<Duration>,
+    pub(super) status_sent_at: Option<Duration>,
     /// Its last reported status, since the link came up.
-    pub(super) stood: Option<Stood>,
+    pub(super) last_status: Option<LastStatus>,
     /// Whether it belongs to a cluster with a separate history.
     pub(super) foreign: bool,
     /// Whether it has every write in the horizon. Cached, because every push checks it.
@@ -59,7 +59,7 @@ pub(super) struct Peer {
 
 impl Peer {
     /// Records the peer's version vector. Returns whether it has writes that we lack.
-    pub(super) fn note_vector(
+    pub(super) fn record_vector(
         &mut self,
         theirs: Arc<VersionVector>,
         own: &VersionVector,
@@ -94,7 +94,7 @@ impl Peer {
         peer: &PeerId,
         own: &VersionVector,
         written: Seq,
-        marks: &Marks,
+        write_times: &WriteTimes,
     ) -> PeerStatus {
         let behind = self.behind(own);
         // A peer without a direct link sends no acknowledgements on its own.
@@ -125,7 +125,7 @@ impl Peer {
                 vector: self.vector.clone(),
                 unacknowledged_since: match unacknowledged {
                     0 => None,
-                    _ => marks.at(self.acked + 1),
+                    _ => write_times.at(self.acked + 1),
                 },
                 behind_since: (behind > 0).then(lacking_since),
             },
@@ -175,8 +175,8 @@ impl Status {
                 ..
             } = &known.progress;
             let acknowledged = write.origin == self.origin && write.seq <= *acked;
-            let told = || vector.as_ref().is_some_and(|vector| vector.contains(write));
-            acknowledged || write.seq <= present.of(write.origin) || told()
+            let reported = || vector.as_ref().is_some_and(|vector| vector.contains(write));
+            acknowledged || write.seq <= present.of(write.origin) || reported()
         })
     }
 
@@ -279,20 +279,25 @@ mod tests {
         vector
     }
 
-    /// Each element of `told` is one report: its time in seconds, the peer's number of writes, and ours.
-    fn behind_since(told: &[(u64, Seq, Seq)], own_now: Seq) -> Option<u64> {
+    /// Each element of `reported` is one report: its time in seconds, the peer's number of writes, and ours.
+    fn behind_since(reported: &[(u64, Seq, Seq)], own_now: Seq) -> Option<u64> {
         let mut peer = Peer::default();
-        for &(at, theirs, own) in told {
+        for &(at, theirs, own) in reported {
             let theirs = Arc::new(up_to(theirs));
-            peer.note_vector(theirs, &up_to(own), Duration::from_secs(at));
+            peer.record_vector(theirs, &up_to(own), Duration::from_secs(at));
         }
-        let status = peer.status(&PeerId::new("n2"), &up_to(own_now), 0, &Marks::default());
+        let status = peer.status(
+            &PeerId::new("n2"),
+            &up_to(own_now),
+            0,
+            &WriteTimes::default(),
+        );
         let since = status.progress.behind_since?;
         Some(since.as_secs())
     }
 
     #[test]
-    fn who_is_behind_is_so_since_it_was_told_of_the_oldest_that_it_lacks() {
+    fn lag_starts_when_the_oldest_missing_write_is_announced() {
         assert_eq!(behind_since(&[(1, 5, 5)], 5), None);
         assert_eq!(behind_since(&[(1, 5, 5), (2, 6, 5)], 5), Some(2));
         assert_eq!(behind_since(&[(2, 6, 5), (3, 9, 5)], 5), Some(2));
@@ -301,7 +306,7 @@ mod tests {
 
     /// The replica always lacks the last second's writes, but no write for long.
     #[test]
-    fn who_keeps_up_with_a_busy_peer_is_not_behind_for_long() {
+    fn keeping_up_with_a_busy_peer_gives_a_small_lag() {
         let busy: Vec<_> = (1..100).map(|at| (at, at + 1, at)).collect();
         assert_eq!(behind_since(&busy, 99), Some(99));
         assert_eq!(behind_since(&[(2, 6, 5), (3, 9, 5)], 6), Some(3));
@@ -309,8 +314,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_as_far_behind_as_the_two_vectors_differ(
-            told in proptest::collection::vec((1..60_u64, 0..9_u64), 0..6),
+        fn the_lag_in_writes_is_the_difference_of_the_vectors(
+            reported in proptest::collection::vec((1..60_u64, 0..9_u64), 0..6),
             had in proptest::collection::vec((1..60_u64, 0..9_u64), 0..6),
             since in proptest::collection::vec((1..60_u64, 0..9_u64), 0..6),
         ) {
@@ -318,9 +323,9 @@ mod tests {
                 let range = |&(first, more): &(Seq, u64)| (first, first + more);
                 ranges(&some.iter().map(range).collect::<Vec<_>>())
             };
-            let (theirs, mut own) = (of(&told), of(&had));
+            let (theirs, mut own) = (of(&reported), of(&had));
             let mut peer = Peer::default();
-            peer.note_vector(Arc::new(theirs.clone()), &own, Duration::ZERO);
+            peer.record_vector(Arc::new(theirs.clone()), &own, Duration::ZERO);
             prop_assert_eq!(peer.behind(&own), own.missing_count(&theirs));
             own.merge(&of(&since));
             prop_assert_eq!(peer.behind(&own), own.missing_count(&theirs));
@@ -346,39 +351,39 @@ mod tests {
         };
         let writes = (0..3).map(|id| Input::Write(write(id))).collect();
         commit(&mut replica, disk, NOW, writes).unwrap();
-        let mut said = greeting("n2", ReplicaId([2; 16]), NOW);
+        let mut hello = greeting("n2", ReplicaId([2; 16]), NOW);
         let vector = replica.status().vector;
         let origin = Origin {
             replica: ReplicaId([2; 16]),
             epoch: Epoch(1),
         };
         let vector = Message::Vector { origin, vector };
-        said.push(Input::Message(PeerId::new("n2"), vector));
-        commit(&mut replica, disk, NOW, said).unwrap();
+        hello.push(Input::Message(PeerId::new("n2"), vector));
+        commit(&mut replica, disk, NOW, hello).unwrap();
         assert_eq!(replica.status().peers[0].behind, 0);
         replica
     }
 
     #[test]
-    fn who_claims_nothing_any_more_is_behind_by_all_that_a_peer_has() {
+    fn a_replica_that_claims_nothing_lags_by_all_writes_of_a_peer() {
         let disk = MemoryStorage::default();
         let mut replica = replica_with_what_a_peer_has(&disk);
         // Another peer's status shows that the replica is behind the horizon.
-        let mut said = greeting("n3", ReplicaId([3; 16]), NOW);
-        let Some(Input::Message(_, Message::Standing(stood))) = said.last_mut() else {
+        let mut hello = greeting("n3", ReplicaId([3; 16]), NOW);
+        let Some(Input::Message(_, Message::Standing(last_status))) = hello.last_mut() else {
             panic!("a greeting tells how the peer stands");
         };
-        stood.horizon = ranges(&[(1, 9)]);
-        stood.vector = ranges(&[(1, 9)]);
-        stood.roster.extend(replica.status().roster);
-        commit(&mut replica, &disk, NOW, said).unwrap();
+        last_status.horizon = ranges(&[(1, 9)]);
+        last_status.vector = ranges(&[(1, 9)]);
+        last_status.roster.extend(replica.status().roster);
+        commit(&mut replica, &disk, NOW, hello).unwrap();
         let status = replica.status();
         assert!(status.filling && status.vector.is_empty());
         assert_eq!(status.peers[0].behind, 3);
     }
 
     #[test]
-    fn who_has_lost_a_transaction_is_behind_by_what_was_in_it() {
+    fn a_lost_transaction_counts_towards_the_lag() {
         let disk = MemoryStorage::default();
         let mut replica = replica_with_what_a_peer_has(&disk);
         let before = MemoryStorage::default();
@@ -399,7 +404,7 @@ mod tests {
         let vector = ranges(own);
         let peers = peers
             .iter()
-            .map(|peer| peer.status(&PeerId::new("n2"), &vector, 0, &Marks::default()));
+            .map(|peer| peer.status(&PeerId::new("n2"), &vector, 0, &WriteTimes::default()));
         let peers = peers.collect();
         Status {
             origin: origin(),
@@ -417,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_has_what_it_acknowledged_in_this_life_and_what_it_told_of_any() {
+    fn a_peer_has_what_it_acknowledged_in_this_run_and_what_its_vector_reports() {
         let mut peer = Peer {
             vector: Some(Arc::new(ranges(&[(1, 4), (9, 9)]))),
             acked: 6,
@@ -445,7 +450,7 @@ mod tests {
 
     #[test]
     fn a_gap_counts_for_as_long_as_a_peer_could_fill_it() {
-        let told = |has: &[(Seq, Seq)]| Peer {
+        let reported = |has: &[(Seq, Seq)]| Peer {
             linked: true,
             vector: Some(Arc::new(ranges(has))),
             ..Peer::default()
@@ -461,12 +466,12 @@ mod tests {
         // The writes 5 to 8 were lost with the store that made them.
         let own = [(1, 4), (9, 10)];
         for (peers, all_there_is) in [
-            (vec![told(&own)], true),
-            (vec![told(&own), silent(false)], true),
-            (vec![told(&own), silent(true)], false),
+            (vec![reported(&own)], true),
+            (vec![reported(&own), silent(false)], true),
+            (vec![reported(&own), silent(true)], false),
             (vec![silent(false)], false),
-            (vec![told(&own), told(&[(1, 7)])], false),
-            (vec![told(&[(1, 4), (11, 20)])], true),
+            (vec![reported(&own), reported(&[(1, 7)])], false),
+            (vec![reported(&[(1, 4), (11, 20)])], true),
             (vec![], true),
         ] {
             let status = status(&own, peers);

@@ -47,7 +47,7 @@ pub(super) fn weight_of(key: &Key, write: &Write) -> usize {
 impl Pulling {
     /// Buffers a piece, or prepends the buffered pieces to the chunk that completes their document.
     /// Returns `false` if the pieces do not match or exceed the size limit.
-    pub(super) fn put_together(&mut self, chunk: &mut SnapshotChunk) -> bool {
+    pub(super) fn reassemble(&mut self, chunk: &mut SnapshotChunk) -> bool {
         let before = self.pieces.take();
         let is_piece = chunk.is_piece();
         if before.is_none() && !is_piece {
@@ -81,7 +81,7 @@ impl Pulling {
         }
         match is_piece {
             true => self.pieces = Some(pieces),
-            false if Document::are_whole(&pieces.writes).is_err() => return false,
+            false if Document::check_writes(&pieces.writes).is_err() => return false,
             false => *writes = pieces.writes,
         }
         true
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_divided_is_put_together_again() {
+    fn a_split_document_is_reassembled() {
         let writes: Vec<Write> = (1..20).map(|seq| write(seq, 300)).collect();
         for bytes_max in [1, 1_000, 2_000, 1_000_000] {
             let mut pieces = in_pieces(&key("k"), writes.clone(), bytes_max);
@@ -160,14 +160,14 @@ mod tests {
             let rest = pieces.pop().unwrap();
             let mut pull = pulling();
             for piece in pieces {
-                assert!(pull.put_together(&mut chunk("k", piece, true)));
+                assert!(pull.reassemble(&mut chunk("k", piece, true)));
             }
             let mut last = chunk("k", rest, false);
-            assert!(pull.put_together(&mut last));
+            assert!(pull.reassemble(&mut last));
             assert_eq!(last.documents, [(key("k"), writes.clone())]);
             assert!(pull.pieces.is_none());
             let mut other = chunk("l", vec![write(1, 1)], false);
-            assert!(pull.put_together(&mut other));
+            assert!(pull.reassemble(&mut other));
             assert_eq!(other, chunk("l", vec![write(1, 1)], false));
         }
     }
@@ -176,25 +176,25 @@ mod tests {
     fn pieces_of_different_documents_and_too_many_are_refused() {
         for is_piece in [true, false] {
             let mut pull = pulling();
-            assert!(pull.put_together(&mut chunk("k", vec![write(1, 9)], true)));
-            assert!(!pull.put_together(&mut chunk("l", vec![write(2, 9)], is_piece)));
+            assert!(pull.reassemble(&mut chunk("k", vec![write(1, 9)], true)));
+            assert!(!pull.reassemble(&mut chunk("l", vec![write(2, 9)], is_piece)));
         }
         let mut pull = pulling();
-        assert!(pull.put_together(&mut chunk("k", vec![write(1, 9)], true)));
+        assert!(pull.reassemble(&mut chunk("k", vec![write(1, 9)], true)));
         let mut nothing = chunk("k", Vec::new(), false);
         nothing.documents.clear();
-        assert!(!pull.put_together(&mut nothing), "the rest never came");
+        assert!(!pull.reassemble(&mut nothing), "the rest never came");
         let mut pull = pulling();
-        assert!(pull.put_together(&mut chunk("k", vec![write(1, 9)], true)));
+        assert!(pull.reassemble(&mut chunk("k", vec![write(1, 9)], true)));
         if let Some(pieces) = &mut pull.pieces {
             pieces.bytes = PIECES_BYTES_MAX - 1;
         }
-        assert!(!pull.put_together(&mut chunk("k", vec![write(2, 9)], true)));
+        assert!(!pull.reassemble(&mut chunk("k", vec![write(2, 9)], true)));
         assert!(pull.pieces.is_none());
     }
 
     #[test]
-    fn pieces_that_are_no_document_together_are_refused() {
+    fn pieces_that_form_no_valid_document_are_refused() {
         for (first, second) in [
             (vec![write(2, 9)], vec![write(1, 9)]),
             (vec![write(1, 9)], vec![write(1, 9)]),
@@ -202,14 +202,14 @@ mod tests {
             (vec![write(1, 9)], Vec::new()),
         ] {
             let mut pull = pulling();
-            assert!(pull.put_together(&mut chunk("k", first, true)));
-            assert!(!pull.put_together(&mut chunk("k", second, false)));
+            assert!(pull.reassemble(&mut chunk("k", first, true)));
+            assert!(!pull.reassemble(&mut chunk("k", second, false)));
         }
         // Each piece is a valid document, but their combination is not.
         let mut later = write(2, 9);
         later.parts = write(1, 9).parts;
         let mut pull = pulling();
-        assert!(pull.put_together(&mut chunk("k", vec![write(1, 9)], true)));
-        assert!(!pull.put_together(&mut chunk("k", vec![later], false)));
+        assert!(pull.reassemble(&mut chunk("k", vec![write(1, 9)], true)));
+        assert!(!pull.reassemble(&mut chunk("k", vec![later], false)));
     }
 }

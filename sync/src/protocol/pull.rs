@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::pieces::Pieces;
 use super::{Config, PullChunk, SnapshotChunk};
 use crate::model::{PeerId, VersionVector};
-use crate::storage::scan::{Bounds, Portion, Scan};
+use crate::storage::scan::{Bounds, Scan, ScanBatch};
 use crate::storage::{Reader, StoreError};
 
 /// A pull that this replica makes.
@@ -41,17 +41,17 @@ pub(super) struct Serving {
     pub(super) peer: PeerId,
     pub(super) session: u64,
     pub(super) deadline: Duration,
-    /// What is still to be sent.
+    /// The scan of the writes that remain to be sent.
     scan: Scan,
     next_index: u64,
 }
 
 impl Serving {
-    /// Starts serving a pull. `asker` is the requester's version vector, and `own` is this replica's.
+    /// Starts serving a pull. `requester` is the requester's version vector, and `own` is this replica's.
     pub(super) fn begin(
         peer: PeerId,
         session: u64,
-        asker: VersionVector,
+        requester: VersionVector,
         own: &VersionVector,
         deadline: Duration,
     ) -> Self {
@@ -59,7 +59,7 @@ impl Serving {
             peer,
             session,
             deadline,
-            scan: Scan::begin(asker, own),
+            scan: Scan::begin(requester, own),
             next_index: 0,
         }
     }
@@ -77,7 +77,7 @@ impl Serving {
             writes: config.chunk_changes,
         };
         let own = |_: &dyn Reader| Ok(own.clone());
-        let Portion { changes, claim } = self.scan.next(reader, &own, bounds, &|_| true)?;
+        let ScanBatch { changes, claim } = self.scan.next(reader, &own, bounds, &|_| true)?;
         let index = self.next_index;
         self.next_index += 1;
         Ok(PullChunk {

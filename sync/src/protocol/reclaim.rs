@@ -64,9 +64,9 @@ impl Replica {
         {
             if let Some(peer) = self.peers.get_mut(&line.name) {
                 peer.foreign |= peer
-                    .stood
+                    .last_status
                     .as_ref()
-                    .is_some_and(|stood| stood.replica == replica);
+                    .is_some_and(|last_status| last_status.replica == replica);
             }
         }
     }

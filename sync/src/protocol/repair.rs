@@ -34,7 +34,7 @@ pub(super) struct Sum {
 }
 
 impl Sum {
-    pub(super) fn note(&mut self, key: &[u8], before: Option<&Document>, after: &Document) {
+    pub(super) fn record(&mut self, key: &[u8], before: Option<&Document>, after: &Document) {
         if key < self.next.as_slice() {
             if let Some(before) = before {
                 self.sum.subtract(Digest::of(key, before));
@@ -48,7 +48,7 @@ impl Sum {
 
 impl Replica {
     /// Applies repairs in order.
-    pub(super) fn mend(
+    pub(super) fn repair(
         &mut self,
         now: Now,
         id: RequestId,
@@ -57,13 +57,13 @@ impl Replica {
     ) -> Result<(), StoreError> {
         let mut outcomes = Vec::with_capacity(work.len());
         for one in work {
-            outcomes.push(self.mend_one(now, one, writer)?);
+            outcomes.push(self.repair_one(now, one, writer)?);
         }
         self.replies.push(Output::Mended(id, outcomes));
         Ok(())
     }
 
-    fn mend_one(
+    fn repair_one(
         &mut self,
         now: Now,
         work: Mend,
@@ -82,9 +82,9 @@ impl Replica {
                 let head = self.header.feed.head;
                 let record = repair::mend_entry(writer, &mut self.header, &key)?;
                 if let Some(record) = record {
-                    self.note_all(now, &record.document);
+                    self.record_all(now, &record.document);
                     if self.header.feed.head > head {
-                        self.tell(&key, record)?;
+                        self.notify_watchers(&key, record)?;
                     }
                 }
                 self.changed = true;
@@ -118,30 +118,30 @@ impl Replica {
             Err(mended) => Ok(mended),
             Ok((before, record)) => {
                 if let Some(sum) = &mut self.sum {
-                    sum.note(key, before.as_ref(), document);
+                    sum.record(key, before.as_ref(), document);
                 }
-                self.note_all(now, document);
-                self.tell(key, record)?;
+                self.record_all(now, document);
+                self.notify_watchers(key, record)?;
                 Ok(Mended::Done)
             }
         }
     }
 
     /// Adds all of a document's writes to the version vector.
-    fn note_all(&mut self, now: Now, document: &Document) {
+    fn record_all(&mut self, now: Now, document: &Document) {
         for write in document.writes() {
             let Dot { origin, seq } = write.version.dot;
             if origin == self.header.origin && seq > self.written() {
                 self.begin_epoch(now);
             }
-            self.note(write.version.dot);
+            self.add_to_vector(write.version.dot);
         }
     }
 
     /// Reports a change that was appended to the feed to watchers.
-    fn tell(&mut self, key: &[u8], record: EntryRecord) -> Result<(), StoreError> {
+    fn notify_watchers(&mut self, key: &[u8], record: EntryRecord) -> Result<(), StoreError> {
         let ended = None;
-        self.note_stored(records::decode_key(key)?, Stored { ended, record });
+        self.record_stored(records::decode_key(key)?, Stored { ended, record });
         Ok(())
     }
 
@@ -157,12 +157,12 @@ impl Replica {
         if let Some(sum) = &mut self.sum
             && let (before, true) = merging.change()
         {
-            sum.note(&records::encode_key(key), before, &merging.document);
+            sum.record(&records::encode_key(key), before, &merging.document);
         }
         if let Some(indexing) = &mut self.indexing
             && let (Some(before), true) = merging.change()
         {
-            indexing.note(before, &merging.document);
+            indexing.record(before, &merging.document);
         }
         let storing = self.storing(now, key);
         state::store(writer, &mut self.header, key, dot, storing, merging)

@@ -12,7 +12,6 @@ use super::ahead::AheadRecord;
 use super::bootstrap::ServingSnapshot;
 use super::expiry::Expiries;
 use super::indexing::Indexing;
-use super::marks::Marks;
 use super::peers::{Peer, PeerStatus};
 use super::pull::{Pulling, Serving};
 use super::random::SplitMix64;
@@ -20,6 +19,7 @@ use super::repair::Sum;
 use super::stability::Stability;
 use super::tree::Tree;
 use super::waiting::WaitingWrites;
+use super::write_times::WriteTimes;
 use super::{Config, Counters, Input, Message, Now, Output, Status, Watched};
 use crate::model::{
     Delta, Dot, Epoch, HybridClock, Key, Origin, PeerId, ReplicaId, Seq, Timestamp, VersionVector,
@@ -30,10 +30,10 @@ use crate::storage::{self, Finish, Storage, StoreError, Writer, count_past, expi
 
 /// Beyond a full mesh, the status is repeated every `standing_every` intervals, multiplied by the
 /// roster's length in units of this many entries.
-const STANDING_LINES: u32 = 16;
+const STATUS_ROSTER_LINES: u32 = 16;
 
 /// The maximum backoff during which pushes wait for durability.
-const EARLY_PAUSE_MAX: Duration = Duration::from_secs(3600);
+const EARLY_PUSH_BACKOFF_MAX: Duration = Duration::from_secs(3600);
 
 /// A replica's in-memory state, including cached parts of its store.
 pub struct Replica {
@@ -53,7 +53,7 @@ pub struct Replica {
     /// Origins whose vector entries were saved since the last `take_advanced`.
     pub(super) advanced: BTreeSet<Origin>,
     /// The approximate times of local writes.
-    pub(super) marks: Marks,
+    pub(super) write_times: WriteTimes,
     /// Whether the current transaction has changed anything.
     pub(super) changed: bool,
     pub(super) peers: BTreeMap<PeerId, Peer>,
@@ -63,10 +63,10 @@ pub struct Replica {
     pub(super) settled: Stability,
     pub(super) indexing: Option<Indexing>,
     /// The dots of the quarantined writes, loaded on first use.
-    pub(super) aside: Option<VersionVector>,
+    pub(super) quarantined: Option<VersionVector>,
     /// The time, as of the latest input.
     pub(super) now: Now,
-    vectors_told: u32,
+    vectors_sent: u32,
     /// The current transaction's changes, for watchers.
     pub(super) changes: Vec<(Key, EntryRecord)>,
     /// The collections whose changes are collected.
@@ -82,7 +82,7 @@ pub struct Replica {
     /// The current transaction's pushes.
     pub(super) early: Vec<Output>,
     /// Whether pushes were released for a transaction that is not yet durable.
-    told_early: bool,
+    pushed_early: bool,
     /// The length of the latest backoff after losing a transaction that was already pushed.
     early_pause: Duration,
     /// The end of that backoff.
@@ -152,7 +152,7 @@ impl Replica {
             expiries,
             dirty: BTreeSet::new(),
             advanced: BTreeSet::new(),
-            marks: Marks::default(),
+            write_times: WriteTimes::default(),
             changed: false,
             peers: BTreeMap::new(),
             pulling: None,
@@ -160,9 +160,9 @@ impl Replica {
             snapshots: Vec::new(),
             settled,
             indexing: None,
-            aside: None,
+            quarantined: None,
             now,
-            vectors_told: 0,
+            vectors_sent: 0,
             changes: Vec::new(),
             watched: Arc::new(Watched::All),
             pushes: Vec::new(),
@@ -171,7 +171,7 @@ impl Replica {
             tree: Tree::new(random.next()),
             sum: None,
             early: Vec::new(),
-            told_early: false,
+            pushed_early: false,
             early_pause: Duration::ZERO,
             early_from: Duration::ZERO,
             replies: Vec::new(),
@@ -182,7 +182,7 @@ impl Replica {
             random,
             counters: Counters::default(),
         };
-        replica.stay_in_roster(now);
+        replica.ensure_in_roster(now);
         Ok(replica)
     }
 
@@ -205,10 +205,10 @@ impl Replica {
                 if let Some(known) = self.peer(&peer) {
                     known.linked = true;
                     known.caught_up = false;
-                    known.stood = None;
-                    known.told_at = None;
+                    known.last_status = None;
+                    known.status_sent_at = None;
                     self.begin_branch(&peer);
-                    self.send_standing(now, &peer);
+                    self.send_status(now, &peer);
                 }
                 Ok(())
             }
@@ -226,20 +226,20 @@ impl Replica {
                 Ok(())
             }
             Input::Message(peer, message) => self.message(now, peer, message, writer),
-            Input::Mend(id, work) => self.mend(now, id, work, writer),
+            Input::Mend(id, work) => self.repair(now, id, work, writer),
             Input::Decide(decision) => self.decide(now, decision, writer),
             Input::GiveUp(node) => {
                 self.give_up(&node);
                 Ok(())
             }
             Input::CallRoll(write) => {
-                self.ask_who_has(write);
+                self.query_holders(write);
                 Ok(())
             }
             Input::Tick => {
                 self.tick(now);
                 self.expire(now, writer)?;
-                self.settle_round(now, writer)
+                self.stability_round(now, writer)
             }
             Input::Settle => {
                 self.waiting.expire();
@@ -270,8 +270,8 @@ impl Replica {
             true => self.pass_on(),
             false => self.push_out(),
         }
-        if std::mem::take(&mut self.settled.tell) {
-            self.broadcast_standing(self.now);
+        if std::mem::take(&mut self.settled.broadcast_due) {
+            self.broadcast_status(self.now);
         }
         if std::mem::take(&mut self.vector_due_now) {
             // Sent after the pushes, so that it announces no write that is not already in flight.
@@ -281,8 +281,8 @@ impl Replica {
             };
             self.messages.push(Output::Broadcast(message));
         }
-        self.tell_neighbours();
-        self.tell_census();
+        self.send_announcements();
+        self.send_census();
         if !self.changed {
             return Ok(Finish::Discard);
         }
@@ -314,16 +314,16 @@ impl Replica {
         if self.now.elapsed < self.early_from {
             return Vec::new();
         }
-        self.told_early |= !self.early.is_empty();
+        self.pushed_early |= !self.early.is_empty();
         std::mem::take(&mut self.early)
     }
 
     /// Takes the other outputs, replies first. Call it when the transaction is durable.
     pub fn drain(&mut self, now: Now) -> Vec<Output> {
-        self.settle(now.elapsed);
-        self.note_admitted();
-        self.tree.settle(self.config.recent_bytes);
-        self.told_early = false;
+        self.on_durable(now.elapsed);
+        self.record_admitted();
+        self.tree.on_durable(self.config.recent_bytes);
+        self.pushed_early = false;
         let mut outputs = std::mem::take(&mut self.replies);
         outputs.append(&mut self.early);
         outputs.append(&mut self.messages);
@@ -336,18 +336,18 @@ impl Replica {
         self.watched = watched;
     }
 
-    pub(super) fn note_change(&mut self, key: Key, record: EntryRecord) {
+    pub(super) fn record_change(&mut self, key: Key, record: EntryRecord) {
         if self.watched.includes(Some(key.collection())) {
             self.changes.push((key, record));
         }
     }
 
     /// Starts a backoff during which pushes wait for durability.
-    fn pause_early(&mut self) {
+    fn back_off_early_pushes(&mut self) {
         let first = self.config.early_pause;
         let good_for = self.now.elapsed.saturating_sub(self.early_from);
-        self.early_pause = match good_for < EARLY_PAUSE_MAX {
-            true => (2 * self.early_pause).clamp(first, first.max(EARLY_PAUSE_MAX)),
+        self.early_pause = match good_for < EARLY_PUSH_BACKOFF_MAX {
+            true => (2 * self.early_pause).clamp(first, first.max(EARLY_PUSH_BACKOFF_MAX)),
             false => first,
         };
         self.early_from = self.now.elapsed + self.early_pause;
@@ -373,16 +373,16 @@ impl Replica {
         } = load(storage, &self.config)?;
         self.clock = HybridClock::resume(header.clock.max(self.clock.last()));
         self.header = header;
-        if std::mem::take(&mut self.told_early) {
+        if std::mem::take(&mut self.pushed_early) {
             self.opened_under = self.header.origin;
-            self.pause_early();
+            self.back_off_early_pushes();
         }
         self.vector = vector;
         self.ahead = ahead;
         let before = std::mem::take(&mut self.settled);
         self.settled = settled.after_failure(before, self.now);
-        self.look_for_horizon_everywhere();
-        self.stay_in_roster(self.now);
+        self.check_all_horizons();
+        self.ensure_in_roster(self.now);
         self.expiries = expiries.after_failure(self.expiries);
         self.dirty.clear();
         self.changed = false;
@@ -390,16 +390,16 @@ impl Replica {
         self.serving.clear();
         self.snapshots.clear();
         self.indexing = None;
-        self.aside = None;
+        self.quarantined = None;
         self.changes.clear();
         self.pushes.clear();
-        self.tree.forget();
+        self.tree.roll_back();
         self.acks_due.clear();
         self.sum = None;
         self.early.clear();
         self.replies.clear();
         self.messages.clear();
-        self.waiting.forget_lost(&self.vector);
+        self.waiting.drop_lost(&self.vector);
         self.vector_due_now = false;
         for known in self.peers.values_mut() {
             // These may have been derived from the lost transaction.
@@ -417,7 +417,7 @@ impl Replica {
         pulling
             .chain(serving)
             .chain(snapshots)
-            .chain([self.settle_due()])
+            .chain([self.stability_due()])
             .chain(self.waiting.next_deadline())
             .chain(self.expiries.deadline())
             .chain(self.tree.deadline())
@@ -446,7 +446,7 @@ impl Replica {
         let peers = self.peers.iter();
         let peers = peers.map(|(peer, known)| PeerStatus {
             trust: self.trust_in(known),
-            ..known.status(peer, &self.vector, written, &self.marks)
+            ..known.status(peer, &self.vector, written, &self.write_times)
         });
         Status {
             origin: self.header.origin,
@@ -531,28 +531,28 @@ impl Replica {
             let jitter = fifth.mul_f64(2.0 * self.random.fraction());
             self.vector_due = now.elapsed + self.config.vector_interval - fifth + jitter;
             let linked = self.peers.values().any(|known| known.linked);
-            self.vectors_told = self.vectors_told.wrapping_add(1);
+            self.vectors_sent = self.vectors_sent.wrapping_add(1);
             let every = self.config.standing_every.max(1);
-            let standing = self.vectors_told.is_multiple_of(every);
-            self.ask_how_they_stand(now);
+            let status = self.vectors_sent.is_multiple_of(every);
+            self.request_statuses(now);
             match self.tree.on {
                 true => {
-                    self.tell_all();
+                    self.announce_to_all();
                     // The status grows with the cluster, so it goes to one peer at a time, and less
                     // often in larger clusters.
                     let lines = u32::try_from(self.settled.roster.len()).unwrap_or(u32::MAX);
-                    let every = every.saturating_mul(lines.div_ceil(STANDING_LINES).max(1));
-                    if self.vectors_told.is_multiple_of(every) {
-                        self.repeat_standing(now);
+                    let every = every.saturating_mul(lines.div_ceil(STATUS_ROSTER_LINES).max(1));
+                    if self.vectors_sent.is_multiple_of(every) {
+                        self.resend_status(now);
                     }
                 }
                 false => {
-                    self.settled.tell |= linked && standing;
-                    self.vector_due_now = linked && !standing;
+                    self.settled.broadcast_due |= linked && status;
+                    self.vector_due_now = linked && !status;
                 }
             }
         }
-        self.tend_tree(now);
+        self.run_tree_timers(now);
     }
 }
 

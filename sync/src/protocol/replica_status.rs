@@ -60,7 +60,7 @@ impl Standing {
 
 /// The retained part of a peer's status.
 #[derive(Clone, Debug)]
-pub(super) struct Stood {
+pub(super) struct LastStatus {
     pub(super) replica: ReplicaId,
     pub(super) vector: Arc<VersionVector>,
     /// How far its wall clock was ahead of this replica's.
@@ -91,11 +91,11 @@ pub enum Trust {
 
 impl Stability {
     /// Whether none of these replicas can hold a write whose tombstone was garbage-collected here.
-    fn are_fit(&self, told: &[RosterLine]) -> bool {
+    fn are_fit(&self, reported: &[RosterLine]) -> bool {
         let fit = |line: &RosterLine| {
             self.roster.contains_key(&line.replica) || line.fenced || line.born > self.floor
         };
-        told.iter().all(fit)
+        reported.iter().all(fit)
     }
 
     /// Merges a peer's roster.
@@ -103,17 +103,19 @@ impl Stability {
     /// A replica that a member has admitted is admitted here regardless of its creation time. It
     /// was created after everything that the member had garbage-collected, and this replica
     /// collects nothing beyond the low watermark that the member reported with this roster.
-    pub(super) fn learn(&mut self, told: &[RosterLine]) {
+    pub(super) fn learn(&mut self, reported: &[RosterLine]) {
         let cutoff = self.cutoff();
-        for line in told {
-            let room = self.roster.len() < ROSTER_MAX;
+        for line in reported {
+            let has_capacity = self.roster.len() < ROSTER_MAX;
             match self.roster.get_mut(&line.replica) {
                 Some(known) if line.fenced && !known.fenced => {
                     known.fenced = true;
                     self.dirty = true;
                 }
                 Some(_) => {}
-                None if room && !cutoff.excludes(line, self.floor) => self.admit(line.clone()),
+                None if has_capacity && !cutoff.excludes(line, self.floor) => {
+                    self.admit(line.clone());
+                }
                 None => {}
             }
         }
@@ -134,13 +136,13 @@ impl Stability {
         };
         self.roster.insert(replica, line);
         self.dirty = true;
-        self.tell = true;
+        self.broadcast_due = true;
     }
 }
 
 impl Replica {
     /// This replica's status message. `asks` requests the receiver's status in return.
-    fn standing(&self, now: Now, asks: bool) -> Message {
+    fn status_message(&self, now: Now, asks: bool) -> Message {
         Message::Standing(Box::new(Standing {
             origin: self.header.origin,
             vector: self.vector.clone(),
@@ -153,62 +155,63 @@ impl Replica {
         }))
     }
 
-    pub(super) fn told_standing(&mut self, now: Now, peer: PeerId, told: Standing) {
+    pub(super) fn on_status(&mut self, now: Now, peer: PeerId, reported: Standing) {
         let own = self.header.origin.replica;
-        let replica = told.origin.replica;
+        let replica = reported.origin.replica;
         let trusted = self.trust(&peer) == Trust::Full;
-        let knows_us = told.knows(own);
+        let knows_us = reported.knows(own);
         let mut foreign = false;
         if replica != own {
             let none = Timestamp::default();
-            let both_have_a_past = self.settled.floor > none && told.floor > none;
+            let both_have_a_past = self.settled.floor > none && reported.floor > none;
             let strangers = !knows_us && both_have_a_past;
-            let fit = self.settled.are_fit(&told.roster) && self.are_fit_for(&told);
+            let fit = self.settled.are_fit(&reported.roster) && self.are_fit_for(&reported);
             if self.settled.roster.contains_key(&replica) {
                 if !self.settled.is_fenced(replica) {
-                    self.settled.learn(&told.roster);
+                    self.settled.learn(&reported.roster);
                     // The peer was admitted here, but garbage-collected before it could admit this
                     // replica. It now admits only replicas that install its snapshot.
-                    if !knows_us && told.sound && self.is_late_for(&told) {
-                        self.need_fill(now);
+                    if !knows_us && reported.sound && self.is_late_for(&reported) {
+                        self.require_bootstrap(now);
                     }
                 }
             } else if fit && !strangers {
-                self.settled.learn(&told.roster);
-            } else if self.gives_way(&told) {
-                if told.sound {
+                self.settled.learn(&reported.roster);
+            } else if self.joins_peer(&reported) {
+                if reported.sound {
                     // No other replica ever had the writes that this one garbage-collected alone.
                     self.settled.horizon = VersionVector::default();
-                    self.look_for_horizon_everywhere();
-                    self.need_fill(now);
+                    self.check_all_horizons();
+                    self.require_bootstrap(now);
                 }
             } else {
                 foreign = !knows_us || self.settled.reclaims();
             }
-            let gave_us_up = told
+            let gave_us_up = reported
                 .roster
                 .iter()
                 .any(|line| line.replica == own && line.fenced);
-            if gave_us_up && told.sound && self.gives_in(&told) {
-                self.begin_replica(now, &told.roster);
+            if gave_us_up && reported.sound && self.accepts_fencing(&reported) {
+                self.begin_replica(now, &reported.roster);
             }
             if let Some(line) = self.settled.roster.get_mut(&replica) {
                 line.absent_ms = 0;
             }
         }
-        let fenced = told.roster.iter().filter(|line| line.fenced);
+        let fenced = reported.roster.iter().filter(|line| line.fenced);
         let fenced = fenced.map(|line| line.replica).collect();
-        let vector = Arc::new(told.vector.clone());
-        let stood = Stood {
+        let vector = Arc::new(reported.vector.clone());
+        let last_status = LastStatus {
             replica,
             vector,
-            ahead_ms: told.wall_ms.wrapping_sub(now.wall_ms).cast_signed(),
-            floor: told.floor,
-            horizon: told.horizon,
-            sound: told.sound,
+            ahead_ms: reported.wall_ms.wrapping_sub(now.wall_ms).cast_signed(),
+            floor: reported.floor,
+            horizon: reported.horizon,
+            sound: reported.sound,
             fenced,
             members: self.settled.reclaims().then(|| {
-                told.roster
+                reported
+                    .roster
                     .iter()
                     .filter(|line| !line.fenced)
                     .map(|line| line.replica)
@@ -216,52 +219,52 @@ impl Replica {
             }),
         };
         // The horizon of a cluster that this replica never belonged to does not make it stale.
-        let stale = knows_us && stood.sound && !self.vector.covers(&stood.horizon);
+        let stale = knows_us && last_status.sound && !self.vector.covers(&last_status.horizon);
         if let Some(known) = self.peers.get_mut(&peer) {
             known.foreign = foreign;
-            known.stood = Some(stood);
+            known.last_status = Some(last_status);
         }
-        self.told_vector(now, peer.clone(), told.origin, told.vector);
+        self.on_vector(now, peer.clone(), reported.origin, reported.vector);
         // If each is stale relative to the other, neither yields, and an operator must decide.
         let mutual = self.trust(&peer) == Trust::Stale;
         if stale && !mutual && !foreign {
-            self.need_fill(now);
+            self.require_bootstrap(now);
         }
-        self.hear_floor(now);
+        self.persist_peer_watermark(now);
         if !trusted && self.trust(&peer) == Trust::Full {
             // The peer has ignored or forgotten any census that was sent earlier.
-            self.tell_census_again(&peer);
+            self.resend_census(&peer);
         }
         if !self.settled.is_sound() && !foreign {
             self.begin_pull(now, &peer);
         }
-        if told.asks {
-            self.send_standing(now, &peer);
+        if reported.asks {
+            self.send_status(now, &peer);
         }
     }
 
     /// Whether a peer can admit all members of this replica's roster.
-    fn are_fit_for(&self, told: &Standing) -> bool {
+    fn are_fit_for(&self, reported: &Standing) -> bool {
         let mut members = self.settled.members();
-        members.all(|line| line.born > told.floor || told.knows(line.replica))
+        members.all(|line| line.born > reported.floor || reported.knows(line.replica))
     }
 
     /// Whether a peer can no longer admit the members that it does not know, and those are fewer than its own members.
     ///
     /// Otherwise the peer yields or an operator decides. The two sides never both yield, and a
     /// larger group never yields to a single replica.
-    fn is_late_for(&self, told: &Standing) -> bool {
+    fn is_late_for(&self, reported: &Standing) -> bool {
         let members = self.settled.members();
-        let unknown = members.filter(|line| !told.knows(line.replica)).count();
-        let theirs = told.roster.iter().filter(|line| !line.fenced).count();
-        let stale = !told.vector.covers(&self.settled.horizon);
-        !self.are_fit_for(told) && unknown < theirs && !stale
+        let unknown = members.filter(|line| !reported.knows(line.replica)).count();
+        let theirs = reported.roster.iter().filter(|line| !line.fenced).count();
+        let stale = !reported.vector.covers(&self.settled.horizon);
+        !self.are_fit_for(reported) && unknown < theirs && !stale
     }
 
     /// Whether this replica accepts being fenced by a peer. If each has fenced the other, the one
     /// with fewer members yields, or the younger on a tie.
-    fn gives_in(&self, told: &Standing) -> bool {
-        let replica = told.origin.replica;
+    fn accepts_fencing(&self, reported: &Standing) -> bool {
+        let replica = reported.origin.replica;
         if !self.settled.is_fenced(replica) && !self.settled.may_have_forgotten(replica) {
             return true;
         }
@@ -274,15 +277,15 @@ impl Replica {
         let roster: Vec<RosterLine> = self.settled.roster.values().cloned().collect();
         let ours = (members(&roster), std::cmp::Reverse(age(&roster, own)));
         let theirs = (
-            members(&told.roster),
-            std::cmp::Reverse(age(&told.roster, replica)),
+            members(&reported.roster),
+            std::cmp::Reverse(age(&reported.roster, replica)),
         );
         ours < theirs
     }
 
     /// Whether this replica joins the peer's cluster rather than the reverse. A replica joins if it
     /// has no history or is alone. If both are alone, the younger joins.
-    fn gives_way(&self, told: &Standing) -> bool {
+    fn joins_peer(&self, reported: &Standing) -> bool {
         if self.settled.floor == Timestamp::default() {
             return true;
         }
@@ -292,7 +295,7 @@ impl Replica {
         }
         let age = |line: &RosterLine| (line.born, line.replica);
         let own: Vec<_> = self.settled.members().map(age).collect();
-        let others = told.roster.iter().filter(|line| !line.fenced);
+        let others = reported.roster.iter().filter(|line| !line.fenced);
         let others: Vec<_> = others.map(age).collect();
         own.len() == 1 && (others.len() > 1 || others < own)
     }
@@ -304,15 +307,16 @@ impl Replica {
     }
 
     pub(super) fn trust_in(&self, known: &Peer) -> Trust {
-        let Some(stood) = &known.stood else {
+        let Some(last_status) = &known.last_status else {
             return Trust::Unknown;
         };
         let own = self.header.origin.replica;
-        let is_member = stood.replica == own || self.settled.roster.contains_key(&stood.replica);
+        let is_member =
+            last_status.replica == own || self.settled.roster.contains_key(&last_status.replica);
         if known.foreign || !is_member {
             return Trust::Foreign;
         }
-        if !stood.sound || self.settled.is_fenced(stood.replica) {
+        if !last_status.sound || self.settled.is_fenced(last_status.replica) {
             return Trust::Fenced;
         }
         match known.has_horizon {
@@ -322,7 +326,7 @@ impl Replica {
     }
 
     /// Rechecks whether a peer covers the horizon, after its vector or the horizon has changed.
-    pub(super) fn look_for_horizon(&mut self, peer: &PeerId) {
+    pub(super) fn check_horizon(&mut self, peer: &PeerId) {
         if let Some(known) = self.peers.get_mut(peer) {
             let has = known.vector.as_deref();
             known.has_horizon = has.is_some_and(|has| has.covers(&self.settled.horizon));
@@ -330,10 +334,10 @@ impl Replica {
     }
 
     /// Rechecks all peers after the horizon has changed.
-    pub(super) fn look_for_horizon_everywhere(&mut self) {
+    pub(super) fn check_all_horizons(&mut self) {
         let peers: Vec<PeerId> = self.peers.keys().cloned().collect();
         for peer in peers {
-            self.look_for_horizon(&peer);
+            self.check_horizon(&peer);
         }
     }
 
@@ -344,7 +348,7 @@ impl Replica {
             if line.name == *node && !line.fenced && line.replica != own {
                 line.fenced = true;
                 self.settled.dirty = true;
-                self.settled.tell = true;
+                self.settled.broadcast_due = true;
                 self.counters.fencings += 1;
             }
         }
@@ -354,23 +358,28 @@ impl Replica {
     ///
     /// An untrusted replica's own history does not count while it installs a snapshot. Its peers have garbage-collected
     /// up to their own watermarks, which it adopts only at the end, so those apply too.
-    pub(super) fn floor_for_writes(&self, now: Now) -> Timestamp {
+    pub(super) fn watermark_for_writes(&self, now: Now) -> Timestamp {
         let own = self.settled.floor;
         if self.settled.is_sound() {
             return own;
         }
         let peers = self.peers.values().filter(|known| !known.foreign);
-        let floors = peers.filter_map(|known| known.stood.as_ref().map(|stood| stood.floor));
+        let floors = peers.filter_map(|known| {
+            known
+                .last_status
+                .as_ref()
+                .map(|last_status| last_status.floor)
+        });
         floors
             .filter(|floor| is_possible(*floor, now))
             .fold(own.max(self.settled.heard), Timestamp::max)
     }
 
     /// Persists the highest low watermark reported by peers, for as long as the bootstrap needs it.
-    fn hear_floor(&mut self, now: Now) {
+    fn persist_peer_watermark(&mut self, now: Now) {
         let heard = match self.settled.is_sound() {
             true => Timestamp::default(),
-            false => self.floor_for_writes(now),
+            false => self.watermark_for_writes(now),
         };
         if heard != self.settled.heard {
             self.settled.heard = heard;
@@ -382,7 +391,7 @@ impl Replica {
     ///
     /// It claims no writes in the meantime. Some of its writes will be quarantined, and those, or
     /// the writes that they superseded, may still arrive from other replicas.
-    fn need_fill(&mut self, now: Now) {
+    fn require_bootstrap(&mut self, now: Now) {
         if self.settled.is_sound() {
             self.begin_epoch(now);
             let had = std::mem::take(&mut self.vector);
@@ -393,11 +402,11 @@ impl Replica {
                 ..Fill::default()
             });
             self.settled.dirty = true;
-            self.settled.tell = true;
+            self.settled.broadcast_due = true;
             self.pulling = None;
             self.serving.clear();
             self.snapshots.clear();
-            self.forget_census();
+            self.discard_census();
         }
     }
 
@@ -414,12 +423,12 @@ impl Replica {
         self.enter_roster(now);
         // Any snapshot in progress belonged to the old identity.
         self.settled.fill = None;
-        self.need_fill(now);
+        self.require_bootstrap(now);
         self.counters.fenced += 1;
     }
 
     /// Adds this replica to its own roster if it is missing, as in a new store or after a failed commit.
-    pub(super) fn stay_in_roster(&mut self, now: Now) {
+    pub(super) fn ensure_in_roster(&mut self, now: Now) {
         if !self
             .settled
             .roster
@@ -450,43 +459,43 @@ impl Replica {
         });
     }
 
-    pub(super) fn send_standing(&mut self, now: Now, peer: &PeerId) {
+    pub(super) fn send_status(&mut self, now: Now, peer: &PeerId) {
         let Some(known) = self.peers.get_mut(peer) else {
             return;
         };
-        known.told_at = Some(now.elapsed);
+        known.status_sent_at = Some(now.elapsed);
         // The peer's status may have been lost, or have arrived before the link was up on this side.
-        let asks = known.stood.is_none();
-        let standing = self.standing(now, asks);
-        self.messages.push(Output::Send(peer.clone(), standing));
+        let asks = known.last_status.is_none();
+        let status = self.status_message(now, asks);
+        self.messages.push(Output::Send(peer.clone(), status));
     }
 
     /// Sends this replica's status to all linked peers.
-    pub(super) fn broadcast_standing(&mut self, now: Now) {
+    pub(super) fn broadcast_status(&mut self, now: Now) {
         for known in self.peers.values_mut().filter(|known| known.linked) {
-            known.told_at = Some(now.elapsed);
+            known.status_sent_at = Some(now.elapsed);
         }
-        let standing = self.standing(now, false);
-        self.messages.push(Output::Broadcast(standing));
+        let status = self.status_message(now, false);
+        self.messages.push(Output::Broadcast(status));
     }
 
     /// Resends the status to the peer that has gone longest without it, in case a broadcast was lost.
-    pub(super) fn repeat_standing(&mut self, now: Now) {
+    pub(super) fn resend_status(&mut self, now: Now) {
         let linked = self.peers.iter().filter(|(_, known)| known.linked);
-        let longest = linked.min_by_key(|(_, known)| known.told_at);
+        let longest = linked.min_by_key(|(_, known)| known.status_sent_at);
         if let Some(peer) = longest.map(|(peer, _)| peer.clone()) {
-            self.send_standing(now, &peer);
-            self.tell_census_again(&peer);
+            self.send_status(now, &peer);
+            self.resend_census(&peer);
         }
     }
 
     /// Requests the status of linked peers that have not reported one, in case the request or response was lost.
-    pub(super) fn ask_how_they_stand(&mut self, now: Now) {
-        let silent = |(_, known): &(&PeerId, &Peer)| known.linked && known.stood.is_none();
+    pub(super) fn request_statuses(&mut self, now: Now) {
+        let silent = |(_, known): &(&PeerId, &Peer)| known.linked && known.last_status.is_none();
         let silent = self.peers.iter().filter(silent);
         let silent: Vec<PeerId> = silent.map(|(peer, _)| peer.clone()).collect();
         for peer in silent {
-            self.send_standing(now, &peer);
+            self.send_status(now, &peer);
         }
     }
 }
@@ -505,7 +514,7 @@ pub(super) fn greeting(peer: &str, replica: ReplicaId, now: Now) -> Vec<super::I
         born: Timestamp::from_millis(now.wall_ms),
         absent_ms: 0,
     };
-    let standing = Message::Standing(Box::new(Standing {
+    let status = Message::Standing(Box::new(Standing {
         origin,
         vector: VersionVector::default(),
         wall_ms: now.wall_ms,
@@ -518,6 +527,6 @@ pub(super) fn greeting(peer: &str, replica: ReplicaId, now: Now) -> Vec<super::I
     let peer = PeerId::new(peer);
     vec![
         super::Input::LinkUp(peer.clone()),
-        super::Input::Message(peer, standing),
+        super::Input::Message(peer, status),
     ]
 }

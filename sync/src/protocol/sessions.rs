@@ -18,7 +18,7 @@ impl Replica {
             _ => return,
         }
         let snapshot = match self.wants_snapshot(peer) {
-            true if self.can_fill_from(peer) => true,
+            true if self.can_bootstrap_from(peer) => true,
             false if self.trust(peer) == Trust::Full => false,
             _ => return,
         };
@@ -56,7 +56,7 @@ impl Replica {
         if self.settled.fill.is_some() {
             return true;
         }
-        if self.trust(peer) != Trust::Full || !self.can_fill_from(peer) {
+        if self.trust(peer) != Trust::Full || !self.can_bootstrap_from(peer) {
             return false;
         }
         // The ranges of imported writes also span the writes that their link left out.
@@ -105,7 +105,7 @@ impl Replica {
             self.counters.untrusted += 1;
             return Ok(());
         }
-        self.note_pulled();
+        self.record_pulled();
         // The changes are valid even if the session was cancelled, so on a slow link each attempt
         // makes progress. Only the claim requires all chunks.
         for change in chunk.changes {
@@ -170,7 +170,7 @@ impl Replica {
                 }
             }
             if self.is_doubtful(&change) {
-                match self.keep_aside(change, writer)? {
+                match self.quarantine(change, writer)? {
                     true => taken.exported += 1,
                     false => self.counters.repeated += 1,
                 }
@@ -211,7 +211,7 @@ impl Replica {
                 known.behind_in_a_row = 0;
             }
         }
-        self.tell_vector(peer);
+        self.send_vector(peer);
         let lacks = |known: &Peer| {
             known.linked
                 && known.vector.is_some()
@@ -237,10 +237,10 @@ impl Replica {
         now: Now,
         peer: PeerId,
         session: u64,
-        asker: VersionVector,
+        requester: VersionVector,
         reader: &dyn Reader,
     ) -> Result<(), StoreError> {
-        self.check_epoch(now, &asker);
+        self.check_epoch(now, &requester);
         if self
             .peer(&peer)
             .is_none_or(|known| known.served == Some(session))
@@ -263,7 +263,7 @@ impl Replica {
         self.serving.push(Serving::begin(
             peer.clone(),
             session,
-            asker,
+            requester,
             &self.vector,
             deadline,
         ));
@@ -306,7 +306,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn tell_vector(&mut self, peer: &PeerId) {
+    pub(super) fn send_vector(&mut self, peer: &PeerId) {
         if self.tree.on {
             if let Some(known) = self.peers.get_mut(peer) {
                 known.branch.due = true;

@@ -40,7 +40,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::peers::Peer;
-use super::replica_status::Stood;
+use super::replica_status::LastStatus;
 use super::{Now, Replica, Trust};
 use crate::link::Holds;
 use crate::model::document::Document;
@@ -56,7 +56,7 @@ const SWEEP_STEP: usize = 1024;
 /// Approximate limit on the bytes of documents processed per transaction.
 pub(super) const STEP_BYTES: usize = 4 * 1024 * 1024;
 /// Backoff before the next round after a failed commit.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// The wall clock has jumped if it gains more than this on monotonic time.
 const JUMP_MS: u64 = 60_000;
 /// The number of garbage-collection rounds per `tombstone_age`.
@@ -97,7 +97,7 @@ pub(super) struct Stability {
     swept: Option<(Timestamp, Arc<VersionVector>)>,
     sweep: Option<Sweep>,
     /// Whether to broadcast the status at the end of the current transaction.
-    pub(super) tell: bool,
+    pub(super) broadcast_due: bool,
 }
 
 impl Stability {
@@ -117,7 +117,7 @@ impl Stability {
     /// Carries the round schedule over to state that was reloaded after a failed commit, and adds a backoff.
     pub(super) fn after_failure(self, before: Self, now: Now) -> Self {
         Self {
-            round_due: before.round_due.max(now.elapsed + PAUSE),
+            round_due: before.round_due.max(now.elapsed + RETRY_BACKOFF),
             last_round: before.last_round,
             swept: before.swept,
             ..self
@@ -151,7 +151,7 @@ impl Stability {
 
 impl Replica {
     /// Performs the next step of background work: bootstrap, indexing or garbage collection.
-    pub(super) fn settle_round(
+    pub(super) fn stability_round(
         &mut self,
         now: Now,
         writer: &mut dyn Writer,
@@ -168,7 +168,7 @@ impl Replica {
         }
         if self.tree.on {
             let agreed = self.agreed_by_census(now);
-            self.let_go_of_agreed(agreed);
+            self.start_collection(agreed);
         }
         if now.elapsed < self.settled.round_due {
             return Ok(());
@@ -189,19 +189,19 @@ impl Replica {
         {
             return Ok(());
         }
-        self.raise_floor(now, round);
+        self.raise_watermark(now, round);
         if self.tree.on {
             self.begin_census(now);
         } else {
             // A replica that is installing a snapshot counts as present, however long that takes.
-            let here = self.heard_of(now, |trust| trust != Trust::Foreign);
-            self.note_absence(&here, passed.min(2 * round));
-            self.let_go_of_agreed(self.agreed_in_mesh());
+            let here = self.recently_heard(now, |trust| trust != Trust::Foreign);
+            self.record_absence(&here, passed.min(2 * round));
+            self.start_collection(self.agreed_in_mesh());
         }
         Ok(())
     }
 
-    pub(super) fn settle_due(&self) -> Duration {
+    pub(super) fn stability_due(&self) -> Duration {
         let busy = self.has_parts()
             || self.indexes()
             || self.serves_snapshot()
@@ -213,7 +213,11 @@ impl Replica {
     }
 
     /// This replica, and the recently heard peers whose trust satisfies `is_fit`.
-    pub(super) fn heard_of(&self, now: Now, is_fit: fn(Trust) -> bool) -> BTreeSet<ReplicaId> {
+    pub(super) fn recently_heard(
+        &self,
+        now: Now,
+        is_fit: fn(Trust) -> bool,
+    ) -> BTreeSet<ReplicaId> {
         let own = self.header.origin.replica;
         // A connection can be up while the peer is unresponsive.
         let within = 5 * self.config.vector_interval;
@@ -221,12 +225,12 @@ impl Replica {
             known.linked && known.heard_at + within >= now.elapsed && is_fit(self.trust_in(known))
         };
         let here = self.peers.values().filter(is_here);
-        let here = here.filter_map(|known| Some(known.stood.as_ref()?.replica));
+        let here = here.filter_map(|known| Some(known.last_status.as_ref()?.replica));
         here.chain([own]).collect()
     }
 
     /// Accumulates each replica's absence, and fences those that were absent too long.
-    pub(super) fn note_absence(&mut self, here: &BTreeSet<ReplicaId>, passed: Duration) {
+    pub(super) fn record_absence(&mut self, here: &BTreeSet<ReplicaId>, passed: Duration) {
         let members: Vec<ReplicaId> = self.settled.members().map(|line| line.replica).collect();
         let present = members
             .iter()
@@ -252,7 +256,7 @@ impl Replica {
                 self.settled.dirty = true;
                 if line.absent_ms >= most {
                     line.fenced = true;
-                    self.settled.tell = true;
+                    self.settled.broadcast_due = true;
                     self.counters.fencings += 1;
                 }
             }
@@ -260,7 +264,7 @@ impl Replica {
     }
 
     /// Raises the low watermark to `tombstone_age` before the slowest known clock.
-    fn raise_floor(&mut self, now: Now, round: Duration) {
+    fn raise_watermark(&mut self, now: Now, round: Duration) {
         let own = self.header.origin.replica;
         let born = self.settled.roster.get(&own).map(|line| line.born);
         // Wait until all peers are in the roster. An unknown peer may have run alone for as long as
@@ -276,9 +280,9 @@ impl Replica {
         }
         let peers = self.peers.values().filter(|known| !known.foreign);
         let clocks: Vec<u64> = peers
-            .filter_map(|known| known.stood.as_ref())
-            .filter(|stood| !self.settled.is_fenced(stood.replica))
-            .map(|stood| now.wall_ms.saturating_add_signed(stood.ahead_ms))
+            .filter_map(|known| known.last_status.as_ref())
+            .filter(|last_status| !self.settled.is_fenced(last_status.replica))
+            .map(|last_status| now.wall_ms.saturating_add_signed(last_status.ahead_ms))
             .collect();
         // Require a majority of clocks, so that one wrong clock cannot decide. Beyond a mesh, only
         // the neighbours' clocks are known, and the cluster's lowest watermark applies.
@@ -299,7 +303,7 @@ impl Replica {
         if floor > self.settled.floor && born.is_some_and(|born| born < floor) {
             self.settled.floor = floor;
             self.settled.dirty = true;
-            self.settled.tell = true;
+            self.settled.broadcast_due = true;
         }
     }
 
@@ -309,19 +313,19 @@ impl Replica {
         let mut upto = self.settled.floor;
         let mut all = self.vector.clone();
         let cutoff = self.settled.cutoff();
-        let stood: Vec<&Stood> = self
+        let last_status: Vec<&LastStatus> = self
             .peers
             .values()
             .filter(|known| !known.foreign)
-            .filter_map(|known| known.stood.as_ref())
-            .filter(|stood| !self.settled.is_fenced(stood.replica))
+            .filter_map(|known| known.last_status.as_ref())
+            .filter(|last_status| !self.settled.is_fenced(last_status.replica))
             .collect();
-        let has_stood = |member: ReplicaId| stood.iter().any(|one| one.replica == member);
+        let has_stood = |member: ReplicaId| last_status.iter().any(|one| one.replica == member);
         let mut members = self.settled.members();
         if members.any(|line| line.replica != own && !has_stood(line.replica)) {
             return None;
         }
-        for one in &stood {
+        for one in &last_status {
             let forgot = |line: &RosterLine| {
                 cutoff.excludes(line, one.floor)
                     && one
@@ -341,7 +345,7 @@ impl Replica {
     }
 
     /// Starts a garbage-collection pass if the stable state has changed since the last one.
-    fn let_go_of_agreed(&mut self, agreed: Option<Agreed>) {
+    fn start_collection(&mut self, agreed: Option<Agreed>) {
         let Some(Agreed { upto, all }) = agreed.filter(|_| self.settled.is_sound()) else {
             return;
         };
@@ -351,11 +355,11 @@ impl Replica {
             return;
         }
         self.reclaim_slots(upto);
-        self.forget_recent(upto, &all);
+        self.evict_recent(upto, &all);
         self.settled.horizon.merge(&all);
-        self.look_for_horizon_everywhere();
+        self.check_all_horizons();
         self.settled.dirty = true;
-        self.settled.tell = true;
+        self.settled.broadcast_due = true;
         self.settled.sweep = Some(Sweep {
             upto,
             settled: all,
@@ -389,7 +393,7 @@ impl Replica {
         })?;
         let holds = Holds::read(writer);
         for (key, record) in found {
-            self.let_go(now, &sweep, &holds, key, record, writer)?;
+            self.collect_garbage(now, &sweep, &holds, key, record, writer)?;
         }
         if last.is_none() {
             self.settled.swept = Some((sweep.upto, sweep.settled));
@@ -400,7 +404,7 @@ impl Replica {
         Ok(())
     }
 
-    fn let_go(
+    fn collect_garbage(
         &mut self,
         now: Now,
         sweep: &Sweep,
@@ -412,8 +416,8 @@ impl Replica {
         let (upto, is_released) = holds.limit(&key, sweep.upto);
         let burial = record.document.burial(upto.millis());
         if let (Some((clock, parts)), Some(version)) = (burial, record.document.version()) {
-            if version.clock <= upto && self.buries(version.dot.origin.replica) {
-                self.bury(now, key, clock, parts, writer)?;
+            if version.clock <= upto && self.deletes_expired_of(version.dot.origin.replica) {
+                self.delete_expired(now, key, clock, parts, writer)?;
             }
             return Ok(());
         }
@@ -425,13 +429,13 @@ impl Replica {
                 tell: false,
                 index: true,
             };
-            self.put_in_place(now, key, &record, after, placing, writer)?;
+            self.replace_document(now, key, &record, after, placing, writer)?;
         }
         Ok(())
     }
 
     /// Replaces a document, and notifies watchers of any resulting change in the feed.
-    pub(super) fn put_in_place(
+    pub(super) fn replace_document(
         &mut self,
         now: Now,
         key: Key,
@@ -442,28 +446,28 @@ impl Replica {
     ) -> Result<(), StoreError> {
         if let Some(sum) = &mut self.sum {
             let held = Some(&before.document).filter(|held| !held.is_empty());
-            sum.note(&records::encode_key(&key), held, &after);
+            sum.record(&records::encode_key(&key), held, &after);
         }
         // Snapshot documents are buffered in their final state, so they have no earlier dots to remove.
         if placing.index
             && let Some(indexing) = &mut self.indexing
         {
-            indexing.note(&before.document, &after);
+            indexing.record(&before.document, &after);
         }
         let storing = self.storing(now, &key);
         let header = &mut self.header;
-        let told = replace(writer, header, &key, before, after, placing, storing)?;
+        let appended = replace(writer, header, &key, before, after, placing, storing)?;
         self.changed = true;
-        if let Some(record) = told {
+        if let Some(record) = appended {
             let ended = None;
-            self.note_stored(key, Stored { ended, record });
+            self.record_stored(key, Stored { ended, record });
         }
         Ok(())
     }
 
     /// Whether this replica is responsible for deleting `writer`'s expired documents. That is the
     /// writer itself, or the first member if the writer is no longer one.
-    fn buries(&self, writer: ReplicaId) -> bool {
+    fn deletes_expired_of(&self, writer: ReplicaId) -> bool {
         let mut members = self.settled.members().map(|line| line.replica);
         let there = self.settled.members().any(|line| line.replica == writer);
         let first = members.next();
@@ -481,7 +485,7 @@ mod tests {
 
     /// The clock may be years ahead, and writes above such a low watermark would supersede all others.
     #[test]
-    fn beyond_a_mesh_too_a_clock_that_is_alone_raises_no_floor() {
+    fn an_isolated_clock_raises_no_watermark_on_an_overlay_either() {
         let disk = MemoryStorage::default();
         let mut now = Now {
             wall_ms: 1_700_000_000_000,
@@ -495,8 +499,8 @@ mod tests {
         let peers = Input::Peers(others().collect());
         commit(&mut replica, &disk, now, vec![peers.clone()]).unwrap();
         for (number, peer) in (2..).zip(others()) {
-            let said = greeting(peer.as_str(), ReplicaId([number; 16]), now);
-            commit(&mut replica, &disk, now, said).unwrap();
+            let hello = greeting(peer.as_str(), ReplicaId([number; 16]), now);
+            commit(&mut replica, &disk, now, hello).unwrap();
         }
         let days = |replica: &mut Replica, now: &mut Now| {
             for _ in 0..72 {
@@ -515,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_commit_that_failed_no_round_begins_at_once_and_no_absence_is_counted() {
+    fn a_failed_commit_delays_the_next_round_and_counts_no_absence() {
         let disk = MemoryStorage::default();
         let hour = Duration::from_secs(3_600);
         let mut now = Now {
@@ -529,12 +533,12 @@ mod tests {
         let peers = Input::Peers(vec![PeerId::new("n2")]);
         replica.settled.dirty = true;
         commit(&mut replica, &Failing(&disk), now, vec![peers]).unwrap_err();
-        assert_eq!(replica.settle_due(), 2 * hour, "as before");
+        assert_eq!(replica.stability_due(), 2 * hour, "as before");
         let last = replica.settled.last_round.unwrap();
         assert_eq!(last.elapsed, hour);
         now.elapsed = 3 * hour;
         replica.settled.dirty = true;
         commit(&mut replica, &Failing(&disk), now, vec![Input::Tick]).unwrap_err();
-        assert!(replica.settle_due() >= now.elapsed + PAUSE);
+        assert!(replica.stability_due() >= now.elapsed + RETRY_BACKOFF);
     }
 }

@@ -47,7 +47,12 @@ impl WaitingWrites {
 
     /// Replies to the writes that have enough acknowledgements or have timed out. `acked` holds
     /// each peer's highest acknowledged sequence number.
-    pub(super) fn settle(&mut self, elapsed: Duration, acked: &[Seq], replies: &mut Vec<Output>) {
+    pub(super) fn on_durable(
+        &mut self,
+        elapsed: Duration,
+        acked: &[Seq],
+        replies: &mut Vec<Output>,
+    ) {
         self.waiting.retain(|write| {
             let acks = acked
                 .iter()
@@ -76,7 +81,7 @@ impl WaitingWrites {
         needed.max().unwrap_or(0)
     }
 
-    /// Times out all writes, so that the next `settle` replies with the acknowledgements received so far.
+    /// Times out all writes, so that the next `on_durable` replies with the acknowledgements received so far.
     pub(super) fn expire(&mut self) {
         self.waiting
             .iter_mut()
@@ -85,7 +90,7 @@ impl WaitingWrites {
 
     /// Drops the writes that a failed transaction rolled back; the driver reports them as failed.
     /// `vector` is the version vector after the rollback.
-    pub(super) fn forget_lost(&mut self, vector: &VersionVector) {
+    pub(super) fn drop_lost(&mut self, vector: &VersionVector) {
         self.waiting.retain(|write| vector.contains(write.dot));
     }
 

@@ -35,7 +35,7 @@ impl Window {
     }
 
     /// Acknowledges the oldest chunk. A spurious acknowledgement adds no capacity.
-    pub(super) fn answered(&mut self) {
+    pub(super) fn acknowledge(&mut self) {
         self.unanswered.pop_front();
     }
 }
@@ -50,12 +50,12 @@ mod tests {
     }
 
     #[test]
-    fn the_larger_the_chunks_the_fewer_are_under_way_but_one_at_least() {
+    fn larger_chunks_mean_fewer_in_flight_but_at_least_one() {
         for (bytes, expected) in [(0, 8), (100, 8), (300, 3), (10_000, 1)] {
             let mut window = Window::new(8, 100);
-            window.answered();
+            window.acknowledge();
             assert_eq!(fill(&mut window, bytes), expected, "{bytes}");
-            window.answered();
+            window.acknowledge();
             assert_eq!(fill(&mut window, bytes), 1, "{bytes}");
         }
     }

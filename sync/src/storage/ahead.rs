@@ -85,7 +85,7 @@ mod tests {
     use crate::model::{Collection, Epoch, ReplicaId};
 
     #[test]
-    fn the_record_is_read_as_it_was_written_and_a_damaged_one_is_an_error() {
+    fn the_record_round_trips_and_a_corrupt_one_is_an_error() {
         let one = |number: u8| DatedAhead {
             origin: Origin {
                 replica: ReplicaId([number; 16]),
@@ -111,7 +111,7 @@ mod tests {
             Ok(Finish::Commit)
         });
         cut.unwrap();
-        let damaged = read(&storage, dated_ahead).unwrap_err();
-        assert!(matches!(damaged, StoreError::Damaged { .. }));
+        let corrupted = read(&storage, dated_ahead).unwrap_err();
+        assert!(matches!(corrupted, StoreError::Damaged { .. }));
     }
 }

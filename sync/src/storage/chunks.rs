@@ -70,15 +70,15 @@ impl<'r> Iterator for Chunk<'r> {
         }
         let item = split(self.rest);
         self.rest = item.as_ref().map_or(&[], |(_, _, rest)| rest);
-        let damaged = |detail| StoreError::Damaged {
+        let corrupted = |detail| StoreError::Damaged {
             table: self.table,
             detail,
         };
         let Some((place, text, _)) = item else {
-            return Some(Err(damaged("a row of numbers is too short")));
+            return Some(Err(corrupted("a row of numbers is too short")));
         };
         let number = number(self.row, place);
-        let number = number.ok_or_else(|| damaged("a row contains a number outside its range"));
+        let number = number.ok_or_else(|| corrupted("a row contains a number outside its range"));
         Some(number.map(|number| (number, text)))
     }
 }
@@ -200,7 +200,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_row_or_damaged(mut bytes in proptest::collection::vec(any::<u8>(), 0..64), number in any::<u64>()) {
+        fn any_bytes_are_a_row_or_corrupt(mut bytes in proptest::collection::vec(any::<u8>(), 0..64), number in any::<u64>()) {
             for item in Chunk::new(Table::Dots, u64::MAX, &bytes).take(100) {
                 let _ = item;
             }
@@ -211,7 +211,7 @@ mod tests {
 
     /// Regression test: computing an out-of-range number overflowed.
     #[test]
-    fn a_place_or_a_row_that_cannot_be_is_damaged() {
+    fn an_invalid_position_or_row_is_corrupt() {
         for (row, place) in [(0, 32), (u64::MAX / CHUNK, 255), (u64::MAX, 0)] {
             let bytes = [place, 0, 1, b'x'];
             let item = Chunk::new(Table::Feed, row, &bytes).next();

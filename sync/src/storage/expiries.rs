@@ -46,11 +46,11 @@ fn row(at_ms: u64, key: &[u8]) -> Vec<u8> {
 }
 
 fn decode_row(row: &[u8]) -> Result<Due, StoreError> {
-    let damaged = StoreError::Damaged {
+    let corrupted = StoreError::Damaged {
         table: Table::Expiries,
         detail: "a row is too short",
     };
-    let (at_ms, key) = row.split_first_chunk().ok_or(damaged)?;
+    let (at_ms, key) = row.split_first_chunk().ok_or(corrupted)?;
     Ok(Due {
         at_ms: u64::from_be_bytes(*at_ms),
         key: key.to_vec(),

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_that_are_taken_out_are_kept_in_order_and_read_in_pages() {
+    fn quarantined_writes_are_kept_in_order_and_read_in_pages() {
         let storage = MemoryStorage::default();
         for seq in 1..=5 {
             change(&storage, |writer| export(writer, delta(seq)));
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forgotten_is_gone_and_its_number_is_not_given_again() {
+    fn a_discarded_write_is_gone_and_its_number_is_not_reused() {
         let storage = MemoryStorage::default();
         for seq in 1..=3 {
             change(&storage, |writer| export(writer, delta(seq)));

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_known_up_to_the_end_of_its_epoch_and_as_long_as_it_is_kept() {
+    fn a_position_is_valid_up_to_the_end_of_its_epoch_while_it_is_retained() {
         let storage = MemoryStorage::default();
         let first = open(&storage, 10, 0).present;
         let second = open(&storage, 20, 0).present;

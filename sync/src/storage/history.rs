@@ -163,13 +163,13 @@ fn each(
     first: u64,
     mut visit: impl FnMut(u64, &[u8]) -> Result<ControlFlow<()>, StoreError>,
 ) -> Result<(), StoreError> {
-    let damaged = || StoreError::Damaged {
+    let corrupted = || StoreError::Damaged {
         table: Table::History,
         detail: "a row is too short",
     };
     let (from, to) = (row(key, first.max(1)), row(key, u64::MAX));
     state::each(reader, Table::History, &from, Some(&to), |at, value| {
-        let position = at.last_chunk().ok_or_else(damaged)?;
+        let position = at.last_chunk().ok_or_else(corrupted)?;
         visit(u64::from_be_bytes(*position), value)
     })
 }

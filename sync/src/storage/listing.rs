@@ -117,7 +117,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn all_steps_together_name_what_is_there_and_fits_once_and_in_order(
+        fn a_listing_returns_each_matching_key_once_and_in_order(
             entries in proptest::collection::btree_map((0..3_u8, "[ab]{1,4}"), any::<bool>(), 0..40),
             only in proptest::option::of(0..3_u8),
             prefix in "[ab]{0,2}",

@@ -187,25 +187,25 @@ pub(super) fn decode_next_key(
     bytes: &[u8],
     last: &mut Option<Collection>,
 ) -> Result<Key, StoreError> {
-    let damaged = |detail| StoreError::Damaged {
+    let corrupted = |detail| StoreError::Damaged {
         table: Table::Entries,
         detail,
     };
     let split = bytes
         .iter()
         .position(|byte| *byte == 0)
-        .ok_or(damaged("a key has no collection"))?;
+        .ok_or(corrupted("a key has no collection"))?;
     let (collection, name) = bytes.split_at(split);
-    let text = |bytes| std::str::from_utf8(bytes).map_err(|_| damaged("a key is not UTF-8"));
+    let text = |bytes| std::str::from_utf8(bytes).map_err(|_| corrupted("a key is not UTF-8"));
     let collection = match last {
         Some(last) if last.as_str().as_bytes() == collection => last.clone(),
         _ => {
             let other = Collection::new(text(collection)?);
-            let other = other.map_err(|_| damaged("a collection name is invalid"))?;
+            let other = other.map_err(|_| corrupted("a collection name is invalid"))?;
             last.insert(other).clone()
         }
     };
-    Key::new(collection, text(&name[1..])?).map_err(|_| damaged("a key name is invalid"))
+    Key::new(collection, text(&name[1..])?).map_err(|_| corrupted("a key name is invalid"))
 }
 
 const KIND_TOMBSTONE: u8 = 0;
@@ -322,9 +322,9 @@ pub fn decode_entry(bytes: &[u8]) -> Result<EntryRecord, StoreError> {
             let whole = Document::from_writes(writes).ok();
             whole
                 .filter(|document| document.version() == Some(version))
-                .ok_or(cursor.damaged("the parts of an entry are inconsistent"))?
+                .ok_or(cursor.corrupted("the parts of an entry are inconsistent"))?
         }
-        _ => return Err(cursor.damaged("an entry is of an unknown kind")),
+        _ => return Err(cursor.corrupted("an entry is of an unknown kind")),
     };
     Ok(EntryRecord {
         document,
@@ -377,7 +377,7 @@ pub fn decode_set(bytes: &[u8]) -> Result<SeqSet, StoreError> {
     let mut set = SeqSet::default();
     while !cursor.rest.is_empty() {
         let range = SeqRange::checked(cursor.u64()?, cursor.u64()?);
-        set.insert(range.ok_or(cursor.damaged("a range of sequence numbers is invalid"))?);
+        set.insert(range.ok_or(cursor.corrupted("a range of sequence numbers is invalid"))?);
     }
     Ok(set)
 }
@@ -397,7 +397,7 @@ impl<'b> Cursor<'b> {
         self.rest.is_empty()
     }
 
-    pub(super) fn damaged(&self, detail: &'static str) -> StoreError {
+    pub(super) fn corrupted(&self, detail: &'static str) -> StoreError {
         StoreError::Damaged {
             table: self.table,
             detail,
@@ -408,7 +408,7 @@ impl<'b> Cursor<'b> {
         let (taken, rest) = self
             .rest
             .split_at_checked(length)
-            .ok_or(self.damaged("a record is too short"))?;
+            .ok_or(self.corrupted("a record is too short"))?;
         self.rest = rest;
         Ok(taken)
     }
@@ -417,7 +417,7 @@ impl<'b> Cursor<'b> {
         let (taken, rest) = self
             .rest
             .split_first_chunk::<N>()
-            .ok_or(self.damaged("a record is too short"))?;
+            .ok_or(self.corrupted("a record is too short"))?;
         self.rest = rest;
         Ok(*taken)
     }
@@ -435,7 +435,7 @@ impl<'b> Cursor<'b> {
         let length = usize::try_from(u32::from_be_bytes(self.array()?)).ok();
         length
             .filter(|length| *length <= self.rest.len())
-            .ok_or(self.damaged("a record is too short"))
+            .ok_or(self.corrupted("a record is too short"))
     }
 
     fn dot(&mut self) -> Result<Dot, StoreError> {
@@ -469,7 +469,7 @@ impl<'b> Cursor<'b> {
                 let length = usize::from(self.u16()?);
                 let name = std::str::from_utf8(self.take(length)?);
                 Part::Field(
-                    name.map_err(|_| self.damaged("a field is not UTF-8"))?
+                    name.map_err(|_| self.corrupted("a field is not UTF-8"))?
                         .into(),
                 )
             }
@@ -481,7 +481,7 @@ impl<'b> Cursor<'b> {
                 index: self.u16()?,
             }),
             [6] => Part::Expiry,
-            _ => return Err(self.damaged("a part is of an unknown kind")),
+            _ => return Err(self.corrupted("a part is of an unknown kind")),
         };
         let value = match self.array()? {
             [0] => None,
@@ -489,7 +489,7 @@ impl<'b> Cursor<'b> {
                 let length = self.length()?;
                 Some(Bytes::copy_from_slice(self.take(length)?))
             }
-            _ => return Err(self.damaged("a part is of an unknown kind")),
+            _ => return Err(self.corrupted("a part is of an unknown kind")),
         };
         Ok(PartWrite { part, value })
     }
@@ -505,7 +505,7 @@ impl<'b> Cursor<'b> {
         if self.rest.is_empty() {
             Ok(())
         } else {
-            Err(self.damaged("a record is too long"))
+            Err(self.corrupted("a record is too long"))
         }
     }
 }

@@ -63,7 +63,7 @@ pub struct RedbStorage {
     path: PathBuf,
     cache_bytes: usize,
     /// Whether a snapshot is being installed.
-    fills: Arc<AtomicBool>,
+    bootstrapping: Arc<AtomicBool>,
     corrupt: Corrupt,
 }
 
@@ -139,8 +139,8 @@ impl RedbStorage {
 
     fn open_file(path: PathBuf, cache_bytes: usize) -> Result<Self, OpenError> {
         // A corrupt store must not be "repaired" into an empty one, and redb may panic on invalid data.
-        let fills = Arc::default();
-        let opened = catch_unwind(|| open_database(&path, cache_bytes, &fills));
+        let bootstrapping = Arc::default();
+        let opened = catch_unwind(|| open_database(&path, cache_bytes, &bootstrapping));
         match opened {
             Ok(Ok(database)) => Ok(Self {
                 database: RwLock::new(database.into()),
@@ -148,7 +148,7 @@ impl RedbStorage {
                 corrupt: Arc::default(),
                 path,
                 cache_bytes,
-                fills,
+                bootstrapping,
             }),
             Ok(Err(error)) => Err(open_error(path, error)),
             Err(_) => Err(OpenError::Damaged {
@@ -176,8 +176,8 @@ impl RedbStorage {
             _ => {}
         }
         let file = fs::File::create_new(&unfinished).map_err(io_error)?;
-        let fills = Arc::default();
-        let database = database_in(file, &unfinished, cache_bytes, &fills);
+        let bootstrapping = Arc::default();
+        let database = database_in(file, &unfinished, cache_bytes, &bootstrapping);
         let database = database.map_err(|error| open_error(path.clone(), error))?;
         let storage = Self {
             database: RwLock::new(database.into()),
@@ -185,7 +185,7 @@ impl RedbStorage {
             corrupt: Arc::default(),
             path: unfinished.clone(),
             cache_bytes,
-            fills,
+            bootstrapping,
         };
         storage.begin().map_err(|source| OpenError::Store {
             path: path.clone(),
@@ -207,12 +207,12 @@ impl RedbStorage {
     /// Brings a file that an older agent wrote last up to date, once its pages are verified.
     fn upgrade(&self, format: u32) -> Result<(), OpenError> {
         let mut database = self.database.write();
-        if format == FORMAT && unbroken(|| checksums::are_current(&database)).unwrap_or(false) {
+        if format == FORMAT && catch_panic(|| checksums::are_current(&database)).unwrap_or(false) {
             return Ok(());
         }
         let checked = database.check_integrity();
         checked.map_err(|error| open_error(self.path.clone(), error))?;
-        let upgraded = unbroken(|| {
+        let upgraded = catch_panic(|| {
             if format < FORMAT {
                 upgrade::upgrade(&database)?;
             }
@@ -277,22 +277,23 @@ impl RedbStorage {
                     .map_err(database_error)?;
                 *database = placeholder.into();
                 let open = || {
-                    open_database(&self.path, self.cache_bytes, &self.fills).map_err(database_error)
+                    open_database(&self.path, self.cache_bytes, &self.bootstrapping)
+                        .map_err(database_error)
                 };
-                *database = unbroken(open)?.into();
+                *database = catch_panic(open)?.into();
                 self.failed.store(false, Ordering::SeqCst);
             }
         }
         Ok(self.database.read())
     }
 
-    fn note<T>(&self, outcome: Result<T, StoreError>) -> Result<T, StoreError> {
-        note(&self.failed, outcome)
+    fn record<T>(&self, outcome: Result<T, StoreError>) -> Result<T, StoreError> {
+        record(&self.failed, outcome)
     }
 }
 
 /// Sets `failed` if the outcome is a failure of the file.
-fn note<T>(failed: &AtomicBool, outcome: Result<T, StoreError>) -> Result<T, StoreError> {
+fn record<T>(failed: &AtomicBool, outcome: Result<T, StoreError>) -> Result<T, StoreError> {
     if let Err(StoreError::Full(_) | StoreError::Io(_) | StoreError::Database(_)) = outcome {
         failed.store(true, Ordering::SeqCst);
     }
@@ -332,7 +333,7 @@ impl Drop for Opened {
 
 /// Runs `work` and converts a panic into an error. redb may panic on corrupt pages, and the calling
 /// thread must survive to report it.
-fn unbroken<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+fn catch_panic<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
     let broken = || io::Error::other("a page of the store's file is corrupt");
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(StoreError::Io(broken())))
 }
@@ -343,7 +344,9 @@ impl Storage for RedbStorage {
         work: &mut dyn FnMut(&dyn Reader) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let database = self.database()?;
-        self.note(unbroken(|| work(&open_tables(&database, &self.corrupt)?)))
+        self.record(catch_panic(|| {
+            work(&open_tables(&database, &self.corrupt)?)
+        }))
     }
 
     fn write(
@@ -351,7 +354,7 @@ impl Storage for RedbStorage {
         work: &mut dyn FnMut(&mut dyn Writer) -> Result<Finish, StoreError>,
     ) -> Result<(), StoreError> {
         let database = self.database()?;
-        self.note(unbroken(|| write(&database, &self.corrupt, work)))
+        self.record(catch_panic(|| write(&database, &self.corrupt, work)))
     }
 
     fn take_corrupt_keys(&self) -> Vec<Vec<u8>> {
@@ -363,15 +366,15 @@ impl Storage for RedbStorage {
         self.corrupt.table.get().copied()
     }
 
-    fn set_filling(&self, fills: bool) {
-        self.fills.store(fills, Ordering::Relaxed);
+    fn set_filling(&self, bootstrapping: bool) {
+        self.bootstrapping.store(bootstrapping, Ordering::Relaxed);
     }
 }
 
 fn open_database(
     path: &Path,
     cache_bytes: usize,
-    fills: &Arc<AtomicBool>,
+    bootstrapping: &Arc<AtomicBool>,
 ) -> Result<Database, DatabaseError> {
     let file = fs::File::options().read(true).write(true).open(path)?;
     if file.metadata()?.len() == 0 {
@@ -379,7 +382,7 @@ fn open_database(
         let error = io::Error::new(io::ErrorKind::InvalidData, "the file is empty");
         return Err(error.into());
     }
-    database_in(file, path, cache_bytes, fills)
+    database_in(file, path, cache_bytes, bootstrapping)
 }
 
 /// Opens the database in the file, or creates one if the file is empty.
@@ -387,9 +390,9 @@ fn database_in(
     file: fs::File,
     path: &Path,
     cache_bytes: usize,
-    fills: &Arc<AtomicBool>,
+    bootstrapping: &Arc<AtomicBool>,
 ) -> Result<Database, DatabaseError> {
-    builder(cache_bytes).create_with_backend(Runs::new(file, path, fills.clone())?)
+    builder(cache_bytes).create_with_backend(Runs::new(file, path, bootstrapping.clone())?)
 }
 
 fn builder(cache_bytes: usize) -> Builder {
@@ -426,7 +429,7 @@ fn open_tables(database: &Database, corrupt: &Corrupt) -> Result<ReadTables, Sto
 
 impl Base for RedbStorage {
     fn snapshot(&self) -> Result<Snapshot, StoreError> {
-        let tables = self.note(
+        let tables = self.record(
             self.database()
                 .and_then(|database| open_tables(&database, &self.corrupt)),
         )?;
@@ -456,9 +459,9 @@ impl Reader for Pinned {
         if is_entry && self.gap.try_lock().is_some_and(|gap| gap.has(key)) {
             return Ok(None);
         }
-        let found = note(&self.failed, unbroken(|| self.tables.get(table, key)))?;
-        let in_vain = is_entry && found.is_none();
-        if in_vain && self.gap.try_lock().is_some_and(|mut gap| gap.note()) {
+        let found = record(&self.failed, catch_panic(|| self.tables.get(table, key)))?;
+        let is_miss = is_entry && found.is_none();
+        if is_miss && self.gap.try_lock().is_some_and(|mut gap| gap.record()) {
             let mut next = None;
             self.scan(table, key, None, &mut |key, _| {
                 next = Some(key.to_vec());
@@ -479,7 +482,7 @@ impl Reader for Pinned {
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
         let scan = || self.tables.scan(table, from, to, visit);
-        note(&self.failed, unbroken(scan))
+        record(&self.failed, catch_panic(scan))
     }
 }
 

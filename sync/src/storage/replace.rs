@@ -37,7 +37,7 @@ pub fn replace(
     let key = records::encode_key(key);
     // Most documents from a snapshot need no index change here.
     if placing.index || !before.document.is_empty() {
-        index_anew(writer, &key, &before.document, &after, placing)?;
+        reindex(writer, &key, &before.document, &after, placing)?;
     }
     let mut added = 0;
     if !before.document.is_empty() {
@@ -75,7 +75,7 @@ pub fn replace(
 }
 
 /// Removes dropped writes from the dot index, and adds new ones if `placing.index` is set.
-fn index_anew(
+fn reindex(
     writer: &mut dyn Writer,
     key: &[u8],
     before: &Document,

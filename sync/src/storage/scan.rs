@@ -1,4 +1,4 @@
-//! Reads the writes that another replica lacks, in bounded portions, under concurrent writes.
+//! Reads the writes that another replica lacks, in bounded batchs, under concurrent writes.
 //!
 //! Pulls and backups are built on this scan. Given the receiver's vector, it yields live writes and
 //! finally a **claim**: the vector that the receiver may then adopt. The claim accounts for
@@ -12,7 +12,7 @@
 //! outpaces writing. By induction on the chain of successors, every claimed write or a successor of
 //! it was read.
 //!
-//! After a store error, the same portion can be requested again.
+//! After a store error, the same batch can be requested again.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -32,7 +32,7 @@ pub(crate) struct Scan {
     passes: u32,
 }
 
-/// Limits of a portion. It ends when either is reached, and may slightly exceed `bytes`.
+/// Limits of a batch. It ends when either is reached, and may slightly exceed `bytes`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
     /// The total size of the included writes.
@@ -43,10 +43,10 @@ pub(crate) struct Bounds {
 
 /// One batch of a scan.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub(crate) struct Portion {
+pub(crate) struct ScanBatch {
     /// Writes that the receiver lacks.
     pub(crate) changes: Vec<Delta>,
-    /// Set on the last portion: the vector that the receiver may adopt after applying all portions.
+    /// Set on the last batch: the vector that the receiver may adopt after applying all batches.
     pub(crate) claim: Option<VersionVector>,
 }
 
@@ -67,7 +67,7 @@ impl Scan {
         self.passes
     }
 
-    /// Reads the next portion, keeping only writes to keys that satisfy `is_wanted`. `own` returns
+    /// Reads the next batch, keeping only writes to keys that satisfy `is_wanted`. `own` returns
     /// the store's vector as `reader` sees it, and is called only at the end of a pass.
     ///
     /// # Errors
@@ -78,8 +78,8 @@ impl Scan {
         own: &dyn Fn(&dyn Reader) -> Result<VersionVector, StoreError>,
         bounds: Bounds,
         is_wanted: &dyn Fn(&Key) -> bool,
-    ) -> Result<Portion, StoreError> {
-        let mut portion = Portion::default();
+    ) -> Result<ScanBatch, StoreError> {
+        let mut portion = ScanBatch::default();
         let (mut bytes, mut writes) = (0, 0);
         loop {
             let Some(&(origin, range)) = self.todo.front() else {

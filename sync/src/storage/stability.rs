@@ -99,7 +99,7 @@ pub fn settlement(reader: &dyn Reader) -> Result<Settlement, StoreError> {
         let (born, absent_ms) = (Timestamp(cursor.u64()?), cursor.u64()?);
         let length = usize::from(cursor.u16()?);
         let name = std::str::from_utf8(cursor.take(length)?);
-        let name = name.map_err(|_| cursor.damaged("a name is not UTF-8"))?;
+        let name = name.map_err(|_| cursor.corrupted("a name is not UTF-8"))?;
         roster.push(RosterLine {
             replica,
             name: PeerId::new(name),
@@ -225,7 +225,7 @@ fn decode_vector(cursor: &mut Cursor<'_>) -> Result<VersionVector, StoreError> {
         let count = u32::from_be_bytes(cursor.array()?);
         for _ in 0..count {
             let range = SeqRange::checked(cursor.u64()?, cursor.u64()?);
-            let range = range.ok_or(cursor.damaged("a range of numbers is invalid"))?;
+            let range = range.ok_or(cursor.corrupted("a range of numbers is invalid"))?;
             vector.insert_range(origin, range);
         }
     }
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_settled_is_read_as_it_was_written() {
+    fn the_stability_state_round_trips() {
         let storage = MemoryStorage::default();
         assert_eq!(read(&storage, settlement).unwrap(), Settlement::default());
         let without_fill = Settlement {

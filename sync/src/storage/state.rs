@@ -160,7 +160,7 @@ pub fn feed_ends(reader: &dyn Reader) -> Result<FeedEnds, StoreError> {
 }
 
 fn meta<const N: usize>(reader: &dyn Reader, key: &[u8]) -> Result<Option<[u8; N]>, StoreError> {
-    let damaged = StoreError::Damaged {
+    let corrupted = StoreError::Damaged {
         table: Table::Meta,
         detail: "a value has the wrong length",
     };
@@ -168,7 +168,7 @@ fn meta<const N: usize>(reader: &dyn Reader, key: &[u8]) -> Result<Option<[u8; N
         .get(Table::Meta, key)?
         .map(|bytes| bytes.try_into())
         .transpose()
-        .map_err(|_| damaged)
+        .map_err(|_| corrupted)
 }
 
 /// Reads the version vector.
@@ -457,25 +457,25 @@ fn feed_item(
     position: u64,
     last_of: Option<&[u8]>,
 ) -> Result<FeedItem, StoreError> {
-    let damaged = |detail| StoreError::Damaged {
+    let corrupted = |detail| StoreError::Damaged {
         table: Table::Feed,
         detail,
     };
     let (key, record) = match last_of {
         Some(key) => {
             let record = reader.get(Table::Entries, key)?;
-            let record = record.ok_or(damaged("a position refers to a missing key"))?;
+            let record = record.ok_or(corrupted("a position refers to a missing key"))?;
             (records::decode_key(key)?, records::decode_entry(&record)?)
         }
         None => {
             let past = reader.get(Table::Past, &position.to_be_bytes())?;
-            let past = past.ok_or(damaged("a position is missing"))?;
+            let past = past.ok_or(corrupted("a position is missing"))?;
             let (key, record) = records::decode_past(&past)?;
             (records::decode_key(&key)?, record)
         }
     };
     let item = FeedItem::of(key, &record);
-    item.ok_or(damaged("a position refers to a key without a version"))
+    item.ok_or(corrupted("a position refers to a key without a version"))
 }
 
 /// Visits one origin's live writes in a range of sequence numbers, in ascending order. Each write
@@ -489,7 +489,7 @@ pub fn live_writes(
     range: SeqRange,
     take: &mut dyn FnMut(Seq, Delta) -> ControlFlow<()>,
 ) -> Result<(), StoreError> {
-    let damaged = |detail| StoreError::Damaged {
+    let corrupted = |detail| StoreError::Damaged {
         table: Table::Dots,
         detail,
     };
@@ -508,9 +508,9 @@ pub fn live_writes(
                 break;
             }
             let record = reader.get(Table::Entries, key)?;
-            let record = record.ok_or(damaged("a dot refers to a missing key"))?;
+            let record = record.ok_or(corrupted("a dot refers to a missing key"))?;
             let document = records::decode_entry(&record)?.document;
-            let write = document.into_write(Dot { origin, seq }).ok_or(damaged(
+            let write = document.into_write(Dot { origin, seq }).ok_or(corrupted(
                 "a dot refers to a key that does not contain its write",
             ))?;
             let key = records::decode_key(key)?;

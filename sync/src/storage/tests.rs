@@ -46,7 +46,7 @@ impl Storage for FailingReads {
 }
 
 #[test]
-fn who_reads_while_a_file_is_opened_anew_notices_nothing() {
+fn readers_do_not_notice_the_reopening_of_the_file() {
     let errors: [fn() -> StoreError; 3] = [
         || StoreError::Io(io::ErrorKind::Other.into()),
         || StoreError::Full(io::ErrorKind::StorageFull.into()),
@@ -64,13 +64,13 @@ fn who_reads_while_a_file_is_opened_anew_notices_nothing() {
 }
 
 #[test]
-fn a_disk_that_goes_on_failing_is_told_of() {
+fn a_persistent_disk_failure_is_reported() {
     let storage = FailingReads::new(u32::MAX, || StoreError::Io(io::ErrorKind::Other.into()));
     assert!(matches!(storage.found(), Err(StoreError::Io(_))));
 }
 
 #[test]
-fn a_damaged_record_is_not_read_again() {
+fn a_corrupt_record_is_not_read_again() {
     let storage = FailingReads::new(1, || StoreError::Damaged {
         table: Table::Meta,
         detail: "it is",

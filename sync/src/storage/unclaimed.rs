@@ -77,7 +77,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_what_one_finds_by_looking_at_each(
+        fn the_result_matches_a_brute_force_search(
             dots in proptest::collection::btree_set((1..4u8, 1..400u64), 0..60),
             ranges in proptest::collection::vec((1..4u8, 1..400u64, 0..120u64), 0..8),
         ) {

@@ -43,15 +43,15 @@ pub enum PartState {
 /// The parts of a key that differ between nodes, ignoring differences that in-flight writes
 /// explain. Each node's elements of `held` and `vectors` must come from the same read snapshot.
 pub fn parts(held: &[Held], vectors: &[VersionVector]) -> Vec<PartDifference> {
-    let documents: Vec<Option<Cow<'_, Document>>> = held.iter().map(settled).collect();
+    let documents: Vec<Option<Cow<'_, Document>>> = held.iter().map(without_collectable).collect();
     let mut parts: BTreeSet<&Part> = BTreeSet::new();
     for document in documents.iter().flatten() {
         let writes = document.writes().iter();
         parts.extend(writes.flat_map(|write| write.parts.iter().map(|part| &part.part)));
     }
     let named = parts.into_iter().map(Some);
-    let is_damaged = |held: &Held| held.content == Content::Damaged;
-    let unreadable = held.iter().any(is_damaged).then_some(None);
+    let is_corrupt = |held: &Held| held.content == Content::Damaged;
+    let unreadable = held.iter().any(is_corrupt).then_some(None);
     let all = unreadable.into_iter().chain(named);
     let conflicts = conflicts(held, vectors);
     all.filter_map(|part| {
@@ -63,7 +63,7 @@ pub fn parts(held: &[Held], vectors: &[VersionVector]) -> Vec<PartDifference> {
 }
 
 /// The document without collectable tombstones, as it is hashed for its digest.
-fn settled(held: &Held) -> Option<Cow<'_, Document>> {
+fn without_collectable(held: &Held) -> Option<Cow<'_, Document>> {
     let document = held.document()?;
     Some(match held.loose.is_empty() {
         true => content::lasting(document),
@@ -78,7 +78,8 @@ fn conflicts(held: &[Held], vectors: &[VersionVector]) -> Vec<(usize, usize)> {
         for b in a + 1..held.len() {
             let unreadable =
                 held[a].content == Content::Damaged || held[b].content == Content::Damaged;
-            let settled = || rests_on(&held[a], &vectors[b]) && rests_on(&held[b], &vectors[a]);
+            let settled =
+                || is_covered_by(&held[a], &vectors[b]) && is_covered_by(&held[b], &vectors[a]);
             if held[a].digest != held[b].digest && (unreadable || settled()) {
                 pairs.push((a, b));
             }
@@ -89,7 +90,7 @@ fn conflicts(held: &[Held], vectors: &[VersionVector]) -> Vec<(usize, usize)> {
 
 /// Whether `vector` contains all of a document's writes. Writes that the document's own node has
 /// not indexed or claimed are ignored, because they will never replicate.
-fn rests_on(held: &Held, vector: &VersionVector) -> bool {
+fn is_covered_by(held: &Held, vector: &VersionVector) -> bool {
     let writes = held.document().map_or(&[][..], Document::writes).iter();
     let mut dots = writes.map(|write| write.version.dot);
     dots.all(|dot| held.loose.contains(&dot) || vector.contains(dot))

@@ -19,7 +19,7 @@ use crate::storage::state::{self, FeedEnds, each};
 use crate::storage::{self, Reader, StoreError, Table, Unindexed, records};
 
 /// Approximate limit on the lookups per batch.
-const LOOKS_MAX: usize = 256;
+const LOOKUPS_MAX: usize = 256;
 /// A batch ends once it has this many faults. Any others are found after these are repaired.
 pub const FAULTS_MAX: usize = 256;
 
@@ -161,12 +161,12 @@ pub fn check(reader: &dyn Reader, from: &Place) -> Result<Checked, StoreError> {
     let mut check = Check {
         reader,
         vector: state::vector(reader)?,
-        fills: settled.fill.is_some(),
+        bootstrapping: settled.fill.is_some(),
         unindexed: settled.unindexed,
         ends: state::feed_ends(reader)?,
         faults: Vec::new(),
         rows: 0,
-        looks: 0,
+        lookups: 0,
     };
     let next = match from.stage {
         Stage::Entries => check
@@ -196,12 +196,12 @@ struct Check<'r> {
     reader: &'r dyn Reader,
     vector: VersionVector,
     /// Whether a snapshot is being installed.
-    fills: bool,
+    bootstrapping: bool,
     unindexed: Option<Unindexed>,
     ends: FeedEnds,
     faults: Vec<Fault>,
     rows: usize,
-    looks: usize,
+    lookups: usize,
 }
 
 impl Check<'_> {
@@ -221,7 +221,7 @@ impl Check<'_> {
                 return Ok(ControlFlow::Break(()));
             }
             self.rows += 1;
-            self.looks += 1;
+            self.lookups += 1;
             bytes += key.len() + row.len();
             look(self, key, row)?;
             Ok(ControlFlow::Continue(()))
@@ -230,7 +230,7 @@ impl Check<'_> {
     }
 
     fn is_full(&self) -> bool {
-        self.looks >= LOOKS_MAX || self.faults.len() >= FAULTS_MAX
+        self.lookups >= LOOKUPS_MAX || self.faults.len() >= FAULTS_MAX
     }
 
     fn done(self, next: Option<Place>) -> Checked {
@@ -263,12 +263,12 @@ impl Check<'_> {
         let is_to_be_indexed = |one: &Unindexed| Some(&name) > one.after.as_ref();
         let indexed = !self.unindexed.as_ref().is_some_and(is_to_be_indexed);
         for write in record.document.writes().iter().filter(|_| indexed) {
-            self.looks += 1;
+            self.lookups += 1;
             let dot = write.version.dot;
             if !names(self.reader, dot, key)? {
                 self.found(FaultKind::DotMissing, key, Some(dot), 0);
             }
-            if !self.fills && !self.vector.contains(dot) {
+            if !self.bootstrapping && !self.vector.contains(dot) {
                 self.found(FaultKind::VectorLacks, key, Some(dot), 0);
             }
         }
@@ -292,7 +292,7 @@ impl Check<'_> {
                 self.found(FaultKind::RowUnreadable, &[], Some(Dot { origin, seq }), 0);
                 break;
             };
-            self.looks += 1;
+            self.lookups += 1;
             let dot = Dot { origin, seq };
             let document = self.document(named)?;
             if !document.is_some_and(|(document, _)| has(&document, dot)) {
@@ -313,7 +313,7 @@ impl Check<'_> {
                 return Ok(Some(Place { stage, row }));
             }
             self.rows += 1;
-            self.looks += 1;
+            self.lookups += 1;
             self.feed_row(number)?;
         }
         Ok(None)
@@ -330,7 +330,7 @@ impl Check<'_> {
                 self.found(FaultKind::RowUnreadable, &[], None, first);
                 break;
             };
-            self.looks += 1;
+            self.lookups += 1;
             live.push(position);
             let document = self.document(named)?;
             let is_kept = (first..=last).contains(&position);
@@ -340,7 +340,7 @@ impl Check<'_> {
         }
         for position in first..=last {
             let past = || self.reader.get(Table::Past, &position.to_be_bytes());
-            self.looks += 1;
+            self.lookups += 1;
             if !live.contains(&position) && past()?.is_none() {
                 self.found(FaultKind::FeedHole, &[], None, position);
             }

@@ -61,7 +61,7 @@ pub fn plan(key: &[u8], held: &[Held], floor: Timestamp) -> Option<Plan> {
     let copies = copies(held, &mut reason);
     let mut writes: Vec<Write> = Vec::new();
     for (dot, copies) in copies {
-        writes.extend(settle(dot, &copies, &mut reason));
+        writes.extend(reconstruct(dot, &copies, &mut reason));
     }
     writes.sort_by_key(|write| write.version);
     let mut document = Document::default();
@@ -120,7 +120,7 @@ fn copies<'h>(held: &'h [Held], reason: &mut Reason) -> BTreeMap<Dot, Vec<&'h Wr
 }
 
 /// Reconstructs one write from its copies, each of which may lack superseded parts.
-fn settle(dot: Dot, copies: &[&Write], reason: &mut Reason) -> Option<Write> {
+fn reconstruct(dot: Dot, copies: &[&Write], reason: &mut Reason) -> Option<Write> {
     let clocks = copies.iter().map(|write| write.version.clock);
     let in_range = |clock: &Timestamp| *clock <= Timestamp::LAST;
     let bytes = |clock: &Timestamp| clock.0.to_be_bytes().to_vec();

@@ -132,7 +132,7 @@ impl World {
             .collect()
     }
 
-    fn look(&self, key: &Bytes) -> (Vec<Held>, Vec<VersionVector>) {
+    fn fetch(&self, key: &Bytes) -> (Vec<Held>, Vec<VersionVector>) {
         let one = |node: &Node| {
             storage::read(&node.storage, |reader| {
                 let held = survey::documents(reader, std::slice::from_ref(key))?;
@@ -146,14 +146,14 @@ impl World {
     /// The keys that diverge, ignoring in-flight writes.
     fn found(&self) -> BTreeMap<Bytes, Vec<PartDifference>> {
         let judged = self.differing().into_iter().map(|key| {
-            let (held, vectors) = self.look(&key);
+            let (held, vectors) = self.fetch(&key);
             let parts = compare::parts(&held, &vectors);
             (key, parts)
         });
         judged.filter(|(_, parts)| !parts.is_empty()).collect()
     }
 
-    fn mend(&mut self, node: usize, work: Mend) -> Mended {
+    fn apply_repair(&mut self, node: usize, work: Mend) -> Mended {
         let input = Input::Mend(RequestId(2), vec![work]);
         let outputs = self.handle(node, input);
         let mended = outputs.into_iter().find_map(|output| match output {
@@ -167,11 +167,11 @@ impl World {
     fn repair(&mut self) -> Vec<Reason> {
         let mut reasons = Vec::new();
         for key in self.found().into_keys() {
-            let (held, _) = self.look(&key);
+            let (held, _) = self.fetch(&key);
             let plan = plan::plan(&key, &held, Timestamp::default()).unwrap();
             reasons.push(plan.reason);
             for node in plan.nodes {
-                let mended = self.mend(
+                let mended = self.apply_repair(
                     node,
                     Mend::Replace {
                         key: key.clone(),
@@ -207,7 +207,7 @@ impl World {
                 settle,
             };
             begin = false;
-            match self.mend(node, work) {
+            match self.apply_repair(node, work) {
                 Mended::More => {}
                 end => return end,
             }
@@ -215,7 +215,7 @@ impl World {
     }
 
     /// Changes a row behind the replica's back.
-    fn damage(&self, node: usize, table: Table, key: &[u8], row: Option<Vec<u8>>) {
+    fn corrupt_row(&self, node: usize, table: Table, key: &[u8], row: Option<Vec<u8>>) {
         self.nodes[node]
             .storage
             .write(&mut |writer| {
@@ -302,7 +302,7 @@ fn step() -> impl Strategy<Value = (usize, Key, Action)> {
 }
 
 /// Corrupts a row in one of several ways; `None` if that way does not apply.
-fn damaged(way: u8, row: &[u8]) -> Option<Vec<u8>> {
+fn corrupted(way: u8, row: &[u8]) -> Option<Vec<u8>> {
     let mut row = row.to_vec();
     match way {
         // Garbage.
@@ -323,7 +323,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn damage_is_found_exactly_and_mending_leaves_all_nodes_alike(
+    fn corruption_is_found_exactly_and_repair_makes_all_nodes_equal(
         steps in proptest::collection::vec(step(), 1..40),
         hits in proptest::collection::vec((0..NODES, any::<prop::sample::Index>(), proptest::option::of(0..5_u8)), 1..4),
     ) {
@@ -343,11 +343,11 @@ proptest! {
                 continue;
             }
             let Some(row) = world.row(node, Table::Entries, &key) else { continue };
-            let row = way.map(|way| damaged(way, &row)).unwrap_or_default();
-            let held = world.look(&key).0[node].digest;
-            world.damage(node, Table::Entries, &key, row);
+            let row = way.map(|way| corrupted(way, &row)).unwrap_or_default();
+            let held = world.fetch(&key).0[node].digest;
+            world.corrupt_row(node, Table::Entries, &key, row);
             // A corrupt tombstone may leave the digest unchanged.
-            if world.look(&key).0[node].digest != held {
+            if world.fetch(&key).0[node].digest != held {
                 hit.entry(key).or_default().insert(node);
             }
         }
@@ -361,14 +361,14 @@ proptest! {
         prop_assert_eq!(&found, &alike, "what was damaged, and nothing else");
         world.repair();
         for node in 0..NODES {
-            mend_tables(&mut world, node);
+            repair_tables(&mut world, node);
         }
         world.assert_sound();
         // No data is lost if only one of three nodes was corrupted.
         for (key, document) in before {
             let row = row_key(&key);
             if hit.get(&row).is_none_or(|nodes| nodes.len() == 1) {
-                let (held, _) = world.look(&row);
+                let (held, _) = world.fetch(&row);
                 let now = held[0].document().and_then(|now| now.value(0));
                 prop_assert_eq!(now, document.value(0), "{:?}", key);
             }
@@ -376,7 +376,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_on_its_way_is_no_difference(
+    fn writes_in_flight_are_no_difference(
         steps in proptest::collection::vec((step(), 0..NODES), 1..40),
     ) {
         let mut world = World::new();
@@ -387,7 +387,7 @@ proptest! {
     }
 
     #[test]
-    fn tables_that_were_damaged_are_right_again(
+    fn corrupt_tables_are_repaired(
         steps in proptest::collection::vec(step(), 1..40),
         hits in proptest::collection::vec((0..3_usize, any::<prop::sample::Index>(), any::<Option<u8>>()), 1..4),
     ) {
@@ -410,10 +410,10 @@ proptest! {
             });
             // Past versions are checked for presence only, not for content.
             if table != Table::Past || row.is_none() {
-                world.damage(1, table, &key, row);
+                world.corrupt_row(1, table, &key, row);
             }
         }
-        mend_tables(&mut world, 1);
+        repair_tables(&mut world, 1);
         world.assert_sound();
     }
 }
@@ -432,14 +432,14 @@ fn rows(world: &World, node: usize, table: Table) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 /// Checks and repairs a node's tables, in as many passes as a real repair.
-fn mend_tables(world: &mut World, node: usize) {
+fn repair_tables(world: &mut World, node: usize) {
     for _ in 0..4 {
         let faults = world.faults(node);
         if faults.is_empty() {
             break;
         }
         for work in faults.iter().filter_map(Fault::remedy) {
-            while world.mend(node, work.clone()) == Mended::More {}
+            while world.apply_repair(node, work.clone()) == Mended::More {}
         }
     }
     world.sum(node, true);
@@ -456,7 +456,7 @@ fn a_changed_field_is_named_with_what_each_node_holds() {
     let mut bytes = world.row(2, Table::Entries, &row).unwrap();
     let at = bytes.windows(2).rposition(|two| two == b"31").unwrap();
     bytes[at + 1] = b'9';
-    world.damage(2, Table::Entries, &row, Some(bytes));
+    world.corrupt_row(2, Table::Entries, &row, Some(bytes));
 
     let found = world.found();
     let parts = &found[&row];
@@ -475,7 +475,7 @@ fn a_changed_field_is_named_with_what_each_node_holds() {
 }
 
 #[test]
-fn two_copies_of_one_write_are_decided_alike_whoever_decides() {
+fn every_node_resolves_two_copies_of_one_write_alike() {
     let mut world = World::new();
     let user = key("lww", 1);
     world.write(0, &user, Action::Put("{\"a\":1}".into()), &[]);
@@ -483,8 +483,8 @@ fn two_copies_of_one_write_are_decided_alike_whoever_decides() {
     let mut bytes = world.row(1, Table::Entries, &row).unwrap();
     let last = bytes.len() - 2;
     bytes[last] = b'7';
-    world.damage(1, Table::Entries, &row, Some(bytes));
-    let (held, _) = world.look(&row);
+    world.corrupt_row(1, Table::Entries, &row, Some(bytes));
+    let (held, _) = world.fetch(&row);
     let one = plan::plan(&row, &held[..2], Timestamp::default()).unwrap();
     let other = plan::plan(
         &row,
@@ -503,10 +503,10 @@ fn what_has_changed_since_the_plan_is_left_alone() {
     let user = key("lww", 1);
     world.write(0, &user, Action::Put("1".into()), &[]);
     let row = row_key(&user);
-    let (held, _) = world.look(&row);
+    let (held, _) = world.fetch(&row);
     let document = held[0].document().unwrap().clone();
     world.write(0, &user, Action::Put("2".into()), &[]);
-    let mended = world.mend(
+    let mended = world.apply_repair(
         1,
         Mend::Replace {
             key: row,
@@ -519,7 +519,7 @@ fn what_has_changed_since_the_plan_is_left_alone() {
 }
 
 #[test]
-fn a_sum_is_right_while_documents_change_under_it() {
+fn a_checksum_is_right_while_documents_change() {
     let mut world = World::new();
     for number in 0..250 {
         for collection in ["lww", "fields", "counter"] {
@@ -533,7 +533,7 @@ fn a_sum_is_right_while_documents_change_under_it() {
         begin: true,
         settle: false,
     };
-    assert_eq!(world.mend(1, begin), Mended::More);
+    assert_eq!(world.apply_repair(1, begin), Mended::More);
     // Change keys both before and after the scan position.
     for collection in ["lww", "fields", "counter"] {
         for number in [0, 249] {
@@ -551,16 +551,16 @@ fn a_sum_is_right_while_documents_change_under_it() {
         begin: false,
         settle: false,
     };
-    let mut end = world.mend(1, on.clone());
+    let mut end = world.apply_repair(1, on.clone());
     while end == Mended::More {
-        end = world.mend(1, on.clone());
+        end = world.apply_repair(1, on.clone());
     }
     assert_eq!(end, Mended::Done);
-    assert_eq!(world.mend(1, on), Mended::Lost, "it is over");
+    assert_eq!(world.apply_repair(1, on), Mended::Lost, "it is over");
 }
 
 /// Garbage-collects all of a document's tombstones on one node, as if they were causally stable.
-fn let_go(world: &mut World, node: usize, key: &Key) {
+fn collect_garbage(world: &mut World, node: usize, key: &Key) {
     let Node { storage, replica } = &mut world.nodes[node];
     let work = &mut |writer: &mut dyn storage::Writer| {
         let mut header = state::header(writer)?.unwrap();
@@ -593,14 +593,14 @@ proptest! {
 
     /// Some nodes have garbage-collected stable tombstones, and others have not.
     #[test]
-    fn when_a_node_lets_go_of_deletions_is_no_difference(
+    fn the_timing_of_garbage_collection_is_no_difference(
         steps in proptest::collection::vec((step(), proptest::option::of(0..NODES)), 1..60),
     ) {
         let mut world = World::new();
         for ((node, key, action), lets_go) in steps {
             world.write(node, &key, action, &[]);
             if let Some(node) = lets_go {
-                let_go(&mut world, node, &key);
+                collect_garbage(&mut world, node, &key);
             }
             prop_assert_eq!(world.differing(), Vec::<Bytes>::new());
         }
@@ -617,14 +617,14 @@ fn a_deleted_document_that_is_there_on_one_node_is_found_and_does_not_come_back(
     let old = world.row(2, Table::Entries, &row).unwrap();
     world.write(0, &user, Action::Delete, &[]);
     for node in 0..NODES {
-        let_go(&mut world, node, &user);
+        collect_garbage(&mut world, node, &user);
         assert_eq!(world.row(node, Table::Entries, &row), None);
     }
     // The document returns with an old disk.
-    world.damage(2, Table::Entries, &row, Some(old));
+    world.corrupt_row(2, Table::Entries, &row, Some(old));
     let found = world.found();
     assert_eq!(found.keys().collect::<Vec<_>>(), [&row]);
-    let (held, _) = world.look(&row);
+    let (held, _) = world.fetch(&row);
     let reason = |held: &[Held], floor| plan::plan(&row, held, floor).unwrap().reason;
     // Before any garbage collection, the nodes that lack it must have lost it.
     assert_eq!(reason(&held, Timestamp::default()), Reason::Merged);
@@ -644,12 +644,12 @@ fn a_deletion_that_one_node_remembers_wins_over_a_document_that_another_has() {
     let row = row_key(&user);
     let old = world.row(2, Table::Entries, &row).unwrap();
     world.write(0, &user, Action::Delete, &[]);
-    let_go(&mut world, 1, &user);
-    world.damage(2, Table::Entries, &row, Some(old));
+    collect_garbage(&mut world, 1, &user);
+    world.corrupt_row(2, Table::Entries, &row, Some(old));
     // The document is missing from its own node's index.
     assert_eq!(world.repair(), [Reason::Sound]);
     for node in 0..NODES {
-        let (held, _) = world.look(&row);
+        let (held, _) = world.fetch(&row);
         let document = held[node].document();
         assert!(document.is_none_or(|document| document.is_tombstone(0)));
     }

@@ -49,26 +49,26 @@ struct Node {
     committing: bool,
     next_tick: Duration,
     links: Vec<usize>,
-    /// Writes that are in the inbox, and how many hops they came.
+    /// The writes in the inbox, each with its hop count.
     coming: Vec<(Dot, u32)>,
 }
 
-/// How a write got around.
+/// How a write spread.
 #[derive(Clone)]
-pub(super) struct Journey {
+pub(super) struct Propagation {
     began: Duration,
-    /// Of each replica that has it, after how many hops and how long.
+    /// The hop count and delay for each replica that has it.
     pub(super) arrived: HashMap<usize, (u32, Duration)>,
 }
 
-/// What passed over the network.
+/// Network traffic counters.
 #[derive(Clone, Default)]
 pub(super) struct Traffic {
     /// Bytes that each replica sent.
     pub(super) bytes: Vec<u64>,
-    /// Writes that were pushed, wherever they were known already.
+    /// All pushed writes, including duplicates.
     pub(super) pushed: u64,
-    /// Of those, the ones that were.
+    /// The pushed writes that the receiver already had.
     pub(super) duplicates: u64,
     /// Messages and bytes by kind.
     pub(super) kinds: BTreeMap<&'static str, (u64, u64)>,
@@ -83,10 +83,10 @@ pub(super) struct Cluster {
     nodes: Vec<Node>,
     last_arrival: HashMap<(usize, usize), Duration>,
     pub(super) traffic: Traffic,
-    pub(super) journeys: BTreeMap<Dot, Journey>,
+    pub(super) propagations: BTreeMap<Dot, Propagation>,
     pub(super) receipts: Vec<(RequestId, Duration, WriteReceipt)>,
     writes: u64,
-    /// Nobody hears that somebody wants to be pushed to.
+    /// Whether all graft messages are dropped.
     grafts_lost: bool,
 }
 
@@ -115,7 +115,7 @@ impl Cluster {
             nodes: names.iter().map(node).collect(),
             last_arrival: HashMap::new(),
             traffic: Traffic::default(),
-            journeys: BTreeMap::new(),
+            propagations: BTreeMap::new(),
             receipts: Vec::new(),
             writes: 0,
             grafts_lost,
@@ -176,13 +176,13 @@ impl Cluster {
         id
     }
 
-    /// One that lives, at random.
-    pub(super) fn someone(&mut self) -> usize {
-        let living = self.living();
-        living[self.random.random_range(0..living.len())]
+    /// A random live replica.
+    pub(super) fn random_live_replica(&mut self) -> usize {
+        let live_replicas = self.live_replicas();
+        live_replicas[self.random.random_range(0..live_replicas.len())]
     }
 
-    pub(super) fn living(&self) -> Vec<usize> {
+    pub(super) fn live_replicas(&self) -> Vec<usize> {
         let all = 0..self.nodes.len();
         all.filter(|own| self.nodes[*own].replica.is_some())
             .collect()
@@ -212,10 +212,12 @@ impl Cluster {
         running.expect("it runs").status()
     }
 
-    /// What all that live have counted.
+    /// The sum of a counter over all live replicas.
     pub(super) fn count(&self, of: fn(&Counters) -> u64) -> u64 {
-        let living = self.living().into_iter();
-        living.map(|own| of(&self.status(own).counters)).sum()
+        let live_replicas = self.live_replicas().into_iter();
+        live_replicas
+            .map(|own| of(&self.status(own).counters))
+            .sum()
     }
 
     pub(super) fn run_for(&mut self, span: Duration) {
@@ -227,17 +229,17 @@ impl Cluster {
             self.events.pop();
             self.now = at;
             if let Some(event) = self.pending.remove(&id) {
-                self.happen(event);
+                self.handle_event(event);
             }
         }
         self.now = end;
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
             Event::Deliver { from, to, message } => {
                 if self.nodes[to].replica.is_some() {
-                    self.note_writes(from, to, &message);
+                    self.record_writes(from, to, &message);
                     self.input(to, Input::Message(name(from), message));
                 }
             }
@@ -250,7 +252,7 @@ impl Cluster {
         }
     }
 
-    fn note_writes(&mut self, from: usize, to: usize, message: &Message) {
+    fn record_writes(&mut self, from: usize, to: usize, message: &Message) {
         let (changes, pushed) = match message {
             Message::Push { changes } | Message::Tree(TreeMessage::Forward { changes }) => {
                 (changes, true)
@@ -260,12 +262,12 @@ impl Cluster {
         };
         for change in changes {
             let dot = change.dot();
-            let Some(journey) = self.journeys.get(&dot) else {
+            let Some(propagation) = self.propagations.get(&dot) else {
                 continue;
             };
-            let hops = journey.arrived.get(&from).map_or(0, |(hops, _)| *hops) + 1;
+            let hops = propagation.arrived.get(&from).map_or(0, |(hops, _)| *hops) + 1;
             let node = &mut self.nodes[to];
-            let known = journey.arrived.contains_key(&to)
+            let known = propagation.arrived.contains_key(&to)
                 || node.coming.iter().any(|(coming, _)| *coming == dot);
             self.traffic.pushed += u64::from(pushed);
             self.traffic.duplicates += u64::from(pushed && known);
@@ -299,9 +301,9 @@ impl Cluster {
         let outputs = commit(replica, &node.disk, now, inputs).expect("memory does not fail");
         let deadline = replica.next_deadline();
         for (dot, hops) in std::mem::take(&mut node.coming) {
-            if let Some(journey) = self.journeys.get_mut(&dot) {
-                let took = self.now - journey.began;
-                journey.arrived.entry(own).or_insert((hops, took));
+            if let Some(propagation) = self.propagations.get_mut(&dot) {
+                let took = self.now - propagation.began;
+                propagation.arrived.entry(own).or_insert((hops, took));
             }
         }
         if deadline < node.next_tick {
@@ -328,8 +330,8 @@ impl Cluster {
             for change in changes {
                 let arrived = HashMap::from([(own, (0, Duration::ZERO))]);
                 let began = self.now;
-                let journey = Journey { began, arrived };
-                self.journeys.insert(change.dot(), journey);
+                let propagation = Propagation { began, arrived };
+                self.propagations.insert(change.dot(), propagation);
             }
         }
         let bytes = encode_message(&message).unwrap().len() as u64;

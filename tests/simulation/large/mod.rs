@@ -1,8 +1,8 @@
-//! A cluster too large for a full mesh: how far writes go, what that costs, what a crash of
-//! many at once costs, and that it does not grow with the cluster.
+//! A cluster too large for a full mesh. Measures how far writes travel, their cost, and the cost of
+//! many simultaneous crashes, and checks that these do not grow with the cluster.
 //!
-//! `SIMULATION_SIZE=n` sets how many replicas there are; `scripts/soak simulation` takes
-//! 1,000 for the first of them.
+//! `SIMULATION_SIZE=n` sets the number of replicas; `scripts/soak simulation` uses 1,000 for the
+//! first test.
 
 mod cluster;
 
@@ -13,28 +13,27 @@ use basic_sync::model::Dot;
 use basic_sync::model::document::Action;
 use basic_sync::protocol::{AckTarget, Config, Mesh};
 
-use self::cluster::{Cluster, Journey};
+use self::cluster::{Cluster, Propagation};
 use crate::runs::from_environment;
 
-/// Replicas, unless `SIMULATION_SIZE` says otherwise.
+/// The default number of replicas. `SIMULATION_SIZE` overrides it.
 const SIZE: u64 = 300;
-/// Replicas that count each other, unless it says otherwise.
+/// The default number of replicas in the census test.
 const COUNTED: u64 = 100;
-/// Writes of each part.
+/// Writes per phase.
 const WRITES: u32 = 20;
-/// Between two of them.
-const PAUSE: Duration = Duration::from_millis(100);
+const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What one part of a run came to.
+/// The results of one phase of a run.
 struct Figures {
     hops: Spread<u32>,
     to_all: Spread<Duration>,
-    /// Writes pushed to who had them, for each that was pushed to who had not.
+    /// Duplicate pushes per useful push.
     duplicates: f64,
-    /// Bytes that a replica sends for a write: all together, and the one that sent most.
+    /// Bytes sent per replica and write: the mean, and the highest of any replica.
     bytes: f64,
     bytes_max: f64,
-    /// Writes that came by a pull.
+    /// Writes delivered by a pull.
     pulls: u64,
 }
 
@@ -55,43 +54,47 @@ impl<T: Ord + Copy> Spread<T> {
     }
 }
 
-/// Lets some write, one after the other, and sees where it goes.
+/// Runs one phase: some replicas write in turn, and the propagation is measured.
 fn part(cluster: &mut Cluster, title: &str, during: impl FnOnce(&mut Cluster)) -> Figures {
     cluster.forget_traffic();
-    cluster.journeys.clear();
+    cluster.propagations.clear();
     let pulls = cluster.count(|counters| counters.pulls_completed);
     during(cluster);
     for _ in 0..WRITES {
-        let writer = cluster.someone();
+        let writer = cluster.random_live_replica();
         cluster.write(writer, AckTarget::Local);
-        cluster.run_for(PAUSE);
+        cluster.run_for(WRITE_INTERVAL);
     }
-    // What does not come by the tree is asked for within a second.
+    // A write that the tree does not deliver is requested within a second.
     cluster.run_for(Duration::from_millis(1_500));
-    let living = cluster.living();
-    let journeys: Vec<(&Dot, &Journey)> = cluster.journeys.iter().collect();
-    assert_eq!(journeys.len(), WRITES as usize);
-    for (dot, journey) in &journeys {
-        let lacking = living.iter();
-        let lacking = lacking.filter(|own| !journey.arrived.contains_key(own));
+    let live_replicas = cluster.live_replicas();
+    let propagations: Vec<(&Dot, &Propagation)> = cluster.propagations.iter().collect();
+    assert_eq!(propagations.len(), WRITES as usize);
+    for (dot, propagation) in &propagations {
+        let lacking = live_replicas.iter();
+        let lacking = lacking.filter(|own| !propagation.arrived.contains_key(own));
         assert_eq!(lacking.count(), 0, "{title}: replicas lack {dot:?}");
     }
     let arrivals = || {
-        let all = journeys.iter();
-        let arrived = all.flat_map(|(_, journey)| journey.arrived.iter());
-        arrived.filter(|(own, _)| living.contains(own))
+        let all = propagations.iter();
+        let arrived = all.flat_map(|(_, propagation)| propagation.arrived.iter());
+        arrived.filter(|(own, _)| live_replicas.contains(own))
     };
-    let last = |journey: &Journey| {
-        let arrived = journey.arrived.values().map(|(_, took)| *took);
+    let last = |propagation: &Propagation| {
+        let arrived = propagation.arrived.values().map(|(_, took)| *took);
         arrived.max().expect("the writer has it")
     };
     let traffic = &cluster.traffic;
     let writes = f64::from(WRITES);
     let figures = Figures {
         hops: Spread::of(arrivals().map(|(_, (hops, _))| *hops)),
-        to_all: Spread::of(journeys.iter().map(|(_, journey)| last(journey))),
+        to_all: Spread::of(
+            propagations
+                .iter()
+                .map(|(_, propagation)| last(propagation)),
+        ),
         duplicates: traffic.duplicates as f64 / (traffic.pushed - traffic.duplicates) as f64,
-        bytes: traffic.bytes.iter().sum::<u64>() as f64 / living.len() as f64 / writes,
+        bytes: traffic.bytes.iter().sum::<u64>() as f64 / live_replicas.len() as f64 / writes,
         bytes_max: traffic.bytes.iter().max().map_or(0.0, |most| *most as f64) / writes,
         pulls: cluster.count(|counters| counters.pulls_completed) - pulls,
     };
@@ -118,14 +121,14 @@ fn kinds(cluster: &Cluster) -> String {
     kinds.collect::<Vec<_>>().join(", ")
 }
 
-/// What a whole run came to.
+/// The results of a run.
 struct Run {
     tree: Figures,
     crash: Figures,
-    mended: Figures,
-    /// Bytes that a replica sends in a second in which nothing is written.
+    repaired: Figures,
+    /// Bytes that an idle replica sends per second.
     idle: f64,
-    /// How long a write took that waited for all.
+    /// The latency of a write that waits for all replicas.
     all: Duration,
 }
 
@@ -143,7 +146,7 @@ fn run(size: usize, grafts_lost: bool) -> Run {
     eprintln!("idle: {idle:.0} bytes a replica and second");
 
     cluster.forget_traffic();
-    let (began, writer) = (cluster.now, cluster.someone());
+    let (began, writer) = (cluster.now, cluster.random_live_replica());
     let id = cluster.write(writer, AckTarget::All);
     cluster.run_for(Duration::from_secs(1));
     let receipt = cluster.receipts.iter().find(|(of, ..)| *of == id);
@@ -159,15 +162,15 @@ fn run(size: usize, grafts_lost: bool) -> Run {
 
     let crash = part(&mut cluster, "a tenth crashes", |cluster| {
         for _ in 0..size / 10 {
-            let victim = cluster.someone();
+            let victim = cluster.random_live_replica();
             cluster.crash(victim);
         }
     });
     part(&mut cluster, "while it mends", |_| {});
-    let mended = part(&mut cluster, "afterwards", |_| {});
-    let living = cluster.living();
-    let first = cluster.status(living[0]);
-    for own in living {
+    let repaired = part(&mut cluster, "afterwards", |_| {});
+    let live_replicas = cluster.live_replicas();
+    let first = cluster.status(live_replicas[0]);
+    for own in live_replicas {
         let status = cluster.status(own);
         assert_eq!(status.vector, first.vector, "replica {own} differs");
         assert_eq!(status.digest, first.digest, "replica {own} differs");
@@ -182,13 +185,13 @@ fn run(size: usize, grafts_lost: bool) -> Run {
     Run {
         tree,
         crash,
-        mended,
+        repaired,
         idle,
         all,
     }
 }
 
-/// What the same costs where everyone links to everyone: bytes a replica and write.
+/// The cost of the same load in a full mesh, in bytes per replica and write.
 fn full_mesh(size: usize) -> f64 {
     eprintln!("--- {size} replicas, a full mesh");
     let config = Config {
@@ -210,12 +213,12 @@ fn check(run: &Run) {
         assert!(what.to_all.most <= to_all, "to all in {:?}", what.to_all);
     };
     most(&run.tree, 300, 24);
-    // Where many links were grafted in haste the way is longer.
+    // Paths are longer where many links were grafted at once.
     most(&run.crash, 3_000, 48);
-    // A way that nothing has come by since waits for the first write that does: among 1,000
-    // some are still found after dozens of writes.
-    most(&run.mended, 1_000, 48);
-    for what in [&run.tree, &run.mended] {
+    // An unused path is repaired only by the first write that needs it. Among 1,000 replicas, some
+    // remain after dozens of writes.
+    most(&run.repaired, 1_000, 48);
+    for what in [&run.tree, &run.repaired] {
         assert!(what.duplicates < 0.05, "{} duplicates", what.duplicates);
         assert_eq!(what.pulls, 0, "what comes by the tree is not pulled");
     }
@@ -231,16 +234,16 @@ fn a_write_reaches_many_hundred_replicas_at_a_cost_that_does_not_grow_with_them(
     let size = usize::try_from(size).expect("a size");
     let large = run(size, false);
     check(&large);
-    // What grows is the number of links: 20 instead of 14 among 1,000.
+    // Only the number of links grows: 20 instead of 14 among 1,000.
     assert!(large.tree.bytes < 1.8 * small.tree.bytes);
     assert!(large.idle < 1.8 * small.idle);
     assert!(small.tree.bytes < mesh / 5.0);
 }
 
-/// Deletions are let go of among many too: they hear of each other how all stand. All have
-/// written, so that a vector has a line for each.
+/// Garbage collection works in a large cluster, where the census spreads each replica's status. All
+/// replicas have written, so a vector has an entry for each.
 #[test]
-fn what_many_have_deleted_all_of_them_let_go_of() {
+fn deletions_on_many_replicas_are_garbage_collected_by_all() {
     let size = from_environment("SIMULATION_SIZE").unwrap_or(COUNTED);
     let size = usize::try_from(size).expect("a size");
     let config = Config {
@@ -255,7 +258,7 @@ fn what_many_have_deleted_all_of_them_let_go_of() {
     }
     cluster.run_for(Duration::from_secs(1));
     for number in 1..=size / 2 {
-        let replica = cluster.someone();
+        let replica = cluster.random_live_replica();
         cluster.act(replica, number, Action::Delete, AckTarget::Local);
         cluster.run_for(Duration::from_millis(5));
     }
@@ -283,10 +286,10 @@ fn what_many_have_deleted_all_of_them_let_go_of() {
     assert_eq!(cluster.count(|counters| counters.fencings), 0);
 }
 
-/// A check of the checks: without grafts, what was pruned wrongly or has crashed is mended
-/// by pulls alone, and that is noticed.
+/// Tests the checks. Without grafts, only pulls repair a wrong prune or a crash, and the scenario
+/// must detect that.
 #[test]
 fn without_grafts_the_scenario_fails() {
-    let harmed = || check(&run(128, true));
-    assert!(catch_unwind(AssertUnwindSafe(harmed)).is_err());
+    let mutated = || check(&run(128, true));
+    assert!(catch_unwind(AssertUnwindSafe(mutated)).is_err());
 }

@@ -11,7 +11,7 @@ use super::{HISTORY, World};
 use crate::history::Clock;
 
 impl World {
-    /// Whether every replica says that it has what any has.
+    /// Whether every replica claims every write that any of them has.
     pub(super) fn are_level(&self) -> bool {
         let vectors = self.nodes.iter().map(|node| {
             let settlement = read(&node.disk, settlement).expect("memory does not fail");
@@ -56,7 +56,7 @@ impl World {
             .flat_map(|node| &node.replica)
             .map(Replica::status)
             .collect();
-        // Of one without a link the last word may be from before it lost its disk.
+        // The last status of a peer without a link may predate the loss of its disk.
         for one in &status {
             assert!(
                 one.peers
@@ -68,12 +68,12 @@ impl World {
         }
     }
 
-    /// As many others have a write on disk as its writer was told.
+    /// Checks that a write is on as many peers' disks as its acknowledgement reported.
     pub(super) fn check_acks(&self, writer: usize, receipt: &WriteReceipt) {
-        if self.harm.is_some() || receipt.acks == 0 {
+        if self.mutation.is_some() || receipt.acks == 0 {
             return;
         }
-        // Who lost its disk or was given up has not what it once acknowledged.
+        // A replica that lost its disk or was fenced no longer has what it acknowledged.
         let disks = self.disks_lost + self.disks_restored + self.disks_copied;
         if disks + self.counters().fenced > 0 {
             return;
@@ -93,9 +93,9 @@ impl World {
         );
     }
 
-    /// The watcher of a replica looks for more, unless it is away: after another disk was put
-    /// in it comes back when the feed is as long again as it knew it. Then its position is there,
-    /// and only the epoch of its cursor shows that it may stand for something else.
+    /// Polls a replica's watcher, unless it is paused. After a disk replacement, it resumes when
+    /// the feed has regained its former length. Its position then exists, and only the cursor's
+    /// epoch shows that it may refer to a different change.
     pub(super) fn watch_on(&mut self, replica: usize) {
         let ends = read(&self.nodes[replica].disk, state::feed_ends);
         if ends.expect("memory does not fail").head >= self.history.watched_to(replica) {
@@ -103,7 +103,7 @@ impl World {
         }
     }
 
-    /// The watcher of a replica reads from its cursor on, or anew where that is refused.
+    /// Reads a replica's feed from its watcher's cursor, or from the start if that is refused.
     fn watch(&mut self, replica: usize) {
         if self.history.unseen {
             return;
@@ -122,7 +122,7 @@ impl World {
     }
 }
 
-/// Dot index, vector and feed of a store say what its documents say.
+/// Checks that a store's dot index, vector and feed match its documents.
 fn check_tables(replica: usize, disk: &MemoryStorage) {
     let mut place = Some(Place::default());
     while let Some(from) = place {
@@ -139,7 +139,7 @@ fn check_tables(replica: usize, disk: &MemoryStorage) {
     assert_eq!(unindexed, None, "replica {replica}");
 }
 
-/// The older versions of each document are no more than are kept, and each is older than the next.
+/// Checks that each document's history is bounded and ordered by version.
 fn check_older(replica: usize, disk: &MemoryStorage, now_ms: u64) {
     let dump = read(disk, state::dump).expect("memory does not fail");
     let all_there = Keep {

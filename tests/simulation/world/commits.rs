@@ -5,30 +5,30 @@ use basic_sync::storage::{Finish, MemoryStorage, Reader, Storage, StoreError, Ta
 use rand::RngExt;
 
 use super::{Event, SYNCED, World, exported};
-use crate::harm::{Forgetful, Harm};
+use crate::mutation::{Forgetful, Mutation};
 
-/// How far a commit comes.
+/// How far a commit gets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Commit {
     /// All of its outputs are sent.
     Whole,
-    /// It is durable, and so many of its outputs are sent, pushes first.
+    /// It is durable, and this many of its outputs are sent, pushes first.
     Sent(usize),
-    /// The power fails before it is durable, and so many of its pushes are sent. The disk has
-    /// it all the same, or not.
+    /// The power fails before it is durable, and `sent` of its pushes are sent. `kept` is whether
+    /// the disk has it anyway.
     PowerLoss { sent: usize, kept: bool },
-    /// It fails before anything of it was sent.
+    /// It fails before any output is sent.
     Refused,
     /// All of its pushes are sent, and then it fails.
     NotSynced,
 }
 
 impl World {
-    /// Takes in the inbox of a replica, and sends the outputs, as far as the commit comes.
+    /// Processes a replica's inbox, and sends the outputs as far as the commit gets.
     pub(crate) fn commit(&mut self, replica: usize, mut ends: Commit) {
         let now = self.time_of(replica);
         let chance = self.options.commit_failure;
-        if self.disks_fail || self.turmoil && self.random.random_bool(chance) {
+        if self.disks_fail || self.chaos && self.random.random_bool(chance) {
             ends = match self.random.random_bool(0.5) {
                 true => Commit::Refused,
                 false => Commit::NotSynced,
@@ -45,20 +45,19 @@ impl World {
             Commit::NotSynced | Commit::PowerLoss { kept: false, .. } => Some(node.disk.fork()),
             _ => None,
         };
-        // What is only staged no reader of a journaled store sees.
+        // Readers of a journaled store do not see staged changes.
         let durable = core.moves_snapshot().then(|| node.disk.fork());
-        let staged = match self.harm {
+        let staged = match self.mutation {
             _ if ends == Commit::Refused => {
                 stage(core, &FailingStorage { disk: &node.disk }, now, inputs)
             }
-            Some(Harm::NoTombstones) => stage(core, &Forgetful(&node.disk), now, inputs),
+            Some(Mutation::NoTombstones) => stage(core, &Forgetful(&node.disk), now, inputs),
             _ => stage(core, &node.disk, now, inputs),
         };
         if let Some(disk) = undone {
             node.disk = disk;
         }
-        // What peers want of a snapshot is read while the disk works, and sent whatever becomes
-        // of the commit.
+        // Snapshot chunks are read during the sync, and sent whatever the outcome of the commit.
         let staged = staged.and_then(|mut early| {
             early.append(&mut serve(core, durable.as_ref().unwrap_or(&node.disk))?);
             Ok(early)
@@ -71,33 +70,33 @@ impl World {
                 Ok(outputs)
             }),
         };
-        if self.harm == Some(Harm::NoSync) && self.random.random_bool(SYNCED) {
+        if self.mutation == Some(Mutation::NoSync) && self.random.random_bool(SYNCED) {
             node.synced = node.disk.fork();
         }
         let deadline = core.next_deadline();
-        // Who takes over a snapshot writes after the floors that it has heard of.
-        self.floor_ms = self.floor_ms.max(core.floor().millis());
-        let floor_ms = self.floor_ms;
+        // A bootstrapping replica writes above the low watermarks that its peers have reported.
+        self.watermark_ms = self.watermark_ms.max(core.floor().millis());
+        let watermark_ms = self.watermark_ms;
         self.commits_failed += u64::from(staged.is_err() || settled.is_err());
         let staged_well = staged.is_ok();
         let early = staged.unwrap_or_default();
         let pushed = match ends {
             Commit::PowerLoss { sent, kept: false } => sent.min(early.len()),
-            // What is committed is there, whatever becomes of the outputs.
+            // A commit persists even if its outputs are lost.
             _ => early.len(),
         };
-        // What was to wait is on the disk with the rest.
+        // Outputs that had to wait become durable with the rest.
         let unsent = match ends {
             Commit::PowerLoss { kept: true, .. } if staged_well => core.drain(now),
             _ => Vec::new(),
         };
-        // Where a link has come up, all of them wait.
+        // If a link has come up, all outputs wait.
         let late = settled.as_deref().unwrap_or_default();
         for output in early[..pushed].iter().chain(late).chain(&unsent) {
             if let Output::Broadcast(Message::Push { changes })
             | Output::Multicast(_, Message::Push { changes }) = output
             {
-                let latest_ms = now.wall_ms.max(floor_ms);
+                let latest_ms = now.wall_ms.max(watermark_ms);
                 self.history.commit(replica, latest_ms, changes);
                 if matches!(
                     ends,

@@ -8,12 +8,11 @@ use basic_sync::protocol::{Input, Mesh, Message};
 use rand::RngExt;
 
 use super::{Event, World};
-use crate::harm::{Harm, claimed_early, counted_all, without_horizon};
+use crate::mutation::{Mutation, claimed_early, counted_all, without_horizon};
 use crate::options::Options;
 
 impl World {
-    /// A replica begins to connect to another. Each of the two directions comes up in its own
-    /// time.
+    /// Starts connecting one replica to another. The two directions come up independently.
     pub(super) fn connect(&mut self, from: usize, to: usize) {
         let (link, up) = &mut self.connections[from][to];
         (*link, *up) = (*link + 1, false);
@@ -35,13 +34,13 @@ impl World {
         }
     }
 
-    /// From now on a replica is of another cluster.
+    /// Moves a replica to another cluster.
     pub(crate) fn move_to(&mut self, cluster: u8, replica: usize) {
         let before = self.peers_of(replica);
         self.nodes[replica].cluster = cluster;
         let now = self.peers_of(replica);
         for peer in 0..self.nodes.len() {
-            self.tell_of_peers(peer);
+            self.set_peers(peer);
             let (was, is) = (before.contains(&peer), now.contains(&peer));
             for (at, of) in [(peer, replica), (replica, peer)] {
                 match was {
@@ -56,12 +55,12 @@ impl World {
         }
     }
 
-    pub(super) fn tell_of_peers(&mut self, replica: usize) {
+    pub(super) fn set_peers(&mut self, replica: usize) {
         let peers = self.peers_of(replica).into_iter().map(name).collect();
         self.input(replica, Input::Peers(peers));
     }
 
-    /// To whom a replica has a link.
+    /// The peers that a replica has a link to.
     pub(super) fn linked_from(&self, replica: usize) -> Vec<usize> {
         let mut peers = self.peers_of(replica);
         peers.retain(|peer| self.links[replica].contains(peer));
@@ -83,7 +82,7 @@ impl World {
         }
     }
 
-    /// Nobody hears anything from this replica any more; it hears all.
+    /// Drops all messages from this replica. It still receives.
     pub(crate) fn mute(&mut self, replica: usize) {
         self.cut[replica].iter_mut().for_each(|cut| *cut = true);
     }
@@ -95,18 +94,18 @@ impl World {
 
     pub(super) fn send(&mut self, from: usize, to: usize, message: Message) {
         if !self.linked_from(from).contains(&to) || !self.connections[from][to].1 {
-            // There is no link to answer on.
+            // There is no link for the response.
             return;
         }
-        let message = match self.harm {
-            Some(Harm::EarlyClaims) => claimed_early(message, self.running(from).vector()),
-            Some(Harm::NoHorizon) => without_horizon(message),
-            Some(Harm::CountedAll) => counted_all(message),
+        let message = match self.mutation {
+            Some(Mutation::EarlyClaims) => claimed_early(message, self.running(from).vector()),
+            Some(Mutation::NoHorizon) => without_horizon(message),
+            Some(Mutation::CountedAll) => counted_all(message),
             _ => message,
         };
         let copies = match () {
-            () if self.turmoil && self.random.random_bool(self.options.loss) => 0,
-            () if self.turmoil && self.random.random_bool(self.options.duplication) => 2,
+            () if self.chaos && self.random.random_bool(self.options.loss) => 0,
+            () if self.chaos && self.random.random_bool(self.options.duplication) => 2,
             () => 1,
         };
         if copies == 0 {
@@ -116,7 +115,7 @@ impl World {
             let longest = u64::try_from(self.options.delay_max.as_micros()).unwrap_or(1_000);
             let delay = Duration::from_micros(self.random.random_range(100..=longest));
             let mut arrival = self.now + delay;
-            if !(self.turmoil && self.options.reordering) {
+            if !(self.chaos && self.options.reordering) {
                 arrival = arrival.max(self.last_arrival[from][to] + Duration::from_nanos(1));
             }
             self.last_arrival[from][to] = arrival.max(self.last_arrival[from][to]);
@@ -145,7 +144,7 @@ pub(super) fn mesh_of(options: &Options, replica: usize) -> Mesh {
     }
 }
 
-/// Whom each replica links to.
+/// The neighbours of each replica.
 pub(super) fn links(options: &Options) -> Vec<BTreeSet<usize>> {
     let names: Vec<PeerId> = (0..options.replicas).map(name).collect();
     let links = names.iter().enumerate().map(|(replica, own)| {

@@ -13,13 +13,13 @@ use rand::RngExt;
 
 use super::World;
 
-/// Writes that go in at once.
+/// Writes per batch.
 const PART_WRITES: usize = 8;
 
-/// A restore under way.
+/// A restore in progress.
 pub(super) struct Restore {
     replica: usize,
-    /// As the replica's own: after a crash nobody goes on.
+    /// The replica's run. A crash ends the restore.
     life: u64,
     parts: VecDeque<(Vec<Delta>, Option<VersionVector>)>,
 }
@@ -94,7 +94,7 @@ impl World {
         self.input(replica, Input::TakeIn(TakeIn { id, changes, claim }));
     }
 
-    /// A part of a backup is in, or the restore ends with it.
+    /// Handles the reply to a batch: continues the restore, or ends it.
     pub(super) fn taken_in(&mut self, id: RequestId, answer: Result<TakenIn, WriteRefused>) {
         let restore = self.restores.remove(&id).expect("somebody restores");
         match answer {

@@ -15,7 +15,13 @@ fn answered(status: u16) -> Outcome<'static> {
 }
 
 /// Records `outcome` for `number` requests to this endpoint.
-fn give(balancer: &Balancer, now: Instant, id: &str, number: usize, outcome: Outcome<'_>) {
+fn record_outcomes(
+    balancer: &Balancer,
+    now: Instant,
+    id: &str,
+    number: usize,
+    outcome: Outcome<'_>,
+) {
     let others: Vec<EndpointId> = balancer
         .snapshot(now)
         .into_iter()
@@ -62,26 +68,26 @@ fn two_connect_failures_or_five_others_in_a_row_eject() {
     ] {
         let balancer = balancer(&[ACCEPTING; 3]);
         for _ in 0..10 {
-            give(&balancer, now, "n1", enough - 1, outcome);
-            give(&balancer, now, "n1", 1, answered(503));
+            record_outcomes(&balancer, now, "n1", enough - 1, outcome);
+            record_outcomes(&balancer, now, "n1", 1, answered(503));
         }
-        give(&balancer, now, "n1", enough - 1, outcome);
+        record_outcomes(&balancer, now, "n1", enough - 1, outcome);
         assert_eq!(ejection(&balancer, now, "n1"), None, "{outcome:?}");
-        give(&balancer, now, "n1", 1, outcome);
+        record_outcomes(&balancer, now, "n1", 1, outcome);
         assert_eq!(ejection(&balancer, now, "n1"), Some((reason, SECOND)));
         assert!(!picks(&balancer, now, 30).contains_key("n1"));
     }
 }
 
 #[test]
-fn time_outs_in_a_row_eject_only_if_there_was_no_answer_for_long() {
+fn consecutive_timeouts_eject_only_after_a_long_silence() {
     let balancer = balancer(&[ACCEPTING; 3]);
     let mut now = Instant::now();
     let late = Outcome::Failed(FailureKind::Timeout, "late");
-    give(&balancer, now, "n1", 20, late);
+    record_outcomes(&balancer, now, "n1", 20, late);
     now += Config::default().ejection.silence;
     assert_eq!(ejection(&balancer, now, "n1"), None);
-    give(&balancer, now, "n1", 1, late);
+    record_outcomes(&balancer, now, "n1", 1, late);
     assert_eq!(
         ejection(&balancer, now, "n1"),
         Some((EjectionReason::Failing, SECOND))
@@ -92,7 +98,7 @@ fn time_outs_in_a_row_eject_only_if_there_was_no_answer_for_long() {
 fn late_reports_of_one_incident_do_not_prolong_the_ejection() {
     let balancer = balancer(&[ACCEPTING; 3]);
     let now = Instant::now();
-    give(&balancer, now, "n1", 50, REFUSED);
+    record_outcomes(&balancer, now, "n1", 50, REFUSED);
     assert_eq!(ejections(&known(&balancer, now, "n1")), 1);
     assert_eq!(ejection(&balancer, now + SECOND, "n1"), None);
 }
@@ -101,7 +107,7 @@ fn late_reports_of_one_incident_do_not_prolong_the_ejection() {
 fn an_endpoint_whose_ejection_is_over_is_tried_by_one_request_only() {
     let balancer = balancer(&[ACCEPTING; 3]);
     let mut now = Instant::now();
-    give(&balancer, now, "n1", 2, REFUSED);
+    record_outcomes(&balancer, now, "n1", 2, REFUSED);
     now += SECOND;
     let trial = balancer.next_attempt(ask(now)).unwrap();
     assert_eq!(trial.id().as_str(), "n1");
@@ -116,19 +122,19 @@ fn an_endpoint_whose_ejection_is_over_is_tried_by_one_request_only() {
 }
 
 #[test]
-fn a_failed_trial_ejects_for_twice_as_long_and_an_answer_forgives() {
+fn a_failed_trial_doubles_the_ejection_and_a_response_ends_it() {
     let balancer = balancer(&[ACCEPTING; 3]);
     let mut now = Instant::now();
-    give(&balancer, now, "n1", 2, REFUSED);
+    record_outcomes(&balancer, now, "n1", 2, REFUSED);
     for seconds in [2, 4, 8, 16, 30, 30] {
         now += ejection(&balancer, now, "n1").unwrap().1;
-        give(&balancer, now, "n1", 1, REFUSED);
+        record_outcomes(&balancer, now, "n1", 1, REFUSED);
         let (_, duration) = ejection(&balancer, now, "n1").unwrap();
         assert_eq!(duration, Duration::from_secs(seconds));
     }
-    give(&balancer, now, "n1", 1, answered(503));
+    record_outcomes(&balancer, now, "n1", 1, answered(503));
     assert_eq!(ejection(&balancer, now, "n1"), None);
-    give(&balancer, now, "n1", 2, REFUSED);
+    record_outcomes(&balancer, now, "n1", 2, REFUSED);
     assert_eq!(ejection(&balancer, now, "n1").unwrap().1, SECOND);
 }
 
@@ -136,7 +142,7 @@ fn a_failed_trial_ejects_for_twice_as_long_and_an_answer_forgives() {
 fn a_trial_without_an_outcome_is_a_failed_one() {
     let balancer = balancer(&[ACCEPTING; 3]);
     let mut now = Instant::now();
-    give(&balancer, now, "n1", 5, RESET);
+    record_outcomes(&balancer, now, "n1", 5, RESET);
     now += SECOND;
     let trial = balancer.next_attempt(ask(now)).unwrap();
     now += Config::default().ejection.trial;
@@ -158,33 +164,33 @@ fn an_endpoint_that_others_find_well_again_is_no_longer_ejected() {
 }
 
 #[test]
-fn no_more_than_half_are_ejected_for_how_they_answer() {
+fn no_more_than_half_are_ejected_for_bad_responses() {
     let now = Instant::now();
     for (endpoints, most) in [(1, 0), (2, 1), (3, 1), (4, 2), (5, 2), (9, 4)] {
         let balancer = balancer(&vec![ACCEPTING; endpoints]);
         for index in 0..endpoints {
-            give(&balancer, now, &format!("n{index}"), 10, RESET);
+            record_outcomes(&balancer, now, &format!("n{index}"), 10, RESET);
         }
         assert_eq!(ejected(&balancer, now), most, "of {endpoints}");
     }
 }
 
 #[test]
-fn who_cannot_be_connected_to_is_out_whoever_else_is() {
+fn connect_failures_eject_regardless_of_the_ejection_limit() {
     let balancer = balancer(&[ACCEPTING; 3]);
     let now = Instant::now();
-    give(&balancer, now, "n0", 5, RESET);
-    give(&balancer, now, "n1", 2, REFUSED);
+    record_outcomes(&balancer, now, "n0", 5, RESET);
+    record_outcomes(&balancer, now, "n1", 2, REFUSED);
     assert_eq!(
         picks(&balancer, now, 10),
         HashMap::from([("n2".to_owned(), 10)])
     );
-    give(&balancer, now, "n2", 10, RESET);
+    record_outcomes(&balancer, now, "n2", 10, RESET);
     assert_eq!(ejected(&balancer, now), 2, "the last one stays");
 }
 
 #[test]
-fn when_few_are_left_those_in_doubt_serve_again_but_not_the_dead() {
+fn panic_mode_uses_doubtful_endpoints_but_not_dead_ones() {
     let now = Instant::now();
     // One of three is enough.
     let three = balancer(&[ACCEPTING, UNHEALTHY, UNHEALTHY]);
@@ -195,12 +201,12 @@ fn when_few_are_left_those_in_doubt_serve_again_but_not_the_dead() {
     admissions[9] = UNREACHABLE;
     let ten = balancer(&admissions);
     assert_eq!(picks(&ten, now, 30).len(), 3);
-    give(&ten, now, "n0", 2, REFUSED);
+    record_outcomes(&ten, now, "n0", 2, REFUSED);
     let panic = picks(&ten, now, 80);
     assert_eq!(panic.len(), 8, "{panic:?}");
     assert!(!panic.contains_key("n0") && !panic.contains_key("n9"));
     // Connect failures eject even in panic mode.
-    give(&ten, now, "n5", 2, REFUSED);
+    record_outcomes(&ten, now, "n5", 2, REFUSED);
     assert!(!picks(&ten, now, 80).contains_key("n5"));
 }
 
@@ -221,7 +227,7 @@ fn assert_never_ejected(mut simulation: Simulation) {
 }
 
 #[test]
-fn a_server_whose_every_answer_is_a_500_while_others_do_well_is_ejected() {
+fn a_server_that_returns_only_500_while_others_succeed_is_ejected() {
     for rate in [20, 200, 2_000] {
         let mut simulation = one_of_three(5, |_| status(500));
         simulation.rate = rate;
@@ -244,7 +250,7 @@ fn a_server_whose_every_answer_is_a_500_while_others_do_well_is_ejected() {
 }
 
 #[test]
-fn who_is_out_for_errors_is_not_back_for_an_answer_from_before() {
+fn a_response_to_an_earlier_request_does_not_end_an_ejection_for_errors() {
     let mut simulation = one_of_three(1, |_| status(500));
     let others = ["n0".into(), "n2".into()];
     let before = simulation.balancer.next_attempt(Ask {
@@ -263,7 +269,7 @@ fn who_is_out_for_errors_is_not_back_for_an_answer_from_before() {
 }
 
 #[test]
-fn after_a_good_while_the_first_ejection_is_short_again() {
+fn the_ejection_time_resets_after_a_healthy_period() {
     let mut simulation = one_of_three(1, |_| status(500));
     simulation.run(30 * SECOND);
     assert!(ejections(&known(&simulation.balancer, simulation.now, "n1")) > 3);
@@ -349,7 +355,7 @@ fn a_server_that_breaks_many_more_connections_than_others_is_ejected() {
 }
 
 #[test]
-fn a_preferred_server_that_gives_nothing_but_errors_is_compared_and_left() {
+fn a_preferred_server_that_returns_only_errors_is_ejected() {
     let config = Config {
         prefer: Preference::Local,
         ..Config::default()
@@ -382,7 +388,7 @@ proptest! {
         let (mut unreachable, mut broken) = (0, 0);
         for (outcome, wait) in steps {
             now += Duration::from_millis(wait);
-            give(&balancer, now, "n1", 1, outcome);
+            record_outcomes(&balancer, now, "n1", 1, outcome);
             match outcome {
                 Outcome::Failed(FailureKind::Connect, _) => unreachable += 1,
                 Outcome::Failed(..) => broken += 1,
@@ -401,7 +407,7 @@ proptest! {
 const NEVER: Duration = Duration::from_secs(100_000);
 
 #[test]
-fn an_endpoint_that_stops_answering_is_left_within_two_seconds_and_returns_when_it_answers() {
+fn a_stalled_endpoint_is_ejected_within_two_seconds_and_returns_when_it_responds() {
     let mut simulation = Simulation::new(Config::default(), 3);
     simulation.run(20 * SECOND);
     simulation.set("n1", ok(NEVER));
@@ -417,7 +423,7 @@ fn an_endpoint_that_stops_answering_is_left_within_two_seconds_and_returns_when_
 }
 
 #[test]
-fn where_all_stop_answering_nobody_is_ejected_for_it() {
+fn no_endpoint_is_ejected_when_all_stall() {
     let mut simulation = Simulation::new(Config::default(), 3);
     simulation.run(5 * SECOND);
     for id in ["n0", "n1", "n2"] {
@@ -445,27 +451,27 @@ fn long_polls_do_not_make_a_stalled_endpoint() {
 }
 
 #[test]
-fn who_waits_hears_that_an_endpoint_is_given_up_but_not_while_there_is_no_better() {
+fn waiting_requests_abandon_an_endpoint_only_if_there_is_a_better_one() {
     let balancer = balancer(&[ACCEPTING, ACCEPTING]);
     let now = Instant::now();
     let waiting = balancer.next_attempt(ask(now)).unwrap();
-    let prospect = waiting.prospect();
-    let tell = |own, other| {
+    let endpoint_watch = waiting.endpoint_watch();
+    let record_both = |own, other| {
         balancer.set_endpoints(endpoints(&[own, other]));
-        prospect.is_lost()
+        endpoint_watch.is_lost()
     };
     assert_eq!(waiting.id().as_str(), "n0");
-    assert!(!tell(Admission::Draining, ACCEPTING), "it finishes");
-    assert!(tell(UNHEALTHY, ACCEPTING));
-    assert!(tell(UNREACHABLE, ACCEPTING));
-    assert!(!tell(UNREACHABLE, UNREACHABLE));
-    assert!(tell(UNREACHABLE, ACCEPTING));
-    assert!(!tell(ACCEPTING, ACCEPTING));
+    assert!(!record_both(Admission::Draining, ACCEPTING), "it finishes");
+    assert!(record_both(UNHEALTHY, ACCEPTING));
+    assert!(record_both(UNREACHABLE, ACCEPTING));
+    assert!(!record_both(UNREACHABLE, UNREACHABLE));
+    assert!(record_both(UNREACHABLE, ACCEPTING));
+    assert!(!record_both(ACCEPTING, ACCEPTING));
 }
 
 /// A failed trial should hit a request that can be retried without harm.
 #[test]
-fn who_cannot_be_repeated_or_stays_elsewhere_tries_only_where_nobody_else_has() {
+fn unrepeatable_or_sticky_requests_are_used_as_trials_only_as_a_last_resort() {
     let stays = EndpointId::from("n2");
     let repeatable = Ask {
         stay: Some(&stays),
@@ -478,7 +484,7 @@ fn who_cannot_be_repeated_or_stays_elsewhere_tries_only_where_nobody_else_has() 
     for unfit in [repeatable, not] {
         let balancer = balancer(&[ACCEPTING; 3]);
         let mut now = unfit.now;
-        give(&balancer, now, "n1", 2, REFUSED);
+        record_outcomes(&balancer, now, "n1", 2, REFUSED);
         now += SECOND;
         for _ in 0..20 {
             let picked = balancer.next_attempt(Ask { now, ..unfit });
@@ -491,7 +497,7 @@ fn who_cannot_be_repeated_or_stays_elsewhere_tries_only_where_nobody_else_has() 
 }
 
 #[test]
-fn who_was_out_for_errors_is_back_also_if_each_of_its_answers_takes_long() {
+fn an_endpoint_ejected_for_errors_returns_even_if_it_is_slow() {
     let mut simulation = one_of_three(1, |_| status(500));
     simulation.run(5 * SECOND);
     assert!(ejections(&known(&simulation.balancer, simulation.now, "n1")) > 0);

@@ -73,7 +73,7 @@ fn one_hundred_thousand_requests_are_spread_as_weights_say_to_within_one_percent
 }
 
 #[test]
-fn strategies_that_draw_respect_weights_too() {
+fn random_strategies_respect_weights_too() {
     let now = Instant::now();
     for strategy in [
         crate::Strategy::TwoChoices,
@@ -88,7 +88,7 @@ fn strategies_that_draw_respect_weights_too() {
 }
 
 #[test]
-fn in_turn_requests_that_are_repeated_take_no_turn_from_others() {
+fn retries_do_not_advance_the_round_robin() {
     let balancer = balancer(&[ACCEPTING; 3]);
     let now = Instant::now();
     let (mut first, mut second) = (Vec::new(), Vec::new());
@@ -137,7 +137,7 @@ fn hashing() -> Config {
 }
 
 #[test]
-fn by_hash_a_join_moves_only_the_clients_of_the_newcomer_and_a_leave_only_those_who_lost_theirs() {
+fn by_hash_a_join_or_leave_moves_only_the_affected_clients() {
     let now = Instant::now();
     for number in [2, 3, 9, 30] {
         let balancer = with(hashing(), &vec![100; number]);
@@ -176,7 +176,7 @@ fn by_hash_clients_move_only_once_while_a_newcomer_gets_its_share_slowly() {
 
 /// Proxies of different releases work side by side, and a client may come through any.
 #[test]
-fn by_hash_a_client_has_the_same_place_in_every_release() {
+fn by_hash_a_client_has_the_same_endpoint_in_every_release() {
     let balancer = with(hashing(), &[100, 100, 300]);
     let places = places(&balancer, Instant::now(), 12).concat();
     assert_eq!(places, "n2n0n0n2n2n0n2n2n2n2n0n2");
@@ -190,9 +190,9 @@ fn by_hash_an_overloaded_endpoint_is_passed_over() {
         key: Some(1),
         ..ask(now)
     };
-    let mut under_way = Vec::new();
+    let mut held = Vec::new();
     for _ in 0..300 {
-        under_way.push(balancer.next_attempt(ask).unwrap());
+        held.push(balancer.next_attempt(ask).unwrap());
     }
     let mut in_flight = balancer
         .snapshot(now)
@@ -203,8 +203,8 @@ fn by_hash_an_overloaded_endpoint_is_passed_over() {
     assert_eq!(in_flight.iter().sum::<u64>(), 300);
     // 1.25 times its fair share of a third, plus one.
     assert!((125..=126).contains(&in_flight[2]), "{in_flight:?}");
-    under_way.truncate(15);
-    drop(under_way);
+    held.truncate(15);
+    drop(held);
     let few: Vec<_> = (0..16)
         .map(|_| balancer.next_attempt(ask).unwrap())
         .collect();
@@ -245,7 +245,7 @@ fn a_server_that_becomes_slow_loses_its_share_and_gets_it_back() {
 }
 
 #[test]
-fn a_server_that_answers_nothing_gets_no_more_for_being_silent() {
+fn a_silent_server_gets_no_extra_requests() {
     let config = Config {
         strategy: crate::Strategy::Latency,
         ..Config::default()
@@ -275,7 +275,7 @@ fn zoned() -> Vec<Endpoint> {
 }
 
 #[test]
-fn those_who_are_preferred_get_everything() {
+fn preferred_endpoints_get_everything() {
     let now = Instant::now();
     let counts = |prefer| picks(&preferring(prefer), now, 100);
     let expected = |number, count| (0..number).map(|i| (format!("n{i}"), count)).collect();
@@ -292,7 +292,7 @@ fn those_who_are_preferred_get_everything() {
 }
 
 #[test]
-fn who_is_preferred_starts_slowly_as_well() {
+fn preferred_endpoints_start_slowly_too() {
     let balancer = preferring(Preference::Local);
     let mut now = Instant::now();
     pick(&balancer, now);
@@ -308,7 +308,7 @@ fn who_is_preferred_starts_slowly_as_well() {
 }
 
 #[test]
-fn when_those_who_are_preferred_are_gone_others_take_over() {
+fn others_take_over_when_the_preferred_endpoints_are_gone() {
     let balancer = preferring(Preference::Local);
     let now = Instant::now();
     let second = Ask {
@@ -325,13 +325,13 @@ fn when_those_who_are_preferred_are_gone_others_take_over() {
 }
 
 #[test]
-fn what_is_too_much_for_those_who_are_preferred_spills_over() {
+fn overload_of_the_preferred_endpoints_spills_over() {
     let balancer = preferring(Preference::Local);
     let now = Instant::now();
-    let mut under_way = Vec::new();
+    let mut held = Vec::new();
     let mut at_home = |number| {
         for _ in 0..number {
-            under_way.push(balancer.next_attempt(ask(now)).unwrap());
+            held.push(balancer.next_attempt(ask(now)).unwrap());
         }
         known(&balancer, now, "n0").in_flight
     };
@@ -409,7 +409,7 @@ fn an_endpoint_gets_no_more_than_it_may_have_in_flight() {
 }
 
 #[test]
-fn who_stays_somewhere_is_led_elsewhere_only_while_it_does_badly() {
+fn a_sticky_client_moves_only_while_its_endpoint_is_unhealthy() {
     let balancer = balancer(&[ACCEPTING, ACCEPTING, ACCEPTING]);
     let now = Instant::now();
     let stay = EndpointId::new("n1");

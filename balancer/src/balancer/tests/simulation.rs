@@ -10,14 +10,14 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 
-/// What a server does with a request.
+/// A simulated server's response to a request.
 #[derive(Clone, Copy)]
 pub(super) struct Reply {
     pub(super) after: Duration,
     pub(super) outcome: Result<u16, FailureKind>,
 }
 
-/// What a server does with requests of each route, which are numbered from 0.
+/// A server's response for each route. Routes are numbered from 0.
 type Behaviour = Box<dyn Fn(usize) -> Reply>;
 
 /// A 200 response after this delay.
@@ -62,14 +62,14 @@ pub(super) struct Simulation {
     pub(super) routes: usize,
     behaviours: HashMap<String, Behaviour>,
     /// Keyed by completion time and a unique number.
-    under_way: BTreeMap<(Instant, u64), (Picked, Reply)>,
+    in_flight: BTreeMap<(Instant, u64), (Picked, Reply)>,
     number: u64,
-    next_look: Instant,
+    next_check: Instant,
     random: StdRng,
 }
 
 impl Simulation {
-    /// Traffic to servers n0, n1 and so on that all answer in 2 ms.
+    /// Traffic to servers n0, n1 and so on that all respond in 2 ms.
     pub(super) fn new(config: Config, servers: usize) -> Self {
         let balancer = Balancer::new(config);
         balancer.set_endpoints(endpoints(&vec![ACCEPTING; servers]));
@@ -79,9 +79,9 @@ impl Simulation {
             rate: 500,
             routes: 1,
             behaviours: HashMap::new(),
-            under_way: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             number: 0,
-            next_look: Instant::now(),
+            next_check: Instant::now(),
             random: StdRng::seed_from_u64(7),
         }
     }
@@ -96,9 +96,9 @@ impl Simulation {
         let mut traffic = Traffic::default();
         let end = self.now + duration;
         while self.now < end {
-            if self.now >= self.next_look {
-                self.balancer.look(self.now);
-                self.next_look = self.now + Duration::from_millis(100);
+            if self.now >= self.next_check {
+                self.balancer.check_stalls(self.now);
+                self.next_check = self.now + Duration::from_millis(100);
             }
             self.finish_until(self.now);
             self.arrive(&mut traffic);
@@ -139,13 +139,13 @@ impl Simulation {
             traffic.failed += usize::from(reply.outcome.map_or(true, |status| status >= 500));
             self.number += 1;
             let end = (self.now + reply.after, self.number);
-            self.under_way.insert(end, (picked, reply));
+            self.in_flight.insert(end, (picked, reply));
             return;
         }
     }
 
     fn finish_until(&mut self, now: Instant) {
-        while let Some(first) = self.under_way.first_entry()
+        while let Some(first) = self.in_flight.first_entry()
             && first.key().0 <= now
         {
             let (end, _) = *first.key();

@@ -11,7 +11,7 @@ fn split(balancer: &Balancer, percent: u8) {
     }));
 }
 
-/// Where 2,000 different clients go.
+/// The endpoints of 2,000 different clients.
 fn targets(balancer: &Balancer, ask: Ask<'_>) -> Vec<String> {
     let asks = (0..2_000).map(|client| Ask {
         key: Some(client),

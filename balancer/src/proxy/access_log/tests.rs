@@ -8,13 +8,13 @@ use crate::http1::HeaderSlots;
 const REQUEST: &str = "GET /a?b=1&access_token=hush&q=\"x HTTP/1.1\r\nHost: a.example\r\n\
                        User-Agent: curl\"\t梁\r\n\r\n";
 
-struct Scene {
+struct Fixture {
     directory: TempDir,
     journal: Journal,
     metrics: Arc<ProxyMetrics>,
 }
 
-impl Scene {
+impl Fixture {
     fn new(format: AccessLogFormat, sample: f64) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("access.log");
@@ -35,11 +35,11 @@ impl Scene {
 
     /// Writes a line for a request that ended with this status.
     fn log(&mut self, status: u16, dice: f64) {
-        let mut room = HeaderSlots::new();
-        let (request, _) = Request::parse(REQUEST.as_bytes(), &mut room)
+        let mut slots = HeaderSlots::new();
+        let (request, _) = Request::parse(REQUEST.as_bytes(), &mut slots)
             .unwrap()
             .unwrap();
-        let mut notes = Notes::default();
+        let mut notes = LogContext::default();
         let (entry, client) = (&mut notes.entry, "192.0.2.7");
         self.journal.begin(entry, client, "1.1", &request);
         let account = Account {
@@ -74,10 +74,10 @@ impl Scene {
 }
 
 #[test]
-fn a_combined_line_is_read_by_every_tool_and_tells_no_secret() {
-    let mut scene = Scene::new(AccessLogFormat::Combined, 1.0);
-    scene.log(200, 0.5);
-    let line = &scene.lines("access.log", 1)[0];
+fn a_combined_line_is_standard_and_contains_no_secret() {
+    let mut fixture = Fixture::new(AccessLogFormat::Combined, 1.0);
+    fixture.log(200, 0.5);
+    let line = &fixture.lines("access.log", 1)[0];
     let (begin, rest) = line.split_once('[').unwrap();
     assert_eq!(begin, "192.0.2.7 - - ");
     let (time, rest) = rest.split_once("] ").unwrap();
@@ -91,9 +91,9 @@ fn a_combined_line_is_read_by_every_tool_and_tells_no_secret() {
 
 #[test]
 fn a_json_line_holds_all_that_is_known() {
-    let mut scene = Scene::new(AccessLogFormat::Json, 1.0);
-    scene.log(200, 0.5);
-    let line: serde_json::Value = serde_json::from_str(&scene.lines("access.log", 1)[0]).unwrap();
+    let mut fixture = Fixture::new(AccessLogFormat::Json, 1.0);
+    fixture.log(200, 0.5);
+    let line: serde_json::Value = serde_json::from_str(&fixture.lines("access.log", 1)[0]).unwrap();
     let expected = serde_json::json!({
         "time": line["time"], "client": "192.0.2.7", "method": "GET", "host": "a.example",
         "target": "/a?b=1&access_token=***&q=\"x", "version": "1.1", "referer": "",
@@ -104,12 +104,12 @@ fn a_json_line_holds_all_that_is_known() {
 }
 
 #[test]
-fn of_a_sample_nothing_that_failed_is_left_out() {
-    let mut scene = Scene::new(AccessLogFormat::Json, 0.1);
+fn sampling_never_drops_a_failed_request() {
+    let mut fixture = Fixture::new(AccessLogFormat::Json, 0.1);
     for (status, dice) in [(200, 0.5), (404, 0.5), (200, 0.05), (502, 0.5), (0, 0.9)] {
-        scene.log(status, dice);
+        fixture.log(status, dice);
     }
-    let lines = scene.lines("access.log", 3);
+    let lines = fixture.lines("access.log", 3);
     let statuses = lines.iter().map(|line| {
         let line: serde_json::Value = serde_json::from_str(line).unwrap();
         line["status"].as_u64().unwrap()
@@ -118,7 +118,7 @@ fn of_a_sample_nothing_that_failed_is_left_out() {
 }
 
 #[test]
-fn of_a_request_without_a_sound_head_is_written_what_is_known_and_whatever_the_sample() {
+fn a_request_with_an_invalid_head_is_always_logged() {
     let cases = [
         ("GET /a?token=hush&b HTTP/3.0\r\n", Some("/a?token=***&b")),
         ("GET /a#token=hush HTTP/1.1\r\n", Some("/a")),
@@ -128,14 +128,16 @@ fn of_a_request_without_a_sound_head_is_written_what_is_known_and_whatever_the_s
         ("\u{16}\u{3}\u{1} / ", None),
         ("", None),
     ];
-    let mut combined = Scene::new(AccessLogFormat::Combined, 0.0);
-    let mut json = Scene::new(AccessLogFormat::Json, 0.0);
+    let mut combined = Fixture::new(AccessLogFormat::Combined, 0.0);
+    let mut json = Fixture::new(AccessLogFormat::Json, 0.0);
     for (seen, _) in cases {
-        for scene in [&mut combined, &mut json] {
-            scene.journal.refuse("192.0.2.7", seen.as_bytes(), 400, 99);
+        for fixture in [&mut combined, &mut json] {
+            fixture
+                .journal
+                .refuse("192.0.2.7", seen.as_bytes(), 400, 99);
         }
     }
-    let lines = |scene: &mut Scene| scene.lines("access.log", cases.len());
+    let lines = |fixture: &mut Fixture| fixture.lines("access.log", cases.len());
     let (combined, json) = (lines(&mut combined), lines(&mut json));
     for (index, (seen, target)) in cases.into_iter().enumerate() {
         let request = target.map_or("-".to_owned(), |target| {
@@ -159,33 +161,33 @@ fn of_a_request_without_a_sound_head_is_written_what_is_known_and_whatever_the_s
 
 #[test]
 fn a_file_that_is_moved_away_is_followed_by_a_new_one() {
-    let mut scene = Scene::new(AccessLogFormat::Combined, 1.0);
-    scene.log(200, 0.0);
-    scene.lines("access.log", 1);
-    let path = scene.directory.path();
+    let mut fixture = Fixture::new(AccessLogFormat::Combined, 1.0);
+    fixture.log(200, 0.0);
+    fixture.lines("access.log", 1);
+    let path = fixture.directory.path();
     fs::rename(path.join("access.log"), path.join("access.log.1")).unwrap();
-    scene.log(200, 0.0);
-    assert_eq!(scene.lines("access.log", 1).len(), 1);
-    assert_eq!(scene.lines("access.log.1", 1).len(), 1);
-    assert_eq!(scene.metrics.log_lines_lost.value(), 0);
+    fixture.log(200, 0.0);
+    assert_eq!(fixture.lines("access.log", 1).len(), 1);
+    assert_eq!(fixture.lines("access.log.1", 1).len(), 1);
+    assert_eq!(fixture.metrics.log_lines_lost.value(), 0);
 }
 
 #[test]
 fn lines_that_cannot_be_written_are_counted() {
-    let mut scene = Scene::new(AccessLogFormat::Combined, 1.0);
-    let path = scene.directory.path().join("access.log");
+    let mut fixture = Fixture::new(AccessLogFormat::Combined, 1.0);
+    let path = fixture.directory.path().join("access.log");
     fs::remove_file(&path).unwrap();
     fs::create_dir(&path).unwrap();
-    scene.log(200, 0.0);
-    scene.log(200, 0.0);
-    scene.journal.flush();
+    fixture.log(200, 0.0);
+    fixture.log(200, 0.0);
+    fixture.journal.flush();
     for _ in 0..2000 {
-        if scene.metrics.log_lines_lost.value() == 2 {
+        if fixture.metrics.log_lines_lost.value() == 2 {
             return;
         }
         thread::sleep(Duration::from_millis(5));
     }
-    panic!("{} were counted", scene.metrics.log_lines_lost.value());
+    panic!("{} were counted", fixture.metrics.log_lines_lost.value());
 }
 
 #[test]

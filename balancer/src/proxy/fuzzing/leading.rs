@@ -1,11 +1,11 @@
 //! Properties of request routing and forwarding headers.
 
-use super::is_crowded;
+use super::exceeds_limits;
 use crate::endpoint::EndpointId;
 use crate::http1::{Field, Fields, HeaderSlots, Request};
 use crate::proxy::affinity::{Affinity, AffinityKeys};
-use crate::proxy::headers::{Hop, Manner};
-use crate::proxy::request_options::Guide;
+use crate::proxy::headers::{Hop, Protocols};
+use crate::proxy::request_options::RequestPolicy;
 use crate::proxy::trace::{Randoms, RequestId};
 use crate::routes::{HashKey, RouteConfig, Routes, SpreadRule};
 use crate::strategy::{Strategy, seed};
@@ -26,14 +26,14 @@ pub fn leading(input: &[u8]) {
     let Some((&setting, bytes)) = input.split_first() else {
         return;
     };
-    let mut room = HeaderSlots::new();
-    let Ok(Some((request, _))) = Request::parse(bytes, &mut room) else {
+    let mut slots = HeaderSlots::new();
+    let Ok(Some((request, _))) = Request::parse(bytes, &mut slots) else {
         return;
     };
     let is_trusted = setting & 1 != 0;
     let address = if is_trusted { "10.0.0.1" } else { "192.0.2.7" };
     let hop = Hop::new("n1", vec!["10.0.0.0/8".parse().expect("a network")]);
-    let client = hop.client(address.parse().expect("an address"), Manner::default());
+    let client = hop.client(address.parse().expect("an address"), Protocols::default());
     let affinity = Affinity::new(AffinityKeys::new(vec![[7; 32]]));
     let routes = Routes::new(HashKey::Client, &RULES.map(RouteConfig::new));
     routes.decide(
@@ -44,7 +44,7 @@ pub fn leading(input: &[u8]) {
             hash: None,
         }),
     );
-    let guide = Guide::new(Some(affinity.clone()), routes);
+    let guide = RequestPolicy::new(Some(affinity.clone()), routes);
 
     let options = guide.options(&request, hop.key(&client, &request.fields));
     let rule = options.route().map(|route| route.config.path.as_str());
@@ -62,11 +62,11 @@ pub fn leading(input: &[u8]) {
     let mut passed = Vec::new();
     let id = &mut RequestId::default();
     hop.write_request(&mut passed, &request, &client, None, randoms, id);
-    if is_crowded(&passed) {
+    if exceeds_limits(&passed) {
         return;
     }
-    let mut room = HeaderSlots::new();
-    let again = Request::parse(&passed, &mut room);
+    let mut slots = HeaderSlots::new();
+    let again = Request::parse(&passed, &mut slots);
     let (again, _) = again.expect("it is a request").expect("a whole one");
     assert!(hop.has_seen(&again.fields), "it has been here");
     let mut hops = elements(&request.fields, Field::XForwardedFor);
@@ -85,9 +85,9 @@ pub fn leading(input: &[u8]) {
     assert!(last.starts_with(&own[..3].concat()));
     if !is_trusted {
         assert_eq!(forwarded, own.concat());
-        let told =
+        let forwarded_value =
             [Field::XForwardedHost, Field::XForwardedProto].map(|field| again.fields.only(field));
-        assert_eq!(told, [Some(request.host), Some(b"http")]);
+        assert_eq!(forwarded_value, [Some(request.host), Some(b"http")]);
     }
 }
 

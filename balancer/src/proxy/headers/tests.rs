@@ -3,7 +3,7 @@ use crate::http1::HeaderSlots;
 
 const RANDOMS: Randoms = Randoms { trace: 2 };
 
-/// The head that an endpoint gets, for a request with these header lines beside `Host`.
+/// The head that an endpoint receives for a request with `Host` and these header lines.
 fn forwarded(trust: bool, lines: &[(&str, &str)]) -> Head {
     upgraded(trust, None, lines)
 }
@@ -14,14 +14,16 @@ fn upgraded(trust: bool, upgrade: Option<&[u8]>, lines: &[(&str, &str)]) -> Head
         .map(|(name, value)| format!("{name}: {value}\r\n"))
         .collect();
     let sent = format!("GET /a?b HTTP/1.1\r\nHost: a.example:8080\r\n{lines}\r\n");
-    let mut room = HeaderSlots::new();
-    let (request, _) = Request::parse(sent.as_bytes(), &mut room).unwrap().unwrap();
+    let mut slots = HeaderSlots::new();
+    let (request, _) = Request::parse(sent.as_bytes(), &mut slots)
+        .unwrap()
+        .unwrap();
     let trusted = ["192.0.2.0/24", "2001:db8::/32"].map(|network| network.parse().unwrap());
     let hop = Hop::new(
         "n1",
         Vec::from(trusted).split_off(if trust { 0 } else { 2 }),
     );
-    let client = hop.client("192.0.2.7".parse().unwrap(), Manner::default());
+    let client = hop.client("192.0.2.7".parse().unwrap(), Protocols::default());
     let mut out = Vec::new();
     hop.write_request(
         &mut out,
@@ -36,8 +38,8 @@ fn upgraded(trust: bool, upgrade: Option<&[u8]>, lines: &[(&str, &str)]) -> Head
 
 /// The head that a client receives for this response head.
 fn answered(sent: &str, change: impl FnOnce(&mut Reply<'_>)) -> Head {
-    let mut room = HeaderSlots::new();
-    let (response, _) = Response::parse(sent.as_bytes(), &mut room, false)
+    let mut slots = HeaderSlots::new();
+    let (response, _) = Response::parse(sent.as_bytes(), &mut slots, false)
         .unwrap()
         .unwrap();
     let mut id = RequestId::default();
@@ -87,7 +89,7 @@ impl Head {
 }
 
 #[test]
-fn headers_of_one_hop_are_removed() {
+fn hop_by_hop_headers_are_removed() {
     let head = forwarded(
         false,
         &[
@@ -120,7 +122,7 @@ fn headers_of_one_hop_are_removed() {
 }
 
 #[test]
-fn connection_cannot_name_away_what_servers_rely_on() {
+fn the_connection_header_cannot_remove_essential_headers() {
     let head = forwarded(
         false,
         &[
@@ -149,15 +151,15 @@ fn connection_cannot_name_away_what_servers_rely_on() {
 
 /// Canonical lines are copied verbatim; all others must be normalized.
 #[test]
-fn a_head_is_written_anew_however_it_was_written() {
+fn a_head_is_normalized_however_it_was_written() {
     let unusual = "GET http://a?x=y HTTP/1.1\r\nHOST:a\r\nX-Tab:\t1 \r\nX-Empty:\r\nTE: x\r\n\
                    X-Plain: 2\r\nX-Wide:   3\r\nX-Last: 4\r\n\r\n";
-    let mut room = HeaderSlots::new();
-    let (request, _) = Request::parse(unusual.as_bytes(), &mut room)
+    let mut slots = HeaderSlots::new();
+    let (request, _) = Request::parse(unusual.as_bytes(), &mut slots)
         .unwrap()
         .unwrap();
     let hop = Hop::new("n1", Vec::new());
-    let client = hop.client("192.0.2.7".parse().unwrap(), Manner::default());
+    let client = hop.client("192.0.2.7".parse().unwrap(), Protocols::default());
     let mut out = Vec::new();
     hop.write_request(
         &mut out,
@@ -180,19 +182,21 @@ fn a_head_is_written_anew_however_it_was_written() {
 }
 
 #[test]
-fn each_request_of_a_connection_says_which_host_it_asks() {
+fn each_request_of_a_connection_forwards_its_own_host() {
     let hop = Hop::new("n1", Vec::new());
-    let client = hop.client("192.0.2.7".parse().unwrap(), Manner::default());
+    let client = hop.client("192.0.2.7".parse().unwrap(), Protocols::default());
     let long = "a".repeat(HOST_CHARS_MAX + 1);
     for host in ["a", "a", "b", &long, "b"] {
         let sent = format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n");
-        let mut room = HeaderSlots::new();
-        let (request, _) = Request::parse(sent.as_bytes(), &mut room).unwrap().unwrap();
+        let mut slots = HeaderSlots::new();
+        let (request, _) = Request::parse(sent.as_bytes(), &mut slots)
+            .unwrap()
+            .unwrap();
         let (mut out, id) = (Vec::new(), &mut RequestId::default());
         hop.write_request(&mut out, &request, &client, None, RANDOMS, id);
         assert_eq!(Head::new(&out).get("x-forwarded-host"), host);
         // Otherwise a client could make the cache arbitrarily large.
-        assert!(client.usual.borrow().host.len() <= HOST_CHARS_MAX);
+        assert!(client.cached.borrow().host.len() <= HOST_CHARS_MAX);
     }
 }
 
@@ -218,7 +222,7 @@ fn the_chain_of_proxies_is_continued_on_one_line() {
 }
 
 #[test]
-fn only_trusted_clients_say_what_was_asked_of_them() {
+fn only_trusted_clients_set_the_original_host_and_scheme() {
     let sent = [
         ("x-forwarded-proto", "https"),
         ("x-forwarded-host", "b.example"),
@@ -283,8 +287,10 @@ fn a_trusted_proxy_is_not_contradicted() {
 fn a_request_that_comes_back_is_recognised_by_its_instance_only() {
     let has_seen = |via: &str| {
         let head = format!("GET / HTTP/1.1\r\nHost: a\r\nVia: {via}\r\n\r\n");
-        let mut room = HeaderSlots::new();
-        let (request, _) = Request::parse(head.as_bytes(), &mut room).unwrap().unwrap();
+        let mut slots = HeaderSlots::new();
+        let (request, _) = Request::parse(head.as_bytes(), &mut slots)
+            .unwrap()
+            .unwrap();
         Hop::new("n1", Vec::new()).has_seen(&request.fields)
     };
     assert!(has_seen("1.0 x, 1.1  basic-agent-n1 (comment)"));
@@ -317,7 +323,7 @@ fn an_upgrade_is_asked_for_only_where_it_may_be() {
 }
 
 #[test]
-fn a_response_is_framed_once_and_tells_who_answered() {
+fn a_response_is_framed_once_and_names_its_server() {
     for (said, told) in [("5", "5"), ("005", "5"), ("0", "0")] {
         let sent = format!("HTTP/1.1 200 OK\r\nContent-Length: {said}\r\n\r\n");
         assert_eq!(answered(&sent, |_| {}).get("content-length"), told);
@@ -345,7 +351,7 @@ fn a_response_is_framed_once_and_tells_who_answered() {
 }
 
 #[test]
-fn the_end_of_the_connection_is_told_as_the_client_understands_it() {
+fn closing_is_signalled_in_the_clients_protocol_version() {
     let sent = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n";
     let head = answered(sent, |_| {});
     assert_eq!(head.get("connection"), "");
@@ -367,8 +373,8 @@ fn what_is_added_to_a_response_is_bounded() {
     let mut id = RequestId::default();
     id.set(Some("i".repeat(128).as_bytes()), &Trace::new(None, RANDOMS));
     let node = "n".repeat(10_000);
-    let mut room = HeaderSlots::new();
-    let (response, _) = Response::parse(sent.as_bytes(), &mut room, false)
+    let mut slots = HeaderSlots::new();
+    let (response, _) = Response::parse(sent.as_bytes(), &mut slots, false)
         .unwrap()
         .unwrap();
     let mut out = Vec::new();
@@ -385,14 +391,16 @@ fn what_is_added_to_a_response_is_bounded() {
 }
 
 #[test]
-fn where_a_request_comes_from_is_told_by_proxies_that_are_trusted_and_by_nobody_before_them() {
+fn the_client_address_comes_from_trusted_proxies_only() {
     let networks = ["192.0.2.0/24", "2001:db8::/32"].map(|network| network.parse().unwrap());
     let hop = Hop::new("n1", networks.into());
     let origin = |client: &str, forwarded: &str| {
         let sent = format!("GET / HTTP/1.1\r\nHost: a\r\n{forwarded}\r\n");
-        let mut room = HeaderSlots::new();
-        let (request, _) = Request::parse(sent.as_bytes(), &mut room).unwrap().unwrap();
-        let client = hop.client(client.parse().unwrap(), Manner::default());
+        let mut slots = HeaderSlots::new();
+        let (request, _) = Request::parse(sent.as_bytes(), &mut slots)
+            .unwrap()
+            .unwrap();
+        let client = hop.client(client.parse().unwrap(), Protocols::default());
         let origin = hop.origin(&client, &request.fields).into_owned();
         assert_eq!(hop.key(&client, &request.fields), seed(origin.as_bytes()));
         origin

@@ -2,7 +2,7 @@
 //!
 //! The call is forwarded over HTTP/2 and yields the endpoint's response or a failure. Endpoint
 //! selection is the same as for other requests. Both bodies are streamed (`relay.rs`) over shared
-//! connections (`links.rs`). A call is retried only if the endpoint indicated, explicitly or
+//! connections (`pool.rs`). A call is retried only if the endpoint indicated, explicitly or
 //! implicitly, that it did not process it.
 
 use std::error::Error;
@@ -17,16 +17,16 @@ use hyper::body::Incoming;
 use tokio::io::DuplexStream;
 
 use super::heads;
-use super::links::Place;
+use super::pool::StreamSlot;
 use super::record::Record;
 use super::relay::Upload;
 use crate::balancer::{FailureKind, Picked};
-use crate::http1::{self, HeaderSlots, Unfit};
-use crate::proxy::attempts::{Asker, Attempt, AttemptError, Via, attempt_until_answered};
+use crate::http1::{self, HeaderSlots, InvalidResponse};
+use crate::proxy::attempts::{Attempt, AttemptError, Requester, Via, send_with_retries};
 use crate::proxy::headers::{self, Reply};
 use crate::proxy::problem::Failure;
 use crate::proxy::recipient::Recipient;
-use crate::proxy::request::Terms;
+use crate::proxy::request::RequestProperties;
 use crate::proxy::request_options::RequestOptions;
 use crate::proxy::timeouts::{Interrupt, Lane, Timers};
 use crate::proxy::writes;
@@ -45,11 +45,11 @@ pub(super) fn is_call(headers: &HeaderMap) -> bool {
 /// Serves a call. `head` has already been rewritten for the endpoint.
 pub(super) async fn serve(
     record: &Record,
-    terms: &Terms,
+    properties: &RequestProperties,
     mut head: request::Parts,
     body: Incoming,
-) -> Result<Response<(Incoming, Picked, Place)>, Failure> {
-    if terms.is_loop {
+) -> Result<Response<(Incoming, Picked, StreamSlot)>, Failure> {
+    if properties.is_loop {
         return Err(Failure::Loop);
     }
     let session = &record.session;
@@ -64,20 +64,20 @@ pub(super) async fn serve(
         timers: worker.sweep.timers(),
         options: RequestOptions {
             timeout: head.headers.get(TIMEOUT).and_then(deadline),
-            ..terms.options.clone()
+            ..properties.options.clone()
         },
         upload: Upload::new(session, body),
         head,
     };
     let request = retry::Request {
-        idempotent: terms.is_idempotent,
-        body_kept: call.upload.is_over(),
+        idempotent: properties.is_idempotent,
+        body_buffered: call.upload.is_over(),
     };
     let (timers, options) = (&call.timers, &call.options);
-    let mut asker = &call;
-    let answered = attempt_until_answered(worker, timers, options, now, request, &mut asker);
-    let ((response, place), picked) = answered.await?;
-    Ok(response.map(|body| (body, picked, place)))
+    let mut requester = &call;
+    let responded = send_with_retries(worker, timers, options, now, request, &mut requester);
+    let ((response, slot), picked) = responded.await?;
+    Ok(response.map(|body| (body, picked, slot)))
 }
 
 struct Call<'a> {
@@ -88,33 +88,33 @@ struct Call<'a> {
     upload: Rc<Upload>,
 }
 
-impl Asker for &Call<'_> {
-    type Response = (Response<Incoming>, Place);
+impl Requester for &Call<'_> {
+    type Response = (Response<Incoming>, StreamSlot);
 
     /// Sends the call to one endpoint, and waits for the head of its response.
     async fn attempt(&mut self, attempt: Attempt<'_>) -> Result<Self::Response, AttemptError> {
         let picked = attempt.picked;
         let worker = &self.record.session.worker;
-        self.record.asked(picked);
+        self.record.record_attempt(picked);
         let timeouts = worker.timeouts();
-        let place = pin!(worker.links.place(picked, &timeouts));
+        let slot = pin!(worker.http2_pool.slot(picked, &timeouts));
         let left = attempt.time_left.unwrap_or(Duration::MAX);
-        let place = self.timers.within(Lane::Request, left, place);
-        let place = place.await.map_err(interrupted)?.map_err(|error| {
+        let slot = self.timers.within(Lane::Request, left, slot);
+        let slot = slot.await.map_err(interrupted)?.map_err(|error| {
             let sent = false;
             failed(FailureKind::Connect, sent, false, error.to_string())
         })?;
-        let reused = place.is_reused && attempt.via == Via::PooledOrNew;
-        let response = self.send(&place, &attempt, reused).await?;
+        let reused = slot.is_reused && attempt.via == Via::PooledOrNew;
+        let response = self.send(&slot, &attempt, reused).await?;
         self.upload.forget();
         let (parts, body) = response.into_parts();
         let mut head = self
             .response_head(&parts, picked)
             .map_err(|unfit| failed(FailureKind::Malformed, true, reused, unfit.to_string()))?;
         let (now, status) = (Instant::now(), parts.status.as_u16());
-        worker.record_answer(now, picked, attempt.began, &self.options, status);
+        worker.record_response(now, picked, attempt.started, &self.options, status);
         let (id, gate) = (picked.id(), worker.response_gate.as_deref());
-        let held = gate.and_then(|gate| gate.hold(id, attempt.began, self.options.is_write()));
+        let held = gate.and_then(|gate| gate.hold(id, attempt.started, self.options.is_write()));
         if held.is_some() || attempt.write.is_some() {
             let replicated = writes::replicated(&self.timers, held, attempt.write, id).await;
             if !replicated.map_err(AttemptError::Client)? {
@@ -122,7 +122,7 @@ impl Asker for &Call<'_> {
                     .insert("basic-replication", HeaderValue::from_static("pending"));
             }
         }
-        Ok((head.map(|()| body), place))
+        Ok((head.map(|()| body), slot))
     }
 
     /// No disconnect check is needed: hyper drops this future when the client cancels the call.
@@ -134,7 +134,7 @@ impl Asker for &Call<'_> {
 impl Call<'_> {
     async fn send(
         &self,
-        place: &Place,
+        slot: &StreamSlot,
         attempt: &Attempt<'_>,
         reused: bool,
     ) -> Result<Response<Incoming>, AttemptError> {
@@ -144,13 +144,13 @@ impl Call<'_> {
         if let Ok(uri) = Uri::from_parts(uri) {
             *request.uri_mut() = uri;
         }
-        let left = self.options.time_to_tell(attempt.time_left);
+        let left = self.options.time_to_forward(attempt.time_left);
         if let Some(left) = left.and_then(timeout) {
             request.headers_mut().insert(TIMEOUT, left);
         }
-        let mut sending = pin!(place.send(request));
+        let mut sending = pin!(slot.send(request));
         let mut was_over = false;
-        let answered = poll_fn(|cx| {
+        let responded = poll_fn(|cx| {
             let polled = sending.as_mut().poll(cx);
             // The response timeout does not run while the client may still be sending.
             let is_over = self.upload.is_over();
@@ -161,20 +161,20 @@ impl Call<'_> {
             polled
         });
         let limit = attempt.limit;
-        let answered = self.timers.within(Lane::Response, limit, answered);
+        let responded = self.timers.within(Lane::Response, limit, responded);
         let left = attempt.time_left.unwrap_or(Duration::MAX);
-        match self.timers.within(Lane::Request, left, answered).await {
+        match self.timers.within(Lane::Request, left, responded).await {
             Ok(Ok(Ok(response))) => Ok(response),
             Ok(Ok(Err(mut error))) => {
                 let is_back = error.take_message().is_some();
                 let error = error.into_error();
-                let is_unseen = is_back || (is_refused(&error) && self.upload.is_kept());
+                let is_unseen = is_back || (is_refused(&error) && self.upload.is_replayable());
                 let kind = if is_back && !reused {
                     FailureKind::Connect
                 } else {
                     FailureKind::Reset
                 };
-                Err(failed(kind, !is_unseen, reused, whole_text(&error)))
+                Err(failed(kind, !is_unseen, reused, error_chain(&error)))
             }
             Ok(Err(Interrupt::Overdue)) => {
                 let error = format!("no response in {limit:?}");
@@ -191,11 +191,11 @@ impl Call<'_> {
         &self,
         parts: &response::Parts,
         picked: &Picked,
-    ) -> Result<Response<()>, Unfit> {
+    ) -> Result<Response<()>, InvalidResponse> {
         let sent = heads::of_response(parts);
-        let mut room = HeaderSlots::new();
-        let parsed = http1::Response::parse(&sent, &mut room, false)?;
-        let (response, _) = parsed.ok_or(Unfit::Malformed)?;
+        let mut slots = HeaderSlots::new();
+        let parsed = http1::Response::parse(&sent, &mut slots, false)?;
+        let (response, _) = parsed.ok_or(InvalidResponse::Malformed)?;
         let reply = Reply {
             is_http10: false,
             closes: false,
@@ -208,8 +208,10 @@ impl Call<'_> {
         let mut ours = Vec::new();
         headers::write_response(&mut ours, &response, &reply);
         let head = heads::read_response(&ours, false)?;
-        self.record.answered(parts.status.as_u16(), ours.len());
-        head.map(|head| head.response).ok_or(Unfit::Malformed)
+        self.record
+            .record_response(parts.status.as_u16(), ours.len());
+        head.map(|head| head.response)
+            .ok_or(InvalidResponse::Malformed)
     }
 }
 
@@ -240,9 +242,9 @@ fn is_refused(error: &(dyn Error + 'static)) -> bool {
 }
 
 /// Formats an error with its chain of sources.
-fn whole_text(error: &dyn Error) -> String {
+fn error_chain(error: &dyn Error) -> String {
     match error.source() {
-        Some(cause) => format!("{error}: {}", whole_text(cause)),
+        Some(cause) => format!("{error}: {}", error_chain(cause)),
         None => error.to_string(),
     }
 }
@@ -280,7 +282,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_is_told_by_its_content_type() {
+    fn a_call_is_recognised_by_its_content_type() {
         let is_call = |kind: &'static str| {
             let headers = [(CONTENT_TYPE, HeaderValue::from_static(kind))];
             super::is_call(&headers.into_iter().collect())

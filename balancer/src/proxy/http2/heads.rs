@@ -7,7 +7,7 @@
 use http::header::{COOKIE, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, request, response};
 
-use crate::http1::{self, Field, Fields, Framing, HeaderSlots, Request, Response, Unfit};
+use crate::http1::{self, Field, Fields, Framing, HeaderSlots, InvalidResponse, Request, Response};
 
 /// Maximum size of a head in bytes, for requests and responses.
 #[expect(clippy::cast_possible_truncation, reason = "it is 64 KiB")]
@@ -26,7 +26,7 @@ pub(super) fn of_request(parts: &request::Parts, in_chunks: bool) -> Vec<u8> {
         _ => authority,
     };
     write(out, &[parts.method.as_str(), " ", target, " HTTP/1.1\r\n"]);
-    let is_said = |name: &HeaderName, value: &HeaderValue| {
+    let is_present = |name: &HeaderName, value: &HeaderValue| {
         // If `Host` differs from the authority, both are written and the parser rejects the request.
         *name == HOST && value.as_bytes().eq_ignore_ascii_case(authority.as_bytes())
     };
@@ -36,7 +36,7 @@ pub(super) fn of_request(parts: &request::Parts, in_chunks: bool) -> Vec<u8> {
     let fields = parts
         .headers
         .iter()
-        .filter(|(name, value)| *name != COOKIE && !is_said(name, value));
+        .filter(|(name, value)| *name != COOKIE && !is_present(name, value));
     write_fields(out, fields);
     // HTTP/2 may split cookies into several fields; HTTP/1 needs one (RFC 9113, 8.2.3).
     let cookies = parts
@@ -95,13 +95,17 @@ pub(super) struct ResponseHead {
 }
 
 /// Parses the response head at the front of `bytes`. `None` if it is incomplete.
-pub(super) fn read_response(bytes: &[u8], is_to_head: bool) -> Result<Option<ResponseHead>, Unfit> {
-    let mut room = HeaderSlots::new();
-    let Some((head, end)) = Response::parse(bytes, &mut room, is_to_head)? else {
+pub(super) fn read_response(
+    bytes: &[u8],
+    is_to_head: bool,
+) -> Result<Option<ResponseHead>, InvalidResponse> {
+    let mut slots = HeaderSlots::new();
+    let Some((head, end)) = Response::parse(bytes, &mut slots, is_to_head)? else {
         return Ok(None);
     };
     let mut response = http::Response::new(());
-    *response.status_mut() = StatusCode::from_u16(head.status).map_err(|_| Unfit::Malformed)?;
+    *response.status_mut() =
+        StatusCode::from_u16(head.status).map_err(|_| InvalidResponse::Malformed)?;
     *response.headers_mut() = header_map(&head.fields);
     let framing = head.framing;
     Ok(Some(ResponseHead {
@@ -114,8 +118,8 @@ pub(super) fn read_response(bytes: &[u8], is_to_head: bool) -> Result<Option<Res
 /// Parses the request head at the front of `bytes` for an HTTP/2 endpoint. `None` if it is
 /// incomplete or invalid.
 pub(super) fn read_request(bytes: &[u8]) -> Option<request::Parts> {
-    let mut room = HeaderSlots::new();
-    let (head, _) = Request::parse(bytes, &mut room).ok()??;
+    let mut slots = HeaderSlots::new();
+    let (head, _) = Request::parse(bytes, &mut slots).ok()??;
     let uri = Uri::builder()
         .scheme("http")
         .authority(head.host)
@@ -190,8 +194,8 @@ mod tests {
             }
             let (parts, ()) = request.body(()).unwrap().into_parts();
             let head = of_request(&parts, false);
-            let mut room = HeaderSlots::new();
-            let Ok(parsed) = Request::parse(&head, &mut room) else {
+            let mut slots = HeaderSlots::new();
+            let Ok(parsed) = Request::parse(&head, &mut slots) else {
                 return Ok(());
             };
             let (request, end) = parsed.expect("a whole head");

@@ -7,7 +7,7 @@
 
 mod call;
 mod heads;
-mod links;
+mod pool;
 mod record;
 mod relay;
 mod request;
@@ -27,7 +27,7 @@ use hyper::service::{HttpService, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-pub(super) use self::links::Links;
+pub(super) use self::pool::Http2Pool;
 use self::request::Reply;
 use self::session::{Session, Tasks};
 use super::Lifecycle;
@@ -57,7 +57,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a closing connection may stay open after its last request, to flush output and for the
 /// client to confirm that no request is in transit.
-const FAREWELL: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether `bytes` matches the HTTP/2 preface, as far as it has arrived.
 pub(super) fn is_preface(bytes: &[u8]) -> bool {
@@ -72,11 +72,11 @@ pub(super) async fn serve(
     io: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> Ended {
     let session = Rc::new(Session::new(worker, client));
-    let answer = service_fn(|request| {
+    let service = service_fn(|request| {
         session.add_request();
-        request::answer(Rc::clone(&session), request)
+        request::serve_request(Rc::clone(&session), request)
     });
-    let connection = builder(session.tasks.clone()).serve_connection(TokioIo::new(io), answer);
+    let connection = builder(session.tasks.clone()).serve_connection(TokioIo::new(io), service);
     drive(&session, connection).await;
     // With the connection gone, the request tasks finish promptly.
     session.tasks.ended().await;
@@ -106,30 +106,30 @@ where
         let limit = limit(session, is_to_end);
         let turn = poll_fn(|cx| {
             if connection.as_mut().poll(cx).is_ready() {
-                return Poll::Ready(Turn::End);
+                return Poll::Ready(Wakeup::End);
             }
             if session.tasks.poll_ended(cx).is_pending() && session.take_moved() {
                 timers.restart(Lane::Request);
             }
             if !is_to_end && session.is_used_up() {
-                Poll::Ready(Turn::LastRequest)
+                Poll::Ready(Wakeup::LastRequest)
             } else if self::limit(session, is_to_end) == limit {
                 Poll::Pending
             } else {
-                Poll::Ready(Turn::OtherLimit)
+                Poll::Ready(Wakeup::OtherLimit)
             }
         });
         match timers.idle(limit, turn).await {
-            Ok(Turn::End) => return,
+            Ok(Wakeup::End) => return,
             Err(Interrupt::Overdue) if is_to_end => return,
             Err(Interrupt::Overdue) => is_to_end = true,
-            Ok(Turn::LastRequest | Turn::OtherLimit) | Err(Interrupt::Lifecycle) => {}
+            Ok(Wakeup::LastRequest | Wakeup::OtherLimit) | Err(Interrupt::Lifecycle) => {}
         }
     }
 }
 
 /// Why the connection loop woke up.
-enum Turn {
+enum Wakeup {
     End,
     /// The connection reached its request limit.
     LastRequest,
@@ -146,7 +146,7 @@ fn limit(session: &Session, is_parting: bool) -> Duration {
     } else if !session.tasks.is_empty() {
         timeouts.body_idle
     } else if is_parting {
-        FAREWELL
+        CLOSE_TIMEOUT
     } else {
         timeouts.client_idle
     }

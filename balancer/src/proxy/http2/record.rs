@@ -10,16 +10,16 @@ use std::time::Instant;
 use super::session::{Busy, Session};
 use crate::balancer::Picked;
 use crate::metrics::ProxyMetrics;
-use crate::proxy::access_log::{Account, End, Notes};
+use crate::proxy::access_log::{Account, End, LogContext};
 use crate::proxy::exchange::InFlight;
 use crate::proxy::request_options::RequestOptions;
 use crate::proxy::trace::RequestId;
 
 pub(super) struct Record {
     pub(super) session: Rc<Session>,
-    notes: Notes,
+    notes: LogContext,
     account: Account,
-    began: Instant,
+    started: Instant,
     /// The client received the complete response.
     pub(super) is_whole: Cell<bool>,
     _busy: Busy,
@@ -27,14 +27,14 @@ pub(super) struct Record {
 }
 
 impl Record {
-    pub(super) fn new(session: &Rc<Session>, notes: Notes, options: &RequestOptions) -> Self {
+    pub(super) fn new(session: &Rc<Session>, notes: LogContext, options: &RequestOptions) -> Self {
         let worker = &session.worker;
         let route = options.route();
         Self {
             session: Rc::clone(session),
             notes,
             account: Account::default(),
-            began: Instant::now(),
+            started: Instant::now(),
             is_whole: Cell::new(false),
             _busy: Busy::new(session),
             _in_flight: InFlight::new(Arc::clone(&worker.metrics), route),
@@ -47,13 +47,13 @@ impl Record {
     }
 
     /// Records an attempt.
-    pub(super) fn asked(&self, picked: &Picked) {
+    pub(super) fn record_attempt(&self, picked: &Picked) {
         self.account.attempts.set(self.account.attempts.get() + 1);
         self.account.node.replace(Some(picked.id().clone()));
     }
 
     /// Records the response status and the size of its head.
-    pub(super) fn answered(&self, status: u16, bytes: usize) {
+    pub(super) fn record_response(&self, status: u16, bytes: usize) {
         self.account.status.set(status);
         self.sent(bytes);
     }
@@ -70,7 +70,7 @@ impl Drop for Record {
     fn drop(&mut self) {
         let end = End {
             account: &self.account,
-            duration: self.began.elapsed(),
+            duration: self.started.elapsed(),
             is_cut: !self.is_whole.get(),
         };
         self.session.worker.write_down(&self.notes, &end);

@@ -16,7 +16,7 @@ use http::HeaderMap;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming};
 
-use super::links::Place;
+use super::pool::StreamSlot;
 use super::record::Record;
 use super::session::{Delivery, Session};
 use crate::balancer::{FailureKind, Outcome, Picked};
@@ -30,15 +30,15 @@ pub(super) struct Upload {
     session: Rc<Session>,
     body: RefCell<Incoming>,
     /// The frames received so far; `None` once they exceed the limit or are no longer needed.
-    kept: RefCell<Option<Vec<Kept>>>,
-    kept_bytes: Cell<usize>,
+    buffered: RefCell<Option<Vec<BufferedFrame>>>,
+    buffered_bytes: Cell<usize>,
     is_over: Cell<bool>,
     /// The number of the attempt that owns the body.
     attempt: Cell<usize>,
 }
 
 #[derive(Clone)]
-enum Kept {
+enum BufferedFrame {
     Data(Bytes),
     Trailers(HeaderMap),
 }
@@ -49,8 +49,8 @@ impl Upload {
             session: Rc::clone(session),
             is_over: Cell::new(body.is_end_stream()),
             body: RefCell::new(body),
-            kept: RefCell::new(Some(Vec::new())),
-            kept_bytes: Cell::new(0),
+            buffered: RefCell::new(Some(Vec::new())),
+            buffered_bytes: Cell::new(0),
             attempt: Cell::new(0),
         })
     }
@@ -61,13 +61,13 @@ impl Upload {
     }
 
     /// Whether the body can be replayed for another attempt.
-    pub(super) fn is_kept(&self) -> bool {
-        self.kept.borrow().is_some()
+    pub(super) fn is_replayable(&self) -> bool {
+        self.buffered.borrow().is_some()
     }
 
     /// Drops the buffered frames once a response has ruled out retries.
     pub(super) fn forget(&self) {
-        self.kept.replace(None);
+        self.buffered.replace(None);
     }
 
     /// Replays the body for a new attempt, and aborts the previous attempt's body.
@@ -81,15 +81,15 @@ impl Upload {
     }
 
     fn keep(&self, frame: &Frame<Bytes>) {
-        let mut kept = self.kept.borrow_mut();
+        let mut buffered = self.buffered.borrow_mut();
         let length = FRAME_BYTES + frame.data_ref().map_or(0, Bytes::len);
-        self.kept_bytes.set(self.kept_bytes.get() + length);
-        if self.kept_bytes.get() > self.session.worker.config.retry.body_bytes_max {
-            *kept = None;
+        self.buffered_bytes.set(self.buffered_bytes.get() + length);
+        if self.buffered_bytes.get() > self.session.worker.config.retry.body_bytes_max {
+            *buffered = None;
         }
-        if let Some(kept) = &mut *kept {
-            kept.extend(frame.data_ref().cloned().map(Kept::Data));
-            kept.extend(frame.trailers_ref().cloned().map(Kept::Trailers));
+        if let Some(buffered) = &mut *buffered {
+            buffered.extend(frame.data_ref().cloned().map(BufferedFrame::Data));
+            buffered.extend(frame.trailers_ref().cloned().map(BufferedFrame::Trailers));
         }
     }
 }
@@ -115,15 +115,18 @@ impl Body for CallUpload {
         if this.attempt != upload.attempt.get() {
             return Poll::Ready(Some(Err(io::ErrorKind::ConnectionAborted.into())));
         }
-        let kept = upload.kept.borrow();
-        if let Some(kept) = kept.as_ref().and_then(|kept| kept.get(this.repeated)) {
+        let buffered = upload.buffered.borrow();
+        if let Some(buffered) = buffered
+            .as_ref()
+            .and_then(|buffered| buffered.get(this.repeated))
+        {
             this.repeated += 1;
-            return Poll::Ready(Some(Ok(match kept.clone() {
-                Kept::Data(data) => Frame::data(data),
-                Kept::Trailers(trailers) => Frame::trailers(trailers),
+            return Poll::Ready(Some(Ok(match buffered.clone() {
+                BufferedFrame::Data(data) => Frame::data(data),
+                BufferedFrame::Trailers(trailers) => Frame::trailers(trailers),
             })));
         }
-        drop(kept);
+        drop(buffered);
         let mut body = upload.body.borrow_mut();
         let frame = ready!(poll_whole_frame(&mut body, cx));
         upload.session.moved();
@@ -136,8 +139,10 @@ impl Body for CallUpload {
     }
 
     fn is_end_stream(&self) -> bool {
-        let kept = self.upload.kept.borrow();
-        let has_more = kept.as_ref().is_some_and(|kept| self.repeated < kept.len());
+        let buffered = self.upload.buffered.borrow();
+        let has_more = buffered
+            .as_ref()
+            .is_some_and(|buffered| self.repeated < buffered.len());
         !has_more && self.upload.body.borrow().is_end_stream()
     }
 }
@@ -147,7 +152,7 @@ pub(super) struct CallDownload {
     body: Incoming,
     picked: Picked,
     /// Holds the stream slot on the endpoint's connection until the call ends.
-    _place: Place,
+    _slot: StreamSlot,
     record: Record,
     delivery: Delivery,
 }
@@ -156,14 +161,14 @@ impl CallDownload {
     pub(super) fn new(
         body: Incoming,
         picked: Picked,
-        place: Place,
+        slot: StreamSlot,
         record: Record,
         delivery: Delivery,
     ) -> Self {
         let mut this = Self {
             body,
             picked,
-            _place: place,
+            _slot: slot,
             record,
             delivery,
         };

@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, DuplexStream, ReadBuf};
 use super::heads;
 use super::session::{Busy, Delivery, Session};
 use crate::http1::{self, Keep};
-use crate::proxy::access_log::Notes;
+use crate::proxy::access_log::LogContext;
 use crate::proxy::buffer::Buffer;
 use crate::proxy::exchange::Exchange;
 use crate::proxy::recipient::Recipient;
@@ -38,7 +38,7 @@ pub(super) fn pipe() -> (DuplexStream, DuplexStream) {
 
 /// The exchange's end of the pipe. Nothing is written to it, so a completed read means a disconnect.
 impl Recipient for DuplexStream {
-    fn poll_heard(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    fn poll_peek(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let mut byte = [0];
         ready!(Pin::new(self).poll_read(cx, &mut ReadBuf::new(&mut byte)))?;
         Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()))
@@ -48,9 +48,9 @@ impl Recipient for DuplexStream {
 /// Forwards a request and writes its response into `pipe`.
 pub(super) async fn exchange(
     session: Rc<Session>,
-    mut order: ClientRequest,
+    mut client_request: ClientRequest,
     mut buffer: Buffer,
-    notes: Notes,
+    notes: LogContext,
     upload: Upload,
     pipe: DuplexStream,
 ) {
@@ -61,8 +61,8 @@ pub(super) async fn exchange(
         from_client: upload,
         to_client: pipe,
         notes: &notes,
-        terms: &order.terms,
-        payload: &mut order.payload,
+        properties: &client_request.properties,
+        payload: &mut client_request.payload,
         buffer: &mut buffer,
     };
     // The connection disposition is irrelevant here: the response's framing shows whether it is complete.

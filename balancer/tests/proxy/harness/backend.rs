@@ -23,7 +23,7 @@ pub(crate) struct Backend {
 type Log = Arc<Mutex<Vec<Request>>>;
 
 impl Backend {
-    /// A server that does `serve` with each connection.
+    /// A server that runs `serve` for each connection.
     pub(crate) async fn start<F>(serve: impl Fn(Connection) -> F + Send + 'static) -> Self
     where
         F: Future<Output = ()> + Send + 'static,
@@ -56,7 +56,7 @@ impl Backend {
         }
     }
 
-    /// A server that answers every request with 200 and `body`, and keeps connections open.
+    /// A server that responds to every request with 200 and `body`, and keeps connections open.
     pub(crate) async fn answering(body: &'static str) -> Self {
         Self::start(move |mut connection| async move {
             while connection.request().await.is_some() {
@@ -66,7 +66,7 @@ impl Backend {
         .await
     }
 
-    /// A server that takes each request, and resets the connection instead of answering.
+    /// A server that reads each request, and resets the connection instead of responding.
     pub(crate) async fn resetting() -> Self {
         Self::start(|mut connection| async move {
             connection.request().await;
@@ -75,7 +75,7 @@ impl Backend {
         .await
     }
 
-    /// A server that answers every request with these bytes and keeps connections open.
+    /// A server that responds to every request with these bytes and keeps connections open.
     pub(crate) async fn sending(response: &'static str) -> Self {
         Self::start(move |mut connection| async move {
             while connection.request().await.is_some() {
@@ -85,12 +85,12 @@ impl Backend {
         .await
     }
 
-    /// Ends at once, as a process that is killed does: every connection breaks, none is accepted.
+    /// Stops like a killed process: every connection breaks, and none is accepted.
     pub(crate) fn kill(&self) {
         self.task.abort();
     }
 
-    /// The requests received whole so far.
+    /// The complete requests received so far.
     pub(crate) fn received(&self) -> Vec<Request> {
         self.log.lock().unwrap().clone()
     }
@@ -116,7 +116,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// The next request, which is kept; `None` if the connection ends first.
+    /// Reads and records the next request; `None` if the connection ends first.
     pub(crate) async fn request(&mut self) -> Option<Request> {
         let request = Request::read(&mut self.stream).await?;
         self.log.lock().unwrap().push(request.clone());
@@ -124,12 +124,12 @@ impl Connection {
     }
 
     pub(crate) async fn send(&mut self, bytes: impl AsRef<[u8]>) {
-        // A proxy that has gone takes nothing, which is what some tests are about.
+        // Some tests expect the proxy to have closed the connection.
         let _ = self.stream.write_all(bytes.as_ref()).await;
         let _ = self.stream.flush().await;
     }
 
-    /// Answers 200 with `body`.
+    /// Responds with 200 and `body`.
     pub(crate) async fn answer(&mut self, body: &str) {
         let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", body.len());
         self.send(head + body).await;

@@ -34,7 +34,7 @@ impl Client {
         self.stream.flush().await
     }
 
-    /// The next response, which must come.
+    /// The next response. Panics if none arrives.
     pub(crate) async fn response(&mut self) -> Response {
         self.try_response()
             .await

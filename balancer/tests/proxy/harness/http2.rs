@@ -22,7 +22,7 @@ use super::soon;
 /// The body of a request, however it is made.
 pub(crate) type Body = UnsyncBoxBody<Bytes, Infallible>;
 
-/// A body that is there as a whole.
+/// A body that is complete from the start.
 pub(crate) fn whole(body: impl Into<Bytes>) -> Body {
     Full::new(body.into()).boxed_unsync()
 }
@@ -42,16 +42,16 @@ pub(crate) struct Http2Client {
     pub(crate) sender: SendRequest<Body>,
 }
 
-/// A response that has come to its end.
+/// A completely received response.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct FullResponse {
     pub(crate) status: u16,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
     pub(crate) trailers: Option<HeaderMap>,
 }
 
-impl Answer {
+impl FullResponse {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).map(|value| value.to_str().unwrap())
     }
@@ -71,7 +71,7 @@ impl Http2Client {
         Self::connect_watched(address).await.0
     }
 
-    /// The same, and a task that ends with the connection.
+    /// Like `connect`, and also returns a task that ends with the connection.
     pub(crate) async fn connect_watched(address: SocketAddr) -> (Self, JoinHandle<()>) {
         let stream = soon("a connection", TcpStream::connect(address))
             .await
@@ -80,13 +80,13 @@ impl Http2Client {
         let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
         let (sender, connection) = soon("a handshake", handshake).await.unwrap();
         let driver = tokio::spawn(async move {
-            // Whether it ended well is seen by whoever has a request on it.
+            // A connection error surfaces in the requests on it.
             let _ = connection.await;
         });
         (Self { sender }, driver)
     }
 
-    /// The response to a request as soon as its head is there.
+    /// Sends a request, and returns the response as soon as its head arrives.
     pub(crate) async fn begin(
         &mut self,
         request: Request<Body>,
@@ -94,11 +94,11 @@ impl Http2Client {
         soon("a response", self.sender.send_request(request)).await
     }
 
-    /// The response to a request; an error if it breaks off.
-    pub(crate) async fn try_ask(&mut self, request: Request<Body>) -> hyper::Result<Answer> {
+    /// Sends a request and returns the complete response; an error if it is truncated.
+    pub(crate) async fn try_ask(&mut self, request: Request<Body>) -> hyper::Result<FullResponse> {
         let (head, body) = self.begin(request).await?.into_parts();
         let collected = soon("a body", body.collect()).await?;
-        Ok(Answer {
+        Ok(FullResponse {
             status: head.status.as_u16(),
             headers: head.headers,
             trailers: collected.trailers().cloned(),
@@ -106,8 +106,8 @@ impl Http2Client {
         })
     }
 
-    /// The response to a request, which must come.
-    pub(crate) async fn ask(&mut self, request: Request<Body>) -> Answer {
+    /// Sends a request and returns the complete response. Panics on an error.
+    pub(crate) async fn ask(&mut self, request: Request<Body>) -> FullResponse {
         self.try_ask(request).await.unwrap()
     }
 }
@@ -141,7 +141,7 @@ pub(crate) struct Frames {
 }
 
 impl Frames {
-    /// A connection that has said its preface and its settings.
+    /// Connects, and sends the preface and the settings.
     pub(crate) async fn connect(address: SocketAddr) -> Self {
         let mut stream = soon("a connection", TcpStream::connect(address))
             .await
@@ -193,7 +193,7 @@ impl Frames {
     }
 }
 
-/// A field block, of which nothing is compressed (RFC 7541, 6.2.2).
+/// An uncompressed field block (RFC 7541, 6.2.2).
 pub(crate) fn block(fields: &[(&str, &str)]) -> Vec<u8> {
     let mut block = Vec::new();
     for (name, value) in fields {
@@ -220,7 +220,7 @@ pub(crate) struct Http2Server {
 }
 
 impl Http2Server {
-    /// A server that answers each request with what `answer` makes of it.
+    /// A server that handles each request with `answer`.
     pub(crate) async fn start<F>(
         answer: impl Fn(Request<Incoming>) -> F + Clone + Send + 'static,
     ) -> Self
@@ -261,7 +261,7 @@ impl Http2Server {
         self.connections.load(Ordering::SeqCst)
     }
 
-    /// How many requests came so far.
+    /// The number of requests received so far.
     pub(crate) fn requests(&self) -> usize {
         self.requests.load(Ordering::SeqCst)
     }

@@ -9,7 +9,7 @@ pub(crate) struct Request {
     pub(crate) target: String,
     head: Head,
     pub(crate) body: Vec<u8>,
-    /// The lines behind a body in chunks.
+    /// The trailer lines of a chunked body.
     pub(crate) trailers: Vec<String>,
 }
 
@@ -20,7 +20,7 @@ pub(crate) struct Response {
     pub(crate) head: Head,
     pub(crate) body: Vec<u8>,
     pub(crate) trailers: Vec<String>,
-    /// Whether its framing says that this is all of it.
+    /// Whether the body is complete according to its framing.
     pub(crate) is_whole: bool,
 }
 
@@ -140,7 +140,7 @@ impl Response {
                 Err(part) => (response.body, response.is_whole) = (part, false),
             }
         } else {
-            // Only a clean end says that this is all.
+            // Only a clean close marks such a body as complete.
             response.is_whole = stream.read_to_end(&mut response.body).await.is_ok();
         }
         Some(response)
@@ -156,7 +156,7 @@ async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> Option<String> {
     Some(String::from_utf8(head).expect("a head in ASCII"))
 }
 
-/// Reads `length` bytes, or what there is.
+/// Reads `length` bytes, or up to EOF.
 async fn read_exactly(
     stream: &mut (impl AsyncRead + Unpin),
     length: usize,

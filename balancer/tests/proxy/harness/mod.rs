@@ -16,10 +16,10 @@ pub(crate) use backend::{Backend, Connection};
 pub(crate) use client::Client;
 pub(crate) use message::{Request, Response};
 
-/// How long anything that ought to happen may take before a test gives up.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+/// The timeout for anything that a test expects to happen.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A proxy that serves, with the balancer that it asks.
+/// A running proxy and its balancer.
 pub(crate) struct TestProxy {
     pub(crate) running: RunningProxy,
     pub(crate) balancer: Balancer,
@@ -31,7 +31,7 @@ impl TestProxy {
         Self::with(backends, |_| {})
     }
 
-    /// The same with settings changed.
+    /// A proxy with changed settings.
     pub(crate) fn with(backends: &[SocketAddr], change: impl FnOnce(&mut ProxyConfig)) -> Self {
         Self::to(
             &backends
@@ -43,12 +43,12 @@ impl TestProxy {
         )
     }
 
-    /// The same over servers that need not be at an address.
+    /// A proxy for any targets, not only socket addresses.
     pub(crate) fn to(targets: &[Target], change: impl FnOnce(&mut ProxyConfig)) -> Self {
         Self::balanced(targets, Config::default(), change)
     }
 
-    /// The same with settings of the balancer, too.
+    /// A proxy with changed proxy and balancer settings.
     pub(crate) fn balanced<T: Clone + Into<Target>>(
         targets: &[T],
         config: Config,
@@ -75,15 +75,15 @@ impl TestProxy {
         Client::connect(self.addr()).await
     }
 
-    /// What the proxy answers to these bytes on a connection of their own.
+    /// Sends these bytes on a new connection, and returns the response.
     pub(crate) async fn ask(&self, request: &str) -> Response {
         let mut client = self.client().await;
         client.send(request).await;
         client.response().await
     }
 
-    /// What it answers to a body that is still on its way.
-    pub(crate) async fn ask_with_more_than_is_read(&self) -> Response {
+    /// The response to a request whose body is still being sent.
+    pub(crate) async fn send_with_unread_body(&self) -> Response {
         let mut client = self.client().await;
         client
             .send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000000\r\n\r\n")
@@ -110,7 +110,7 @@ pub(crate) fn loopback() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 0))
 }
 
-/// An address at which nobody listens.
+/// An address without a listener.
 pub(crate) fn dead_address() -> SocketAddr {
     let listener = std::net::TcpListener::bind(loopback()).unwrap();
     listener.local_addr().unwrap()
@@ -131,16 +131,16 @@ pub(crate) fn with_body(method: &str, path: &str, headers: &str, body: &str) -> 
 
 /// Waits until `condition` holds.
 pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let began = Instant::now();
+    let started = Instant::now();
     while !condition() {
-        assert!(began.elapsed() < PATIENCE, "still not so: {what}");
+        assert!(started.elapsed() < TIMEOUT, "still not so: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// Waits for something that must come.
+/// Awaits `future`, and panics after the timeout.
 pub(crate) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(PATIENCE, future).await {
+    match tokio::time::timeout(TIMEOUT, future).await {
         Ok(value) => value,
         Err(_) => panic!("did not come: {what}"),
     }

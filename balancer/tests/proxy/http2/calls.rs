@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use crate::harness::http2::{
     Body, DATA, Frames, GOAWAY, Http2Client, Http2Server, PREFACE, RST_STREAM, SETTINGS, whole,
 };
-use crate::harness::{Backend, PATIENCE, TestProxy, dead_address, eventually, soon};
+use crate::harness::{Backend, TIMEOUT, TestProxy, dead_address, eventually, soon};
 
 /// A call with this body.
 fn call(path: &str, body: Body) -> Request<Body> {
@@ -32,13 +32,13 @@ fn fields(fields: &[(&'static str, &'static str)]) -> HeaderMap {
     fields.iter().map(field).collect()
 }
 
-/// An answer with this body and these trailers.
+/// A response with this body and these trailers.
 fn answer(body: Body, trailers: HeaderMap) -> Response<Body> {
     let body = body.with_trailers(async { Some(Ok(trailers)) });
     Response::new(body.boxed_unsync())
 }
 
-/// A server that sends back every message as it comes, with its trailers.
+/// A server that echoes each message immediately, and then the trailers.
 async fn echoing() -> Http2Server {
     let echo = |request: Request<Incoming>| async {
         let body = request
@@ -49,7 +49,7 @@ async fn echoing() -> Http2Server {
     Http2Server::start(echo).await
 }
 
-/// A body that is sent as the test goes on.
+/// A body that the test streams through a channel.
 fn open_body() -> (mpsc::Sender<Frame<Bytes>>, Body) {
     let (sender, frames) = mpsc::channel(1);
     let frames = stream::unfold(frames, |mut frames| async {
@@ -59,7 +59,7 @@ fn open_body() -> (mpsc::Sender<Frame<Bytes>>, Body) {
 }
 
 #[tokio::test]
-async fn a_call_and_its_answer_arrive_with_all_that_belongs_to_them() {
+async fn a_call_and_its_response_arrive_with_all_metadata() {
     let server = Http2Server::start(|request| async move {
         let expected = [
             ("te", "trailers"),
@@ -106,7 +106,7 @@ async fn a_call_and_its_answer_arrive_with_all_that_belongs_to_them() {
 }
 
 #[tokio::test]
-async fn both_sides_speak_in_turn_and_nothing_is_held_back() {
+async fn bidirectional_streams_are_not_buffered() {
     let server = echoing().await;
     let proxy = TestProxy::over(&[server.addr]);
     let mut client = Http2Client::connect(proxy.addr()).await;
@@ -168,7 +168,7 @@ async fn a_call_is_counted_by_its_rule_and_the_connection_that_it_leaves_by_its_
 }
 
 #[tokio::test]
-async fn who_takes_no_answer_does_not_hold_up_others() {
+async fn a_client_that_does_not_read_blocks_no_other() {
     let server = Http2Server::start(|request| async move {
         let length = if request.uri().path() == "/long" {
             10_000_000
@@ -207,7 +207,7 @@ async fn a_call_that_nobody_can_take_gets_a_status_of_grpc() {
         connection.closed().await;
     })
     .await;
-    for (targets, told) in [
+    for (targets, reported) in [
         (vec![], "no server is available"),
         (
             vec![dead_address(), dead_address()],
@@ -228,10 +228,14 @@ async fn a_call_that_nobody_can_take_gets_a_status_of_grpc() {
             (answer.status, answer.header("content-type")),
             (200, Some("application/grpc"))
         );
-        let status = if told.contains("in time") { "4" } else { "14" };
-        assert_eq!(answer.header("grpc-status"), Some(status), "{told}");
+        let status = if reported.contains("in time") {
+            "4"
+        } else {
+            "14"
+        };
+        assert_eq!(answer.header("grpc-status"), Some(status), "{reported}");
         let message = answer.header("grpc-message").unwrap();
-        assert!(message.contains(told), "{message}");
+        assert!(message.contains(reported), "{message}");
         assert!(answer.headers.contains_key("x-request-id"));
         assert!(answer.body.is_empty());
     }
@@ -247,14 +251,14 @@ async fn a_server_that_is_gone_costs_no_call_that_had_not_reached_it() {
     }
     assert_eq!((gone.requests(), other.requests()), (2, 2));
     drop(gone);
-    // Its connections close, which the proxy sees as soon as it looks.
+    // The server's connections close, which the proxy notices at its next poll.
     tokio::time::sleep(Duration::from_millis(100)).await;
     for _ in 0..6 {
         assert_eq!(client.ask(call("/", whole("x"))).await.text(), "x");
     }
 }
 
-/// A server that takes a call with its message, and sends this frame instead of an answer.
+/// A server that reads a call and its message, and sends this frame instead of a response.
 async fn refusing(kind: u8, payload: &'static [u8]) -> Backend {
     Backend::start(move |connection| async move {
         let stream = connection.stream.into_inner();
@@ -274,7 +278,7 @@ async fn refusing(kind: u8, payload: &'static [u8]) -> Backend {
 }
 
 #[tokio::test]
-async fn a_call_goes_elsewhere_only_if_the_server_says_that_it_did_not_look_at_it() {
+async fn a_call_is_retried_only_if_the_server_refused_it_unprocessed() {
     const REFUSED: &[u8] = &[0, 0, 0, 7];
     const INTERNAL: &[u8] = &[0, 0, 0, 2];
     const NO_STREAM: &[u8] = &[0; 8];
@@ -282,7 +286,7 @@ async fn a_call_goes_elsewhere_only_if_the_server_says_that_it_did_not_look_at_i
         (RST_STREAM, REFUSED, 9, 0),
         (GOAWAY, NO_STREAM, 9, 0),
         (RST_STREAM, INTERNAL, 9, 1),
-        // More than is kept.
+        // Larger than the retry buffer.
         (RST_STREAM, REFUSED, 5_000, 1),
     ] {
         let (refusing, other) = (refusing(kind, payload).await, echoing().await);
@@ -329,7 +333,7 @@ async fn a_call_ends_at_its_own_deadline() {
 }
 
 #[tokio::test]
-async fn a_call_that_its_client_gives_up_ends_at_the_server() {
+async fn a_call_that_its_client_cancels_ends_at_the_server() {
     let (ended, mut ends) = mpsc::channel(1);
     let server = Http2Server::start(move |request| {
         let ended = ended.clone();
@@ -357,7 +361,7 @@ async fn a_call_that_its_client_gives_up_ends_at_the_server() {
 
 #[tokio::test]
 async fn calls_are_finished_while_it_drains_or_cut_and_counted() {
-    for (grace, cut) in [(PATIENCE, 0), (Duration::from_millis(300), 1)] {
+    for (grace, cut) in [(TIMEOUT, 0), (Duration::from_millis(300), 1)] {
         let server = echoing().await;
         let proxy = TestProxy::over(&[server.addr]);
         let address = proxy.addr();

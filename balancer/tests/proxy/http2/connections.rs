@@ -12,7 +12,7 @@ use crate::harness::http2::{
     DATA, END_HEADERS, END_STREAM, Frames, GOAWAY, HEADERS, Http2Client, PREFACE, SETTINGS, block,
     request,
 };
-use crate::harness::{Backend, PATIENCE, TestProxy, eventually, get, soon};
+use crate::harness::{Backend, TIMEOUT, TestProxy, eventually, get, soon};
 
 const GET: [(&str, &str); 4] = [
     (":method", "GET"),
@@ -47,7 +47,7 @@ async fn a_preface_in_pieces_is_recognised() {
 }
 
 #[tokio::test]
-async fn only_a_connection_that_begins_so_speaks_http_2() {
+async fn only_a_connection_with_the_preface_uses_http_2() {
     let backend = Backend::answering("ok").await;
     let proxy = TestProxy::over(&[backend.addr]);
     let mut client = proxy.client().await;
@@ -76,7 +76,7 @@ async fn a_connection_without_requests_is_closed() {
 }
 
 #[tokio::test]
-async fn a_connection_ends_after_as_many_requests_as_it_may_bring() {
+async fn a_connection_ends_after_its_request_limit() {
     let backend = Backend::answering("ok").await;
     let proxy = TestProxy::with(&[backend.addr], |config| {
         config.connection_requests_max = Some(3);
@@ -108,7 +108,7 @@ async fn requests_in_flight_are_finished_while_it_drains() {
     let (mut client, end) = Http2Client::connect_watched(proxy.addr()).await;
     let response = client.begin(request("POST", "/")).await.unwrap();
     let address = proxy.addr();
-    let shutdown = tokio::spawn(proxy.running.shutdown(PATIENCE));
+    let shutdown = tokio::spawn(proxy.running.shutdown(TIMEOUT));
     eventually("new clients are refused", || {
         std::net::TcpStream::connect(address).is_err()
     })
@@ -157,18 +157,18 @@ async fn idle_connections_do_not_hold_up_a_shutdown() {
     let mut client = Http2Client::connect(proxy.addr()).await;
     client.ask(request("GET", "/")).await;
     let _unused = Http2Client::connect(proxy.addr()).await;
-    let began = Instant::now();
-    let drained = soon("shutdown", proxy.running.shutdown(PATIENCE)).await;
+    let started = Instant::now();
+    let drained = soon("shutdown", proxy.running.shutdown(TIMEOUT)).await;
     assert_eq!(drained.cut, 0);
     assert!(
-        began.elapsed() < Duration::from_secs(4),
+        started.elapsed() < Duration::from_secs(4),
         "{:?}",
-        began.elapsed()
+        started.elapsed()
     );
 }
 
 #[tokio::test]
-async fn who_takes_nothing_frees_the_server_and_holds_up_nobody() {
+async fn a_client_that_does_not_read_frees_the_server_and_blocks_no_other() {
     let backend = Backend::start(|mut connection| async move {
         while let Some(request) = connection.request().await {
             if request.target == "/long" {

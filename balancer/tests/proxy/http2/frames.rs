@@ -6,14 +6,14 @@ use crate::harness::http2::{
 };
 use crate::harness::{Backend, TestProxy};
 
-/// What comes of some frames.
+/// The expected outcome of some frames.
 #[derive(Debug, PartialEq, Eq)]
 enum Ends {
     /// The connection has ended.
     Connection,
-    /// The stream has.
+    /// The stream has ended.
     Stream,
-    /// The request has been answered, with this status.
+    /// The request gets a response with this status.
     Request(u16),
 }
 
@@ -22,7 +22,7 @@ use Ends::{Connection, Request, Stream};
 /// Kind, flags, stream, payload.
 type Sent<'a> = (u8, u8, u32, &'a [u8]);
 
-/// A head and nothing behind it.
+/// The flags of a head without a body.
 const ALL: u8 = END_HEADERS | END_STREAM;
 
 type Field = (&'static str, &'static str);
@@ -114,7 +114,7 @@ async fn a_frame_out_of_place_ends_its_connection() {
 }
 
 #[tokio::test]
-async fn a_head_without_one_meaning_reaches_no_server() {
+async fn an_ambiguous_head_reaches_no_server() {
     let backend = Backend::answering("ok").await;
     let proxy = TestProxy::over(&[backend.addr]);
     let with = |more: &[Field]| [&USUAL, more].concat();
@@ -208,7 +208,7 @@ async fn a_head_without_one_meaning_reaches_no_server() {
 }
 
 #[tokio::test]
-async fn a_body_is_as_long_as_it_was_said_to_be() {
+async fn a_body_must_match_its_declared_length() {
     let backend = Backend::answering("ok").await;
     let proxy = TestProxy::over(&[backend.addr]);
     let head = block(&[&USUAL[1..], &[(":method", "POST"), ("content-length", "3")]].concat());
@@ -228,7 +228,7 @@ async fn a_body_is_as_long_as_it_was_said_to_be() {
 }
 
 #[tokio::test]
-async fn a_body_that_its_client_takes_back_is_not_taken_for_whole() {
+async fn a_cancelled_body_is_not_forwarded_as_complete() {
     let backend = Backend::answering("ok").await;
     let proxy = TestProxy::over(&[backend.addr]);
     let head = block(&[&USUAL[1..], &[(":method", "POST")]].concat());
@@ -266,7 +266,7 @@ async fn floods_end_their_connection_and_nothing_else() {
         heads.send(CONTINUATION, 0, 1, &more).await;
     }
     for connection in [&mut resets, &mut heads] {
-        // Either it is told why, or the news is lost behind what it still sent.
+        // The client either receives the reason, or loses it because it was still sending.
         let end = connection.next_of(&[GOAWAY]).await;
         assert!(end.is_none_or(|end| end.payload[7] != 0));
     }

@@ -10,7 +10,7 @@ use crate::harness::http2::{Http2Client, request, whole};
 use crate::harness::{Backend, TestProxy, dead_address, soon};
 
 #[tokio::test]
-async fn a_server_sees_a_request_of_http_1_that_says_whence_it_came() {
+async fn a_server_sees_an_http_1_request_with_forwarding_headers() {
     let backend = Backend::answering("ok").await;
     let proxy = TestProxy::over(&[backend.addr]);
     let mut client = Http2Client::connect(proxy.addr()).await;
@@ -146,7 +146,7 @@ async fn trailers_go_both_ways_between_the_versions() {
             let value = http::HeaderValue::from_static(value);
             (http::HeaderName::from_static(name), value)
         });
-        // Its length must not be told: behind a body of known length HTTP/1 has no place for trailers.
+        // The length must be unknown, because HTTP/1 has no trailers after a body of known length.
         let data = http_body_util::Full::from("x".repeat(length));
         let body = StreamBody::new(data.into_data_stream().map_ok(Frame::data));
         let body = body.with_trailers(async { Some(Ok(trailers.into_iter().collect())) });
@@ -192,7 +192,7 @@ async fn answers_without_a_body_have_none() {
 }
 
 #[tokio::test]
-async fn what_fails_is_repeated_or_not_by_the_same_rules() {
+async fn failures_follow_the_same_retry_rules() {
     for (method, statuses) in [("GET", [200, 200]), ("POST", [200, 502])] {
         let (bad, good) = (Backend::resetting().await, Backend::answering("ok").await);
         let proxy = TestProxy::over(&[bad.addr, good.addr]);
@@ -234,7 +234,7 @@ async fn a_server_that_cannot_be_connected_to_costs_no_request() {
 }
 
 #[tokio::test]
-async fn a_response_that_breaks_off_breaks_off_for_its_client_and_no_other() {
+async fn a_truncated_response_affects_only_its_own_stream() {
     let backend = Backend::start(|mut connection| async move {
         while let Some(request) = connection.request().await {
             if request.target == "/cut" {
@@ -254,7 +254,7 @@ async fn a_response_that_breaks_off_breaks_off_for_its_client_and_no_other() {
 }
 
 #[tokio::test]
-async fn a_client_that_takes_its_request_back_frees_the_server() {
+async fn a_client_that_cancels_its_request_frees_the_server() {
     let backend = Backend::start(|mut connection| async move {
         connection.request().await;
         connection.closed().await;

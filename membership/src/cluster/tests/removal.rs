@@ -4,7 +4,7 @@ use super::*;
 use crate::directive::Directive;
 
 #[tokio::test]
-async fn a_removed_node_is_so_for_all_through_its_restarts_until_it_joins_again() {
+async fn a_removed_node_stays_removed_across_restarts_until_it_joins_again() {
     let [one, two, three] = three().await;
     let removal = removal_of(&one, "n3");
     for node in [&one, &two, &three] {

@@ -36,7 +36,7 @@ async fn a_cluster_that_was_stopped_as_a_whole_finds_itself_again_without_seeds(
 }
 
 #[tokio::test]
-async fn a_node_that_was_here_before_comes_in_though_both_its_seeds_are_dead() {
+async fn a_known_node_rejoins_although_both_its_seeds_are_dead() {
     let [one, two, three] = three().await;
     let seeds = [one.address, two.address];
     let fourth = plan("n4").seeded_by(&seeds).join().await;
@@ -54,7 +54,7 @@ async fn a_node_that_was_here_before_comes_in_though_both_its_seeds_are_dead() {
 }
 
 #[tokio::test]
-async fn who_failed_or_left_stays_in_the_roster_over_a_restart_and_who_was_removed_does_not() {
+async fn the_roster_keeps_failed_and_left_nodes_across_a_restart_but_not_removed_ones() {
     let [one, two, three] = three().await;
     let fourth = plan("n4").seeded_by(&[one.address]).join().await;
     one.sees("n4", MemberState::Active).await;
@@ -77,7 +77,7 @@ async fn who_failed_or_left_stays_in_the_roster_over_a_restart_and_who_was_remov
 }
 
 #[tokio::test]
-async fn a_damaged_roster_is_told_about_and_keeps_nobody_from_starting() {
+async fn a_corrupt_roster_is_reported_and_does_not_prevent_a_start() {
     let plan = plan("n1");
     let path = plan.data_dir.path().join("roster.json");
     fs::write(&path, "{\"format\": 1, ").unwrap();

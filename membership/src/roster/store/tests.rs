@@ -23,23 +23,23 @@ fn what_is_saved_is_loaded_with_addresses_of_both_families() {
 }
 
 #[test]
-fn the_roster_of_another_cluster_is_named_and_moved_aside_as_it_is() {
+fn the_roster_of_another_cluster_is_reported_and_quarantined() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("roster.json");
     save(&path, &cluster(), &known(&["n1"])).unwrap();
     let whole = fs::read_to_string(&path).unwrap();
     let other: ClusterName = "other".parse().unwrap();
     let error = load(&path, &other).unwrap_err();
-    let RosterError::OtherCluster { aside, of, .. } = &error else {
+    let RosterError::OtherCluster { quarantine, of, .. } = &error else {
         panic!("{error}");
     };
     assert_eq!(*of, cluster());
-    assert_eq!(fs::read_to_string(aside).unwrap(), whole);
+    assert_eq!(fs::read_to_string(quarantine).unwrap(), whole);
     assert_eq!(load(&path, &other).unwrap(), Roster::default());
 }
 
 #[test]
-fn a_damaged_file_is_named_and_moved_aside_as_it_is() {
+fn a_corrupt_file_is_reported_and_quarantined() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("roster.json");
     save(&path, &cluster(), &known(&["n1", "n2"])).unwrap();
@@ -56,10 +56,10 @@ fn a_damaged_file_is_named_and_moved_aside_as_it_is() {
         assert_ne!(damage, good);
         fs::write(&path, &damage).unwrap();
         let error = load(&path, &cluster()).unwrap_err();
-        let RosterError::Damaged { aside, .. } = &error else {
+        let RosterError::Damaged { quarantine, .. } = &error else {
             panic!("{error}");
         };
-        assert_eq!(fs::read_to_string(aside).unwrap(), damage);
+        assert_eq!(fs::read_to_string(quarantine).unwrap(), damage);
         assert_eq!(load(&path, &cluster()).unwrap(), Roster::default());
     }
 }

@@ -1,4 +1,4 @@
-//! What the endpoint sends where, on loopback.
+//! Tests of the endpoint's destinations and transports, on loopback.
 
 use std::net::Ipv4Addr;
 
@@ -55,13 +55,13 @@ impl Bench {
         // Random, because repetitive data would be compressed.
         let mut body = vec![0; body_len];
         getrandom::fill(&mut body).unwrap();
-        let to = self.endpoint.anyone_at(self.address());
+        let to = self.endpoint.destination_at(self.address());
         self.endpoint.send(&to, FrameKind::Gossip, &body).await;
     }
 
-    async fn answer_after_send(&self) -> Vec<u8> {
+    async fn response_after_send(&self) -> Vec<u8> {
         self.send(10).await;
-        self.answer().await
+        self.response().await
     }
 
     fn counters(&self) -> Counters {
@@ -74,7 +74,7 @@ impl Bench {
     }
 
     /// The next datagram that reached the peer.
-    async fn answer(&self) -> Vec<u8> {
+    async fn response(&self) -> Vec<u8> {
         let mut buffer = vec![0; 65_536];
         let (len, _) = self.peer.recv_from(&mut buffer).await.unwrap();
         buffer.truncate(len);
@@ -83,7 +83,7 @@ impl Bench {
 }
 
 #[tokio::test]
-async fn an_agent_of_another_cluster_is_answered_with_our_name_and_nothing_else() {
+async fn an_agent_of_another_cluster_gets_only_our_cluster_name() {
     let bench = Bench::new(None).await;
     let frame = forge::frame(&ring(), &bench.envelope("other"), b"");
     assert!(
@@ -93,7 +93,7 @@ async fn an_agent_of_another_cluster_is_answered_with_our_name_and_nothing_else(
             .await
             .is_none()
     );
-    let notice = sealed::open(&ring(), &bench.answer().await).unwrap();
+    let notice = sealed::open(&ring(), &bench.response().await).unwrap();
     assert!(notice.body.is_empty());
     let notice = notice.envelope;
     assert_eq!(notice.kind, FrameKind::OtherCluster);
@@ -102,9 +102,9 @@ async fn an_agent_of_another_cluster_is_answered_with_our_name_and_nothing_else(
 }
 
 /// Hands large frames to a channel instead of a connection.
-struct Tube(mpsc::Sender<(SocketAddr, Bytes)>);
+struct FrameChannel(mpsc::Sender<(SocketAddr, Bytes)>);
 
-impl LargeFrames for Tube {
+impl LargeFrames for FrameChannel {
     fn send(&self, to: SocketAddr, frame: Bytes) -> Result<(), LargeFrameError> {
         self.0
             .try_send((to, frame))
@@ -117,7 +117,7 @@ async fn large_frames_take_the_connection_and_a_full_queue_is_counted() {
     let (sent, mut tube) = mpsc::channel(1);
     let (_deliver, incoming) = mpsc::channel(1);
     let link = LargeFrameLink {
-        outgoing: Arc::new(Tube(sent)),
+        outgoing: Arc::new(FrameChannel(sent)),
         incoming,
     };
     let bench = Bench::new(Some(link)).await;
@@ -134,11 +134,11 @@ async fn large_frames_take_the_connection_and_a_full_queue_is_counted() {
 }
 
 #[tokio::test]
-async fn large_frames_that_arrive_are_screened_like_datagrams() {
+async fn incoming_large_frames_are_validated_like_datagrams() {
     let (sent, _tube) = mpsc::channel(1);
     let (deliver, incoming) = mpsc::channel(2);
     let link = LargeFrameLink {
-        outgoing: Arc::new(Tube(sent)),
+        outgoing: Arc::new(FrameChannel(sent)),
         incoming,
     };
     let bench = Bench::new(Some(link)).await;
@@ -179,17 +179,17 @@ async fn without_a_connection_large_frames_go_as_datagrams_up_to_a_bound() {
     let bench = Bench::new(None).await;
     bench.send(59_000).await;
     bench.send(61_000).await;
-    assert!(bench.answer().await.len() > 59_000);
+    assert!(bench.response().await.len() > 59_000);
     let counters = bench.counters();
     assert_eq!((counters.datagrams_sent, counters.frames_dropped), (1, 1));
 }
 
 #[tokio::test]
-async fn answers_go_where_the_seal_says_whichever_way_the_question_came() {
+async fn responses_go_to_the_authenticated_address() {
     let (sent, mut tube) = mpsc::channel(4);
     let (_deliver, incoming) = mpsc::channel(1);
     let link = LargeFrameLink {
-        outgoing: Arc::new(Tube(sent)),
+        outgoing: Arc::new(FrameChannel(sent)),
         incoming,
     };
     let bench = Bench::new(Some(link)).await;
@@ -206,15 +206,15 @@ async fn answers_go_where_the_seal_says_whichever_way_the_question_came() {
         let frame = forge::frame(&ring(), &envelope, &syn);
         let now = Moment::now();
         let accepted = bench.endpoint.accept(source, &frame, now).await.unwrap();
-        let to = Destination::answer_to(&accepted.sender);
+        let to = Destination::reply_destination(&accepted.sender);
         let mut body = [0; 2000];
         getrandom::fill(&mut body).unwrap();
         bench.endpoint.send(&to, FrameKind::Gossip, &body).await;
         assert_eq!(tube.recv().await.unwrap().0, bench.address());
         bench.endpoint.send(&to, FrameKind::Gossip, b"small").await;
-        let answer = sealed::open(&ring(), &bench.answer().await).unwrap();
-        assert_eq!(answer.envelope.recipient, Some("peer".parse().unwrap()));
-        assert_eq!(answer.envelope.address, bench.endpoint.advertise);
+        let response = sealed::open(&ring(), &bench.response().await).unwrap();
+        assert_eq!(response.envelope.recipient, Some("peer".parse().unwrap()));
+        assert_eq!(response.envelope.address, bench.endpoint.advertise);
     }
 }
 
@@ -227,10 +227,10 @@ async fn an_address_that_was_not_heard_is_tried_with_every_installed_key() {
     let mut opened = 0;
     while opened == 0 {
         bench.send(10).await;
-        opened += usize::from(sealed::open(&theirs, &bench.answer().await).is_ok());
+        opened += usize::from(sealed::open(&theirs, &bench.response().await).is_ok());
     }
     let mine = ring();
-    while sealed::open(&mine, &bench.answer_after_send().await).is_err() {}
+    while sealed::open(&mine, &bench.response_after_send().await).is_err() {}
 
     // After one frame from the peer, the endpoint uses the peer's key.
     let syn = forge::syn(CLUSTER, &[]);
@@ -239,14 +239,14 @@ async fn an_address_that_was_not_heard_is_tried_with_every_installed_key() {
     let accepted = bench.endpoint.accept(source, &frame, Moment::now()).await;
     assert!(accepted.is_some());
     for _ in 0..32 {
-        let answer = bench.answer_after_send().await;
+        let response = bench.response_after_send().await;
         assert_eq!(
-            sealed::open(&theirs, &answer).unwrap().keys.sealed_with,
+            sealed::open(&theirs, &response).unwrap().keys.sealed_with,
             other.id()
         );
     }
 
     // Once that key is retired, it uses its primary key.
     bench.endpoint.keyring.retire(other.id()).unwrap();
-    sealed::open(&mine, &bench.answer_after_send().await).unwrap();
+    sealed::open(&mine, &bench.response_after_send().await).unwrap();
 }

@@ -43,7 +43,7 @@ fn honest_messages_pass_here_and_are_read_by_chitchat() {
 }
 
 #[test]
-fn what_is_no_message_is_refused() {
+fn an_invalid_message_is_refused() {
     refused(b"", Refusal::Malformed);
     refused(b"GET / HTTP/1.1\r\n", Refusal::Malformed);
     refused(&forge::bad_cluster(), Refusal::Malformed);
@@ -56,7 +56,7 @@ fn what_is_no_message_is_refused() {
 }
 
 #[test]
-fn members_that_no_node_has_are_refused() {
+fn impossible_members_are_refused() {
     let too_many: Vec<_> = (0..2000)
         .map(|n| Entry::of(forge::member(&format!("n{n}"), 1, 9400)))
         .collect();
@@ -140,7 +140,7 @@ fn deletions_and_resets_are_refused() {
 }
 
 #[test]
-fn keys_that_no_node_has_are_refused() {
+fn unknown_keys_are_refused() {
     for key in ["", "é", "State", "a b"] {
         let ops = [
             Op::node(honest()),
@@ -168,7 +168,7 @@ fn a_bomb_is_refused_after_a_mebibyte() {
 }
 
 #[test]
-fn a_length_that_lies_is_refused_without_being_believed() {
+fn a_false_length_is_refused_before_it_is_used() {
     let mut message = forge::ack(&[]);
     message.pop();
     message.extend_from_slice(&[2, 0xff, 0xff, 1, 2, 3]);
@@ -188,7 +188,7 @@ fn names(message: &[u8]) -> Vec<String> {
 }
 
 #[test]
-fn entries_left_out_leave_the_rest_of_the_message_as_it_was() {
+fn excluding_entries_leaves_the_rest_of_the_message_unchanged() {
     let entries: Vec<_> = ["a", "bb", "ccc"]
         .map(|id| Entry::of(forge::member(id, 1, 9400)))
         .into();
@@ -223,7 +223,7 @@ proptest! {
         let _ = check(&[&[low, high, 0, kind][..], &bytes].concat());
     }
 
-    /// What passes here, chitchat must be able to read.
+    /// chitchat must be able to parse every message that passes validation.
     #[test]
     fn a_changed_byte_is_refused_here_or_read_by_chitchat(
         at in any::<prop::sample::Index>(),

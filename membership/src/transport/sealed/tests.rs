@@ -33,7 +33,7 @@ fn envelope() -> Envelope {
 }
 
 #[test]
-fn a_frame_of_another_secret_is_told_from_an_altered_one() {
+fn a_frame_of_another_secret_is_distinguished_from_an_altered_one() {
     let frame = sealed(&ring(1), &envelope(), b"hello");
     assert!(matches!(
         open(&ring(2), &frame),
@@ -56,7 +56,7 @@ fn a_frame_sealed_before_a_rotation_opens_after_it() {
 }
 
 #[test]
-fn a_frame_tells_the_key_that_its_sender_uses_whichever_sealed_it() {
+fn a_frame_reports_its_senders_primary_key_whichever_key_sealed_it() {
     let here = ring(1);
     here.install(key(2)).unwrap();
     let frame = seal(&here.sealing(&[key(2).id()]), &envelope(), b"x").unwrap();
@@ -74,7 +74,7 @@ fn nothing_of_the_envelope_shows_in_the_frame() {
 }
 
 #[test]
-fn a_body_that_repeats_itself_takes_less_room_and_any_length_that_can_be_is_taken() {
+fn a_repetitive_body_is_compressed_and_any_valid_length_is_accepted() {
     let frame = sealed(&ring(1), &envelope(), &[7; BODY_LEN_MAX]);
     assert!(frame.len() < 1000, "{}", frame.len());
     assert_eq!(open(&ring(1), &frame).unwrap().body, [7; BODY_LEN_MAX]);
@@ -86,19 +86,23 @@ fn a_body_that_repeats_itself_takes_less_room_and_any_length_that_can_be_is_take
 fn a_body_is_packed_where_its_frame_would_not_fit_a_datagram() {
     let envelope = envelope();
     let names = "n1".len() + "jobfirst-cluster-1".len() + "n2".len();
-    let room = DATAGRAM_LEN_MAX - OVERHEAD - names;
+    let capacity = DATAGRAM_LEN_MAX - OVERHEAD - names;
     let len = |body: usize| sealed(&ring(1), &envelope, &vec![7; body]).len();
-    assert_eq!(len(room), DATAGRAM_LEN_MAX);
-    assert!(len(room + 1) < DATAGRAM_LEN_MAX / 2, "{}", len(room + 1));
+    assert_eq!(len(capacity), DATAGRAM_LEN_MAX);
+    assert!(
+        len(capacity + 1) < DATAGRAM_LEN_MAX / 2,
+        "{}",
+        len(capacity + 1)
+    );
 }
 
 #[test]
-fn a_packed_body_is_as_long_as_it_says_or_refused() {
+fn a_packed_body_has_its_declared_length_or_is_refused() {
     let packed = pack(&[7; 1000]).unwrap();
     assert_eq!(unpack(&packed).unwrap(), [7; 1000]);
-    for said in [0u16, 1, 999, 1001, u16::MAX] {
-        let lie = [&said.to_be_bytes()[..], &packed[2..]].concat();
-        assert_eq!(unpack(&lie), None, "{said}");
+    for declared in [0u16, 1, 999, 1001, u16::MAX] {
+        let lie = [&declared.to_be_bytes()[..], &packed[2..]].concat();
+        assert_eq!(unpack(&lie), None, "{declared}");
     }
     let bomb = zstd::bulk::compress(&vec![0; 64 << 20], 19).unwrap();
     let bomb = [&[0xFF, 0x00], &bomb[..]].concat();
@@ -145,7 +149,7 @@ proptest! {
     }
 
     #[test]
-    fn any_cut_or_grown_frame_is_refused(
+    fn any_truncated_or_extended_frame_is_refused(
         keep in any::<prop::sample::Index>(),
         extra in prop::collection::vec(any::<u8>(), 1..9),
     ) {

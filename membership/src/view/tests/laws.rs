@@ -109,12 +109,12 @@ proptest! {
         let mut world = World::new();
         let mut before: BTreeMap<NodeId, MemberState> = BTreeMap::new();
         for round in rounds {
-            let mut told: BTreeMap<NodeId, MemberState> = BTreeMap::new();
+            let mut reported: BTreeMap<NodeId, MemberState> = BTreeMap::new();
             for event in world.play(round) {
                 match transition(&event.kind) {
                     Some((from, to)) => {
                         prop_assert!(from.is_none() || from == before.get(&event.id).copied());
-                        prop_assert_eq!(told.insert(event.id, to), None, "two in one round");
+                        prop_assert_eq!(reported.insert(event.id, to), None, "two in one round");
                     }
                     None if event.kind == EventKind::Forgotten => drop(before.remove(&event.id)),
                     None => {}
@@ -127,8 +127,8 @@ proptest! {
                 .map(|member| (member.id.clone(), member.state))
                 .collect();
             for (id, state) in &now {
-                match (before.get(id), told.get(id)) {
-                    (_, Some(told)) => prop_assert_eq!(told, state),
+                match (before.get(id), reported.get(id)) {
+                    (_, Some(reported)) => prop_assert_eq!(reported, state),
                     (Some(before), None) => prop_assert_eq!(before, state),
                     // Appeared without an event: it has never run here.
                     (None, None) => prop_assert!(!state.is_running()),
@@ -140,7 +140,7 @@ proptest! {
     }
 
     #[test]
-    fn nothing_that_is_observed_lifts_what_an_operator_decided(rounds in rounds()) {
+    fn no_observation_overrides_an_operators_directive(rounds in rounds()) {
         let mut world = World::new();
         for round in rounds {
             world.play(round);
@@ -160,7 +160,7 @@ proptest! {
     }
 
     #[test]
-    fn a_hold_lets_nobody_fail_but_by_an_operator(rounds in rounds()) {
+    fn during_a_hold_only_an_operator_can_fail_a_node(rounds in rounds()) {
         let mut world = World::new();
         for round in rounds {
             let held = round.held;

@@ -73,12 +73,12 @@ impl Cluster {
         let mut config = Config::new(paths, self.home.path().join(format!("{node}/state")));
         config.ignore = vec!["*.tmp".to_owned(), "cache/".to_owned()];
         config.trash_max = 4 << 20;
-        let began = Instant::now();
+        let started = Instant::now();
         let directories = loop {
             match Directories::open(&config, self.connector(node)) {
                 Ok(directories) => break directories,
                 // The threads of its former run still have the index.
-                Err(error) => assert!(began.elapsed() < TIMEOUT, "{error}"),
+                Err(error) => assert!(started.elapsed() < TIMEOUT, "{error}"),
             }
             sleep(Duration::from_millis(10)).await;
         };
@@ -197,9 +197,12 @@ fn write(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
 }
 
 async fn until(what: &str, condition: impl Fn() -> bool) {
-    let began = Instant::now();
+    let started = Instant::now();
     while !condition() {
-        assert!(began.elapsed() < TIMEOUT, "timed out waiting until {what}");
+        assert!(
+            started.elapsed() < TIMEOUT,
+            "timed out waiting until {what}"
+        );
         sleep(Duration::from_millis(10)).await;
     }
 }

@@ -61,19 +61,19 @@ pub(crate) struct Observation {
     pub(crate) streaming: bool,
     /// If commits wait for a standby, a number that changes whenever one confirms something.
     pub(crate) waiting: Option<u64>,
-    /// Why it does not receive the log, if it says.
+    /// Why it does not receive the log, if the server reports a reason.
     pub(crate) interruption: Option<String>,
-    /// Why it cannot go on without a new copy.
+    /// Why it cannot continue without a new copy.
     pub(crate) broken: Option<String>,
-    /// It has given up receiving, until it is told to follow again.
+    /// It has stopped receiving, until it is configured to follow again.
     pub(crate) has_given_up: bool,
     /// It applies no more of the log until it is restarted.
     pub(crate) is_paused: bool,
 }
 
-/// What is checked about once a second.
+/// The results of the checks that run about once a second.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Upkeep {
+pub(crate) struct Maintenance {
     /// A standby that is behind this cannot catch up.
     pub(crate) oldest: Log,
     /// It accepts no more connections from apps.
@@ -144,7 +144,7 @@ pub(crate) trait Session: Send + Sync {
     /// Ends all writing. Returns false if only stopping the server does that.
     async fn quiesce(&self) -> Result<bool>;
     /// Also trims the log.
-    async fn upkeep(&self) -> Result<Upkeep>;
+    async fn maintenance(&self) -> Result<Maintenance>;
     /// What a change of writer would lose or break.
     async fn warnings(&self) -> Result<Vec<Error>>;
     /// The names of the server's databases, other than the engine's own.

@@ -11,7 +11,7 @@ use rusqlite::backup::{Backup, StepResult};
 
 use super::source::{Snapshot, connect, value};
 use super::store::{MAIN, Store};
-use super::{blocking, keeper};
+use super::{blocking, reconciler};
 use crate::engine::Contents;
 use crate::{Config, Primary, Result};
 
@@ -21,7 +21,7 @@ pub(crate) async fn examine(config: &Config) -> Result<Plan> {
         crate::admin::empty_plan(config, "SQLite"),
         config.sqlite_file().unwrap_or_default(),
     );
-    plan.tables = blocking(move || match keeper::contents(&path)? {
+    plan.tables = blocking(move || match reconciler::contents(&path)? {
         Contents::Nothing => Ok(Vec::new()),
         _ => tables(&path),
     })

@@ -25,7 +25,7 @@ const SAVED_MAX: usize = 10;
 
 pub(super) type Hash = [u8; 16];
 
-/// Changes when anybody writes to a database: the inode, length and time of it and its log.
+/// Changes when any program writes to a database: the inode, length and time of it and its log.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Fingerprint([Option<(u64, u64, i64, i64)>; 2]);
 
@@ -91,7 +91,7 @@ impl Copy {
     }
 
     /// Whether another program may have changed it, so that only a comparison can update it.
-    pub(super) fn is_disturbed(&self) -> bool {
+    pub(super) fn is_modified_externally(&self) -> bool {
         self.fingerprint != Fingerprint::of(&self.path)
     }
 
@@ -100,12 +100,12 @@ impl Copy {
         if self
             .appender
             .is_some_and(|appender| appender.frames >= FRAMES_MAX)
-            && !self.is_disturbed()
+            && !self.is_modified_externally()
         {
             self.checkpoint()?;
         }
         let database = self.lock()?;
-        if self.is_disturbed() {
+        if self.is_modified_externally() {
             return Err(io::ErrorKind::Interrupted.into());
         }
         let target = Target::Log {
@@ -140,7 +140,7 @@ impl Copy {
             return Ok((self.begin(page_size, Target::New(file)), Vec::new()));
         }
         let (database, mut hashes, mut page) = (self.lock()?, Vec::new(), vec![0; page_size]);
-        if self.is_disturbed() {
+        if self.is_modified_externally() {
             return Err(io::ErrorKind::Interrupted.into());
         }
         let mut reader = io::BufReader::with_capacity(1 << 20, &database);

@@ -7,7 +7,7 @@
 //! - `source`, `copy`: one file on the writer, and on a standby.
 //! - `digest`: notices another program's write to a standby's file.
 //! - `store`, `transfer`: all files of a node, and the protocol between two.
-//! - `keeper`: brings them to the view's goal.
+//! - `reconciler`: brings them to the view's goal.
 //! - `hold`: admits requests, and holds their responses.
 //! - `admin`: verification, backup and restore.
 
@@ -15,7 +15,7 @@ mod admin;
 mod copy;
 mod digest;
 mod hold;
-mod keeper;
+mod reconciler;
 mod source;
 mod store;
 #[cfg(test)]
@@ -33,7 +33,7 @@ use basic_sql::{Code, Error, Stream};
 pub(crate) use admin::examine;
 pub use hold::Permit;
 pub(crate) use hold::Requests;
-pub(crate) use keeper::{Keeper, forget};
+pub(crate) use reconciler::{Reconciler, forget};
 pub(crate) use store::Store;
 
 use crate::{Result, relay};

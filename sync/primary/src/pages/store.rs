@@ -24,7 +24,7 @@ const REJECTIONS_LISTED: usize = 10;
 #[serde(default)]
 pub(super) struct Remembered {
     pub(super) member: Option<Member>,
-    /// It is stored now and then, so the files may be further.
+    /// It is stored only periodically, so the files may be ahead of it.
     pub(super) sequence: u64,
     pub(super) files: BTreeMap<String, Fingerprint>,
     /// The files were saved, and may be replaced.
@@ -44,8 +44,8 @@ struct State {
     sequence: u64,
     /// Changes to the files are the app's, and count.
     is_leading: bool,
-    /// Only a receiver that began in this turn may change the files. The thread of a dropped one lingers.
-    turn: u64,
+    /// Only a receiver that started in this generation may change the files. The thread of a dropped one lingers.
+    generation: u64,
     /// The cluster's files. Each is `None` while it is closed.
     files: BTreeMap<String, Option<Arc<Source>>>,
     /// Files that only begin like a database, as any upload may, each as it was then and with the error.
@@ -146,17 +146,17 @@ impl Store {
         Ok(())
     }
 
-    /// Ends the turn of every receiver, waits for its last update, and returns the new turn.
-    pub(super) fn next_turn(&self) -> u64 {
-        self.state.lock().turn += 1;
+    /// Invalidates every receiver, waits for its last update, and returns the new generation.
+    pub(super) fn next_generation(&self) -> u64 {
+        self.state.lock().generation += 1;
         let _access = self.access.read();
-        self.state.lock().turn
+        self.state.lock().generation
     }
 
     /// Like [`Store::close`], for a receiver.
-    pub(super) fn close_in(&self, turn: u64) -> io::Result<RwLockWriteGuard<'_, ()>> {
+    pub(super) fn close_in(&self, generation: u64) -> io::Result<RwLockWriteGuard<'_, ()>> {
         let access = self.access.write();
-        if self.state.lock().turn != turn {
+        if self.state.lock().generation != generation {
             return Err(ErrorKind::Interrupted.into());
         }
         self.close_sources();

@@ -35,7 +35,7 @@ fn replicate(writer: &Store, standby: &Store, mut work: impl FnMut() -> bool) {
     std::thread::scope(|scope| {
         scope.spawn(|| transfer::send(writer, &near));
         let receiving = scope.spawn(|| {
-            transfer::receive(standby, standby.next_turn(), &far, move || {
+            transfer::receive(standby, standby.next_generation(), &far, move || {
                 applied.send(standby.sequence()).unwrap();
             })
         });

@@ -73,22 +73,22 @@ pub(super) fn send(store: &Store, stream: &UnixStream) -> io::Result<()> {
 /// Updates this node's files until the connection ends, and calls `applied` whenever they are durable.
 pub(super) fn receive(
     store: &Store,
-    turn: u64,
+    generation: u64,
     stream: &UnixStream,
     applied: impl Fn(),
 ) -> io::Result<()> {
     let (mut wire, mut since) = (Wire::new(stream), None);
     let mut copies = BTreeMap::<String, Copy>::new();
     loop {
-        drop(store.close_in(turn)?);
-        let is_intact = !copies.values().any(Copy::is_disturbed);
+        drop(store.close_in(generation)?);
+        let is_intact = !copies.values().any(Copy::is_modified_externally);
         wire.write(&Pull {
             since: since.filter(|_| is_intact),
         })?;
         wire.output.flush()?;
         since = Some(loop {
             let step = wire.read()?;
-            let _access = store.close_in(turn)?;
+            let _access = store.close_in(generation)?;
             match step {
                 Step::File {
                     name,

@@ -33,7 +33,7 @@ fn frames(bytes: &[u8]) -> Vec<std::ops::Range<usize>> {
 }
 
 #[test]
-fn what_is_read_is_what_was_written_sealed_or_not() {
+fn a_backup_round_trips_with_and_without_encryption() {
     let plain = small();
     let items = items(&plain, None).unwrap();
     let Item::Manifest(manifest) = &items[0] else {
@@ -58,7 +58,7 @@ fn what_is_read_is_what_was_written_sealed_or_not() {
 }
 
 #[test]
-fn every_bit_that_is_flipped_is_told() {
+fn every_flipped_bit_is_detected() {
     let plain = small();
     let sealed = sealed(&plain, &secret());
     for (bytes, key) in [(&plain, None), (&sealed, Some(secret()))] {
@@ -68,7 +68,7 @@ fn every_bit_that_is_flipped_is_told() {
             changed[at] ^= 1 << (at % 8);
             let error = items(&changed, key.as_ref()).unwrap_err();
             let frame = frames.iter().position(|frame| frame.contains(&at));
-            let told = match (&error, frame) {
+            let reported = match (&error, frame) {
                 (BackupError::NotABackup, None) => at < 8,
                 (BackupError::Header, None) => at >= 8,
                 // A corrupt length in one of the last frames can point past the end of the file.
@@ -78,7 +78,7 @@ fn every_bit_that_is_flipped_is_told() {
                 _ => false,
             };
             assert!(
-                told,
+                reported,
                 "byte {at} of {}, frame {frame:?}: {error}",
                 bytes.len()
             );
@@ -87,7 +87,7 @@ fn every_bit_that_is_flipped_is_told() {
 }
 
 #[test]
-fn every_cut_is_told() {
+fn every_truncation_is_detected() {
     let plain = small();
     let sealed = sealed(&plain, &secret());
     for (bytes, key) in [(&plain, None), (&sealed, Some(secret()))] {
@@ -107,7 +107,7 @@ fn every_cut_is_told() {
 }
 
 #[test]
-fn frames_that_are_missing_doubled_swapped_or_of_another_file_are_told() {
+fn missing_duplicated_swapped_or_foreign_frames_are_detected() {
     let plain = small();
     let other = {
         let mut node = Node::new(2);
@@ -137,17 +137,17 @@ fn frames_that_are_missing_doubled_swapped_or_of_another_file_are_told() {
         ];
         for (case, bytes) in cases {
             let error = items(&bytes, key.as_ref()).unwrap_err();
-            let told = match case {
+            let reported = match case {
                 "foreign" => matches!(error, BackupError::Damaged { frame: 1, .. }),
                 _ => matches!(error, BackupError::Order { .. }),
             };
-            assert!(told, "{case}: {error}");
+            assert!(reported, "{case}: {error}");
         }
     }
 }
 
 #[test]
-fn who_has_no_key_can_make_no_frame() {
+fn frames_cannot_be_forged_without_the_key() {
     let plain = small();
     let theirs = sealed(
         &plain,
@@ -167,7 +167,7 @@ fn who_has_no_key_can_make_no_frame() {
 }
 
 #[test]
-fn keys_that_are_wrong_missing_or_too_many_are_told() {
+fn wrong_missing_or_unexpected_keys_are_reported() {
     let plain = small();
     let sealed = sealed(&plain, &secret());
     let other = BackupKey::derive("another secret of some characters");
@@ -179,7 +179,7 @@ fn keys_that_are_wrong_missing_or_too_many_are_told() {
 }
 
 #[test]
-fn other_files_and_later_formats_are_told_apart() {
+fn other_files_and_newer_formats_are_distinguished() {
     let other = items(b"\x1f\x8b a compressed file of another program", None);
     assert_eq!(other, Err(BackupError::NotABackup));
     let mut later = small();
@@ -191,14 +191,14 @@ fn other_files_and_later_formats_are_told_apart() {
 }
 
 #[test]
-fn a_bomb_is_no_larger_than_a_frame() {
+fn a_decompression_bomb_is_limited_to_one_frame() {
     // An excessive length is rejected before the body arrives.
     let mut long = small();
     long.truncate(HEADER_BYTES);
     long.extend([0, 0, 0, 0, 1, 0x7f, 0xff, 0xff, 0xff]);
     let at = HEADER_BYTES as u64;
-    let damaged = BackupError::Damaged { frame: 0, at };
-    assert_eq!(items(&long, None), Err(damaged));
+    let corrupted = BackupError::Damaged { frame: 0, at };
+    assert_eq!(items(&long, None), Err(corrupted));
     // A decompression bomb.
     let mut sealer = Sealer::plain();
     let mut bomb = sealer.header().to_vec();
@@ -212,7 +212,7 @@ fn a_bomb_is_no_larger_than_a_frame() {
 }
 
 #[test]
-fn frames_in_an_order_that_makes_no_sense_are_told() {
+fn frames_in_an_invalid_order_are_detected() {
     let manifest = br#"{"cluster":"c1"}"#.as_slice();
     let one = br#"{"writes":1}"#.as_slice();
     let none = b"{}".as_slice();
@@ -254,7 +254,7 @@ proptest! {
     }
 
     #[test]
-    fn any_content_is_refused_or_makes_sense(content: Vec<u8>, kind in 1..=3_u8) {
+    fn any_content_is_refused_or_valid(content: Vec<u8>, kind in 1..=3_u8) {
         let mut sealer = Sealer::plain();
         let mut bytes = sealer.header().to_vec();
         if kind > 1 {

@@ -1,7 +1,7 @@
 //! Backup tests on in-memory replicas.
 
 mod bytes;
-mod meaning;
+mod semantics;
 
 use std::sync::Arc;
 use std::time::Duration;

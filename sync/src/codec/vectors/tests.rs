@@ -54,7 +54,7 @@ fn read<const N: usize>(bytes: &[u8]) -> Result<[VersionVector; N], DecodeError>
 
 proptest! {
     #[test]
-    fn vectors_are_read_as_they_were_told([one, two, three] in vectors()) {
+    fn vectors_round_trip([one, two, three] in vectors()) {
         let alone = WireVectors::new([&two]).read::<1>();
         prop_assert_eq!(alone, Ok([two.clone()]));
         let both = WireVectors::new([&two, &three]).read::<2>();
@@ -64,7 +64,7 @@ proptest! {
     }
 
     #[test]
-    fn what_can_be_read_was_told_in_the_only_way(
+    fn only_the_canonical_encoding_decodes(
         [one, two, _] in vectors(),
         changes in proptest::collection::vec((any::<Index>(), any::<u8>(), 0..3_u8), 1..4),
     ) {
@@ -87,7 +87,7 @@ proptest! {
 }
 
 #[test]
-fn the_bytes_are_as_promised() {
+fn the_encoding_matches_its_golden_bytes() {
     assert!(WireVectors::new([&VersionVector::default()]).0.is_empty());
 
     let (first, later) = (
@@ -102,7 +102,7 @@ fn the_bytes_are_as_promised() {
     ]);
     let horizon = vector(&[(origin(1, first), 1, 200), (origin(3, 5), 1, 2)]);
 
-    let replica = |id: u8, lives: u8| [&[id; 16][..], &[lives]].concat();
+    let replica = |id: u8, origins_of_replica: u8| [&[id; 16][..], &[origins_of_replica]].concat();
     // 0x89abcdef and the lowest 7 bits of 0x67, doubled; then the higher bits.
     let first = [0xde, 0x9b, 0x57, 0x13, 0xcf, 0x8a, 0x8d, 0x09];
     let alone = [
@@ -130,7 +130,7 @@ fn the_bytes_are_as_promised() {
 }
 
 #[test]
-fn what_is_told_in_another_way_is_refused_with_the_reason() {
+fn a_noncanonical_encoding_is_refused_with_the_reason() {
     let replica = |id: u8, rest: &[u8]| [&[id; 16][..], rest].concat();
     let life = [2, 0, 0, 0, 0, 0];
     let one = |set: &[u8]| replica(1, &[&[1], &life[..], set].concat());
@@ -167,8 +167,11 @@ fn an_origin_takes_some_eight_bytes_however_many_vectors_have_it() {
         let epoch = (1_790_000_000_000 + number * 9_000_000) << 16 | (number * 40_503 % 65_536);
         (origin(1, epoch), 1, 1 + number * 7_919 % 10_000)
     };
-    let lives: Vec<_> = (0..1000).map(life).collect();
-    let (has, horizon) = (vector(&lives), vector(&lives[..990]));
+    let origins_of_replica: Vec<_> = (0..1000).map(life).collect();
+    let (has, horizon) = (
+        vector(&origins_of_replica),
+        vector(&origins_of_replica[..990]),
+    );
     let bytes = WireVectors::new([&has]).len();
     assert!((7_000..9_000).contains(&bytes), "{bytes}");
     let together = WireVectors::new([&has, &has, &horizon]).len();

@@ -90,7 +90,7 @@ fn answers() -> Vec<Answer> {
         content: Content::Document(document(u64::MAX, b"{")),
         loose: vec![dot(0)],
     };
-    let damaged = Held {
+    let corrupted = Held {
         content: Content::Damaged,
         ..Held::default()
     };
@@ -114,7 +114,7 @@ fn answers() -> Vec<Answer> {
         },
         Answer::Documents {
             vector,
-            held: vec![held, damaged, Held::default()],
+            held: vec![held, corrupted, Held::default()],
         },
         Answer::Checked {
             rows: 12,
@@ -131,19 +131,19 @@ fn answers() -> Vec<Answer> {
 }
 
 #[test]
-fn every_question_and_answer_comes_out_as_it_went_in() {
+fn every_request_and_response_round_trips() {
     for request in requests() {
         let frame = encode_request(&request);
         assert_eq!(decode_request(&frame[LENGTH_BYTES..]).unwrap(), request);
     }
-    for answer in answers() {
-        let frame = encode_answer(&answer);
-        assert_eq!(decode_answer(&frame[LENGTH_BYTES..]).unwrap(), answer);
+    for response in answers() {
+        let frame = encode_answer(&response);
+        assert_eq!(decode_answer(&frame[LENGTH_BYTES..]).unwrap(), response);
     }
 }
 
 #[test]
-fn the_bytes_are_as_promised() {
+fn the_encoding_matches_its_golden_bytes() {
     let keys = vec![Bytes::from_static(b"k")];
     let documents = encode_request(&Request::Documents { keys });
     assert_eq!(documents[..], [0, 0, 0, 5, 1, 2, 1, 1, b'k']);
@@ -161,7 +161,7 @@ fn the_bytes_are_as_promised() {
 }
 
 #[test]
-fn what_a_node_is_to_hold_must_be_sound() {
+fn a_document_to_be_stored_must_be_valid() {
     for unsound in [document(4, b"{"), document(u64::MAX, b"1")] {
         let frame = encode_request(&replace(unsound));
         let refused = decode_request(&frame[LENGTH_BYTES..]).unwrap_err();

@@ -53,13 +53,13 @@ impl Document {
         // All future writes are later than an expiry at or below `upto`, so it cannot affect them.
         let horizon = self.horizon(upto.millis());
         let expires = self.expires_at().is_some() && horizon.is_none();
-        if all_settled && !expires && self.speaking(None).next().is_none() {
+        if all_settled && !expires && self.existence_parts(None).next().is_none() {
             let died = self.writes.iter().map(|write| write.version.dot).collect();
             self.writes.clear();
             let changed = true;
             return Collected { changed, died };
         }
-        let needless = self.needless_removals();
+        let needless = self.redundant_removals();
         let is_needless = |version: &Version, write: &PartWrite| match &write.part {
             Part::Field(name) => is_settled(version) && needless.contains(name),
             _ => false,
@@ -67,7 +67,7 @@ impl Document {
         let hides = |version: &Version| horizon.is_some_and(|horizon| horizon.hides(version));
         // Parts that are removed in this pass cannot become visible again.
         let hides_something = self
-            .speaking(None)
+            .existence_parts(None)
             .any(|(version, write)| hides(version) && !is_needless(version, write));
         let may_go = |version: &Version| *version != greatest && is_settled(version);
         let is_reset = |write: &PartWrite| matches!(write.part, Part::Reset(_));
@@ -108,7 +108,7 @@ impl Document {
     }
 
     /// The fields whose tombstones no reader can observe: the root has no such field, and a later field exists.
-    fn needless_removals(&self) -> BTreeSet<Box<str>> {
+    fn redundant_removals(&self) -> BTreeSet<Box<str>> {
         let fields = self.iter().filter_map(|(_, write)| match &write.part {
             Part::Field(name) => Some((name, write.value.is_none())),
             _ => None,
@@ -145,7 +145,7 @@ impl Document {
     /// the expiry, so the deletion supersedes no later write.
     pub fn burial(&self, now_ms: u64) -> Option<(Timestamp, Vec<PartWrite>)> {
         let expired = self.is_expired(now_ms) && self.is_tombstone(now_ms);
-        if !expired || self.speaking(None).next().is_none() {
+        if !expired || self.existence_parts(None).next().is_none() {
             return None;
         }
         let tallies = self.tallies();

@@ -9,11 +9,11 @@
 //!
 //! The visible value is computed from the parts (`view`) and never stored.
 
-mod again;
 mod collect;
 mod json;
 mod part;
 mod plan;
+mod reapply;
 mod revision;
 mod tally;
 #[cfg(test)]
@@ -25,11 +25,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use thiserror::Error;
 
-pub use again::Again;
 pub use collect::Collected;
 pub use json::normal::{canonical_json, compact_json};
 pub use part::{Amount, FIELD_BYTES_MAX, InvalidWrite, Part, PartWrite, Tag, Write};
 pub use plan::{Action, Context, ELEMENTS_MAX, Merge, ParseMergeError, PlanError, plan};
+pub use reapply::Again;
 pub use revision::{ParseRevisionError, Revision};
 pub use view::Kind;
 
@@ -72,13 +72,13 @@ impl Document {
     /// # Errors
     /// [`InvalidDocument`] if [`Self::writes`] cannot have returned this list.
     pub fn from_writes(writes: Vec<Write>) -> Result<Self, InvalidDocument> {
-        Self::are_whole(&writes)?;
+        Self::check_writes(&writes)?;
         Ok(Self { writes })
     }
 
     /// Like `from_writes`, but merges the writes one by one if they are not a valid document state.
     pub fn merged(writes: Vec<Write>) -> Self {
-        match Self::are_whole(&writes) {
+        match Self::check_writes(&writes) {
             Ok(()) => Self { writes },
             Err(_) => {
                 let mut document = Self::default();
@@ -91,7 +91,7 @@ impl Document {
     }
 
     /// Whether these can be a document's [`writes`](Self::writes).
-    pub(crate) fn are_whole(writes: &[Write]) -> Result<(), InvalidDocument> {
+    pub(crate) fn check_writes(writes: &[Write]) -> Result<(), InvalidDocument> {
         if let [write] = writes {
             // Most documents have one write. Its root cannot supersede its own parts, so only their order matters.
             return write.check_order().map_err(InvalidDocument::Write);

@@ -43,7 +43,7 @@ impl Document {
     /// type. The result depends only on the state, so all nodes agree.
     pub fn kind(&self) -> Kind {
         let newest = self
-            .speaking(None)
+            .existence_parts(None)
             .max_by(|(a, a_part), (b, b_part)| (a, &a_part.part).cmp(&(b, &b_part.part)));
         match newest.map(|(_, write)| &write.part) {
             Some(Part::Tally(_)) => Kind::Counter,
@@ -70,7 +70,7 @@ impl Document {
         if let Some(root) = self.only_root() {
             return root.is_none();
         }
-        self.speaking(self.horizon(now_ms)).next().is_none()
+        self.existence_parts(self.horizon(now_ms)).next().is_none()
     }
 
     /// When the document expires, in milliseconds since 1970.
@@ -92,7 +92,7 @@ impl Document {
     }
 
     /// The visible parts that make the document exist.
-    pub(super) fn speaking(
+    pub(super) fn existence_parts(
         &self,
         horizon: Option<Horizon>,
     ) -> impl Iterator<Item = (&Version, &PartWrite)> {
@@ -101,7 +101,7 @@ impl Document {
             .filter(|tally| !tally.is_reset())
             .map(|tally| tally.origin)
             .collect();
-        self.in_sight(horizon)
+        self.visible_parts(horizon)
             .filter(move |(_, write)| match &write.part {
                 Part::Root | Part::Set | Part::Element(_) => write.value.is_some(),
                 Part::Field(_) => true,
@@ -110,7 +110,10 @@ impl Document {
             })
     }
 
-    fn in_sight(&self, horizon: Option<Horizon>) -> impl Iterator<Item = (&Version, &PartWrite)> {
+    fn visible_parts(
+        &self,
+        horizon: Option<Horizon>,
+    ) -> impl Iterator<Item = (&Version, &PartWrite)> {
         self.iter()
             .filter(move |(version, _)| !horizon.is_some_and(|horizon| horizon.hides(version)))
     }
@@ -125,7 +128,7 @@ impl Document {
     fn plain(&self, now_ms: u64) -> Option<Bytes> {
         let root = self.root(now_ms);
         let mut fields = BTreeMap::new();
-        for (_, write) in self.in_sight(self.horizon(now_ms)) {
+        for (_, write) in self.visible_parts(self.horizon(now_ms)) {
             if let Part::Field(name) = &write.part {
                 fields.insert(name, &write.value);
             }
@@ -162,7 +165,7 @@ impl Document {
     /// The visible elements, each with the tags of its additions.
     pub(super) fn elements(&self, now_ms: u64) -> BTreeMap<Bytes, Vec<Tag>> {
         let mut elements: BTreeMap<Bytes, Vec<Tag>> = BTreeMap::new();
-        for (_, write) in self.in_sight(self.horizon(now_ms)) {
+        for (_, write) in self.visible_parts(self.horizon(now_ms)) {
             if let (Part::Element(tag), Some(text)) = (&write.part, &write.value) {
                 elements.entry(text.clone()).or_default().push(*tag);
             }
@@ -172,7 +175,7 @@ impl Document {
 
     /// Whether a set is visible, even an empty one.
     pub(super) fn has_set(&self, now_ms: u64) -> bool {
-        self.in_sight(self.horizon(now_ms))
+        self.visible_parts(self.horizon(now_ms))
             .any(|(_, write)| write.part == Part::Set && write.value.is_some())
     }
 

@@ -11,12 +11,12 @@ fn end(node: &Node) -> Cursor {
 /// The key name of the first change after a cursor.
 async fn name_after(node: &Node, cursor: Cursor) -> String {
     let mut watch = node.handle.watch(None, "", Some(cursor)).unwrap();
-    let seen = timeout(PATIENCE, watch.next()).await.unwrap().unwrap();
+    let seen = timeout(TIMEOUT, watch.next()).await.unwrap().unwrap();
     seen.item.change.key.name().to_owned()
 }
 
 #[tokio::test]
-async fn a_cursor_is_as_good_as_before_after_restarts() {
+async fn a_cursor_stays_valid_after_restarts() {
     let network = Network::default();
     let disk = MemoryStorage::default();
     let mut cursors = Vec::new();
@@ -39,7 +39,7 @@ async fn a_cursor_is_as_good_as_before_after_restarts() {
 
 /// New changes reuse the lost positions. A watcher that saw the lost changes would miss the new ones.
 #[tokio::test]
-async fn a_cursor_of_what_an_old_copy_lacks_is_refused_however_far_its_feed_has_come() {
+async fn a_cursor_beyond_a_restored_copy_is_refused_however_far_its_feed_has_advanced() {
     let network = Network::default();
     let disk = MemoryStorage::default();
     let node = node_on(&network, 1, "c", disk.clone());
@@ -67,7 +67,7 @@ async fn a_cursor_of_what_an_old_copy_lacks_is_refused_however_far_its_feed_has_
 }
 
 #[tokio::test]
-async fn a_cursor_from_before_feeds_had_epochs_is_gone_on_from() {
+async fn a_cursor_from_before_feed_epochs_is_accepted() {
     let network = Network::default();
     let disk = MemoryStorage::default();
     let node = node_on(&network, 1, "c", disk.clone());

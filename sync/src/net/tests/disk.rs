@@ -9,7 +9,7 @@ use super::*;
 use crate::storage::{Finish, Reader, Storage, StoreError, Writer};
 
 /// The disk timeout in these tests.
-const DISK_PATIENCE: Duration = Duration::from_millis(500);
+const DISK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// An in-memory store with injectable disk faults.
 #[derive(Default)]
@@ -80,29 +80,29 @@ fn alone(disk_patience: Duration) -> (Arc<FaultyDisk>, Node) {
     let mut options = Options::new("c", "n1");
     options.disk_patience = disk_patience;
     let open = Arc::new(AtomicBool::new(false));
-    let door = Door {
+    let connector = NodeConnector {
         network: Network::default(),
         own: PeerId::new("n1"),
         open: open.clone(),
     };
-    let handle = start(disk.clone(), options, Arc::new(door)).unwrap();
+    let handle = start(disk.clone(), options, Arc::new(connector)).unwrap();
     (disk, Node { handle, open })
 }
 
 #[tokio::test]
-async fn a_stuck_disk_is_not_waited_for_and_all_is_well_once_it_answers() {
-    let (disk, node) = alone(DISK_PATIENCE);
+async fn a_stuck_disk_times_out_and_recovers() {
+    let (disk, node) = alone(DISK_TIMEOUT);
     write(&node, put("before", "1")).await.unwrap();
     disk.set(Fault::Stuck);
 
-    let under_way = write(&node, put("under-way", "2")).await;
-    let Err(WriteError::Unanswered(waited)) = under_way else {
-        panic!("{under_way:?}");
+    let in_progress = write(&node, put("under-way", "2")).await;
+    let Err(WriteError::Unanswered(waited)) = in_progress else {
+        panic!("{in_progress:?}");
     };
-    assert!(waited >= DISK_PATIENCE, "{waited:?}");
+    assert!(waited >= DISK_TIMEOUT, "{waited:?}");
     let later = write(&node, put("later", "3")).await;
     assert!(matches!(later, Err(WriteError::DiskStuck(_))), "{later:?}");
-    assert!(node.handle.disk().stuck >= Some(DISK_PATIENCE));
+    assert!(node.handle.disk().stuck >= Some(DISK_TIMEOUT));
     let before = node.handle.entry(&key("before")).unwrap();
     assert!(before.is_some(), "reads go on");
 
@@ -113,7 +113,7 @@ async fn a_stuck_disk_is_not_waited_for_and_all_is_well_once_it_answers() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, again).await.expect("writes are accepted");
+    timeout(TIMEOUT, again).await.expect("writes are accepted");
     assert_eq!(node.handle.disk(), DiskStatus::default());
     let held = |name: &str| node.handle.entry(&key(name)).unwrap().is_some();
     assert!(held("under-way"), "it may be done, and here it was");
@@ -121,8 +121,8 @@ async fn a_stuck_disk_is_not_waited_for_and_all_is_well_once_it_answers() {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_told_until_something_could_be_written() {
-    let (disk, node) = alone(DISK_PATIENCE);
+async fn a_full_disk_is_reported_until_a_write_succeeds() {
+    let (disk, node) = alone(DISK_TIMEOUT);
     disk.set(Fault::Full);
     for _ in 0..2 {
         let refused = write(&node, put("k", "1")).await;
@@ -151,7 +151,7 @@ async fn a_full_disk_is_told_until_something_could_be_written() {
 #[tokio::test]
 async fn writes_that_come_while_the_disk_is_busy_share_one_commit() {
     const WRITERS: usize = 64;
-    let (disk, node) = alone(PATIENCE);
+    let (disk, node) = alone(TIMEOUT);
     write(&node, put("before", "1")).await.unwrap();
     let before = disk.commits.load(Ordering::SeqCst);
     disk.set(Fault::Stuck);
@@ -174,8 +174,8 @@ async fn writes_that_come_while_the_disk_is_busy_share_one_commit() {
 }
 
 #[tokio::test]
-async fn watchers_hear_of_a_write_that_failed_and_is_there_all_the_same() {
-    let (disk, node) = alone(PATIENCE);
+async fn watchers_see_a_write_that_failed_but_was_applied() {
+    let (disk, node) = alone(TIMEOUT);
     let mut watch = node.handle.watch(None, "", None).unwrap();
     let writes = async {
         // After this write, the watcher has caught up and waits for notifications.
@@ -187,7 +187,7 @@ async fn watchers_hear_of_a_write_that_failed_and_is_there_all_the_same() {
     };
     let watches = async {
         for name in ["before", "kept", "after"] {
-            let seen = timeout(PATIENCE, watch.next()).await.unwrap().unwrap();
+            let seen = timeout(TIMEOUT, watch.next()).await.unwrap().unwrap();
             assert_eq!(seen.item.change.key.name(), name);
         }
     };

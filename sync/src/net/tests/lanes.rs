@@ -9,16 +9,16 @@ use crate::codec::{FRAME_BYTES_MAX, HELLO_BYTES_MAX};
 use crate::protocol::Trust;
 
 /// A connector that can stall one lane.
-struct Strait {
-    door: Door,
+struct StallingConnector {
+    connector: NodeConnector,
     lane: Lane,
     is_open: watch::Receiver<bool>,
 }
 
-impl Connector for Strait {
+impl Connector for StallingConnector {
     fn connect<'c>(&'c self, peer: &'c Peer) -> Connecting<'c> {
         Box::pin(async move {
-            let beyond = self.door.connect(peer).await?;
+            let beyond = self.connector.connect(peer).await?;
             let (near, here) = tokio::io::duplex(4096);
             tokio::spawn(pass(here, beyond, self.lane, self.is_open.clone()));
             Ok(Box::new(near) as Box<dyn Stream>)
@@ -59,20 +59,20 @@ async fn pass(
 fn apart(lane: Lane, options: impl Fn(&str) -> Options) -> ([Node; 2], watch::Sender<bool>) {
     let network = Network::default();
     let (opens, is_open) = watch::channel(false);
-    let way = |door| -> Arc<dyn Connector> {
-        Arc::new(Strait {
-            door,
+    let wrap = |connector| -> Arc<dyn Connector> {
+        Arc::new(StallingConnector {
+            connector,
             lane,
             is_open,
         })
     };
-    let one = node_behind(&network, 1, MemoryStorage::default(), options("n1"), way);
+    let one = node_behind(&network, 1, MemoryStorage::default(), options("n1"), wrap);
     let two = node_with(&network, 2, MemoryStorage::default(), options("n2"));
     ([one, two], opens)
 }
 
 #[tokio::test]
-async fn what_a_node_missed_holds_up_nothing_that_is_written_now() {
+async fn catching_up_does_not_delay_new_writes() {
     let (nodes, opens) = apart(Lane::Bulk, |name| Options::new("c", name));
     write(&nodes[0], put("missed", "1")).await.unwrap();
     introduce(&nodes).await;
@@ -81,7 +81,7 @@ async fn what_a_node_missed_holds_up_nothing_that_is_written_now() {
         let mut peers = status.peers.iter();
         peers.any(|peer| peer.linked && peer.trust == Trust::Full && peer.behind > 0)
     });
-    timeout(PATIENCE, knows).await.unwrap().unwrap();
+    timeout(TIMEOUT, knows).await.unwrap().unwrap();
     write(&nodes[0], put("new", "1")).await.unwrap();
     shows(&nodes[1], "new", &"1".into()).await;
     assert_eq!(nodes[1].handle.entry(&key("missed")).unwrap(), None);
@@ -90,7 +90,7 @@ async fn what_a_node_missed_holds_up_nothing_that_is_written_now() {
 }
 
 #[tokio::test]
-async fn who_is_too_slow_for_the_live_stream_pulls_what_it_lost() {
+async fn a_peer_too_slow_for_the_live_lane_pulls_what_it_lost() {
     const WRITES: usize = 200;
     let (nodes, opens) = apart(Lane::Live, |name| Options {
         ring_bytes_max: 64 * 1024,
@@ -102,7 +102,7 @@ async fn who_is_too_slow_for_the_live_stream_pulls_what_it_lost() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, up).await.unwrap();
+    timeout(TIMEOUT, up).await.unwrap();
     let value = Bytes::from(format!("\"{}\"", "7".repeat(4096)));
     for number in 0..WRITES {
         let written = write(&nodes[0], put(&format!("k{number}"), value.clone()));
@@ -117,7 +117,7 @@ async fn who_is_too_slow_for_the_live_stream_pulls_what_it_lost() {
 }
 
 #[tokio::test]
-async fn a_peer_that_sends_halves_of_frames_holds_up_no_other() {
+async fn a_peer_that_sends_partial_frames_blocks_no_other() {
     let nodes = cluster(2).await;
     let hello = Hello {
         protocol: PROTOCOL,

@@ -70,7 +70,7 @@ async fn receive(opened: &mut mpsc::Receiver<DuplexStream>) -> Message {
 }
 
 #[tokio::test]
-async fn a_snapshot_does_not_wait_behind_one_that_was_given_up() {
+async fn a_snapshot_does_not_wait_behind_a_cancelled_one() {
     let (links, peer, mut opened) = link();
     for session in [1, 1, 1, 2] {
         links.send(&peer, chunk(session));
@@ -83,7 +83,7 @@ async fn a_chunk_is_not_sent_on_a_connection_that_the_peer_has_closed() {
     let (links, peer, mut opened) = link();
     for session in [1, 2] {
         links.send(&peer, chunk(session));
-        let received = timeout(PATIENCE, receive(&mut opened)).await;
+        let received = timeout(TIMEOUT, receive(&mut opened)).await;
         assert_eq!(received.unwrap(), chunk(session));
     }
 }

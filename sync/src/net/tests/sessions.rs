@@ -16,7 +16,7 @@ async fn parted() -> Vec<Node> {
     nodes
 }
 
-async fn join_again(nodes: &[Node]) {
+async fn reconnect(nodes: &[Node]) {
     for (node, other) in [(0, 2), (1, 1)] {
         nodes[node].open.store(true, Ordering::SeqCst);
         let peer = Peer {
@@ -28,7 +28,7 @@ async fn join_again(nodes: &[Node]) {
 }
 
 #[tokio::test]
-async fn a_wait_ends_when_what_was_written_and_read_elsewhere_is_here() {
+async fn a_wait_ends_when_the_sessions_writes_have_arrived() {
     let nodes = parted().await;
     for number in 0..3 {
         let value = format!("{number}");
@@ -49,7 +49,7 @@ async fn a_wait_ends_when_what_was_written_and_read_elsewhere_is_here() {
     let other = nodes[1].handle.clone();
     let wanted = seen.clone();
     let waiting = tokio::spawn(async move {
-        other.wait_for(&wanted, PATIENCE).await?;
+        other.wait_for(&wanted, TIMEOUT).await?;
         Ok::<_, WaitError>(other.entry(&key("k")).unwrap())
     });
     let written = seen.iter().next().unwrap();
@@ -61,13 +61,13 @@ async fn a_wait_ends_when_what_was_written_and_read_elsewhere_is_here() {
         nodes[1].handle.wait_for(&seen, Duration::ZERO).await,
         Err(WaitError::Lacking(vec![lacking]))
     );
-    join_again(&nodes).await;
+    reconnect(&nodes).await;
     let read = waiting.await.unwrap().unwrap().unwrap();
     assert_eq!(read.value, Some("2".into()));
 }
 
 #[tokio::test]
-async fn what_never_comes_is_named_and_a_stop_ends_the_wait() {
+async fn a_wait_reports_the_missing_writes_and_ends_on_shutdown() {
     let nodes = cluster(1).await;
     let mut wanted = Frontier::default();
     let origin = Origin {
@@ -83,14 +83,14 @@ async fn what_never_comes_is_named_and_a_stop_ends_the_wait() {
     };
     assert_eq!(waited.await, Err(WaitError::Lacking(vec![lacking])));
     let handle = nodes[0].handle.clone();
-    let waiting = tokio::spawn(async move { handle.wait_for(&wanted, PATIENCE).await });
+    let waiting = tokio::spawn(async move { handle.wait_for(&wanted, TIMEOUT).await });
     nodes[0].handle.shutdown().await;
     assert_eq!(waiting.await.unwrap(), Err(WaitError::Stopped));
 }
 
 /// A key's absence depends on the write that deleted it, in a listing as in a read.
 #[tokio::test]
-async fn what_is_not_there_rests_on_what_deleted_it() {
+async fn a_missing_document_depends_on_its_tombstone() {
     let nodes = cluster(1).await;
     let handle = &nodes[0].handle;
     write(&nodes[0], put("a", "1")).await.unwrap();
@@ -128,7 +128,7 @@ async fn what_a_peer_lacks_is_counted_and_its_age_grows_until_it_has_it() {
                 }
             }
         };
-        timeout(PATIENCE, lag).await.expect("it is seen")
+        timeout(TIMEOUT, lag).await.expect("it is seen")
     };
     let late = lags(|lag| {
         lag.status
@@ -138,13 +138,13 @@ async fn what_a_peer_lacks_is_counted_and_its_age_grows_until_it_has_it() {
     .await;
     assert_eq!(late.peer, PeerId::new("n2"));
     let age = late.unacknowledged_for.unwrap();
-    assert!(age < PATIENCE && late.behind_for.is_none(), "{late:?}");
+    assert!(age < TIMEOUT && late.behind_for.is_none(), "{late:?}");
     let later = lags(|lag| lag.unacknowledged_for > Some(Duration::from_millis(100))).await;
     assert!(later.unacknowledged_for > Some(age), "{later:?}");
 }
 
 #[tokio::test]
-async fn of_several_operations_the_one_that_is_refused_is_named_and_none_is_done() {
+async fn a_refused_operation_is_identified_and_none_of_its_batch_is_applied() {
     let nodes = cluster(1).await;
     let delete = || Operation::new(key("none"), Action::Delete);
     let several = [put("a", "1"), put("b", "2"), vec![delete()], put("c", "{")].concat();

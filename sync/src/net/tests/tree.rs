@@ -26,7 +26,7 @@ async fn ring() -> Vec<Node> {
             status.peers.len() == usize::from(SIZE) - 1 && near.all(is_level)
         };
         let mut status = node.handle.status();
-        let linked = timeout(PATIENCE, status.wait_for(linked));
+        let linked = timeout(TIMEOUT, status.wait_for(linked));
         drop(linked.await.expect("neighbours find each other").unwrap());
     }
     nodes
@@ -60,7 +60,7 @@ async fn a_write_that_asks_for_all_is_on_the_disks_of_all_when_it_returns() {
     let nodes = ring().await;
     let written = nodes[0]
         .handle
-        .write(put("u1", "{}"), AckTarget::All, PATIENCE);
+        .write(put("u1", "{}"), AckTarget::All, TIMEOUT);
     let receipt = written.await.unwrap();
     let others = usize::from(SIZE) - 1;
     assert_eq!((receipt.acks, receipt.complete), (others, true));
@@ -70,11 +70,11 @@ async fn a_write_that_asks_for_all_is_on_the_disks_of_all_when_it_returns() {
 }
 
 #[tokio::test]
-async fn which_peers_have_a_write_is_known_beyond_the_neighbours_to_who_asks() {
+async fn a_query_finds_the_holders_of_a_write_beyond_the_neighbours() {
     let nodes = ring().await;
     let written = nodes[0]
         .handle
-        .write(put("u1", "{}"), AckTarget::Local, PATIENCE);
+        .write(put("u1", "{}"), AckTarget::Local, TIMEOUT);
     let write = written.await.unwrap().revisions[0].version.dot;
     let writer = PeerId::new("n1");
     // Check on the writer, and on another node that waits for the same write.
@@ -84,15 +84,15 @@ async fn which_peers_have_a_write_is_known_beyond_the_neighbours_to_who_asks() {
             others.all(|other| status.peer_has(&other.peer, write))
         };
         let mut status = node.handle.status();
-        let told = async {
+        let reported = async {
             loop {
                 node.handle.call_roll(write).await;
-                let told = timeout(Duration::from_secs(1), status.wait_for(all_have)).await;
-                if told.is_ok() {
+                let reported = timeout(Duration::from_secs(1), status.wait_for(all_have)).await;
+                if reported.is_ok() {
                     return;
                 }
             }
         };
-        timeout(PATIENCE, told).await.expect("all answer");
+        timeout(TIMEOUT, reported).await.expect("all answer");
     }
 }

@@ -24,19 +24,19 @@ fn options(repair: Repair) -> VerifyOptions {
     VerifyOptions {
         deep: true,
         repair,
-        limit: PATIENCE,
+        limit: TIMEOUT,
     }
 }
 
 async fn verify(node: &Node, repair: Repair) -> Report {
-    let report = timeout(PATIENCE, node.handle.verify(options(repair)));
+    let report = timeout(TIMEOUT, node.handle.verify(options(repair)));
     report.await.expect("it ends").expect("it is begun")
 }
 
 /// Waits until every node has all other nodes' writes.
 async fn level(nodes: &[Node]) {
     for node in nodes {
-        assert!(node.handle.flush(PATIENCE).await);
+        assert!(node.handle.flush(TIMEOUT).await);
     }
 }
 
@@ -45,7 +45,7 @@ fn row_key(name: &str) -> Vec<u8> {
 }
 
 /// Corrupts the second-to-last byte of a row, bypassing the replica.
-fn damage(storage: &MemoryStorage, name: &str) {
+fn corrupt_row(storage: &MemoryStorage, name: &str) {
     let work = &mut |writer: &mut dyn storage::Writer| {
         let mut row = writer.get(Table::Entries, &row_key(name))?.unwrap();
         let at = row.len() - 2;
@@ -76,7 +76,7 @@ fn names(report: &Report) -> Vec<Vec<u8>> {
 }
 
 #[tokio::test]
-async fn what_differs_is_found_planned_and_mended_from_any_node() {
+async fn differences_are_found_planned_and_repaired_from_any_node() {
     let (nodes, stores) = stores(3).await;
     // More than one page of keys, and more than one range.
     for number in 0..1_200 {
@@ -90,7 +90,7 @@ async fn what_differs_is_found_planned_and_mended_from_any_node() {
     assert!(clean.is_clean(), "{clean:?}");
     assert!(clean.nodes.iter().all(|node| node.documents == 1_200));
 
-    damage(&stores[1], "k0007");
+    corrupt_row(&stores[1], "k0007");
     remove(&stores[2], "k1100");
     for asked in &nodes {
         let report = verify(asked, Repair::No).await;
@@ -132,7 +132,7 @@ async fn what_differs_is_found_planned_and_mended_from_any_node() {
     assert_eq!((mended.differing, mended.mended), (2, 2), "{mended:?}");
     assert_eq!(value(&nodes[1], "k0007").unwrap(), "{\"a\":1}");
     assert_eq!(value(&nodes[2], "k1100").unwrap(), "{\"a\":1}");
-    let seen = timeout(PATIENCE, watch.next()).await.unwrap().unwrap();
+    let seen = timeout(TIMEOUT, watch.next()).await.unwrap().unwrap();
     assert_eq!(
         seen.item.change.entry.value.as_deref(),
         Some(&b"{\"a\":1}"[..])
@@ -144,11 +144,11 @@ async fn what_differs_is_found_planned_and_mended_from_any_node() {
 }
 
 #[tokio::test]
-async fn writes_that_go_on_are_no_difference_and_hide_none() {
+async fn concurrent_writes_neither_cause_nor_hide_a_difference() {
     let (nodes, stores) = stores(3).await;
     write(&nodes[0], put("still", "{\"a\":1}")).await.unwrap();
     level(&nodes).await;
-    damage(&stores[2], "still");
+    corrupt_row(&stores[2], "still");
     let writing = Arc::new(AtomicBool::new(true));
     let writers: Vec<_> = nodes
         .iter()
@@ -159,7 +159,7 @@ async fn writes_that_go_on_are_no_difference_and_hide_none() {
                 while writing.load(Ordering::SeqCst) {
                     // Few keys, so that the nodes constantly overwrite each other.
                     let write = put(&format!("busy{}", number % 20), format!("{number}"));
-                    let done = handle.write(write, AckTarget::Local, PATIENCE).await;
+                    let done = handle.write(write, AckTarget::Local, TIMEOUT).await;
                     done.unwrap();
                     number += 1;
                 }
@@ -190,7 +190,7 @@ async fn writes_that_go_on_are_no_difference_and_hide_none() {
 }
 
 #[tokio::test]
-async fn what_is_on_its_way_is_counted_and_is_no_difference() {
+async fn writes_in_flight_are_counted_and_are_no_difference() {
     let (nodes, stores) = stores(3).await;
     for name in ["u1", "u2"] {
         write(&nodes[0], put(name, "{\"a\":1}")).await.unwrap();
@@ -212,7 +212,7 @@ async fn what_is_on_its_way_is_counted_and_is_no_difference() {
             deep: false,
             ..options(Repair::No)
         };
-        let report = timeout(PATIENCE, node.handle.verify(shallow));
+        let report = timeout(TIMEOUT, node.handle.verify(shallow));
         let report = report.await.unwrap().unwrap();
         assert_eq!((report.in_flight, report.differing), (2, 0), "{report:?}");
         assert!(report.is_clean(), "{report:?}");
@@ -220,12 +220,12 @@ async fn what_is_on_its_way_is_counted_and_is_no_difference() {
 }
 
 #[tokio::test]
-async fn a_node_that_cannot_be_asked_is_named_and_nothing_is_mended_without_it() {
+async fn an_unreachable_node_is_reported_and_prevents_repairs() {
     let network = Network::default();
     let (nodes, stores) = stores_in(&network, 3).await;
     write(&nodes[0], put("u1", "{\"a\":1}")).await.unwrap();
     level(&nodes).await;
-    damage(&stores[1], "u1");
+    corrupt_row(&stores[1], "u1");
     network.nodes.lock().remove(&address(3));
     let report = verify(&nodes[0], Repair::No).await;
     assert!(
@@ -246,7 +246,7 @@ async fn a_node_that_cannot_be_asked_is_named_and_nothing_is_mended_without_it()
 }
 
 #[tokio::test]
-async fn a_version_that_does_not_know_comparisons_is_named_as_old() {
+async fn a_version_without_verification_is_reported_as_old() {
     struct Old;
 
     impl Connector for Old {
@@ -274,7 +274,7 @@ async fn a_version_that_does_not_know_comparisons_is_named_as_old() {
 }
 
 #[tokio::test]
-async fn a_node_takes_part_in_a_few_comparisons_at_a_time_and_says_so_to_others() {
+async fn a_node_limits_its_concurrent_verifications() {
     let nodes = cluster(1).await;
     let hello = |lane| Hello {
         protocol: PROTOCOL,
@@ -294,16 +294,16 @@ async fn a_node_takes_part_in_a_few_comparisons_at_a_time_and_says_so_to_others(
         near.write_all(&ask).await.unwrap();
         let length = incoming::read_length(&mut near, codec::FRAME_BYTES_MAX).await;
         let frame = incoming::read_body(&mut near, length.unwrap().unwrap()).await;
-        let answer = codec::decode_answer(&frame.unwrap()).unwrap();
-        let busy = answer == crate::verify::Answer::Busy;
-        assert_eq!(busy, number == 2, "{answer:?}");
+        let response = codec::decode_answer(&frame.unwrap()).unwrap();
+        let busy = response == crate::verify::Answer::Busy;
+        assert_eq!(busy, number == 2, "{response:?}");
         open.push(near);
     }
     write(&nodes[0], put("u1", "{}")).await.unwrap();
 }
 
 #[tokio::test]
-async fn tables_that_do_not_fit_the_documents_are_told_and_mended() {
+async fn inconsistent_tables_are_reported_and_repaired() {
     let (nodes, stores) = stores(2).await;
     for number in 0..40 {
         write(&nodes[0], put(&format!("k{number}"), "1"))

@@ -14,10 +14,10 @@ use crate::codec::{self, FRAME_BYTES_MAX, Lane};
 use crate::verify::{Answer, Request};
 
 /// The timeout for connecting and for each request.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How requests reach a node.
-pub(super) enum Way {
+pub(super) enum Client {
     Own(Responder),
     Connection(Box<dyn Stream>),
 }
@@ -27,10 +27,10 @@ pub(super) async fn connect(
     connector: &dyn Connector,
     greeting: &Greeting,
     peer: &Peer,
-) -> Result<Way, String> {
-    let connected = timeout(ANSWER_TIMEOUT, greet(connector, greeting, peer)).await;
+) -> Result<Client, String> {
+    let connected = timeout(RESPONSE_TIMEOUT, greet(connector, greeting, peer)).await;
     match connected {
-        Ok(Ok(stream)) => Ok(Way::Connection(stream)),
+        Ok(Ok(stream)) => Ok(Client::Connection(stream)),
         Ok(Err(error)) => Err(super::super::driver::chain(&error)),
         Err(_) => Err("it does not respond".to_owned()),
     }
@@ -53,31 +53,31 @@ async fn greet(
     })
 }
 
-impl Way {
+impl Client {
     /// Sends a request and awaits the response. An error is a clause for a message about the node.
-    pub(super) async fn ask(&mut self, request: &Request) -> Result<Answer, String> {
-        let answer = match self {
-            Self::Own(responder) => responder.answer(request.clone()).await,
+    pub(super) async fn request(&mut self, request: &Request) -> Result<Answer, String> {
+        let response = match self {
+            Self::Own(responder) => responder.respond(request.clone()).await,
             Self::Connection(stream) => {
-                match timeout(ANSWER_TIMEOUT, talk(stream, request)).await {
-                    Ok(Ok(answer)) => answer,
+                match timeout(RESPONSE_TIMEOUT, round_trip(stream, request)).await {
+                    Ok(Ok(response)) => response,
                     Ok(Err(error)) => return Err(super::super::driver::chain(&error)),
                     Err(_) => return Err("it does not respond".to_owned()),
                 }
             }
         };
-        match answer {
+        match response {
             Answer::Failed(reason) => Err(reason),
             Answer::Busy => Err(
                 "it has reached its limit of concurrent comparisons; try again when they are done"
                     .to_owned(),
             ),
-            answer => Ok(answer),
+            response => Ok(response),
         }
     }
 }
 
-async fn talk(stream: &mut Box<dyn Stream>, request: &Request) -> io::Result<Answer> {
+async fn round_trip(stream: &mut Box<dyn Stream>, request: &Request) -> io::Result<Answer> {
     stream.write_all(&codec::encode_request(request)).await?;
     stream.flush().await?;
     let length = read_length(stream, FRAME_BYTES_MAX).await?;

@@ -20,8 +20,8 @@ use crate::storage::{Storage, Table};
 use crate::verify::message::Content;
 use crate::verify::{Reason, plan};
 
-const PAUSE_MIN: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const BACKOFF_MIN: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// Time for writes in flight to reach the peers.
 const IN_FLIGHT: Duration = Duration::from_millis(250);
 /// The maximum number of keys awaiting a copy. Others are reported again when they are next read.
@@ -41,9 +41,9 @@ impl Verifier {
     /// Runs for as long as the replica's runtime does.
     pub(in crate::net) async fn heal(self, storage: Arc<dyn Storage>, links: Arc<Links>) {
         let mut pending = BTreeSet::new();
-        let mut pause = PAUSE_MIN;
+        let mut backoff = BACKOFF_MIN;
         loop {
-            sleep(pause).await;
+            sleep(backoff).await;
             let found = storage.take_corrupt_keys().into_iter().map(Bytes::from);
             pending.extend(found.take(PENDING_MAX - pending.len()));
             if !pending.is_empty() {
@@ -55,8 +55,8 @@ impl Verifier {
                 documents: pending.len(),
                 table: storage.corrupt_table(),
             });
-            pause = match pending.first() {
-                None => PAUSE_MIN,
+            backoff = match pending.first() {
+                None => BACKOFF_MIN,
                 Some(key) => {
                     let first = String::from_utf8_lossy(key);
                     error!(
@@ -64,7 +64,7 @@ impl Verifier {
                         ?first,
                         "corrupt documents are withheld until a peer has an up-to-date copy"
                     );
-                    PAUSE_MAX.min(pause * 2)
+                    BACKOFF_MAX.min(backoff * 2)
                 }
             };
         }
@@ -82,19 +82,19 @@ impl Verifier {
         };
         let mut run = self.begin(peers, &options, Instant::now()).await;
         run.floor = floor;
-        let look = run.look(&[]).await;
-        if look.nodes.first() != Some(&0) {
+        let fetched = run.fetch(&[]).await;
+        if fetched.nodes.first() != Some(&0) {
             return keys;
         }
         sleep(IN_FLIGHT).await;
         for key in keys.clone() {
-            if run.heal(&key, &look.vectors[0]).await.is_some() {
+            if run.heal(&key, &fetched.vectors[0]).await.is_some() {
                 keys.remove(&key);
             }
         }
         if run.report.mended > 0 {
             // The local indexes and digest still count the unreadable records.
-            run.ways[1..].fill(None);
+            run.clients[1..].fill(None);
             run.check_tables().await;
         }
         keys
@@ -105,13 +105,16 @@ impl Run {
     /// `Some` if the key is readable afterwards. Only peers that have all of `own` count, so
     /// that an older copy never replaces an acknowledged write.
     async fn heal(&mut self, key: &Bytes, own: &VersionVector) -> Option<()> {
-        let mut look = self.look(std::slice::from_ref(key)).await;
-        let held = look.held.pop().filter(|_| look.nodes.first() == Some(&0))?;
+        let mut fetched = self.fetch(std::slice::from_ref(key)).await;
+        let held = fetched
+            .held
+            .pop()
+            .filter(|_| fetched.nodes.first() == Some(&0))?;
         if held[0].content != Content::Damaged {
             return Some(());
         }
         let expected = held[0].digest;
-        let current = held.into_iter().zip(&look.vectors);
+        let current = held.into_iter().zip(&fetched.vectors);
         let current = current.filter_map(|(held, vector)| vector.covers(own).then_some(held));
         let plan = plan::plan(key, &current.collect::<Vec<_>>(), self.floor);
         let mend = Mend::Replace {
@@ -121,7 +124,7 @@ impl Run {
                 .filter(|plan| plan.reason <= Reason::Majority)?
                 .document,
         };
-        self.carry_out(vec![(0, mend)]).await.is_empty().then(|| {
+        self.send_repairs(vec![(0, mend)]).await.is_empty().then(|| {
             self.report.mended += 1;
             info!(key = ?String::from_utf8_lossy(key), "replaced a corrupt document with a peer's copy");
         })

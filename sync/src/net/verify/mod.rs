@@ -5,7 +5,7 @@
 //! - `client`: queries this node, or a peer over a dedicated connection
 //!   ([`Lane::Verify`](crate::codec::Lane)) that blocks neither pushes nor pulls.
 //! - `walk`: scans the key space, a few ranges at a time.
-//! - `judge`: rechecks differing keys after the nodes catch up, then repairs them.
+//! - `divergence`: rechecks differing keys after the nodes catch up, then repairs them.
 //! - `heal`: replaces this node's corrupt documents in the background.
 //! - `tables`: checks each node's internal tables.
 //! - `report`: options and results.
@@ -15,8 +15,8 @@
 //! plus bounded lists of findings.
 
 mod client;
+mod divergence;
 mod heal;
-mod judge;
 mod report;
 mod responder;
 mod tables;
@@ -35,7 +35,7 @@ use super::incoming::Greeting;
 use super::{Connector, Peer};
 use crate::model::{PeerId, Timestamp};
 use crate::verify::{Answer, Request};
-use client::Way;
+use client::Client;
 pub(super) use responder::Responder;
 
 pub use heal::Corruption;
@@ -49,7 +49,7 @@ pub(super) struct Verifier {
     pub(super) responder: Responder,
     pub(super) connector: Arc<dyn Connector>,
     pub(super) greeting: Greeting,
-    pub(super) under_way: Arc<Semaphore>,
+    pub(super) in_progress: Arc<Semaphore>,
     pub(super) corruption: watch::Sender<Corruption>,
     progress: Arc<Progress>,
 }
@@ -80,7 +80,7 @@ impl Verifier {
             responder,
             connector,
             greeting,
-            under_way: Arc::new(Semaphore::new(1)),
+            in_progress: Arc::new(Semaphore::new(1)),
             corruption: watch::Sender::default(),
             progress: Arc::default(),
         }
@@ -88,7 +88,7 @@ impl Verifier {
 
     /// The progress of the comparison that this node is running, if any.
     pub(super) fn progress(&self) -> Option<VerifyProgress> {
-        let idle = self.under_way.available_permits() > 0;
+        let idle = self.in_progress.available_permits() > 0;
         (!idle).then(|| VerifyProgress {
             documents: self.progress.documents.load(Ordering::Relaxed),
             differing: self.progress.differing.load(Ordering::Relaxed),
@@ -104,13 +104,13 @@ impl Verifier {
         peers: Vec<Peer>,
         options: VerifyOptions,
     ) -> Result<Report, VerifyError> {
-        let place = self.under_way.clone().try_acquire_owned();
+        let place = self.in_progress.clone().try_acquire_owned();
         let _place = place.map_err(|_| VerifyError::UnderWay)?;
-        let began = Instant::now();
+        let started = Instant::now();
         self.progress.documents.store(0, Ordering::Relaxed);
         self.progress.differing.store(0, Ordering::Relaxed);
         let floor = self.responder.floor().map_err(VerifyError::Own)?;
-        let mut run = self.begin(peers, &options, began).await;
+        let mut run = self.begin(peers, &options, started).await;
         run.floor = floor;
         if options.repair == Repair::Apply
             && let Some(absent) = run.report.nodes.iter().find(|node| node.failed.is_some())
@@ -124,11 +124,11 @@ impl Verifier {
         if options.deep || options.repair != Repair::No {
             run.check_tables().await;
         }
-        run.report.took = began.elapsed();
+        run.report.took = started.elapsed();
         Ok(run.report)
     }
 
-    async fn begin(&self, peers: Vec<Peer>, options: &VerifyOptions, began: Instant) -> Run {
+    async fn begin(&self, peers: Vec<Peer>, options: &VerifyOptions, started: Instant) -> Run {
         let mut connecting = JoinSet::new();
         for (at, peer) in peers.iter().cloned().enumerate() {
             let Self {
@@ -142,31 +142,31 @@ impl Verifier {
         let own = PeerId::new(&self.greeting.node);
         let mut nodes = vec![NodeReport::new(own)];
         nodes.extend(peers.into_iter().map(|peer| NodeReport::new(peer.id)));
-        let mut ways: Vec<Option<Arc<Mutex<Way>>>> = nodes.iter().map(|_| None).collect();
-        let own = Way::Own(self.responder.clone());
-        ways[0] = Some(Arc::new(Mutex::new(own)));
+        let mut clients: Vec<Option<Arc<Mutex<Client>>>> = nodes.iter().map(|_| None).collect();
+        let own = Client::Own(self.responder.clone());
+        clients[0] = Some(Arc::new(Mutex::new(own)));
         while let Some(connected) = connecting.join_next().await {
             // If a task panicked, its node is left without a client.
             let Ok((at, connected)) = connected else {
                 continue;
             };
             match connected {
-                Ok(way) => ways[at + 1] = Some(Arc::new(Mutex::new(way))),
+                Ok(client) => clients[at + 1] = Some(Arc::new(Mutex::new(client))),
                 Err(reason) => nodes[at + 1].failed = Some(reason),
             }
         }
-        for (node, way) in nodes.iter_mut().zip(&ways) {
-            if way.is_none() && node.failed.is_none() {
+        for (node, client) in nodes.iter_mut().zip(&clients) {
+            if client.is_none() && node.failed.is_none() {
                 node.failed = Some("it could not be queried".to_owned());
             }
         }
         Run {
             responder: self.responder.clone(),
             progress: self.progress.clone(),
-            ways,
+            clients,
             options: options.clone(),
-            deadline: began.checked_add(options.limit),
-            patience: judge::PATIENCE,
+            deadline: started.checked_add(options.limit),
+            catch_up_timeout: divergence::TIMEOUT,
             floor: Timestamp::default(),
             found: BTreeSet::new(),
             report: Report {
@@ -182,12 +182,12 @@ struct Run {
     responder: Responder,
     progress: Arc<Progress>,
     /// The client for each node of the report, or `None` if the node has failed.
-    ways: Vec<Option<Arc<Mutex<Way>>>>,
+    clients: Vec<Option<Arc<Mutex<Client>>>>,
     options: VerifyOptions,
     /// When the run stops even if incomplete. `None` if the time limit overflows.
     deadline: Option<Instant>,
     /// How long to wait for the nodes to catch up.
-    patience: std::time::Duration,
+    catch_up_timeout: std::time::Duration,
     /// This node's low watermark. No node has garbage-collected a later tombstone, because each
     /// collects only up to the lowest watermark of all.
     floor: Timestamp,
@@ -203,27 +203,29 @@ impl Run {
     }
 
     /// The indexes of the nodes that still participate.
-    fn taking_part(&self) -> Vec<usize> {
-        (0..self.ways.len())
-            .filter(|node| self.ways[*node].is_some())
+    fn participants(&self) -> Vec<usize> {
+        (0..self.clients.len())
+            .filter(|node| self.clients[*node].is_some())
             .collect()
     }
 
     /// Sends each node its request, concurrently. A node that fails is dropped from the run and has
     /// no response in the result.
-    async fn ask(&mut self, questions: Vec<(usize, Request)>) -> Vec<(usize, Answer)> {
+    async fn request(&mut self, requests: Vec<(usize, Request)>) -> Vec<(usize, Answer)> {
         let mut asking = JoinSet::new();
-        for (node, request) in questions {
-            if let Some(way) = self.ways[node].clone() {
-                asking.spawn(async move { (node, way.lock().await.ask(&request).await) });
+        for (node, request) in requests {
+            if let Some(client) = self.clients[node].clone() {
+                asking.spawn(async move { (node, client.lock().await.request(&request).await) });
             }
         }
         let mut answers = Vec::new();
         while let Some(asked) = asking.join_next().await {
             // The panic has already been reported. The node's response is omitted.
-            let Ok((node, answer)) = asked else { continue };
-            match answer {
-                Ok(answer) => answers.push((node, answer)),
+            let Ok((node, response)) = asked else {
+                continue;
+            };
+            match response {
+                Ok(response) => answers.push((node, response)),
                 Err(reason) => self.lose(node, reason),
             }
         }
@@ -232,20 +234,20 @@ impl Run {
     }
 
     /// Sends the same request to all participating nodes.
-    async fn ask_all(&mut self, request: &Request) -> Vec<(usize, Answer)> {
-        let nodes = self.taking_part().into_iter();
-        let questions = nodes.map(|node| (node, request.clone())).collect();
-        self.ask(questions).await
+    async fn request_all(&mut self, request: &Request) -> Vec<(usize, Answer)> {
+        let nodes = self.participants().into_iter();
+        let requests = nodes.map(|node| (node, request.clone())).collect();
+        self.request(requests).await
     }
 
     /// Drops a node from the run and records the reason.
     fn lose(&mut self, node: usize, reason: String) {
-        self.ways[node] = None;
+        self.clients[node] = None;
         self.report.nodes[node].failed.get_or_insert(reason);
     }
 
     /// Drops a node whose response does not match the request.
-    fn confused(&mut self, node: usize) {
+    fn drop_for_bad_response(&mut self, node: usize) {
         self.lose(node, "its response does not match the request".to_owned());
     }
 }

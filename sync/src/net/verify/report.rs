@@ -161,9 +161,9 @@ impl NodeReport {
         }
     }
 
-    pub(super) fn note(&mut self, faults: &[Fault]) {
-        let room = FINDINGS_MAX.saturating_sub(self.faults.len());
-        self.faults.extend(faults.iter().take(room).cloned());
+    pub(super) fn record(&mut self, faults: &[Fault]) {
+        let capacity = FINDINGS_MAX.saturating_sub(self.faults.len());
+        self.faults.extend(faults.iter().take(capacity).cloned());
         self.faulty += u64::try_from(faults.len()).unwrap_or(u64::MAX);
         if faults.iter().any(|fault| fault.kind == FaultKind::Digest) {
             self.digest_right = Some(false);

@@ -69,11 +69,11 @@ impl Responder {
             };
             let request = codec::decode_request(&frame).map_err(invalid)?;
             drop(frame);
-            let answer = match &place {
-                Ok(_) => self.answer(request).await,
+            let response = match &place {
+                Ok(_) => self.respond(request).await,
                 Err(_) => Answer::Busy,
             };
-            let frame = codec::encode_answer(&answer);
+            let frame = codec::encode_answer(&response);
             let send = async {
                 stream.write_all(&frame).await?;
                 stream.flush().await
@@ -87,20 +87,20 @@ impl Responder {
 
     /// Handles one request. Reads run on a blocking thread, in short transactions that do not delay
     /// commits for long.
-    pub(super) async fn answer(&self, request: Request) -> Answer {
+    pub(super) async fn respond(&self, request: Request) -> Answer {
         if let Request::Mend { work } = request {
-            return self.mend(work).await;
+            return self.repair(work).await;
         }
         let storage = self.storage.clone();
         let read = tokio::task::spawn_blocking(move || read(&*storage, request));
         match read.await {
-            Ok(Ok(answer)) => answer,
+            Ok(Ok(response)) => response,
             Ok(Err(error)) => Answer::Failed(chain(&error)),
             Err(_) => Answer::Failed("the read task ended early".to_owned()),
         }
     }
 
-    async fn mend(&self, work: Vec<Mend>) -> Answer {
+    async fn repair(&self, work: Vec<Mend>) -> Answer {
         let (reply, replied) = oneshot::channel();
         let stopping = || Answer::Failed("the node is stopping".to_owned());
         let command = Command::Mend { work, reply };

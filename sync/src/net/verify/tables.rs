@@ -20,7 +20,7 @@ impl Run {
     /// Checks the tables of all participating nodes, and repairs them if requested.
     pub(super) async fn check_tables(&mut self) {
         let apply = matches!(self.options.repair, Repair::Apply | Repair::ApplyPartly);
-        let mut nodes = self.taking_part();
+        let mut nodes = self.participants();
         for _ in 0..if apply { PASSES } else { 1 } {
             // The report keeps the findings of the last pass.
             nodes = self.pass(nodes, apply).await;
@@ -33,7 +33,7 @@ impl Run {
 
     /// Makes one pass over the nodes' tables. Returns the nodes on which something was repaired.
     async fn pass(&mut self, nodes: Vec<usize>, apply: bool) -> Vec<usize> {
-        let mut places: Vec<Option<Place>> = vec![None; self.ways.len()];
+        let mut places: Vec<Option<Place>> = vec![None; self.clients.len()];
         for node in nodes {
             let report = &mut self.report.nodes[node];
             report.faults.clear();
@@ -43,27 +43,27 @@ impl Run {
         let mut mended = Vec::new();
         loop {
             let next = places.iter_mut().enumerate();
-            let questions = next.filter_map(|(node, place)| {
+            let requests = next.filter_map(|(node, place)| {
                 let from = place.take()?;
                 Some((node, Request::Check { from }))
             });
-            let questions: Vec<_> = questions.collect();
-            if questions.is_empty() {
+            let requests: Vec<_> = requests.collect();
+            if requests.is_empty() {
                 return mended;
             }
             if self.is_over() {
                 self.report.complete = false;
                 return mended;
             }
-            for (node, answer) in self.ask(questions).await {
-                let Answer::Checked { rows, faults, next } = answer else {
-                    self.confused(node);
+            for (node, response) in self.request(requests).await {
+                let Answer::Checked { rows, faults, next } = response else {
+                    self.drop_for_bad_response(node);
                     continue;
                 };
                 let report = &mut self.report.nodes[node];
                 report.rows = report.rows.saturating_add(rows);
-                report.note(&faults);
-                if apply && self.mend_faults(node, &faults).await && !mended.contains(&node) {
+                report.record(&faults);
+                if apply && self.repair_faults(node, &faults).await && !mended.contains(&node) {
                     mended.push(node);
                 }
                 places[node] = next;
@@ -72,17 +72,17 @@ impl Run {
     }
 
     /// Repairs faults. Returns whether any of them has a remedy.
-    async fn mend_faults(&mut self, node: usize, faults: &[Fault]) -> bool {
+    async fn repair_faults(&mut self, node: usize, faults: &[Fault]) -> bool {
         let work: Vec<Mend> = faults.iter().filter_map(Fault::remedy).collect();
         for work in work.chunks(KEYS_MAX) {
             let mut work = work.to_vec();
             while !work.is_empty() && !self.is_over() {
                 let request = Request::Mend { work: work.clone() };
                 let mut outcomes = Vec::new();
-                for (node, answer) in self.ask(vec![(node, request)]).await {
-                    match answer {
+                for (node, response) in self.request(vec![(node, request)]).await {
+                    match response {
                         Answer::Mended(mended) => outcomes = mended,
-                        _ => self.confused(node),
+                        _ => self.drop_for_bad_response(node),
                     }
                 }
                 let done = outcomes.iter().filter(|one| **one == Mended::Done);
@@ -103,10 +103,10 @@ impl Run {
         let _ = getrandom::fill(&mut random);
         let id = u64::from_be_bytes(random);
         // Pairs of node and attempts so far. A cancelled computation is started again.
-        let taking_part = self.taking_part().into_iter();
-        let mut begin: Vec<(usize, usize)> = taking_part.map(|node| (node, 0)).collect();
-        let mut go_on: Vec<(usize, usize)> = Vec::new();
-        while !(begin.is_empty() && go_on.is_empty()) {
+        let participants = self.participants().into_iter();
+        let mut begin: Vec<(usize, usize)> = participants.map(|node| (node, 0)).collect();
+        let mut clear_flushed: Vec<(usize, usize)> = Vec::new();
+        while !(begin.is_empty() && clear_flushed.is_empty()) {
             if self.is_over() {
                 self.report.complete = false;
                 return;
@@ -120,21 +120,23 @@ impl Run {
                 (0..SUM_STEPS).map(step).collect()
             };
             let begun = begin.drain(..).map(|(node, tries)| (node, tries + 1, true));
-            let more = go_on.drain(..).map(|(node, tries)| (node, tries, false));
+            let more = clear_flushed
+                .drain(..)
+                .map(|(node, tries)| (node, tries, false));
             let asked: Vec<(usize, usize, bool)> = begun.chain(more).collect();
-            let questions = asked.iter().map(|(node, _, begins)| {
+            let requests = asked.iter().map(|(node, _, begins)| {
                 let work = steps(*begins);
                 (*node, Request::Mend { work })
             });
-            for (node, answer) in self.ask(questions.collect()).await {
-                let Answer::Mended(outcomes) = answer else {
-                    self.confused(node);
+            for (node, response) in self.request(requests.collect()).await {
+                let Answer::Mended(outcomes) = response else {
+                    self.drop_for_bad_response(node);
                     continue;
                 };
                 let tries = asked.iter().find(|(asked, ..)| *asked == node);
                 let tries = tries.map_or(SUMS_MAX, |(_, tries, _)| *tries);
                 match outcomes.into_iter().find(|one| *one != Mended::More) {
-                    None => go_on.push((node, tries)),
+                    None => clear_flushed.push((node, tries)),
                     Some(Mended::Lost) if tries < SUMS_MAX => begin.push((node, tries)),
                     Some(end) => self.summed(node, end, settle),
                 }
@@ -150,7 +152,7 @@ impl Run {
                 report.digest_right = Some(true);
                 report.mended += 1;
             }
-            Mended::WasWrong => report.note(&[Fault {
+            Mended::WasWrong => report.record(&[Fault {
                 kind: FaultKind::Digest,
                 key: Bytes::new(),
                 dot: None,

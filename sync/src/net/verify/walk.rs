@@ -34,10 +34,10 @@ impl Run {
             let own: u64 = cut.digests.iter().map(|digest| digest.count).sum();
             self.report.nodes[0].documents += own;
             self.progress.documents.fetch_add(own, Ordering::Relaxed);
-            let others = self.taking_part().into_iter().filter(|node| *node != 0);
-            let questions = others.map(|node| (node, request.clone())).collect();
-            for (node, answer) in self.ask(questions).await {
-                match answer {
+            let others = self.participants().into_iter().filter(|node| *node != 0);
+            let requests = others.map(|node| (node, request.clone())).collect();
+            for (node, response) in self.request(requests).await {
+                match response {
                     Answer::Digests(digests) if digests.len() == differs.len() => {
                         for ((differs, own), digest) in
                             differs.iter_mut().zip(&cut.digests).zip(digests)
@@ -47,7 +47,7 @@ impl Run {
                             *documents = documents.saturating_add(digest.count);
                         }
                     }
-                    _ => self.confused(node),
+                    _ => self.drop_for_bad_response(node),
                 }
             }
             let mut begin = from;
@@ -58,7 +58,7 @@ impl Run {
                 }
                 begin = end.unwrap_or_default();
             }
-            self.judge_found().await;
+            self.recheck_found().await;
             self.own_is_there()?;
             if cut.to_end {
                 self.report.complete = true;
@@ -87,12 +87,12 @@ impl Run {
                 to: to.clone(),
             };
             let mut pages = Vec::new();
-            for (node, answer) in self.ask_all(&request).await {
-                match answer {
+            for (node, response) in self.request_all(&request).await {
+                match response {
                     Answer::Items { items, more } if !(more && items.is_empty()) => {
                         pages.push((items, more));
                     }
-                    _ => self.confused(node),
+                    _ => self.drop_for_bad_response(node),
                 }
             }
             // Keys beyond the shortest page have not been listed by every node yet.
@@ -103,7 +103,7 @@ impl Run {
             let upto = upto.map(|item| item.key.clone());
             self.found.extend(differing(&pages, upto.as_ref()));
             if self.found.len() >= KEYS_MAX {
-                self.judge_found().await;
+                self.recheck_found().await;
             }
             next = upto.map(|key| {
                 let mut next = key.to_vec();

@@ -31,7 +31,7 @@ fn open(config: Config) -> (Replica, MemoryStorage) {
 }
 
 #[test]
-fn of_large_documents_few_are_under_way() {
+fn few_large_documents_are_in_flight() {
     let (mut replica, disk) = open(Config::default());
     let write = |number| {
         Input::Write(WriteRequest {
@@ -42,25 +42,25 @@ fn of_large_documents_few_are_under_way() {
         })
     };
     commit(&mut replica, &disk, NOW, (0..20).map(write).collect()).unwrap();
-    let asker = PeerId::new("n2");
+    let requester = PeerId::new("n2");
     let line = RosterLine {
         replica: ReplicaId([2; 16]),
-        name: asker.clone(),
+        name: requester.clone(),
         fenced: false,
         born: Timestamp::default(),
         absent_ms: 0,
     };
-    replica.serve_snapshot(NOW, asker.clone(), 1, None, line);
-    replica.note_admitted();
+    replica.serve_snapshot(NOW, requester.clone(), 1, None, line);
+    replica.record_admitted();
     let sent =
         |replica: &mut Replica| std::iter::from_fn(|| serve(replica, &disk).unwrap().pop()).count();
     assert_eq!(sent(&mut replica), 9, "8 MiB, and the one that goes beyond");
-    replica.want_more_snapshot(NOW, &asker, 1);
+    replica.want_more_snapshot(NOW, &requester, 1);
     assert_eq!(sent(&mut replica), 1);
 }
 
 #[test]
-fn who_floods_with_chunks_is_left_before_memory_is_full() {
+fn a_peer_that_floods_chunks_is_dropped_before_memory_is_full() {
     for (value, most) in [(Bytes::from("1"), 130), (large(), 69)] {
         // The first chunk fills the index buffer, so all later chunks are queued.
         let (mut replica, disk) = open(Config {

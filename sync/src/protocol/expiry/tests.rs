@@ -14,7 +14,7 @@ struct Bench {
     replica: Replica,
     now: Now,
     seen: u64,
-    /// What it has pushed.
+    /// The changes that it has pushed.
     pushed: Vec<Delta>,
 }
 
@@ -109,8 +109,8 @@ impl Bench {
     }
 
     /// The events that a watcher has received since the last call.
-    fn told(&mut self) -> Vec<String> {
-        let told = |item: &FeedItem| {
+    fn reported(&mut self) -> Vec<String> {
+        let reported = |item: &FeedItem| {
             let value = item.change.entry.value.as_ref();
             let value = value.map(|value| String::from_utf8(value.to_vec()).unwrap());
             let name = item.change.key.name();
@@ -121,42 +121,42 @@ impl Bench {
                 (Some(value), true) => format!("{name} = {value} still"),
             }
         };
-        self.items().iter().map(told).collect()
+        self.items().iter().map(reported).collect()
     }
 }
 
 #[test]
-fn a_watcher_is_told_once_when_a_document_expires_also_over_a_restart() {
+fn a_watcher_is_notified_once_of_an_expiry_even_across_a_restart() {
     let mut bench = Bench::new(1);
     bench.put("u1", "1", Some(5_000));
     bench.put("u2", "2", Some(9_000));
     let digest = bench.replica.status().digest;
     bench.pass(4_999);
-    assert_eq!(bench.told(), ["u1 = 1", "u2 = 2"]);
+    assert_eq!(bench.reported(), ["u1 = 1", "u2 = 2"]);
     bench.pass(1);
-    assert_eq!(bench.told(), ["u1 expired"]);
+    assert_eq!(bench.reported(), ["u1 expired"]);
     bench.restart();
     bench.pass(3_999);
-    assert_eq!(bench.told(), [""; 0]);
+    assert_eq!(bench.reported(), [""; 0]);
     bench.restart();
     bench.pass(1);
-    assert_eq!(bench.told(), ["u2 expired"]);
+    assert_eq!(bench.reported(), ["u2 expired"]);
     bench.restart();
     bench.pass(100_000);
-    assert_eq!(bench.told(), [""; 0]);
+    assert_eq!(bench.reported(), [""; 0]);
     // Expiry is local: it changes no digest and pushes nothing.
     assert_eq!(bench.replica.status().digest, digest);
     assert_eq!(bench.pushed.len(), 2);
     // Replaying the feed yields the same events.
     bench.seen = 0;
     assert_eq!(
-        bench.told(),
+        bench.reported(),
         ["u1 = 1", "u2 = 2", "u1 expired", "u2 expired"]
     );
 }
 
 #[test]
-fn the_event_bears_the_version_of_the_document() {
+fn the_event_carries_the_version_of_the_document() {
     let mut bench = Bench::new(1);
     bench.put("u1", "1", Some(1_000));
     bench.pass(1_000);
@@ -170,7 +170,7 @@ fn the_event_bears_the_version_of_the_document() {
 }
 
 #[test]
-fn who_is_told_of_commits_is_told_of_it() {
+fn commit_subscribers_are_notified_of_an_expiry() {
     let mut bench = Bench::new(1);
     bench.put("u1", "1", Some(1_000));
     let changes = bench.replica.take_changes();
@@ -185,7 +185,7 @@ fn who_is_told_of_commits_is_told_of_it() {
 }
 
 #[test]
-fn nothing_is_told_of_what_was_written_again_put_off_or_deleted_before() {
+fn no_expiry_is_reported_for_a_rewritten_extended_or_deleted_document() {
     let mut bench = Bench::new(1);
     for name in ["again", "later", "gone"] {
         bench.put(name, "1", Some(2_000));
@@ -194,29 +194,29 @@ fn nothing_is_told_of_what_was_written_again_put_off_or_deleted_before() {
     bench.put("again", "2", None);
     bench.write("later", Action::Patch("{}".into()), Some(60_000));
     bench.write("gone", Action::Delete, None);
-    bench.told();
+    bench.reported();
     bench.pass(58_000);
-    assert_eq!(bench.told(), [""; 0]);
+    assert_eq!(bench.reported(), [""; 0]);
     bench.pass(10_000);
-    assert_eq!(bench.told(), ["later expired"]);
+    assert_eq!(bench.reported(), ["later expired"]);
 }
 
 #[test]
-fn a_write_to_what_has_just_expired_comes_after_the_end() {
+fn a_write_to_a_just_expired_document_follows_the_expiry_event() {
     let mut bench = Bench::new(1);
     bench.put("u1", "1", Some(1_000));
-    bench.told();
+    bench.reported();
     // The write is handled before the overdue tick.
     bench.now.wall_ms += 1_500;
     bench.now.elapsed += Duration::from_millis(1_500);
     bench.put("u1", "2", Some(1_000));
-    assert_eq!(bench.told(), ["u1 expired", "u1 = 2"]);
+    assert_eq!(bench.reported(), ["u1 expired", "u1 = 2"]);
     bench.pass(10_000);
-    assert_eq!(bench.told(), ["u1 expired"]);
+    assert_eq!(bench.reported(), ["u1 expired"]);
 }
 
 #[test]
-fn what_comes_from_a_peer_when_its_time_is_over_is_never_told_as_there() {
+fn a_document_that_arrives_expired_is_never_reported_as_present() {
     let mut writer = Bench::new(2);
     writer.put("u1", "1", Some(1_000));
     let changes = std::mem::take(&mut writer.pushed);
@@ -224,11 +224,11 @@ fn what_comes_from_a_peer_when_its_time_is_over_is_never_told_as_there() {
     bench.pass(5_000);
     bench.take(changes);
     bench.pass(5_000);
-    assert_eq!(bench.told(), ["u1 expired"]);
+    assert_eq!(bench.reported(), ["u1 expired"]);
 }
 
 #[test]
-fn what_an_expiry_leaves_is_told_as_what_it_is() {
+fn the_remainder_of_a_partial_expiry_is_reported_as_a_change() {
     let mut bench = Bench::new(1);
     bench.put("u1", r#"{"a":1}"#, Some(2_000));
     // Another node, whose clock is a second past the expiry, adds a field.
@@ -239,45 +239,45 @@ fn what_an_expiry_leaves_is_told_as_what_it_is() {
     other.replica.config.policies = policies;
     other.write("u1", Action::Patch(r#"{"b":2}"#.into()), None);
     bench.take(std::mem::take(&mut other.pushed));
-    bench.told();
+    bench.reported();
     bench.pass(5_000);
-    assert_eq!(bench.told(), [r#"u1 = {"b":2} still"#]);
+    assert_eq!(bench.reported(), [r#"u1 = {"b":2} still"#]);
 }
 
 #[test]
-fn many_that_expire_at_once_are_told_in_several_transactions() {
+fn many_simultaneous_expiries_span_several_transactions() {
     let mut bench = Bench::new(1);
     let count = 2 * EXPIRED_MAX + 10;
     for number in 0..count {
         bench.put(&format!("u{number}"), "1", Some(60_000));
     }
-    bench.told();
+    bench.reported();
     bench.now.wall_ms += 61_000;
     bench.now.elapsed += Duration::from_secs(61);
-    for told in [EXPIRED_MAX, EXPIRED_MAX, 10, 0] {
+    for reported in [EXPIRED_MAX, EXPIRED_MAX, 10, 0] {
         bench.commit(vec![Input::Tick]);
-        assert_eq!(bench.told().len(), told);
+        assert_eq!(bench.reported().len(), reported);
     }
 }
 
 #[test]
-fn a_clock_that_is_set_back_does_not_tell_a_second_time() {
+fn a_clock_that_is_set_back_does_not_repeat_an_event() {
     let mut bench = Bench::new(1);
     bench.put("u1", "1", Some(60_000));
-    bench.told();
+    bench.reported();
     bench.now.wall_ms += 3_600_000;
     bench.pass(2_000);
-    assert_eq!(bench.told(), ["u1 expired"]);
+    assert_eq!(bench.reported(), ["u1 expired"]);
     bench.now.wall_ms -= 3_600_000;
     bench.pass(120_000);
-    assert_eq!(bench.told(), [""; 0]);
+    assert_eq!(bench.reported(), [""; 0]);
 }
 
 #[test]
-fn a_disk_that_fails_is_left_alone_for_a_while_and_nothing_is_told_twice() {
+fn a_failing_disk_causes_a_backoff_and_no_duplicate_event() {
     let mut bench = Bench::new(1);
     bench.put("u1", "1", Some(1_000));
-    bench.told();
+    bench.reported();
     bench.now.wall_ms += 1_000;
     bench.now.elapsed += Duration::from_secs(1);
     let tick = vec![Input::Tick];
@@ -289,11 +289,11 @@ fn a_disk_that_fails_is_left_alone_for_a_while_and_nothing_is_told_twice() {
     );
     assert!(failed.is_err());
     let deadline = bench.replica.expiries.deadline();
-    assert_eq!(deadline, Some(bench.now.elapsed + PAUSE));
+    assert_eq!(deadline, Some(bench.now.elapsed + RETRY_BACKOFF));
     bench.pass(999);
-    assert_eq!(bench.told(), [""; 0]);
+    assert_eq!(bench.reported(), [""; 0]);
     bench.pass(1);
-    assert_eq!(bench.told(), ["u1 expired"]);
+    assert_eq!(bench.reported(), ["u1 expired"]);
 }
 
 #[test]
@@ -302,7 +302,7 @@ fn a_store_without_an_index_gets_one_when_it_is_opened() {
     for name in ["u1", "u2", "u3"] {
         bench.put(name, "1", (name != "u2").then_some(5_000));
     }
-    bench.told();
+    bench.reported();
     let forgets = |writer: &mut dyn Writer| {
         for due in expiries::due(writer, 0, u64::MAX, 10)? {
             let row = [&due.at_ms.to_be_bytes()[..], b"users\0"].concat();
@@ -319,15 +319,15 @@ fn a_store_without_an_index_gets_one_when_it_is_opened() {
     assert_eq!(left.unwrap(), None);
     bench.restart();
     bench.pass(6_000);
-    assert_eq!(bench.told(), ["u1 expired", "u3 expired"]);
+    assert_eq!(bench.reported(), ["u1 expired", "u3 expired"]);
 }
 
 #[test]
-fn a_row_without_its_document_holds_up_nothing() {
+fn a_row_without_its_document_blocks_nothing() {
     let mut bench = Bench::new(1);
     bench.put("u1", "1", Some(1_000));
     bench.put("u2", "2", Some(2_000));
-    bench.told();
+    bench.reported();
     let first_row = [&1_000_500_u64.to_be_bytes()[..], b"users\0nobody"].concat();
     let stray = |writer: &mut dyn Writer| {
         writer.insert(Table::Expiries, &first_row, &[])?;
@@ -336,7 +336,7 @@ fn a_row_without_its_document_holds_up_nothing() {
     bench.storage.write(&mut { stray }).unwrap();
     bench.restart();
     bench.pass(3_000);
-    assert_eq!(bench.told(), ["u1 expired", "u2 expired"]);
+    assert_eq!(bench.reported(), ["u1 expired", "u2 expired"]);
     let left = read(&bench.storage, |reader| expiries::first(reader, 0));
     assert_eq!(left.unwrap(), None);
 }

@@ -154,7 +154,7 @@ impl Bench {
 }
 
 #[test]
-fn what_is_made_again_is_a_new_write_and_no_longer_kept_aside() {
+fn a_reapplied_write_is_new_and_leaves_the_quarantine() {
     let mut bench = Bench::new();
     bench.export(&delta(9, 1, 400_000, "u1", Some("1")));
     bench.export(&delta(9, 2, 400_000, "u2", Some("2")));
@@ -180,7 +180,7 @@ fn what_is_made_again_is_a_new_write_and_no_longer_kept_aside() {
 }
 
 #[test]
-fn all_of_a_decision_is_done_or_nothing() {
+fn a_decision_is_atomic() {
     let mut bench = Bench::new();
     bench.export(&delta(9, 1, 400_000, "u1", Some("1")));
     let count = Delta {
@@ -207,7 +207,7 @@ fn all_of_a_decision_is_done_or_nothing() {
 }
 
 #[test]
-fn a_backup_does_not_bring_back_what_was_deleted_and_let_go_of() {
+fn a_backup_does_not_resurrect_a_garbage_collected_deletion() {
     let mut bench = Bench::new();
     let put = delta(2, 1, 300_000, "u1", Some("1"));
     let mut claim = VersionVector::default();
@@ -225,7 +225,7 @@ fn a_backup_does_not_bring_back_what_was_deleted_and_let_go_of() {
 }
 
 #[test]
-fn old_writes_of_a_replica_that_was_given_up_are_kept_aside_once() {
+fn old_writes_of_a_fenced_replica_are_quarantined_once() {
     let mut bench = Bench::new();
     let old = delta(9, 1, 300_000, "old", Some("1"));
     let young = delta(9, 2, FLOOR + 1, "young", Some("2"));
@@ -248,7 +248,7 @@ fn old_writes_of_a_replica_that_was_given_up_are_kept_aside_once() {
 /// A lagging node lacks writes that its peers received before the writer was fenced, and must get
 /// them from those peers.
 #[test]
-fn what_was_kept_aside_is_not_claimed_and_comes_from_whoever_has_it() {
+fn a_quarantined_write_is_not_claimed_and_can_be_pulled_from_a_peer() {
     let mut bench = Bench::new();
     let old = delta(9, 1, 300_000, "old", Some("1"));
     let mut claim = VersionVector::default();
@@ -275,7 +275,7 @@ fn what_was_kept_aside_is_not_claimed_and_comes_from_whoever_has_it() {
 }
 
 #[test]
-fn what_was_decided_about_is_not_kept_aside_again_if_nobody_has_it() {
+fn a_resolved_write_that_no_peer_has_is_not_quarantined_again() {
     for is_known in [false, true] {
         let mut bench = Bench::new();
         let old = delta(9, 1, 300_000, "old", Some("1"));
@@ -294,7 +294,7 @@ fn what_was_decided_about_is_not_kept_aside_again_if_nobody_has_it() {
 }
 
 #[test]
-fn nothing_is_restored_while_a_snapshot_is_taken_over() {
+fn nothing_is_restored_during_bootstrap() {
     let bench = Bench::new();
     let settled = Settlement {
         fill: Some(Fill::default()),
@@ -307,16 +307,16 @@ fn nothing_is_restored_while_a_snapshot_is_taken_over() {
 }
 
 #[test]
-fn the_replicas_of_a_node_are_given_up_and_all_are_told() {
+fn fencing_a_nodes_replicas_is_broadcast() {
     let mut bench = Bench::new();
     let outputs = bench.commit(Input::GiveUp(PeerId::new("n2")));
-    let told = |output: &Output| {
+    let reported = |output: &Output| {
         matches!(
             output,
             Output::Broadcast(super::super::Message::Standing(_))
         )
     };
-    assert!(outputs.iter().any(told));
+    assert!(outputs.iter().any(reported));
     let fenced = |settled: &Settlement| -> Vec<bool> {
         settled.roster.iter().map(|line| line.fenced).collect()
     };
@@ -325,7 +325,7 @@ fn the_replicas_of_a_node_are_given_up_and_all_are_told() {
     // An already fenced node, this node and an unknown node.
     for name in ["n2", "n1", "n77"] {
         let outputs = bench.commit(Input::GiveUp(PeerId::new(name)));
-        assert!(!outputs.iter().any(told), "{name}");
+        assert!(!outputs.iter().any(reported), "{name}");
     }
     assert_eq!(read(&bench.storage, settlement).unwrap(), stored);
 }

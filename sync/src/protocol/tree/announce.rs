@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Branch, Have, TELLING_RANGES_MAX, TreeMessage};
+use super::{ANNOUNCED_RANGES_MAX, Branch, Have, TreeMessage};
 use crate::model::{PeerId, VersionVector};
 use crate::protocol::peers::Peer;
 use crate::protocol::{Now, Replica};
@@ -13,7 +13,7 @@ use crate::protocol::{Now, Replica};
 pub(super) enum AnnounceTo {
     /// Only those whose link is individually marked as due.
     Nothing,
-    /// Those on lazy links, if something has changed.
+    /// The peers on lazy links, if something has changed.
     Lazy,
     /// Everyone, if something has changed.
     Changed,
@@ -23,51 +23,51 @@ pub(super) enum AnnounceTo {
 
 impl Replica {
     /// Schedules the periodic announcement to all neighbours.
-    pub(in crate::protocol) fn tell_all(&mut self) {
-        self.tree.telling = AnnounceTo::All;
+    pub(in crate::protocol) fn announce_to_all(&mut self) {
+        self.tree.announce_to = AnnounceTo::All;
         self.tree.calls.wanted |= self.waiting.len() > 0;
     }
 
     /// Handles the tree's expired timers.
-    pub(in crate::protocol) fn tend_tree(&mut self, now: Now) {
+    pub(in crate::protocol) fn run_tree_timers(&mut self, now: Now) {
         let is_due = |due: Option<Duration>| due.is_some_and(|due| due <= now.elapsed);
         if is_due(self.tree.lazy_due) {
-            let telling = match std::mem::take(&mut self.tree.pulled) {
+            let announce_to = match std::mem::take(&mut self.tree.pulled) {
                 true => AnnounceTo::Changed,
                 false => AnnounceTo::Lazy,
             };
-            self.tree.telling = self.tree.telling.max(telling);
+            self.tree.announce_to = self.tree.announce_to.max(announce_to);
         }
-        if is_due(self.tree.asked.due) {
-            self.look_for_missing(now);
+        if is_due(self.tree.grafts.due) {
+            self.request_missing(now);
         }
         self.tree.calls.expire(now.elapsed);
     }
 
     /// Sends the current transaction's announcements and roll call messages. They follow the
     /// pushes, so that they announce no write that is not already in flight.
-    pub(in crate::protocol) fn tell_neighbours(&mut self) {
+    pub(in crate::protocol) fn send_announcements(&mut self) {
         for origin in &self.dirty {
-            self.tree.changes.note(*origin);
+            self.tree.changes.record(*origin);
         }
-        self.answer_calls();
+        self.respond_to_calls();
         if self.tree.on {
             self.call_roll();
             if !self.dirty.is_empty() && self.tree.lazy_due.is_none() {
                 self.tree.lazy_due = Some(self.tree.now + self.config.lazy_interval);
             }
         }
-        let telling = std::mem::replace(&mut self.tree.telling, AnnounceTo::Nothing);
-        if telling != AnnounceTo::Nothing {
+        let announce_to = std::mem::replace(&mut self.tree.announce_to, AnnounceTo::Nothing);
+        if announce_to != AnnounceTo::Nothing {
             self.tree.lazy_due = None;
         } else if !std::mem::take(&mut self.tree.some_due) {
             return;
         }
         let last = self.tree.changes.last();
         let is_due = |branch: &Branch| {
-            let news = branch.told < last;
+            let news = branch.announced < last;
             branch.due
-                || match telling {
+                || match announce_to {
                     AnnounceTo::Nothing => false,
                     AnnounceTo::Lazy => branch.lazy && news,
                     AnnounceTo::Changed => news,
@@ -77,15 +77,15 @@ impl Replica {
         let linked = self.tree.linked.iter();
         let due = linked.filter_map(|peer| {
             let branch = &self.peers.get(peer)?.branch;
-            is_due(branch).then(|| (peer.clone(), branch.told, branch.heard))
+            is_due(branch).then(|| (peer.clone(), branch.announced, branch.heard))
         });
         for (peer, after, heard) in due.collect::<Vec<_>>() {
             let (upto, vector) = self.changed_after(after);
             if let Some(Peer { branch, .. }) = self.peers.get_mut(&peer) {
                 branch.due = false;
-                branch.told = upto;
-                if telling == AnnounceTo::All {
-                    branch.told_before = after;
+                branch.announced = upto;
+                if announce_to == AnnounceTo::All {
+                    branch.announced_before = after;
                 }
             }
             let have = Have {
@@ -114,23 +114,23 @@ impl Replica {
                 vector.insert_range(origin, range);
                 ranges += 1;
             }
-            if ranges >= TELLING_RANGES_MAX {
+            if ranges >= ANNOUNCED_RANGES_MAX {
                 return (number, vector);
             }
         }
         (last, vector)
     }
 
-    pub(super) fn told_changes(&mut self, now: Now, peer: &PeerId, have: Have) {
+    pub(super) fn on_announcement(&mut self, now: Now, peer: &PeerId, have: Have) {
         self.check_epoch(now, &have.vector);
         let own_origin = self.header.origin;
         let Some(known) = self.peers.get_mut(peer) else {
             return;
         };
         let branch = &mut known.branch;
-        if have.heard < branch.told_before {
-            branch.told = have.heard;
-            branch.told_before = have.heard;
+        if have.heard < branch.announced_before {
+            branch.announced = have.heard;
+            branch.announced_before = have.heard;
         }
         if branch.life != have.life {
             branch.life = have.life;
@@ -159,16 +159,16 @@ impl Replica {
         };
         known.has_horizon = (known.has_horizon && !whole) || vector.covers(&self.settled.horizon);
         known.origin = Some(have.origin);
-        let behind = known.note_vector(vector, &self.vector, now.elapsed);
+        let behind = known.record_vector(vector, &self.vector, now.elapsed);
         if !behind {
             known.behind_in_a_row = 0;
             known.caught_up |= in_turn;
         } else if known.caught_up {
-            self.look_by(now.elapsed + self.config.graft_timeout);
+            self.check_by(now.elapsed + self.config.graft_timeout);
         } else {
             // The link is new, so no earlier writes are in flight.
             self.begin_pull(now, peer);
-            self.look_by(now.elapsed + self.config.graft_timeout);
+            self.check_by(now.elapsed + self.config.graft_timeout);
         }
     }
 }

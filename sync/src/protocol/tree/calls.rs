@@ -22,13 +22,13 @@ use crate::model::{Dot, Origin, PeerId, Seq};
 use crate::protocol::Replica;
 
 /// Minimum time between two roll calls.
-const PAUSE: Duration = Duration::from_millis(100);
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Maximum number of open queries. Further ones are not forwarded.
 const OPEN_MAX: usize = 256;
 /// How long a query stays open.
-const LIFE: Duration = Duration::from_secs(5);
+const QUERY_TTL: Duration = Duration::from_secs(5);
 /// Maximum number of responses buffered per query.
-const ANSWERS_MAX: usize = 4096;
+const RESPONSES_MAX: usize = 4096;
 
 /// The state of this replica's roll calls and of those that it forwards.
 #[derive(Clone, Debug, Default)]
@@ -43,7 +43,7 @@ pub(super) struct Calls {
     /// Whether a waiting write needs another query.
     pub(super) wanted: bool,
     /// Whether a query was requested without a waiting write.
-    wanted_anyway: bool,
+    is_requested: bool,
     /// When the rate limit allows the next query.
     pub(super) due: Option<Duration>,
 }
@@ -71,7 +71,7 @@ impl Calls {
     }
 
     /// Schedules responses to be sent again after a failed transaction.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn roll_back(&mut self) {
         for call in self.open.values_mut() {
             call.answered = 0;
             call.new = true;
@@ -89,16 +89,20 @@ impl Replica {
         let calls = &mut self.tree.calls;
         calls.wanted &= self.waiting.len() > 0;
         calls.wanted |= far && calls.asked != Some(question);
-        if !calls.wanted && !calls.wanted_anyway {
+        if !calls.wanted && !calls.is_requested {
             return;
         }
         let now = self.tree.now;
-        if let Some(due) = calls.asked_at.map(|at| at + PAUSE).filter(|due| *due > now) {
+        if let Some(due) = calls
+            .asked_at
+            .map(|at| at + INTERVAL_MIN)
+            .filter(|due| *due > now)
+        {
             calls.due = Some(due);
             return;
         }
         calls.wanted = false;
-        calls.wanted_anyway = false;
+        calls.is_requested = false;
         calls.asked = Some(question);
         calls.asked_at = Some(now);
         calls.round += 1;
@@ -114,12 +118,12 @@ impl Replica {
     }
 
     /// Queries who has a write that is not waiting for acknowledgements.
-    pub(in crate::protocol) fn ask_who_has(&mut self, write: Dot) {
+    pub(in crate::protocol) fn query_holders(&mut self, write: Dot) {
         if !self.tree.on {
             return;
         }
         if write.origin == self.header.origin {
-            self.tree.calls.wanted_anyway = true;
+            self.tree.calls.is_requested = true;
             return;
         }
         self.tree.calls.round += 1;
@@ -141,7 +145,7 @@ impl Replica {
             round,
             upto,
             back: peer.clone(),
-            until: self.tree.now + LIFE,
+            until: self.tree.now + QUERY_TTL,
             answered: 0,
             new: true,
             gathered: BTreeMap::new(),
@@ -160,7 +164,7 @@ impl Replica {
     }
 
     /// Handles a response to our own query, or to one that we forwarded.
-    pub(super) fn answered(
+    pub(super) fn on_response(
         &mut self,
         peer: PeerId,
         origin: Origin,
@@ -187,7 +191,7 @@ impl Replica {
                 return;
             }
             for (name, upto) in answers {
-                if call.gathered.len() < ANSWERS_MAX || call.gathered.contains_key(&name) {
+                if call.gathered.len() < RESPONSES_MAX || call.gathered.contains_key(&name) {
                     let gathered = call.gathered.entry(name).or_default();
                     *gathered = upto.max(*gathered);
                 }
@@ -197,7 +201,7 @@ impl Replica {
 
     /// Responds to open queries and forwards other replicas' responses. This replica reports its
     /// progress immediately, and again once it has all the queried writes.
-    pub(super) fn answer_calls(&mut self) {
+    pub(super) fn respond_to_calls(&mut self) {
         let mut answers = Vec::new();
         let own = &self.config.name;
         let open = self.tree.calls.open.iter_mut();

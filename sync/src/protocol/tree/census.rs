@@ -45,9 +45,9 @@ use crate::storage::RosterLine;
 /// Maximum number of sequence number ranges in a census message.
 const RANGES_MAX: usize = 48 * 1024;
 /// Maximum number of census messages per vector interval.
-const TELLINGS: u32 = 8;
+const MESSAGES_PER_INTERVAL: u32 = 8;
 /// Minimum duration of a census, in vector intervals.
-const LASTS: u32 = 3;
+const DURATION_INTERVALS: u32 = 3;
 
 /// The aggregated status of the replicas counted so far.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -147,10 +147,10 @@ impl Census {
 
 /// A replica's state for the current census.
 #[derive(Default)]
-pub(super) struct Counting {
+pub(super) struct CensusState {
     census: Census,
     /// When it began here.
-    began: Duration,
+    started: Duration,
     /// The neighbours whose copy is up to date.
     same: BTreeSet<PeerId>,
     /// Whether the census must be sent to some neighbours.
@@ -158,21 +158,21 @@ pub(super) struct Counting {
     /// Whether its current state has been used for garbage collection.
     done: bool,
     /// When to check again whether it is complete.
-    look_at: Duration,
+    check_at: Duration,
     /// When the rate limit allows it to be sent again.
     due: Duration,
     /// The replicas that were alive in the previous census.
     before: BTreeSet<ReplicaId>,
 }
 
-impl Counting {
+impl CensusState {
     /// When the next census message is due.
     pub(super) fn deadline(&self) -> Option<Duration> {
         self.waiting.then_some(self.due)
     }
 
     /// Schedules a resend to a peer that may have missed the census.
-    pub(super) fn tell_again(&mut self, peer: &PeerId) {
+    pub(super) fn resend_to(&mut self, peer: &PeerId) {
         self.same.remove(peer);
         self.waiting = true;
     }
@@ -183,7 +183,7 @@ impl Replica {
     pub(in crate::protocol) fn begin_census(&mut self, now: Now) {
         let counting = &self.tree.counting;
         let is_young =
-            counting.census.number > 0 && counting.began + self.census_lasts() > now.elapsed;
+            counting.census.number > 0 && counting.started + self.census_duration() > now.elapsed;
         if is_young || !self.settled.is_sound() {
             return;
         }
@@ -192,32 +192,34 @@ impl Replica {
     }
 
     /// How long a census stays current.
-    fn census_lasts(&self) -> Duration {
+    fn census_duration(&self) -> Duration {
         let round = self.config.tombstone_age / ROUNDS;
-        round.max(LASTS * self.config.vector_interval)
+        round.max(DURATION_INTERVALS * self.config.vector_interval)
     }
 
     /// Replaces the current census with one that counts only this replica. If a received census
-    /// (`told`) caused this, the replicas that are alive in it also count as present.
-    fn replace_census(&mut self, now: Now, number: u64, told: Option<&Census>) {
-        let heard_of = self.heard_of(now, |trust| matches!(trust, Trust::Full | Trust::Fenced));
-        let lasts = self.census_lasts();
+    /// (`reported`) caused this, the replicas that are alive in it also count as present.
+    fn replace_census(&mut self, now: Now, number: u64, reported: Option<&Census>) {
+        let recently_heard =
+            self.recently_heard(now, |trust| matches!(trust, Trust::Full | Trust::Fenced));
+        let lasts = self.census_duration();
         let counting = &mut self.tree.counting;
         // Cap the duration: a suspended process cannot know who was present in the meantime.
-        let lasted = now.elapsed.saturating_sub(counting.began).min(2 * lasts);
+        let lasted = now.elapsed.saturating_sub(counting.started).min(2 * lasts);
         let lines = std::mem::take(&mut counting.census.lines);
         let here = lines.into_iter().filter(|(_, line)| line.here);
         let here: BTreeSet<ReplicaId> = here.map(|(replica, _)| replica).collect();
         let mut lately = std::mem::replace(&mut counting.before, here.clone());
         if !lately.is_empty() {
             lately.extend(here);
-            lately.extend(&heard_of);
-            let told = told.iter().flat_map(|told| &told.lines);
+            lately.extend(&recently_heard);
+            let reported = reported.iter().flat_map(|reported| &reported.lines);
             lately.extend(
-                told.filter(|(_, line)| line.here)
+                reported
+                    .filter(|(_, line)| line.here)
                     .map(|(replica, _)| replica),
             );
-            self.note_absence(&lately, lasted);
+            self.record_absence(&lately, lasted);
         }
         let own = self.header.origin.replica;
         let cutoff = self.settled.cutoff();
@@ -229,7 +231,7 @@ impl Replica {
         let lines = roster.map(|line| {
             let counted = Counted {
                 counted: line.replica == own,
-                here: heard_of.contains(&line.replica),
+                here: recently_heard.contains(&line.replica),
                 fenced: line.fenced,
             };
             (line.replica, counted)
@@ -242,41 +244,41 @@ impl Replica {
             some: VersionVector::default(),
             lines: lines.collect(),
         };
-        counting.began = now.elapsed;
+        counting.started = now.elapsed;
         counting.same.clear();
         counting.waiting = true;
         counting.done = false;
     }
 
     /// Evicts cached writes that the coming garbage collection could affect.
-    pub(in crate::protocol) fn forget_recent(&mut self, upto: Timestamp, settled: &VersionVector) {
-        self.tree.recent.let_go(upto, settled);
+    pub(in crate::protocol) fn evict_recent(&mut self, upto: Timestamp, settled: &VersionVector) {
+        self.tree.recent.evict_stable(upto, settled);
     }
 
     /// Discards the census, which may include writes that this replica no longer claims.
-    pub(in crate::protocol) fn forget_census(&mut self) {
-        self.tree.counting = Counting::default();
+    pub(in crate::protocol) fn discard_census(&mut self) {
+        self.tree.counting = CensusState::default();
     }
 
     /// Schedules a resend to a neighbour that may have missed the census.
-    pub(in crate::protocol) fn tell_census_again(&mut self, peer: &PeerId) {
-        self.tree.counting.tell_again(peer);
+    pub(in crate::protocol) fn resend_census(&mut self, peer: &PeerId) {
+        self.tree.counting.resend_to(peer);
     }
 
-    pub(super) fn told_census(&mut self, now: Now, peer: PeerId, told: Census) {
+    pub(super) fn on_census(&mut self, now: Now, peer: PeerId, reported: Census) {
         let trusted = self.trust(&peer) == Trust::Full && self.settled.is_sound();
-        if !self.tree.on || !trusted || told.number == 0 || !told.fits() {
+        if !self.tree.on || !trusted || reported.number == 0 || !reported.fits() {
             return;
         }
-        match told.is_to(self.tree.counting.census.number) {
+        match reported.is_to(self.tree.counting.census.number) {
             // Send the peer the newer census.
-            Ordering::Less => return self.tree.counting.tell_again(&peer),
+            Ordering::Less => return self.tree.counting.resend_to(&peer),
             Ordering::Equal => {}
-            Ordering::Greater => self.replace_census(now, told.number, Some(&told)),
+            Ordering::Greater => self.replace_census(now, reported.number, Some(&reported)),
         }
         let counting = &mut self.tree.counting;
         let mut merged = counting.census.clone();
-        merged.merge(&told);
+        merged.merge(&reported);
         if merged != counting.census {
             if !merged.fits() {
                 // The merged census is too large for either side, so stop exchanging it.
@@ -288,15 +290,15 @@ impl Replica {
             counting.waiting = true;
             counting.done = false;
         }
-        if counting.census == told {
+        if counting.census == reported {
             counting.same.insert(peer);
         } else {
-            counting.tell_again(&peer);
+            counting.resend_to(&peer);
         }
     }
 
     /// Sends the census to the neighbours whose copy is out of date.
-    pub(in crate::protocol) fn tell_census(&mut self) {
+    pub(in crate::protocol) fn send_census(&mut self) {
         let counting = &mut self.tree.counting;
         if !self.tree.on || !counting.waiting || counting.due > self.tree.now {
             return;
@@ -311,7 +313,7 @@ impl Replica {
         if to.is_empty() {
             return;
         }
-        counting.due = self.tree.now + self.config.vector_interval / TELLINGS;
+        counting.due = self.tree.now + self.config.vector_interval / MESSAGES_PER_INTERVAL;
         counting.same.extend(to.iter().cloned());
         let message = TreeMessage::Census(Box::new(counting.census.clone()));
         self.messages
@@ -324,11 +326,11 @@ impl Replica {
     /// must still have the writes that all replicas had.
     pub(in crate::protocol) fn agreed_by_census(&mut self, now: Now) -> Option<Agreed> {
         let counting = &mut self.tree.counting;
-        if counting.done || counting.census.number == 0 || counting.look_at > now.elapsed {
+        if counting.done || counting.census.number == 0 || counting.check_at > now.elapsed {
             return None;
         }
         // Rate-limited, because the check is linear in the size of the census.
-        counting.look_at = now.elapsed + self.config.vector_interval / TELLINGS;
+        counting.check_at = now.elapsed + self.config.vector_interval / MESSAGES_PER_INTERVAL;
         let census = &self.tree.counting.census;
         let has_all = || self.vector.covers(&census.all) && self.vector.covers(&census.some);
         let cutoff = self.settled.cutoff();
@@ -336,11 +338,13 @@ impl Replica {
         if !census.is_complete(&self.settled.roster, omitted) || !has_all() {
             return None;
         }
-        let has_still = |known: &Peer| match &known.stood {
-            Some(stood) if known.foreign || self.settled.is_fenced(stood.replica) => true,
-            Some(stood) => {
+        let has_still = |known: &Peer| match &known.last_status {
+            Some(last_status) if known.foreign || self.settled.is_fenced(last_status.replica) => {
+                true
+            }
+            Some(last_status) => {
                 let has = known.vector.as_ref();
-                stood.sound && has.is_some_and(|has| has.covers(&census.all))
+                last_status.sound && has.is_some_and(|has| has.covers(&census.all))
             }
             None => false,
         };
@@ -417,7 +421,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_matters_neither_in_which_order_nor_how_often_one_counts(
+        fn counting_is_commutative_and_idempotent(
             a in alone(), b in alone(), c in alone(),
         ) {
             let all = sum(&[&a, &b, &c]);
@@ -441,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn no_number_is_the_last() {
+    fn census_numbers_have_no_maximum() {
         let numbered = |number| Census {
             number,
             ..Census::default()
@@ -458,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_complete_when_all_were_counted_or_given_up_by_all() {
+    fn a_census_is_complete_when_all_are_counted_or_fenced_by_all() {
         let line = |replica: u8, fenced| {
             let line = RosterLine {
                 replica: ReplicaId([replica; 16]),

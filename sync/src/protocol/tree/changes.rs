@@ -28,7 +28,7 @@ impl Default for Changes {
 
 impl Changes {
     /// Records a change to this origin.
-    pub(super) fn note(&mut self, origin: Origin) {
+    pub(super) fn record(&mut self, origin: Origin) {
         self.last += 1;
         if let Some(before) = self.numbers.insert(origin, self.last) {
             self.by_number.remove(&before);
@@ -55,14 +55,14 @@ mod tests {
     use crate::model::{Epoch, ReplicaId};
 
     #[test]
-    fn of_each_origin_the_latest_change_is_told() {
+    fn the_latest_change_of_each_origin_is_announced() {
         let origin = |number| Origin {
             replica: ReplicaId([number; 16]),
             epoch: Epoch(1),
         };
         let mut changes = Changes::default();
         for number in [1, 2, 1, 3, 1] {
-            changes.note(origin(number));
+            changes.record(origin(number));
         }
         let after = |number| changes.after(number).collect::<Vec<_>>();
         assert_eq!(after(1), [(3, origin(2)), (5, origin(3)), (6, origin(1))]);

@@ -11,35 +11,35 @@ const TIMEOUTS_MAX: u32 = 2;
 
 /// Outstanding graft requests, tracked so that a write is not requested from every announcer.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Asked {
+pub(super) struct Grafts {
     writes: VersionVector,
     until: Duration,
     /// The current randomized timeout for announced writes, chosen on first use.
-    patience: Option<Duration>,
+    jittered_timeout: Option<Duration>,
     /// When to check for missing writes.
     pub(super) due: Option<Duration>,
 }
 
 impl Replica {
     /// Schedules a check for missing writes no later than `moment`.
-    pub(super) fn look_by(&mut self, moment: Duration) {
-        let due = self.tree.asked.due.get_or_insert(moment);
+    pub(super) fn check_by(&mut self, moment: Duration) {
+        let due = self.tree.grafts.due.get_or_insert(moment);
         *due = moment.min(*due);
     }
 
     /// Requests announced writes that are overdue: a few by a graft, many by a pull.
-    pub(super) fn look_for_missing(&mut self, now: Now) {
+    pub(super) fn request_missing(&mut self, now: Now) {
         let timeout = self.config.graft_timeout;
-        let patience = match self.tree.asked.patience {
-            Some(patience) => patience,
+        let jittered_timeout = match self.tree.grafts.jittered_timeout {
+            Some(jittered_timeout) => jittered_timeout,
             None => timeout.mul_f64(1.0 + self.random.fraction()),
         };
-        self.tree.asked.patience = Some(patience);
-        self.tree.asked.due = None;
-        if self.tree.asked.until <= now.elapsed {
-            self.tree.asked.writes = VersionVector::default();
+        self.tree.grafts.jittered_timeout = Some(jittered_timeout);
+        self.tree.grafts.due = None;
+        if self.tree.grafts.until <= now.elapsed {
+            self.tree.grafts.writes = VersionVector::default();
         }
-        for peer in self.who_told_of_missing() {
+        for peer in self.announcers_of_missing() {
             let Some(known) = self.peers.get(&peer) else {
                 continue;
             };
@@ -51,16 +51,16 @@ impl Replica {
             let goal = known.vector.clone().unwrap_or(lacked);
             let missing = self.vector.missing_count(&goal);
             let overdue = now.elapsed.saturating_sub(since);
-            if overdue < patience {
-                self.look_by(since + patience);
+            if overdue < jittered_timeout {
+                self.check_by(since + jittered_timeout);
                 continue;
             }
-            self.look_by(now.elapsed + timeout);
+            self.check_by(now.elapsed + timeout);
             let many = missing > u64::try_from(GRAFT_WRITES_MAX).unwrap_or(u64::MAX);
             // A bootstrapping replica must not graft. A peer's cache may hold writes whose
             // tombstones were garbage-collected, and the replica would never learn of the deletion.
             let pulls = many || !caught_up || !self.settled.is_sound();
-            if pulls || overdue >= patience + timeout * TIMEOUTS_MAX {
+            if pulls || overdue >= jittered_timeout + timeout * TIMEOUTS_MAX {
                 self.begin_pull(now, &peer);
                 continue;
             }
@@ -68,17 +68,17 @@ impl Replica {
             for (origin, range) in self.vector.missing_from(&goal) {
                 wanted.insert_range(origin, range);
             }
-            let not_asked = self.tree.asked.writes.missing_from(&wanted);
-            if not_asked.is_empty() {
+            let unrequested = self.tree.grafts.writes.missing_from(&wanted);
+            if unrequested.is_empty() {
                 continue;
             }
             let mut wanted = VersionVector::default();
-            for (origin, range) in not_asked {
+            for (origin, range) in unrequested {
                 wanted.insert_range(origin, range);
             }
-            self.tree.asked.writes.merge(&wanted);
-            self.tree.asked.until = now.elapsed + timeout;
-            self.tree.asked.patience = None;
+            self.tree.grafts.writes.merge(&wanted);
+            self.tree.grafts.until = now.elapsed + timeout;
+            self.tree.grafts.jittered_timeout = None;
             if let Some(known) = self.peers.get_mut(&peer) {
                 known.branch.asked_at = now.elapsed;
             }
@@ -87,8 +87,8 @@ impl Replica {
     }
 
     /// The linked peers that have announced missing writes: least recently asked first, then by oldest announcement.
-    fn who_told_of_missing(&mut self) -> Vec<PeerId> {
-        let mut told = Vec::new();
+    fn announcers_of_missing(&mut self) -> Vec<PeerId> {
+        let mut announced = Vec::new();
         for peer in &self.tree.linked {
             let Some(known) = self.peers.get_mut(peer) else {
                 continue;
@@ -105,11 +105,11 @@ impl Replica {
                 known.lacked = later.map(|later| (later, since));
             }
             if known.lacked.is_some() {
-                told.push((known.branch.asked_at, since, peer.clone()));
+                announced.push((known.branch.asked_at, since, peer.clone()));
             }
         }
-        told.sort();
-        told.into_iter().map(|(_, _, peer)| peer).collect()
+        announced.sort();
+        announced.into_iter().map(|(_, _, peer)| peer).collect()
     }
 
     /// Makes a link eager on both sides, and asks for these writes.
@@ -136,8 +136,8 @@ impl Replica {
 
     /// Handles a peer's report that requested writes are no longer cached.
     pub(super) fn gone(&mut self, now: Now, peer: &PeerId) {
-        let told = self.peers.get(peer).and_then(|known| known.vector.as_ref());
-        if told.is_some_and(|told| !self.vector.covers(told)) {
+        let announced = self.peers.get(peer).and_then(|known| known.vector.as_ref());
+        if announced.is_some_and(|announced| !self.vector.covers(announced)) {
             self.begin_pull(now, peer);
         }
     }

@@ -22,7 +22,7 @@ pub enum TreeMessage {
     },
     /// Some of the requested writes are no longer cached, and must be pulled.
     Gone,
-    /// Who has all writes of `origin` up to `upto` on disk?
+    /// Queries which replicas have all writes of `origin` up to `upto` on disk.
     RollCall {
         /// The origin of the writes: the querying replica's, or one that is no longer in use.
         origin: Origin,

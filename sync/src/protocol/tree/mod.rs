@@ -33,7 +33,7 @@
 //!
 //! This module owns link modes, announcement state and recent writes.
 //! [`Config::recent_bytes`](super::Config::recent_bytes) bounds the cache, [`GRAFT_WRITES_MAX`] the
-//! writes per request, and [`TELLING_RANGES_MAX`] the ranges per announcement (the rest go in the
+//! writes per request, and [`ANNOUNCED_RANGES_MAX`] the ranges per announcement (the rest go in the
 //! next). Open roll calls are bounded in number and time. Crossing prunes or an undetected peer
 //! failure can split the tree; the next announcement then triggers a graft.
 
@@ -55,9 +55,9 @@ pub use message::{Have, TreeMessage};
 
 use self::announce::AnnounceTo;
 use self::calls::Calls;
-use self::census::Counting;
+use self::census::CensusState;
 use self::changes::Changes;
-use self::graft::Asked;
+use self::graft::Grafts;
 use self::recent::Recent;
 use super::{Message, Now, Output, Replica};
 use crate::model::{Delta, Dot, Origin, PeerId, VersionVector};
@@ -66,7 +66,7 @@ use crate::storage::{StoreError, Writer};
 /// Maximum number of writes per graft. A replica that lacks more pulls instead.
 const GRAFT_WRITES_MAX: usize = 512;
 /// Limit on the sequence number ranges per announcement, so that it fits a frame.
-const TELLING_RANGES_MAX: usize = 32 * 1024;
+const ANNOUNCED_RANGES_MAX: usize = 32 * 1024;
 
 /// The tree state of one link.
 #[derive(Clone, Debug, Default)]
@@ -74,9 +74,9 @@ pub(super) struct Branch {
     /// Whether writes are announced instead of pushed.
     pub(super) lazy: bool,
     /// The number of our last change announced to the peer; 0 if it needs the whole vector.
-    told: u64,
-    /// The value of `told` before the last periodic announcement. The peer should have acknowledged it by now.
-    told_before: u64,
+    announced: u64,
+    /// The value of `announced` before the last periodic announcement. The peer should have acknowledged it by now.
+    announced_before: u64,
     /// Whether an announcement is due at the end of the current transaction.
     pub(super) due: bool,
     /// The peer's run id in its last announcement.
@@ -96,12 +96,12 @@ pub(super) struct Tree {
     life: u64,
     changes: Changes,
     recent: Recent,
-    asked: Asked,
+    grafts: Grafts,
     calls: Calls,
-    counting: Counting,
+    counting: CensusState,
     /// When the next announcement on lazy links is due.
     lazy_due: Option<Duration>,
-    telling: AnnounceTo,
+    announce_to: AnnounceTo,
     /// Whether writes were pulled. Those are not forwarded, so they must be announced on all links.
     pulled: bool,
     /// Whether any link is marked as due, regardless of the timers.
@@ -117,11 +117,11 @@ impl Tree {
             life,
             changes: Changes::default(),
             recent: Recent::default(),
-            asked: Asked::default(),
+            grafts: Grafts::default(),
             calls: Calls::default(),
-            counting: Counting::default(),
+            counting: CensusState::default(),
             lazy_due: None,
-            telling: AnnounceTo::Nothing,
+            announce_to: AnnounceTo::Nothing,
             pulled: false,
             some_due: false,
             now: Duration::ZERO,
@@ -131,7 +131,7 @@ impl Tree {
     /// When the tree's next timer expires.
     pub(super) fn deadline(&self) -> Option<Duration> {
         let census = self.counting.deadline().filter(|_| self.on);
-        let due = [self.lazy_due, self.asked.due, self.calls.due, census];
+        let due = [self.lazy_due, self.grafts.due, self.calls.due, census];
         due.into_iter().flatten().min()
     }
 
@@ -140,15 +140,15 @@ impl Tree {
     }
 
     /// Rolls back after the current transaction has failed.
-    pub(super) fn forget(&mut self) {
-        self.recent.forget();
-        self.calls.forget();
-        self.counting = Counting::default();
+    pub(super) fn roll_back(&mut self) {
+        self.recent.roll_back();
+        self.calls.roll_back();
+        self.counting = CensusState::default();
     }
 
     /// Notes that the current transaction is durable.
-    pub(super) fn settle(&mut self, bytes_max: usize) {
-        self.recent.settle(bytes_max);
+    pub(super) fn on_durable(&mut self, bytes_max: usize) {
+        self.recent.on_durable(bytes_max);
     }
 }
 
@@ -157,7 +157,7 @@ impl Replica {
     pub(super) fn set_overlay(&mut self, members: &[PeerId]) {
         let on = !self.config.mesh.is_full(members.len());
         if std::mem::replace(&mut self.tree.on, on) != on {
-            self.forget_census();
+            self.discard_census();
             for peer in self.tree.linked.clone() {
                 self.begin_branch(&peer);
             }
@@ -171,7 +171,7 @@ impl Replica {
     /// Resets a link that has come up. The peer may know nothing of our state.
     pub(super) fn begin_branch(&mut self, peer: &PeerId) {
         self.tree.linked.insert(peer.clone());
-        self.tree.counting.tell_again(peer);
+        self.tree.counting.resend_to(peer);
         if let Some(known) = self.peers.get_mut(peer) {
             known.branch = Branch {
                 life: known.branch.life,
@@ -201,7 +201,7 @@ impl Replica {
     ) -> Result<(), StoreError> {
         match message {
             TreeMessage::Forward { changes } => self.take_pushed(now, &peer, changes, writer)?,
-            TreeMessage::Have(have) => self.told_changes(now, &peer, have),
+            TreeMessage::Have(have) => self.on_announcement(now, &peer, have),
             TreeMessage::Prune => self.pruned(&peer),
             TreeMessage::Graft { wanted } => self.grafted(&peer, &wanted),
             TreeMessage::Gone => self.gone(now, &peer),
@@ -214,8 +214,8 @@ impl Replica {
                 origin,
                 own,
                 others,
-            } => self.answered(peer, origin, own, others),
-            TreeMessage::Census(census) => self.told_census(now, peer, *census),
+            } => self.on_response(peer, origin, own, others),
+            TreeMessage::Census(census) => self.on_census(now, peer, *census),
         }
         Ok(())
     }
@@ -234,20 +234,20 @@ impl Replica {
                 .into_iter()
                 .try_for_each(|change| self.take_in(now, change, writer));
         }
-        let mut in_vain = !changes.is_empty();
+        let mut is_miss = !changes.is_empty();
         let mut news: BTreeSet<Origin> = BTreeSet::new();
         for change in changes {
             let dot: Dot = change.dot();
             if self.vector.contains(dot) {
-                in_vain &= self.came_by_tree(dot, peer);
+                is_miss &= self.came_by_tree(dot, peer);
             } else {
-                in_vain = false;
+                is_miss = false;
                 news.insert(dot.origin);
-                self.tree.recent.note(change.clone(), Some(peer.clone()));
+                self.tree.recent.record(change.clone(), Some(peer.clone()));
             }
             self.take_in(now, change, writer)?;
         }
-        if in_vain {
+        if is_miss {
             self.counters.pruned += 1;
             self.set_lazy(peer, true);
             self.send_tree(peer, TreeMessage::Prune);
@@ -265,7 +265,7 @@ impl Replica {
     /// Whether a write that `peer` pushed is our own, or arrived earlier over another link that is still eager. Without
     /// the eager check, two links that each delivered some write first could both be pruned.
     fn came_by_tree(&self, dot: Dot, peer: &PeerId) -> bool {
-        match self.tree.recent.brought_by(dot) {
+        match self.tree.recent.pushed_by(dot) {
             Some(Some(other)) => other != peer && self.is_eager(other),
             Some(None) => true,
             None => false,
@@ -301,14 +301,14 @@ impl Replica {
     /// that each came from.
     pub(super) fn pass_on(&mut self) {
         for own in std::mem::take(&mut self.pushes) {
-            self.tree.recent.note(own, None);
+            self.tree.recent.record(own, None);
         }
-        let mut brought: BTreeMap<Option<PeerId>, Vec<Delta>> = BTreeMap::new();
+        let mut flushed_rows: BTreeMap<Option<PeerId>, Vec<Delta>> = BTreeMap::new();
         for (delta, from) in self.tree.recent.fresh() {
-            let changes = brought.entry(from.cloned()).or_default();
+            let changes = flushed_rows.entry(from.cloned()).or_default();
             changes.push(delta.clone());
         }
-        if brought.is_empty() {
+        if flushed_rows.is_empty() {
             return;
         }
         let eager = self.tree.linked.iter().filter(|peer| {
@@ -316,7 +316,7 @@ impl Replica {
             known.is_some_and(|known| !known.branch.lazy)
         });
         let eager: Vec<PeerId> = eager.cloned().collect();
-        for (from, changes) in brought {
+        for (from, changes) in flushed_rows {
             let mut to = eager.clone();
             to.retain(|peer| Some(peer) != from.as_ref());
             if from.is_some() && !to.is_empty() {
@@ -333,7 +333,7 @@ impl Replica {
     }
 
     /// Notes that a pull has delivered writes.
-    pub(super) fn note_pulled(&mut self) {
+    pub(super) fn record_pulled(&mut self) {
         self.tree.pulled = true;
     }
 

@@ -37,7 +37,7 @@ pub(super) struct Recent {
 
 impl Recent {
     /// Caches a write of the current transaction.
-    pub(super) fn note(&mut self, delta: Delta, from: Option<PeerId>) {
+    pub(super) fn record(&mut self, delta: Delta, from: Option<PeerId>) {
         let dot = delta.dot();
         self.bytes += delta.weight();
         let kept = Kept {
@@ -59,7 +59,7 @@ impl Recent {
     }
 
     /// Marks the current transaction's writes as durable, and evicts the oldest down to `bytes_max`.
-    pub(super) fn settle(&mut self, bytes_max: usize) {
+    pub(super) fn on_durable(&mut self, bytes_max: usize) {
         for dot in self.fresh.drain(..) {
             if let Some(kept) = self.kept.get_mut(&dot) {
                 kept.durable = true;
@@ -77,7 +77,7 @@ impl Recent {
 
     /// Evicts writes that are in `settled`, or at or below `upto`. Their tombstones may now be
     /// garbage-collected, and no peer may receive a deleted write without its tombstone.
-    pub(super) fn let_go(&mut self, upto: Timestamp, settled: &VersionVector) {
+    pub(super) fn evict_stable(&mut self, upto: Timestamp, settled: &VersionVector) {
         let Self {
             kept, order, bytes, ..
         } = self;
@@ -95,7 +95,7 @@ impl Recent {
     }
 
     /// Drops the writes of a failed transaction.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn roll_back(&mut self) {
         for dot in self.fresh.drain(..) {
             if let Some(gone) = self.kept.remove(&dot) {
                 self.bytes -= gone.delta.weight();
@@ -104,7 +104,7 @@ impl Recent {
     }
 
     /// The peer that first pushed this write: `Some(None)` for a local write, and `None` if it was pulled or evicted.
-    pub(super) fn brought_by(&self, dot: Dot) -> Option<Option<&PeerId>> {
+    pub(super) fn pushed_by(&self, dot: Dot) -> Option<Option<&PeerId>> {
         self.kept.get(&dot).map(|kept| kept.from.as_ref())
     }
 
@@ -166,48 +166,48 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_when_there_are_too_many_and_the_rest_is_given_in_order() {
+    fn the_oldest_writes_are_evicted_and_the_rest_is_served_in_order() {
         let mut recent = Recent::default();
         let weight = delta(1, "1").weight();
         for seq in [2, 1, 4, 3] {
-            recent.note(delta(seq, "1"), None);
-            recent.settle(3 * weight);
+            recent.record(delta(seq, "1"), None);
+            recent.on_durable(3 * weight);
         }
         assert_eq!(seqs(&recent.wanted(&all(), 9)), [1, 3, 4]);
         assert_eq!(seqs(&recent.wanted(&all(), 2)), [1, 3]);
-        recent.settle(0);
+        recent.on_durable(0);
         assert_eq!((recent.bytes, recent.kept.len()), (0, 0));
     }
 
     /// The sequence number of a write that was lost with its transaction can be reused.
     #[test]
-    fn what_is_not_durable_is_given_to_nobody_and_goes_with_its_transaction() {
+    fn an_undurable_write_is_not_served_and_is_dropped_with_its_transaction() {
         let mut recent = Recent::default();
-        recent.note(delta(1, "lost"), None);
+        recent.record(delta(1, "lost"), None);
         assert!(recent.wanted(&all(), 9).is_empty());
-        recent.forget();
-        recent.note(delta(1, "kept"), None);
-        recent.settle(1_000);
+        recent.roll_back();
+        recent.record(delta(1, "kept"), None);
+        recent.on_durable(1_000);
         assert_eq!(recent.wanted(&all(), 9), [delta(1, "kept")]);
         assert_eq!(recent.bytes, delta(1, "kept").weight());
     }
 
     #[test]
-    fn what_everyone_has_is_given_no_more_once_it_may_be_let_go_of() {
+    fn a_write_is_evicted_once_it_may_be_garbage_collected() {
         let mut recent = Recent::default();
         for seq in 1..=4 {
-            recent.note(delta(seq, "1"), None);
+            recent.record(delta(seq, "1"), None);
         }
-        recent.settle(1_000);
-        recent.note(delta(5, "1"), None);
+        recent.on_durable(1_000);
+        recent.record(delta(5, "1"), None);
         let mut settled = VersionVector::default();
         settled.insert_range(ORIGIN, SeqRange { first: 1, last: 3 });
-        recent.let_go(Timestamp(0), &settled);
-        recent.settle(1_000);
+        recent.evict_stable(Timestamp(0), &settled);
+        recent.on_durable(1_000);
         assert_eq!(seqs(&recent.wanted(&all(), 9)), [4, 5]);
         assert_eq!(recent.bytes, 2 * delta(1, "1").weight());
         let date = delta(4, "1").write.version.clock;
-        recent.let_go(date, &VersionVector::default());
+        recent.evict_stable(date, &VersionVector::default());
         assert!(
             recent
                 .wanted(&all(), 9)
@@ -217,12 +217,12 @@ mod tests {
     }
 
     #[test]
-    fn it_is_known_who_brought_a_write_first() {
+    fn the_first_sender_of_a_write_is_recorded() {
         let a = PeerId::new("a");
         let mut recent = Recent::default();
-        recent.note(delta(1, "1"), Some(a.clone()));
-        recent.note(delta(2, "1"), None);
-        let by = |seq| recent.brought_by(delta(seq, "1").dot());
+        recent.record(delta(1, "1"), Some(a.clone()));
+        recent.record(delta(2, "1"), None);
+        let by = |seq| recent.pushed_by(delta(seq, "1").dot());
         assert_eq!([by(1), by(2), by(3)], [Some(Some(&a)), Some(None), None]);
     }
 }

@@ -191,7 +191,7 @@ fn a_write_is_passed_on_to_all_but_the_one_it_came_from() {
 }
 
 #[test]
-fn a_push_that_came_sooner_by_another_link_is_the_last_on_its_own() {
+fn a_duplicate_push_prunes_its_link() {
     let mut rig = Rig::new();
     rig.tree(1, forward(&[delta(5, 1)]));
     assert_eq!(rig.tree(1, forward(&[delta(5, 1)])), [], "it came twice");
@@ -207,16 +207,16 @@ fn a_push_that_came_sooner_by_another_link_is_the_last_on_its_own() {
         [("n2", &forward(&[delta(5, 3)]))]
     );
     // The lazy peer soon gets an announcement instead.
-    let told = rig.after(100);
-    let told = sent(&told, is_have);
-    let [("n3", TreeMessage::Have(told))] = told.as_slice() else {
-        panic!("{told:?}");
+    let announced = rig.after(100);
+    let announced = sent(&announced, is_have);
+    let [("n3", TreeMessage::Have(announced))] = announced.as_slice() else {
+        panic!("{announced:?}");
     };
-    assert_eq!(told.vector, upto(5, 3));
+    assert_eq!(announced.vector, upto(5, 3));
 }
 
 #[test]
-fn who_was_pruned_by_its_peer_is_told_and_pushed_to_again_when_it_asks() {
+fn a_pruned_link_gets_announcements_and_is_grafted_on_request() {
     let mut rig = Rig::new();
     rig.tree(2, TreeMessage::Prune);
     rig.tree(1, forward(&[delta(5, 1), delta(5, 2)]));
@@ -234,14 +234,14 @@ fn who_was_pruned_by_its_peer_is_told_and_pushed_to_again_when_it_asks() {
 }
 
 #[test]
-fn what_was_told_of_and_does_not_come_is_asked_for_of_one_after_the_other_and_then_pulled() {
+fn a_missing_write_is_requested_from_each_announcer_and_then_pulled() {
     let mut rig = Rig::new();
     rig.tree(2, TreeMessage::Prune);
     rig.tree(3, TreeMessage::Prune);
     for number in [2, 3] {
         rig.now += Duration::from_millis(10);
-        let told = have(1, 2, upto(5, 2));
-        assert_eq!(rig.tree(number, TreeMessage::Have(told)), []);
+        let announced = have(1, 2, upto(5, 2));
+        assert_eq!(rig.tree(number, TreeMessage::Have(announced)), []);
     }
     rig.tree(1, forward(&[delta(5, 1)]));
     let mut wanted = VersionVector::default();
@@ -269,7 +269,7 @@ fn what_was_told_of_and_does_not_come_is_asked_for_of_one_after_the_other_and_th
 }
 
 #[test]
-fn what_a_peer_cannot_give_any_more_is_pulled_at_once() {
+fn a_write_that_a_peer_has_evicted_is_pulled_at_once() {
     let mut rig = Rig::new();
     assert_eq!(rig.tree(2, TreeMessage::Gone), [], "nothing lacks");
     rig.tree(2, TreeMessage::Have(have(1, 2, upto(5, 2))));
@@ -278,7 +278,7 @@ fn what_a_peer_cannot_give_any_more_is_pulled_at_once() {
 }
 
 #[test]
-fn what_comes_in_time_is_not_asked_for() {
+fn a_write_that_arrives_in_time_is_not_requested() {
     let mut rig = Rig::new();
     rig.tree(2, TreeMessage::Have(have(1, 2, upto(5, 1))));
     rig.tree(1, forward(&[delta(5, 1)]));
@@ -297,7 +297,7 @@ fn a_lazy_link_takes_the_place_of_an_eager_one_that_went_down() {
 }
 
 #[test]
-fn who_is_pruned_by_all_asks_one_of_them() {
+fn a_replica_pruned_by_all_peers_grafts_one() {
     let mut rig = Rig::new();
     assert_eq!(rig.tree(1, TreeMessage::Prune), []);
     assert_eq!(rig.tree(2, TreeMessage::Prune), []);
@@ -309,7 +309,7 @@ fn who_is_pruned_by_all_asks_one_of_them() {
 
 /// Two links each delivered some write first. One of them must stay eager.
 #[test]
-fn a_push_is_not_in_vain_because_of_a_link_that_has_been_given_up() {
+fn a_push_is_not_redundant_because_of_a_pruned_link() {
     let mut rig = Rig::new();
     rig.tree(1, forward(&[delta(5, 1)]));
     rig.tree(2, forward(&[delta(6, 1)]));
@@ -320,32 +320,32 @@ fn a_push_is_not_in_vain_because_of_a_link_that_has_been_given_up() {
 }
 
 #[test]
-fn what_a_peer_did_not_hear_is_told_again() {
+fn an_unacknowledged_announcement_is_repeated() {
     let mut rig = Rig::new();
-    let told = |rig: &mut Rig| {
+    let announced = |rig: &mut Rig| {
         let sent = rig.after(1_300);
-        let told = sent.into_iter().find_map(|(to, message)| match message {
+        let announced = sent.into_iter().find_map(|(to, message)| match message {
             Message::Tree(TreeMessage::Have(have)) if to == peer(1) => Some(have),
             _ => None,
         });
-        told.expect("everyone is told every second")
+        announced.expect("everyone is told every second")
     };
-    let first = told(&mut rig);
+    let first = announced(&mut rig);
     rig.tree(2, forward(&[delta(5, 1)]));
-    let news = told(&mut rig);
+    let news = announced(&mut rig);
     assert_eq!((news.after, &news.vector), (first.upto, &upto(5, 1)));
-    let nothing = told(&mut rig);
+    let nothing = announced(&mut rig);
     assert_eq!(nothing.vector, VersionVector::default());
     // The peer acknowledges the first announcement but not the second.
     let mut answer = have(1, 1, VersionVector::default());
     answer.heard = first.upto;
     rig.tree(1, TreeMessage::Have(answer));
-    let again = told(&mut rig);
+    let again = announced(&mut rig);
     assert_eq!((again.after, &again.vector), (first.upto, &upto(5, 1)));
 }
 
 #[test]
-fn word_that_was_lost_is_missed_and_what_is_told_after_it_counts_all_the_same() {
+fn a_lost_announcement_is_detected_and_later_ones_still_apply() {
     let mut rig = Rig::new();
     rig.tree(1, TreeMessage::Have(have(5, 6, upto(7, 2))));
     let status = rig.replica.status();
@@ -368,7 +368,7 @@ fn word_that_was_lost_is_missed_and_what_is_told_after_it_counts_all_the_same() 
 }
 
 #[test]
-fn what_was_not_committed_is_neither_passed_on_nor_given_to_who_asks() {
+fn an_uncommitted_write_is_neither_forwarded_nor_served() {
     let mut rig = Rig::new();
     let message = Message::Tree(forward(&[delta(5, 1)]));
     let inputs = vec![Input::Message(peer(1), message)];
@@ -383,11 +383,11 @@ fn what_was_not_committed_is_neither_passed_on_nor_given_to_who_asks() {
 }
 
 #[test]
-fn the_writer_is_told_by_its_neighbours_whoever_passed_its_write_on() {
+fn neighbours_acknowledge_to_the_writer_whichever_peer_forwarded_the_write() {
     let mut rig = Rig::new();
-    let mut told = have(1, 2, VersionVector::default());
-    told.origin = origin(5);
-    rig.tree(3, TreeMessage::Have(told));
+    let mut announced = have(1, 2, VersionVector::default());
+    announced.origin = origin(5);
+    rig.tree(3, TreeMessage::Have(announced));
     let passed = rig.tree(1, forward(&[delta(5, 1)]));
     let ack = Message::Ack {
         origin: origin(5),
@@ -397,7 +397,7 @@ fn the_writer_is_told_by_its_neighbours_whoever_passed_its_write_on() {
 }
 
 #[test]
-fn a_write_that_asks_for_more_than_the_neighbours_calls_the_roll_and_counts_names() {
+fn a_write_that_needs_more_acks_than_neighbours_starts_a_roll_call() {
     let mut rig = Rig::new();
     let asked = rig.write(AckTarget::Peers(5));
     let calls = sent(&asked, |message| {
@@ -420,7 +420,7 @@ fn a_write_that_asks_for_more_than_the_neighbours_calls_the_roll_and_counts_name
 }
 
 #[test]
-fn who_has_a_write_that_does_not_wait_is_known_once_somebody_asks() {
+fn the_holders_of_a_write_are_found_on_request() {
     let mut rig = Rig::new();
     let is_call = |message: &TreeMessage| matches!(message, TreeMessage::RollCall { .. });
     assert_eq!(sent(&rig.write(AckTarget::Local), is_call), []);
@@ -452,7 +452,7 @@ fn who_has_a_write_that_does_not_wait_is_known_once_somebody_asks() {
 }
 
 #[test]
-fn a_question_is_passed_on_once_and_answered_when_the_writes_are_here() {
+fn a_query_is_forwarded_once_and_gets_a_response_when_the_writes_arrive() {
     let mut rig = Rig::new();
     let call = |upto, round| TreeMessage::RollCall {
         origin: origin(5),
@@ -511,37 +511,37 @@ fn counted_alone(census: u64, number: u8) -> Census {
 }
 
 /// The sent censuses, with their recipients.
-fn told(outputs: &Sent) -> Vec<(String, Census)> {
-    let told = sent(outputs, is_census);
-    let told = told
+fn announced(outputs: &Sent) -> Vec<(String, Census)> {
+    let announced = sent(outputs, is_census);
+    let announced = announced
         .into_iter()
         .filter_map(|(peer, message)| match message {
             TreeMessage::Census(census) => Some((peer.to_owned(), (**census).clone())),
             _ => None,
         });
-    told.collect()
+    announced.collect()
 }
 
 /// Delivers a peer's census, and returns those sent in response, immediately or shortly after.
 fn hear(rig: &mut Rig, from: u8, census: Census) -> Vec<(String, Census)> {
     let mut outputs = rig.tree(from, TreeMessage::Census(Box::new(census)));
     outputs.append(&mut rig.after(200));
-    told(&outputs)
+    announced(&outputs)
 }
 
 /// Runs until the replica has sent its own census.
-fn tell_all(rig: &mut Rig) {
-    while !told(&rig.after(200)).is_empty() {}
+fn announce_to_all(rig: &mut Rig) {
+    while !announced(&rig.after(200)).is_empty() {}
 }
 
-fn names(told: &[(String, Census)]) -> Vec<&str> {
-    told.iter().map(|(name, _)| name.as_str()).collect()
+fn names(announced: &[(String, Census)]) -> Vec<&str> {
+    announced.iter().map(|(name, _)| name.as_str()).collect()
 }
 
 #[test]
-fn what_is_counted_is_told_to_those_who_lack_it_until_all_have_it() {
+fn a_census_is_sent_until_all_neighbours_have_it() {
     let mut rig = Rig::new();
-    tell_all(&mut rig);
+    announce_to_all(&mut rig);
     let first = hear(&mut rig, 1, counted_alone(1 << 40, 1));
     assert_eq!(names(&first), ["n1", "n2", "n3"], "it lacks this replica");
     let counted = |census: &Census| {
@@ -568,9 +568,9 @@ fn what_is_counted_is_told_to_those_who_lack_it_until_all_have_it() {
 }
 
 #[test]
-fn of_two_censuses_the_later_one_is_told_and_that_of_a_stranger_counts_for_nothing() {
+fn the_later_census_wins_and_one_from_an_unknown_replica_is_ignored() {
     let mut rig = Rig::new();
-    tell_all(&mut rig);
+    announce_to_all(&mut rig);
     let present = hear(&mut rig, 1, counted_alone(1 << 40, 1));
     assert_eq!(names(&present), ["n1", "n2", "n3"]);
     let answer = hear(&mut rig, 2, counted_alone((1 << 40) - 1, 2));
@@ -586,20 +586,20 @@ fn of_two_censuses_the_later_one_is_told_and_that_of_a_stranger_counts_for_nothi
 
 /// One census may last longer than the absence limit, and a replica that joins partway through is missed for all of it.
 #[test]
-fn who_is_missed_in_one_census_is_marked_and_given_up_by_the_next() {
+fn a_replica_missing_from_one_census_is_marked_and_fenced_by_the_next() {
     let mut rig = Rig::new();
     let replica = |number| ReplicaId([number; 16]);
     let mut here: BTreeSet<ReplicaId> = [100, 201, 202].map(replica).into();
     let long = 2 * rig.replica.config.absent_max;
     let is_given_up = |rig: &Rig| rig.replica.settled.is_fenced(replica(203));
-    rig.replica.note_absence(&here, long);
+    rig.replica.record_absence(&here, long);
     assert!(!is_given_up(&rig), "it may have come when all were asked");
     here.insert(replica(203));
-    rig.replica.note_absence(&here, long);
+    rig.replica.record_absence(&here, long);
     here.remove(&replica(203));
-    rig.replica.note_absence(&here, long);
+    rig.replica.record_absence(&here, long);
     assert!(!is_given_up(&rig), "it was here in between");
-    rig.replica.note_absence(&here, long);
+    rig.replica.record_absence(&here, long);
     assert!(is_given_up(&rig));
     assert_eq!(rig.replica.status().counters.fencings, 1);
 }

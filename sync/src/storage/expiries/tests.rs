@@ -2,7 +2,7 @@ use super::*;
 use crate::storage::MemoryStorage;
 
 #[test]
-fn any_row_is_read_as_it_was_written_or_is_damaged() {
+fn any_row_round_trips_or_is_corrupt() {
     let key = b"users\0u1";
     let due = decode_row(&row(7, key)).unwrap();
     assert_eq!((due.at_ms, &due.key[..]), (7, &key[..]));
@@ -13,7 +13,7 @@ fn any_row_is_read_as_it_was_written_or_is_damaged() {
 }
 
 #[test]
-fn what_is_due_comes_in_order_and_no_further_than_asked() {
+fn due_rows_are_returned_in_order_up_to_the_limit() {
     let storage = MemoryStorage::default();
     let fill = |writer: &mut dyn Writer| {
         for at_ms in [300, 100, 200, 400] {

@@ -97,7 +97,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn the_feed_is_within_its_bounds_and_whole(
+    fn the_feed_is_bounded_and_complete(
         positions in 1..120_u64,
         past_bytes in prop_oneof![Just(0_u64), 0..20_000_u64],
         writes in prop::collection::vec((0..6_u8, prop_oneof![4 => 1..40_usize, 1 => 1..9_000_usize]), 1..250),

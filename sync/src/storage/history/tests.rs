@@ -150,7 +150,7 @@ fn versions_are_bounded_by_bytes_and_age_too() {
 }
 
 #[test]
-fn a_policy_that_changes_holds_from_then_on() {
+fn a_changed_policy_applies_from_then_on() {
     let keep = |versions| Keep {
         versions,
         age: None,

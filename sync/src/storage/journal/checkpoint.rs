@@ -12,9 +12,9 @@ use super::{ACTIVE_BYTES_MAX, Applied, BEHIND_BYTES_MAX, Shared, set_applied};
 /// The age of the oldest unflushed change that triggers a checkpoint.
 const ACTIVE_AGE_MAX: Duration = Duration::from_secs(5);
 /// How often the thread checks whether a checkpoint is due.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The backoff after a failed checkpoint.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 
 /// The approximate size of the changes flushed per transaction. Their pages are larger than the
 /// changes, and must fit in the roughly 16 MB that the base has for them.
@@ -31,7 +31,7 @@ pub(super) struct Checkpoints {
     /// The position that the running checkpoint will reach.
     frozen: Option<Applied>,
     /// The number of rows already flushed from the frozen memtable.
-    brought: usize,
+    flushed_rows: usize,
     /// The sequence number of the last record that is in the base.
     flushed_seq: u64,
     /// Why the last checkpoint failed, if it did.
@@ -67,7 +67,7 @@ impl Failure {
 
 impl Shared {
     /// Blocks while the base is too far behind. Fails if the checkpoint is failing.
-    pub(super) fn wait_for_room(&self) -> Result<(), StoreError> {
+    pub(super) fn wait_for_capacity(&self) -> Result<(), StoreError> {
         if self.memtables().active.bytes() < BEHIND_BYTES_MAX {
             return Ok(());
         }
@@ -79,17 +79,17 @@ impl Shared {
             if let Some(failure) = checkpoints.failed {
                 return Err(failure.error());
             }
-            self.changed.wait_for(&mut checkpoints, LOOK_INTERVAL);
+            self.changed.wait_for(&mut checkpoints, POLL_INTERVAL);
         }
     }
 
     /// Waits until the memtables are flushed or a checkpoint fails.
-    pub(super) fn wait_until_brought(&self) {
+    pub(super) fn wait_until_flushed(&self) {
         let mut checkpoints = self.checkpoints.lock();
         while checkpoints.failed.is_none() && !self.memtables().are_empty() {
             checkpoints.wanted = true;
             self.changed.notify_all();
-            self.changed.wait_for(&mut checkpoints, LOOK_INTERVAL);
+            self.changed.wait_for(&mut checkpoints, POLL_INTERVAL);
         }
     }
 
@@ -102,16 +102,16 @@ impl Shared {
         if let Err(error) = self.settle(log) {
             log.failed = Some(error);
         }
-        let mut memtables = self.layers_mut();
+        let mut memtables = self.memtables_mut();
         if memtables.frozen.is_some() || memtables.active.is_empty() {
             return Ok(());
         }
-        log.turn_over()?;
+        log.rotate()?;
         memtables.frozen = Some(Arc::new(std::mem::take(&mut memtables.active)));
         memtables.active_since = None;
         drop(memtables);
         let mut checkpoints = self.checkpoints.lock();
-        checkpoints.brought = 0;
+        checkpoints.flushed_rows = 0;
         checkpoints.frozen = Some(Applied {
             seq: log.last_seq(),
             oldest: log.id(),
@@ -134,7 +134,7 @@ impl Shared {
             let outcome = catch_unwind(AssertUnwindSafe(|| self.checkpoint()));
             let outcome = outcome.unwrap_or_else(|_| Err(Failure::Other.error()));
             let failed = outcome.is_err();
-            self.note(outcome);
+            self.record(outcome);
             // Changes that could not be flushed are still in the journal.
             if stopping && (failed || self.memtables().active.is_empty()) {
                 return;
@@ -147,14 +147,14 @@ impl Shared {
             self.freeze(&mut self.log.lock())?;
         }
         let frozen = self.checkpoints.lock().frozen;
-        frozen.map_or(Ok(()), |applied| self.bring(&applied))
+        frozen.map_or(Ok(()), |applied| self.flush(&applied))
     }
 
     /// Waits until a checkpoint is due. Returns whether the store is shutting down.
     fn wait_for_work(&self) -> bool {
         let mut checkpoints = self.checkpoints.lock();
         if checkpoints.failed.is_some() && !checkpoints.stopping {
-            self.changed.wait_for(&mut checkpoints, RETRY_PAUSE);
+            self.changed.wait_for(&mut checkpoints, RETRY_BACKOFF);
             return checkpoints.stopping;
         }
         loop {
@@ -167,7 +167,7 @@ impl Shared {
             if due || checkpoints.stopping || checkpoints.wanted {
                 return checkpoints.stopping;
             }
-            self.changed.wait_for(&mut checkpoints, LOOK_INTERVAL);
+            self.changed.wait_for(&mut checkpoints, POLL_INTERVAL);
         }
     }
 
@@ -177,32 +177,32 @@ impl Shared {
     /// redb would evict pages, then read and write them again. The base is inconsistent between two
     /// parts, which is safe: the frozen memtable shadows it for readers, and recovery replays all
     /// of the memtable's records because only the last part writes the checkpoint position.
-    fn bring(&self, applied: &Applied) -> Result<(), StoreError> {
+    fn flush(&self, applied: &Applied) -> Result<(), StoreError> {
         let Some(frozen) = self.memtables().frozen.clone() else {
             return Ok(());
         };
         // Resume a failed flush. If it restarted, a large memtable might never finish on a disk
         // with intermittent errors.
-        let brought = self.checkpoints.lock().brought;
-        let mut rows = frozen.iter().skip(brought).peekable();
+        let flushed_rows = self.checkpoints.lock().flushed_rows;
+        let mut rows = frozen.iter().skip(flushed_rows).peekable();
         let mut is_whole = false;
         while !is_whole {
             let mut count = 0;
             let written = self.base.write(&mut |writer| {
-                (count, is_whole) = bring_part(&mut rows, writer)?;
+                (count, is_whole) = flush_part(&mut rows, writer)?;
                 if is_whole {
                     set_applied(writer, applied)?;
                 }
                 Ok(Finish::Commit)
             });
             if written.is_err() {
-                return self.mend_base(written);
+                return self.reopen_failed_base(written);
             }
-            self.checkpoints.lock().brought += count;
+            self.checkpoints.lock().flushed_rows += count;
         }
         self.checkpoints.lock().flushed_seq = applied.seq;
         {
-            let mut memtables = self.layers_mut();
+            let mut memtables = self.memtables_mut();
             memtables.renew_base(&*self.base)?;
             memtables.frozen = None;
         }
@@ -212,12 +212,12 @@ impl Shared {
             .frozen
             .take_if(|mark| mark == applied);
         let mut log = self.log.lock();
-        log.forget_before(applied.oldest);
+        log.remove_before(applied.oldest);
         Log::prepare(log);
         Ok(())
     }
 
-    fn note(&self, outcome: Result<(), StoreError>) {
+    fn record(&self, outcome: Result<(), StoreError>) {
         let mut checkpoints = self.checkpoints.lock();
         checkpoints.failed = match outcome {
             Ok(()) => None,
@@ -245,7 +245,7 @@ impl Shared {
             }
             checkpoints.wanted = true;
             self.changed.notify_all();
-            self.changed.wait_for(&mut checkpoints, LOOK_INTERVAL);
+            self.changed.wait_for(&mut checkpoints, POLL_INTERVAL);
         }
         Ok(())
     }
@@ -262,7 +262,7 @@ impl Shared {
 
     /// Whether the checkpoint thread is idle.
     #[cfg(test)]
-    pub(super) fn rests(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         let checkpoints = self.checkpoints.lock();
         !checkpoints.wanted && checkpoints.frozen.is_none()
     }
@@ -274,7 +274,7 @@ impl Shared {
 }
 
 /// Writes the next part. Returns its row count and whether it was the last.
-fn bring_part<'b>(
+fn flush_part<'b>(
     rows: &mut Peekable<impl Iterator<Item = (Table, &'b [u8], Option<&'b [u8]>)>>,
     writer: &mut dyn Writer,
 ) -> Result<(usize, bool), StoreError> {

@@ -25,7 +25,7 @@ pub fn segment(bytes: &[u8]) {
         ends.push(segment.len());
     }
     assert_eq!(read(&segment), ends, "records in their order");
-    damaged(&segment, &ends, bytes);
+    corrupted(&segment, &ends, bytes);
 }
 
 /// Parses the input as a whole segment.
@@ -55,14 +55,14 @@ fn body(bytes: &[u8]) -> Option<Batch> {
 }
 
 /// Flips one bit. Earlier records must still be read, and the corrupt one must be rejected.
-fn damaged(segment: &[u8], ends: &[usize], by: &[u8]) {
+fn corrupted(segment: &[u8], ends: &[usize], by: &[u8]) {
     let place = by
         .iter()
         .fold(0, |sum: usize, byte| sum * 31 % 65_521 + usize::from(*byte));
     let at = HEADER_BYTES + place % (segment.len() - HEADER_BYTES);
-    let mut damaged = segment.to_vec();
-    damaged[at] ^= 1 << (place % 8);
-    let found = read(&damaged);
+    let mut corrupted = segment.to_vec();
+    corrupted[at] ^= 1 << (place % 8);
+    let found = read(&corrupted);
     let before = ends.iter().filter(|end| **end <= at).count();
     assert!(found.len() >= before && ends.starts_with(&found));
     // The padding up to the next multiple of 16 is not checked.

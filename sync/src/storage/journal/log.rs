@@ -40,7 +40,7 @@ pub(super) struct Log {
 pub(super) struct Staged {
     pub(super) changes: Batch,
     /// Whether it bypasses the journal and is written directly to the base.
-    pub(super) through: bool,
+    pub(super) bypasses_log: bool,
 }
 
 /// The active segment.
@@ -51,7 +51,7 @@ struct Current {
     /// The end offset of its last durable record.
     length: u64,
     /// Set after a failed sync. The on-disk state is unknown, so nothing more is appended.
-    doomed: bool,
+    sync_failed: bool,
 }
 
 impl Log {
@@ -119,8 +119,8 @@ impl Log {
 
     /// Writes a transaction's record, overwriting a previous record that was not synced.
     pub(super) fn write(&mut self, changes: &Batch) -> Result<(), StoreError> {
-        if self.current.doomed {
-            self.turn_over()?;
+        if self.current.sync_failed {
+            self.rotate()?;
         }
         let current = &mut self.current;
         segment::encode_record(&current.key, self.next_seq, changes, &mut self.record)?;
@@ -136,7 +136,7 @@ impl Log {
     pub(super) fn sync(&mut self) -> Result<(), StoreError> {
         let current = &mut self.current;
         if let Err(error) = current.segment.sync() {
-            current.doomed = true;
+            current.sync_failed = true;
             // Never report `Full` here: the record may survive a crash, and a write refused for a
             // full disk must not.
             return Err(StoreError::Io(error));
@@ -149,7 +149,7 @@ impl Log {
     }
 
     /// Rotates to a new segment, so that earlier ones can be removed after a checkpoint.
-    pub(super) fn turn_over(&mut self) -> Result<(), StoreError> {
+    pub(super) fn rotate(&mut self) -> Result<(), StoreError> {
         let id = self.current.id + 1;
         let length = self.current.length;
         let spare = self.spare.lock().take().filter(|(spare, _)| *spare == id);
@@ -163,7 +163,7 @@ impl Log {
             Err(error) => {
                 // The new header may survive a crash. It fixes the current segment's valid length,
                 // so later records there would be ignored.
-                self.current.doomed = true;
+                self.current.sync_failed = true;
                 return Err(store_error(error));
             }
         }
@@ -198,7 +198,7 @@ impl Log {
 
     /// Removes the checkpointed segments before `oldest`, keeping one for recycling. Any that
     /// cannot be removed now are removed on the next open.
-    pub(super) fn forget_before(&mut self, oldest: u64) {
+    pub(super) fn remove_before(&mut self, oldest: u64) {
         for id in self.oldest..oldest {
             if let Some(other) = self.retired.replace(id) {
                 let _ = self.medium.remove(other);
@@ -224,7 +224,7 @@ impl Current {
             segment,
             key,
             length: HEADER_BYTES as u64,
-            doomed: false,
+            sync_failed: false,
         })
     }
 }
@@ -239,7 +239,7 @@ fn replay(
     changes: &mut Batch,
 ) -> Result<(u64, (u64, u64)), OpenError> {
     let path = |id| medium.name(id);
-    let damaged = |id, detail: &str| OpenError::Damaged {
+    let corrupted = |id, detail: &str| OpenError::Damaged {
         path: path(id),
         detail: detail.to_owned(),
     };
@@ -276,10 +276,10 @@ fn replay(
             if at + 1 == ids.len() && at > 0 && !begun {
                 break;
             }
-            return Err(damaged(id, "a journal segment has no header"));
+            return Err(corrupted(id, "a journal segment has no header"));
         };
         if header.id != id || (at > 0 && id != ids[at - 1] + 1) {
-            return Err(damaged(id, "the preceding journal segment is missing"));
+            return Err(corrupted(id, "the preceding journal segment is missing"));
         }
         // The next segment's header gives this segment's valid length.
         let mut good = None;
@@ -289,7 +289,7 @@ fn replay(
             next = Some(bytes);
         }
         let length = replay_segment(&header, &bytes, good, &mut seq, changes)
-            .map_err(|detail| damaged(id, detail))?;
+            .map_err(|detail| corrupted(id, detail))?;
         end = (id, length);
     }
     Ok((seq, end))

@@ -138,14 +138,14 @@ impl SegmentFile {
             return true;
         }
         let until = end + RESERVED_BYTES;
-        let room = fallocate(
+        let allocated = fallocate(
             &self.file,
             FallocateFlags::empty(),
             self.reserved,
             until - self.reserved,
         );
         self.reserved = until;
-        room.is_ok()
+        allocated.is_ok()
     }
 
     /// Zero-fills the preallocated space. The first write to an extent updates file system

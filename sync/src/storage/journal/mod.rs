@@ -8,7 +8,7 @@
 //! ([`memtables`]) until a background thread flushes them in batches of a few megabytes
 //! ([`checkpoint`]), which writes hot rows and shared pages only once. PostgreSQL, SQLite (in WAL
 //! mode) and LSM trees work the same way. redb remains the sorted base, with its checksums and
-//! atomic commits. Snapshot data is written directly to the file ([`through`]).
+//! atomic commits. Snapshot data is written directly to the file ([`bypasses_log`]).
 //!
 //! Opening replays the records that the file lacks: a few megabytes at most.
 //!
@@ -25,6 +25,7 @@
 //! Lock order: `log`, `checkpoints`, `memtables`; `log`, then the preallocated segment. A reader
 //! holds `memtables` shared while it reads, so reads are paginated instead of scanning everything.
 
+mod bypass;
 mod checkpoint;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
@@ -35,7 +36,6 @@ mod rows;
 mod segment;
 #[cfg(test)]
 mod tests;
-mod through;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -204,7 +204,7 @@ impl Storage for JournaledStorage {
         work: &mut dyn FnMut(&dyn Reader) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let outcome = self.shared.memtables().read_with(work);
-        self.shared.mend_base(outcome)
+        self.shared.reopen_failed_base(outcome)
     }
 
     fn write(
@@ -220,7 +220,7 @@ impl Storage for JournaledStorage {
         work: &mut dyn FnMut(&mut dyn Writer) -> Result<Finish, StoreError>,
     ) -> Result<(), StoreError> {
         let outcome = self.shared.stage(work);
-        self.shared.mend_base(outcome)
+        self.shared.reopen_failed_base(outcome)
     }
 
     fn settle(&self) -> Result<(), StoreError> {
@@ -243,9 +243,9 @@ impl Storage for JournaledStorage {
         self.shared.base.corrupt_table()
     }
 
-    fn set_filling(&self, fills: bool) {
-        self.shared.filling.store(fills, Ordering::Relaxed);
-        self.shared.base.set_filling(fills);
+    fn set_filling(&self, bootstrapping: bool) {
+        self.shared.filling.store(bootstrapping, Ordering::Relaxed);
+        self.shared.base.set_filling(bootstrapping);
     }
 }
 
@@ -284,10 +284,10 @@ impl Shared {
         &self,
         work: &mut dyn FnMut(&mut dyn Writer) -> Result<Finish, StoreError>,
     ) -> Result<(), StoreError> {
-        if self.is_filling() {
-            self.wait_until_brought();
+        if self.is_bootstrapping() {
+            self.wait_until_flushed();
         }
-        self.wait_for_room()?;
+        self.wait_for_capacity()?;
         let mut log = self.log.lock();
         // Sync a transaction that is still staged, and keep any error for the caller that staged it.
         if let Err(error) = self.settle(&mut log) {
@@ -310,21 +310,28 @@ impl Shared {
                 Finish::Commit => transaction.changes,
             }
         };
-        let through = self.writes_through(&log);
-        if !through {
+        let bypasses_log = self.bypasses_log(&log);
+        if !bypasses_log {
             log.write(&changes)?;
         }
-        log.staged = Some(Staged { changes, through });
+        log.staged = Some(Staged {
+            changes,
+            bypasses_log,
+        });
         Ok(())
     }
 
     /// Makes the staged transaction durable and visible to readers.
     fn settle(&self, log: &mut Log) -> Result<(), StoreError> {
-        let Some(Staged { changes, through }) = log.staged.take() else {
+        let Some(Staged {
+            changes,
+            bypasses_log,
+        }) = log.staged.take()
+        else {
             return Ok(());
         };
-        if through {
-            if self.write_through(&changes).is_ok() {
+        if bypasses_log {
+            if self.write_to_base(&changes).is_ok() {
                 return Ok(());
             }
             log.write(&changes).map_err(|error| match error {
@@ -335,7 +342,7 @@ impl Shared {
         }
         log.sync()?;
         let full = {
-            let mut memtables = self.layers_mut();
+            let mut memtables = self.memtables_mut();
             memtables.active_since.get_or_insert_with(Instant::now);
             memtables.active.absorb(changes);
             memtables.frozen.is_none() && memtables.active.bytes() >= ACTIVE_BYTES_MAX
@@ -351,14 +358,14 @@ impl Shared {
         self.memtables.read()
     }
 
-    fn layers_mut(&self) -> RwLockWriteGuard<'_, Memtables> {
+    fn memtables_mut(&self) -> RwLockWriteGuard<'_, Memtables> {
         self.memtables.write()
     }
 
     /// Reopens the base if it has failed. Returns `outcome` unchanged.
-    fn mend_base<T>(&self, outcome: Result<T, StoreError>) -> Result<T, StoreError> {
+    fn reopen_failed_base<T>(&self, outcome: Result<T, StoreError>) -> Result<T, StoreError> {
         if outcome.is_err() && (self.base.has_failed() || self.memtables().base.is_none()) {
-            let mut memtables = self.layers_mut();
+            let mut memtables = self.memtables_mut();
             // Another reader may have reopened it already.
             if self.base.has_failed() || memtables.base.is_none() {
                 let _ = memtables.renew_base(&*self.base);

@@ -1,5 +1,5 @@
+mod bypass;
 mod power_loss;
-mod through;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -67,7 +67,7 @@ impl Disk {
     }
 
     /// Simulates a process restart. The kernel keeps unsynced writes, but they are still not durable.
-    fn begin_again(&self) -> Self {
+    fn restart(&self) -> Self {
         let segments = self.with(|disk| disk.segments.clone());
         let fault = None;
         Self(Arc::new(Mutex::new(DiskState { segments, fault })))
@@ -366,7 +366,7 @@ proptest! {
     /// Acknowledged writes survive any fault. Writes refused for a full disk are absent, and those
     /// whose sync failed are applied entirely or not at all.
     #[test]
-    fn what_was_acknowledged_survives_every_fault(steps in steps()) {
+    fn acknowledged_writes_survive_every_fault(steps in steps()) {
         let base = FailingBase::default();
         let mut disk = Disk::default();
         let open = |disk: &Disk| open_over(Box::new(base.clone()), disk);
@@ -428,7 +428,7 @@ proptest! {
                 }
                 // It may fail on a disk that is broken.
                 Step::Checkpoint => drop(storage.checkpoint()),
-                Step::Filling(fills) => storage.set_filling(fills),
+                Step::Filling(bootstrapping) => storage.set_filling(bootstrapping),
                 Step::Fault(after, fault) => disk.break_after(after, fault),
                 Step::BaseFault(after) => *base.fault.lock() = Some(after),
                 Step::PowerLoss(seed) => {
@@ -446,7 +446,7 @@ proptest! {
                 }
                 Step::Kill => {
                     crash(storage, &disk);
-                    disk = disk.begin_again();
+                    disk = disk.restart();
                     storage = open(&disk).unwrap();
                     let found = rows(&storage);
                     prop_assert!(found == model || Some(&found) == in_doubt.as_ref());
@@ -471,7 +471,7 @@ proptest! {
 
     /// A scan across the memtables and the base matches a plain map, for any bounds and early stop.
     #[test]
-    fn layers_read_as_one_table(
+    fn memtables_and_the_base_read_as_one_table(
         below in proptest::collection::vec((any::<u8>(), any::<u8>()), 0..40),
         memtables in proptest::collection::vec(
             proptest::collection::vec((any::<u8>(), proptest::option::of(any::<u8>())), 0..40), 3),
@@ -558,7 +558,7 @@ fn crashed() -> (MemoryStorage, Disk) {
 }
 
 #[test]
-fn damage_before_the_end_is_told_and_nothing_is_dropped() {
+fn corruption_before_the_end_is_reported_and_nothing_is_dropped() {
     let (base, disk) = crashed();
     disk.with(|disk| {
         let segment = disk.segments.first_entry().unwrap().into_mut();
@@ -591,7 +591,7 @@ fn a_newer_journal_is_distinguished_from_a_corrupt_format_field() {
 }
 
 #[test]
-fn a_journal_that_is_gone_is_told() {
+fn a_missing_journal_is_reported() {
     let (base, disk) = crashed();
     disk.with(|disk| disk.segments.clear());
     let refused = open(&base, &disk).err().unwrap();
@@ -599,7 +599,7 @@ fn a_journal_that_is_gone_is_told() {
 }
 
 #[test]
-fn what_follows_a_failed_sync_is_never_believed() {
+fn records_after_a_failed_sync_are_never_replayed() {
     let (base, disk) = (MemoryStorage::default(), Disk::default());
     let storage = open(&base, &disk).unwrap();
     put(&storage, &[(1, Some(1))]).unwrap();
@@ -623,7 +623,7 @@ fn what_follows_a_failed_sync_is_never_believed() {
 }
 
 #[test]
-fn a_full_disk_refuses_and_room_is_used_at_once() {
+fn a_full_disk_refuses_writes_and_freed_space_is_used_at_once() {
     let (base, disk) = (MemoryStorage::default(), Disk::default());
     let storage = open(&base, &disk).unwrap();
     disk.break_after(0, Fault::Dead);
@@ -638,7 +638,7 @@ fn a_full_disk_refuses_and_room_is_used_at_once() {
 }
 
 #[test]
-fn checkpoints_cut_the_journal_off() {
+fn checkpoints_truncate_the_journal() {
     let (base, disk) = (MemoryStorage::default(), Disk::default());
     let storage = open(&base, &disk).unwrap();
     for key in 0..5 {
@@ -655,7 +655,7 @@ fn checkpoints_cut_the_journal_off() {
 }
 
 #[test]
-fn a_segment_is_used_again_and_what_it_held_is_not_taken_for_new() {
+fn the_old_records_of_a_recycled_segment_are_not_replayed() {
     let (base, disk) = (MemoryStorage::default(), Disk::default());
     let storage = open(&base, &disk).unwrap();
     let mut model = Model::new();
@@ -882,7 +882,7 @@ fn a_directory_is_a_medium() {
 }
 
 #[test]
-fn a_base_that_panics_is_said_to_have_failed_and_is_tried_again() {
+fn a_checkpoint_that_panics_fails_and_is_retried() {
     let (base, disk) = (FailingBase::default(), Disk::default());
     let storage = open_over(Box::new(base.clone()), &disk).unwrap();
     put(&storage, &[(1, Some(1))]).unwrap();

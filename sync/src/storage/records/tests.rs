@@ -67,7 +67,7 @@ fn entry() -> impl Strategy<Value = EntryRecord> {
 
 proptest! {
     #[test]
-    fn records_survive_their_bytes(entry in entry(), name in "[a-z梁]{1,20}") {
+    fn records_round_trip(entry in entry(), name in "[a-z梁]{1,20}") {
         prop_assert_eq!(decode_entry(&encode_entry(&entry)).unwrap(), entry.clone());
         let key = Key::new(Collection::new("users").unwrap(), &name).unwrap();
         prop_assert_eq!(decode_key(&encode_key(&key)).unwrap(), key.clone());
@@ -88,7 +88,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_entry_decodes_or_is_refused_without_a_panic(
+    fn a_corrupt_entry_decodes_or_is_refused_without_a_panic(
         entry in entry(), at in any::<proptest::sample::Index>(), bit in 0..8_u8, cut in any::<proptest::sample::Index>(),
     ) {
         let mut bytes = encode_entry(&entry);
@@ -132,7 +132,7 @@ fn the_bytes_of_a_plain_entry_are_those_of_format_1() {
 }
 
 #[test]
-fn the_bytes_of_an_entry_of_parts_are_as_drawn() {
+fn the_bytes_of_an_entry_of_parts_match_the_documented_layout() {
     let field = PartWrite {
         part: Part::Field("a".into()),
         value: Some(Bytes::from_static(b"7")),

@@ -17,7 +17,7 @@ use crate::storage::{RowChange, StoreError};
 type Table<'t> = redb::Table<'t, &'static [u8], &'static [u8]>;
 
 /// The upper limit on consecutive new rows required before a cursor is opened.
-const RELUCTANCE_MAX: u32 = 64;
+const STREAK_MAX: u32 = 64;
 
 pub(super) fn apply<'r>(
     table: &mut Table<'_>,
@@ -37,7 +37,7 @@ pub(super) fn apply<'r>(
         if new >= reluctance && matches!(changes.peek(), Some((_, Some(_)))) {
             new = 0;
             reluctance = match run_after(table, key, &mut changes)? {
-                0 => RELUCTANCE_MAX.min(2 * reluctance),
+                0 => STREAK_MAX.min(2 * reluctance),
                 _ => 1,
             };
         }

@@ -26,7 +26,7 @@ impl Gap {
     }
 
     /// Counts a miss. Returns whether the gap should be measured now.
-    pub(super) fn note(&mut self) -> bool {
+    pub(super) fn record(&mut self) -> bool {
         self.searches = (self.searches + 1) % SEARCHES;
         self.searches == 0
     }

@@ -50,7 +50,7 @@ pub(in crate::storage) enum Loss {
 
 /// A fault injected into syncs that still report success, to verify that the tests detect it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::storage) enum Harm {
+pub(in crate::storage) enum SyncFault {
     Nothing,
     /// It syncs nothing.
     NoSync,
@@ -103,7 +103,7 @@ impl<M: Send + 'static> Lossy<M> {
         }
     }
 
-    fn note(&self, state: &mut State<M>, change: Change) {
+    fn record(&self, state: &mut State<M>, change: Change) {
         change.apply(&mut state.bytes);
         if !state.is_safe {
             // Sample the moment before the change returns, while no caller can have observed it.
@@ -129,7 +129,7 @@ impl<M: Send + 'static> Lossy<M> {
     /// Visits each possible power loss in order, until `visit` fails.
     pub(in crate::storage) fn each_cut<E>(
         &self,
-        harm: Harm,
+        sync_fault: SyncFault,
         mut visit: impl FnMut(&Cut<'_, M>) -> Result<(), E>,
     ) -> Result<(), E> {
         let state = self.state.lock();
@@ -155,11 +155,11 @@ impl<M: Send + 'static> Lossy<M> {
             })?;
             if matches!(change, Change::Sync) {
                 let page = |change: &&Change| matches!(change, Change::Write(1.., _));
-                let durable = match harm {
-                    Harm::Nothing => unsynced.len(),
-                    Harm::NoSync => 0,
-                    Harm::EarlySync => before_last_sync,
-                    Harm::LostPage => {
+                let durable = match sync_fault {
+                    SyncFault::Nothing => unsynced.len(),
+                    SyncFault::NoSync => 0,
+                    SyncFault::EarlySync => before_last_sync,
+                    SyncFault::LostPage => {
                         if let Some(last) = unsynced.iter().rposition(page) {
                             unsynced.remove(last);
                         }
@@ -252,17 +252,17 @@ impl<M: Send + 'static> StorageBackend for Lossy<M> {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.note(&mut self.state.lock(), Change::SetLength(len));
+        self.record(&mut self.state.lock(), Change::SetLength(len));
         Ok(())
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.note(&mut self.state.lock(), Change::Sync);
+        self.record(&mut self.state.lock(), Change::Sync);
         Ok(())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.note(&mut self.state.lock(), Change::Write(offset, data.to_vec()));
+        self.record(&mut self.state.lock(), Change::Write(offset, data.to_vec()));
         Ok(())
     }
 }
@@ -285,7 +285,7 @@ impl RedbStorage {
             corrupt: Arc::default(),
             path: path.clone(),
             cache_bytes,
-            fills: Arc::default(),
+            bootstrapping: Arc::default(),
         };
         if is_new {
             let begun = storage.begin();

@@ -46,7 +46,7 @@ const DIRECT_RUN_PAGES: usize = 32;
 const DIRECT_RUN_PAGES_MIN: usize = 16;
 
 /// Pages per buffer.
-const ROOM_PAGES: usize = if cfg!(test) { 4 } else { 256 };
+const BUFFER_PAGES: usize = if cfg!(test) { 4 } else { 256 };
 
 /// A file with a write buffer. See the module's documentation.
 #[derive(Debug)]
@@ -55,25 +55,25 @@ pub(super) struct Runs<F = FileBackend> {
     /// The same file opened with `O_DIRECT`, if that is supported.
     direct: Option<File>,
     /// Whether a snapshot is being installed.
-    fills: Arc<AtomicBool>,
+    bootstrapping: Arc<AtomicBool>,
     writing: Mutex<()>,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<WriteBuffer>,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct WriteBuffer {
     newest: Pages,
     /// Being written.
-    leaving: Arc<Pages>,
+    flushing: Arc<Pages>,
 }
 
 /// Buffered pages. They are written together, so their memory is freed together.
 #[derive(Clone, Debug, Default)]
 struct Pages {
     /// Maps a page's number in the file to its slot in memory.
-    places: BTreeMap<u64, usize>,
-    /// Buffers of [`ROOM_PAGES`] slots each. All but the last are full.
-    rooms: Vec<AlignedBuffer>,
+    slots: BTreeMap<u64, usize>,
+    /// Buffers of [`BUFFER_PAGES`] slots each. All but the last are full.
+    buffers: Vec<AlignedBuffer>,
 }
 
 /// A buffer whose bytes from `begin` on are aligned to [`PAGE_BYTES`].
@@ -84,15 +84,15 @@ struct AlignedBuffer {
 }
 
 impl Runs {
-    /// `path` is the path of `file`. `fills` is set while a snapshot is being installed.
+    /// `path` is the path of `file`. `bootstrapping` is set while a snapshot is being installed.
     pub(super) fn new(
         file: File,
         path: &Path,
-        fills: Arc<AtomicBool>,
+        bootstrapping: Arc<AtomicBool>,
     ) -> Result<Self, DatabaseError> {
         Ok(Self {
             direct: open_direct(path),
-            fills,
+            bootstrapping,
             ..Self::over(FileBackend::new(file)?)
         })
     }
@@ -121,7 +121,7 @@ impl<F: StorageBackend> Runs<F> {
         Self {
             file,
             direct: None,
-            fills: Arc::default(),
+            bootstrapping: Arc::default(),
             writing: Mutex::default(),
             waiting: Mutex::default(),
         }
@@ -130,16 +130,16 @@ impl<F: StorageBackend> Runs<F> {
     /// Flushes all buffered pages. The returned guard blocks other writers.
     fn write_out(&self) -> io::Result<MutexGuard<'_, ()>> {
         let writing = self.writing.lock();
-        let leaving = self.waiting.lock().leave();
-        let written = self.write_pages(&leaving);
-        drop(leaving);
+        let flushing = self.waiting.lock().start_flush();
+        let written = self.write_pages(&flushing);
+        drop(flushing);
         self.waiting.lock().end(written.is_ok());
         written.map(|()| writing)
     }
 
     fn write_pages(&self, pages: &Pages) -> io::Result<()> {
-        let fills = self.fills.load(Ordering::Relaxed);
-        let direct = self.direct.as_ref().filter(|_| fills);
+        let bootstrapping = self.bootstrapping.load(Ordering::Relaxed);
+        let direct = self.direct.as_ref().filter(|_| bootstrapping);
         let most = direct.map_or(RUN_PAGES, |_| DIRECT_RUN_PAGES);
         let (numbers, pages): (Vec<u64>, Vec<IoSlice<'_>>) = pages.iter().unzip();
         let mut left = pages.as_slice();
@@ -161,20 +161,20 @@ impl<F: StorageBackend> Runs<F> {
     }
 }
 
-impl Waiting {
+impl WriteBuffer {
     /// Takes all buffered pages for writing. They remain readable meanwhile.
-    fn leave(&mut self) -> Arc<Pages> {
-        self.leaving = Arc::new(std::mem::take(&mut self.newest));
-        self.leaving.clone()
+    fn start_flush(&mut self) -> Arc<Pages> {
+        self.flushing = Arc::new(std::mem::take(&mut self.newest));
+        self.flushing.clone()
     }
 
     /// Ends a flush: drops the pages if they were written, otherwise buffers them again.
     fn end(&mut self, written: bool) {
-        let leaving = std::mem::take(&mut self.leaving);
+        let flushing = std::mem::take(&mut self.flushing);
         if written {
             return;
         }
-        let newer = std::mem::replace(&mut self.newest, Arc::unwrap_or_clone(leaving));
+        let newer = std::mem::replace(&mut self.newest, Arc::unwrap_or_clone(flushing));
         for (number, page) in newer.iter() {
             self.newest.put(number, &page);
         }
@@ -189,7 +189,10 @@ impl Waiting {
         while !rest.is_empty() {
             let skipped = usize::try_from(begin).ok()?;
             let (part, others) = rest.split_at_mut(rest.len().min(PAGE_BYTES - skipped));
-            let page = self.newest.get(number).or_else(|| self.leaving.get(number));
+            let page = self
+                .newest
+                .get(number)
+                .or_else(|| self.flushing.get(number));
             if *all.get_or_insert(page.is_some()) != page.is_some() {
                 return None;
             }
@@ -204,42 +207,42 @@ impl Waiting {
 
 impl Pages {
     fn get(&self, number: u64) -> Option<&[u8]> {
-        self.places.get(&number).map(|place| self.at(*place))
+        self.slots.get(&number).map(|place| self.at(*place))
     }
 
     fn at(&self, place: usize) -> &[u8] {
-        let room = &self.rooms[place / ROOM_PAGES];
-        &room.bytes[room.begin + place % ROOM_PAGES * PAGE_BYTES..][..PAGE_BYTES]
+        let buffer = &self.buffers[place / BUFFER_PAGES];
+        &buffer.bytes[buffer.begin + place % BUFFER_PAGES * PAGE_BYTES..][..PAGE_BYTES]
     }
 
     fn put(&mut self, number: u64, page: &[u8]) {
-        let next = self.places.len();
-        let place = *self.places.entry(number).or_insert(next);
+        let next = self.slots.len();
+        let place = *self.slots.entry(number).or_insert(next);
         if place < next {
-            let room = &mut self.rooms[place / ROOM_PAGES];
-            let begin = room.begin + place % ROOM_PAGES * PAGE_BYTES;
-            room.bytes[begin..begin + PAGE_BYTES].copy_from_slice(page);
+            let buffer = &mut self.buffers[place / BUFFER_PAGES];
+            let begin = buffer.begin + place % BUFFER_PAGES * PAGE_BYTES;
+            buffer.bytes[begin..begin + PAGE_BYTES].copy_from_slice(page);
             return;
         }
-        if place.is_multiple_of(ROOM_PAGES) {
-            self.rooms.push(AlignedBuffer::new());
+        if place.is_multiple_of(BUFFER_PAGES) {
+            self.buffers.push(AlignedBuffer::new());
         }
-        if let Some(room) = self.rooms.last_mut() {
-            room.bytes.extend_from_slice(page);
+        if let Some(buffer) = self.buffers.last_mut() {
+            buffer.bytes.extend_from_slice(page);
         }
     }
 
     /// The pages in file order.
     fn iter(&self) -> impl Iterator<Item = (u64, IoSlice<'_>)> {
-        let places = self.places.iter();
-        places.map(|(number, place)| (*number, IoSlice::new(self.at(*place))))
+        let slots = self.slots.iter();
+        slots.map(|(number, place)| (*number, IoSlice::new(self.at(*place))))
     }
 }
 
 impl AlignedBuffer {
     fn new() -> Self {
         // The vector never exceeds its capacity, so it is never reallocated.
-        let mut bytes: Vec<u8> = Vec::with_capacity((ROOM_PAGES + 1) * PAGE_BYTES);
+        let mut bytes: Vec<u8> = Vec::with_capacity((BUFFER_PAGES + 1) * PAGE_BYTES);
         let begin = bytes.as_ptr().align_offset(PAGE_BYTES).min(PAGE_BYTES);
         bytes.resize(begin, 0);
         Self { bytes, begin }
@@ -283,7 +286,7 @@ impl<F: StorageBackend> StorageBackend for Runs<F> {
             for (number, page) in (offset / page_bytes..).zip(data.chunks_exact(PAGE_BYTES)) {
                 waiting.newest.put(number, page);
             }
-            waiting.newest.places.len() > PAGES_MAX
+            waiting.newest.slots.len() > PAGES_MAX
         };
         if is_full {
             drop(self.write_out()?);

@@ -92,7 +92,7 @@ fn a_discarded_or_failed_transaction_leaves_nothing() {
 }
 
 #[test]
-fn a_second_process_is_told_that_the_store_is_in_use() {
+fn a_second_process_gets_an_in_use_error() {
     let directory = tempfile::tempdir().unwrap();
     let _open = RedbStorage::open(directory.path(), CACHE).unwrap();
     assert!(matches!(
@@ -102,7 +102,7 @@ fn a_second_process_is_told_that_the_store_is_in_use() {
 }
 
 #[test]
-fn a_store_that_is_missing_or_empty_is_never_begun_anew_in_silence() {
+fn a_missing_or_empty_store_is_never_silently_recreated() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join(FILE);
     put(
@@ -134,7 +134,7 @@ fn a_store_that_is_missing_or_empty_is_never_begun_anew_in_silence() {
 }
 
 #[test]
-fn a_damaged_file_is_refused_and_left_as_it_was() {
+fn a_corrupt_file_is_refused_and_left_unchanged() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join(FILE);
     put(
@@ -149,18 +149,18 @@ fn a_damaged_file_is_refused_and_left_as_it_was() {
     garbage[..256].fill(0x5a);
     let text = b"this is not a store".to_vec();
     let cut = sound[..sound.len() / 3].to_vec();
-    for damaged in [garbage, text, cut] {
+    for corrupted in [garbage, text, cut] {
         let mut file = fs::File::create(&path).unwrap();
-        file.write_all(&damaged).unwrap();
+        file.write_all(&corrupted).unwrap();
         drop(file);
         let refused = RedbStorage::open(directory.path(), CACHE).err().unwrap();
         assert!(matches!(refused, OpenError::Damaged { .. }), "{refused:?}");
-        assert_eq!(fs::read(&path).unwrap(), damaged, "the evidence is kept");
+        assert_eq!(fs::read(&path).unwrap(), corrupted, "the evidence is kept");
     }
 }
 
 #[test]
-fn who_comes_to_a_damaged_page_is_told_and_lives_on() {
+fn reading_a_corrupt_page_returns_an_error_without_a_panic() {
     let directory = tempfile::tempdir().unwrap();
     let storage = RedbStorage::open(directory.path(), 0).unwrap();
     for seq in 1..=100 {
@@ -170,8 +170,8 @@ fn who_comes_to_a_damaged_page_is_told_and_lives_on() {
     let file = fs::File::options().write(true).open(storage.path());
     let file = file.unwrap();
     let length = file.metadata().unwrap().len();
-    let damage = vec![0x5a; usize::try_from(length).unwrap() - 4096];
-    std::os::unix::fs::FileExt::write_all_at(&file, &damage, 4096).unwrap();
+    let corrupt_row = vec![0x5a; usize::try_from(length).unwrap() - 4096];
+    std::os::unix::fs::FileExt::write_all_at(&file, &corrupt_row, 4096).unwrap();
     let scan = |reader: &dyn Reader| {
         let mut visit = |_: &[u8], _: &[u8]| ControlFlow::Continue(());
         reader.scan(Table::Entries, b"", None, &mut visit)
@@ -262,7 +262,7 @@ fn a_store_of_format_3_gets_what_it_lacks_and_keeps_the_rest() {
 proptest::proptest! {
     /// Covers arbitrary runs and gaps between existing and new rows.
     #[test]
-    fn rows_in_order_become_what_they_say(
+    fn ascending_rows_are_applied_correctly(
         batches in proptest::collection::vec(
             proptest::collection::btree_map(
                 0..400_u16,
@@ -306,7 +306,7 @@ proptest::proptest! {
 }
 
 /// Whether opening the file after a crash requires a full repair scan.
-fn is_read_whole(path: &Path) -> bool {
+fn needs_full_repair(path: &Path) -> bool {
     let whole = Arc::new(AtomicBool::new(false));
     let noted = whole.clone();
     let mut builder = builder(CACHE);
@@ -318,7 +318,7 @@ fn is_read_whole(path: &Path) -> bool {
 }
 
 #[test]
-fn what_a_crash_has_left_is_opened_without_reading_all_of_it() {
+fn a_crashed_store_opens_without_a_full_scan() {
     let directory = tempfile::tempdir().unwrap();
     let left = directory.path().join("left");
     let storage = RedbStorage::open(directory.path(), CACHE).unwrap();
@@ -326,14 +326,14 @@ fn what_a_crash_has_left_is_opened_without_reading_all_of_it() {
         put(&storage, seq, &format!("u{seq}"), "1");
     }
     fs::copy(&storage.path, &left).unwrap();
-    assert!(!is_read_whole(&left));
+    assert!(!needs_full_repair(&left));
     // Control case: a commit without quick repair does require the scan.
     let database = storage.database().unwrap();
     let transaction = database.begin_write().unwrap();
     transaction.open_table(definition(Table::Meta)).unwrap();
     transaction.commit().unwrap();
     fs::copy(&storage.path, &left).unwrap();
-    assert!(is_read_whole(&left));
+    assert!(needs_full_repair(&left));
 }
 
 /// Changes the last byte of every occurrence of `text` in a closed store.

@@ -46,18 +46,18 @@ fn upgrade_dots(transaction: &redb::WriteTransaction) -> Result<(), StoreError> 
     let mut rows = Rows::new(new.map_err(table_error)?);
     for pair in old.iter().map_err(storage_error)? {
         let (dot, key) = pair.map_err(storage_error)?;
-        let damaged = StoreError::Damaged {
+        let corrupted = StoreError::Damaged {
             table: Table::Dots,
             detail: "a dot has the wrong length",
         };
-        let (origin, seq) = dot.value().split_last_chunk::<8>().ok_or(damaged)?;
+        let (origin, seq) = dot.value().split_last_chunk::<8>().ok_or(corrupted)?;
         rows.add(origin, u64::from_be_bytes(*seq), key.value())?;
     }
     rows.finish()
 }
 
 fn upgrade_feed(transaction: &redb::WriteTransaction) -> Result<(), StoreError> {
-    let damaged = |detail| StoreError::Damaged {
+    let corrupted = |detail| StoreError::Damaged {
         table: Table::Feed,
         detail,
     };
@@ -70,13 +70,13 @@ fn upgrade_feed(transaction: &redb::WriteTransaction) -> Result<(), StoreError> 
         let (position, record) = pair.map_err(storage_error)?;
         let position = position.value();
         let number = position.try_into().map(u64::from_be_bytes);
-        let number = number.map_err(|_| damaged("a position has the wrong length"))?;
+        let number = number.map_err(|_| corrupted("a position has the wrong length"))?;
         match record.value().split_first() {
             Some((&LIVE, key)) => rows.add(&[], number, key)?,
             Some((&PAST, record)) => {
                 past.insert(position, record).map_err(storage_error)?;
             }
-            _ => return Err(damaged("a feed record is of an unknown kind")),
+            _ => return Err(corrupted("a feed record is of an unknown kind")),
         }
     }
     rows.finish()

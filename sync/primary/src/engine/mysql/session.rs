@@ -13,13 +13,13 @@ use tokio::time::sleep;
 
 use super::{Mysql, SYSTEM_DATABASES, gtid, identifier, literal};
 use crate::Result;
-use crate::engine::{Observation, Session, Upkeep, advice, login_failed, socket_advice};
+use crate::engine::{Maintenance, Observation, Session, advice, login_failed, socket_advice};
 use crate::history::{Lineage, Log};
 
 /// A file with the GTIDs of a new copy, until the server has been told.
 pub(super) const COPY_POSITION: &str = "basic-agent-position";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The source no longer has, or never had, the transaction after which this standby would go on.
+/// The source no longer has, or never had, the transaction after which this standby would resume.
 const LOG_MISSING: [&str; 2] = ["1236", "13114"];
 const EVENTS: &str =
     "SELECT event_schema, event_name, status, definer FROM information_schema.events";
@@ -193,7 +193,7 @@ impl Session for Connection {
         })
     }
 
-    /// Discards the relay log, as MariaDB would anyway, and tells a new copy where it is.
+    /// Discards the relay log, as MariaDB would anyway, and sets the position of a new copy.
     async fn resume(&self) -> Result<()> {
         self.rows("RESET REPLICA ALL").await?;
         if !self.engine.is_mariadb {
@@ -309,7 +309,7 @@ impl Session for Connection {
         self.rows("SET GLOBAL read_only = ON").await.map(|_| true)
     }
 
-    async fn upkeep(&self) -> Result<Upkeep> {
+    async fn maintenance(&self) -> Result<Maintenance> {
         self.trim_log().await?;
         let events = self.table::<4>(EVENTS).await?.into_iter();
         let events = events.filter(|[_, _, status, _]| !is_replicated(status));
@@ -320,10 +320,10 @@ impl Session for Connection {
             )
         };
         let saturated = "SELECT COUNT(*) >= @@max_connections FROM information_schema.processlist WHERE host LIKE '%:%'";
-        Ok(Upkeep {
+        Ok(Maintenance {
             is_saturated: self.column(saturated).await? == ["1"],
             events: events.map(state).collect(),
-            ..Upkeep::default()
+            ..Maintenance::default()
         })
     }
 

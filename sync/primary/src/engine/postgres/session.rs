@@ -12,7 +12,7 @@ use tokio_postgres::{Client, NoTls, SimpleQueryMessage, Statement};
 
 use super::{standby_name, write_standbys};
 use crate::directory::Directory;
-use crate::engine::{Observation, Session, Upkeep, advice, login_failed, socket_advice};
+use crate::engine::{Maintenance, Observation, Session, advice, login_failed, socket_advice};
 use crate::history::{Lineage, Log};
 use crate::{Config, Result};
 
@@ -181,12 +181,12 @@ impl Session for Connection {
         Ok(false)
     }
 
-    async fn upkeep(&self) -> Result<Upkeep> {
+    async fn maintenance(&self) -> Result<Maintenance> {
         let oldest = self.column(OLDEST).await?.concat();
-        Ok(Upkeep {
+        Ok(Maintenance {
             oldest: Log::at(oldest.parse().unwrap_or(0)),
             is_saturated: self.column(SATURATED).await? == ["t"],
-            ..Upkeep::default()
+            ..Maintenance::default()
         })
     }
 

@@ -4,7 +4,7 @@ use super::normal::canonical_json;
 use super::*;
 
 #[test]
-fn what_is_sound_can_be_read_and_what_is_not_cannot() {
+fn exactly_the_valid_documents_can_be_parsed() {
     let deep = |depth: usize| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
     for good in ["1", " {\"a\":[1.5e3,\"\\u00e9\",null,true]} ", &deep(127)] {
         check(good.as_bytes(), DEPTH_MAX).unwrap();
@@ -78,7 +78,7 @@ fn a_removed_member_comes_back_at_the_end() {
 
 proptest! {
     #[test]
-    fn what_is_canonical_is_canonical_when_it_is_read_again(
+    fn canonicalization_is_idempotent(
         float: f64,
         digits in "-?[1-9][0-9]{0,30}(\\.[0-9]{1,30})?(e-?[0-9]{1,2})?",
     ) {
@@ -93,7 +93,7 @@ proptest! {
 }
 
 #[test]
-fn the_order_of_names_does_not_matter_to_what_is_canonical() {
+fn the_canonical_form_ignores_the_order_of_names() {
     let text = r#"{ "b": [ {"d": 1, "c": 2} ], "a": "\u0041" }"#;
     let canonical = canonical_json(text).unwrap();
     assert_eq!(canonical, r#"{"a":"A","b":[{"c":2,"d":1}]}"#);

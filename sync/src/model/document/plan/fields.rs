@@ -15,7 +15,7 @@ pub(super) fn put(
     context: Context,
 ) -> Result<Vec<PartWrite>, PlanError> {
     let wanted = match Members::of(body) {
-        Some(wanted) if takes_fields(current, context) => wanted,
+        Some(wanted) if allows_field_writes(current, context) => wanted,
         _ => return Ok(whole(Some(body.clone()), current)),
     };
     let value = current.value(context.now_ms).unwrap_or_default();
@@ -40,7 +40,7 @@ pub(super) fn patch(
     context: Context,
 ) -> Result<Vec<PartWrite>, PlanError> {
     let changes = match Members::of(body) {
-        Some(changes) if takes_fields(current, context) => changes,
+        Some(changes) if allows_field_writes(current, context) => changes,
         _ => {
             let result = patched(current, body, context.now_ms);
             return Ok(whole(Some(result), current));
@@ -60,7 +60,7 @@ pub(super) fn patch(
 }
 
 /// Whether fields can be written individually. A counter, a set or an expired document must be replaced as a whole.
-fn takes_fields(current: &Document, context: Context) -> bool {
+fn allows_field_writes(current: &Document, context: Context) -> bool {
     current.kind() == Kind::Plain && !current.is_expired(context.now_ms)
 }
 

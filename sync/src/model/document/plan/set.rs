@@ -22,7 +22,7 @@ struct Seen {
     /// Its elements, each with the tags of its additions.
     elements: BTreeMap<Bytes, Vec<Tag>>,
     /// Whether the write includes a root, so the remaining elements must be rewritten.
-    afresh: bool,
+    rewrites_all: bool,
 }
 
 impl Seen {
@@ -30,20 +30,20 @@ impl Seen {
         if current.kind() == Kind::Set {
             return Ok(Self {
                 elements: current.elements(context.now_ms),
-                afresh: current.is_expired(context.now_ms),
+                rewrites_all: current.is_expired(context.now_ms),
             });
         }
         let Some(value) = current.value(context.now_ms) else {
             return Ok(Self {
                 elements: BTreeMap::new(),
-                afresh: current.is_expired(context.now_ms),
+                rewrites_all: current.is_expired(context.now_ms),
             });
         };
         // A list that was written as a whole becomes a set.
         let list = parse_list(&value).ok_or(PlanError::NotASet(json::sort_of(&value)))?;
         Ok(Self {
             elements: list.into_iter().map(|text| (text, Vec::new())).collect(),
-            afresh: true,
+            rewrites_all: true,
         })
     }
 }
@@ -99,7 +99,7 @@ pub(super) fn patch(
 pub(super) fn delete(current: &Document, context: Context) -> Vec<PartWrite> {
     let is_set = |part: &Part| matches!(part, Part::Set | Part::Element(_));
     let is_other = current
-        .speaking(None)
+        .existence_parts(None)
         .any(|(_, write)| !is_set(&write.part));
     if is_other || current.is_expired(context.now_ms) {
         return whole(None, current);
@@ -121,7 +121,7 @@ fn change(
 ) -> Result<Vec<PartWrite>, PlanError> {
     let mut parts = Vec::new();
     let mut tagged = added.clone();
-    if seen.afresh {
+    if seen.rewrites_all {
         parts.push(write(Part::Root, None));
         let kept = seen.elements.keys();
         tagged.extend(kept.filter(|element| !removed.contains(*element)).cloned());
@@ -138,7 +138,7 @@ fn change(
         let dot = context.dot;
         parts.push(write(Part::Element(Tag { dot, index }), Some(element)));
     }
-    if seen.afresh || parts.is_empty() || !current.has_set(context.now_ms) {
+    if seen.rewrites_all || parts.is_empty() || !current.has_set(context.now_ms) {
         parts.push(write(Part::Set, Some(Bytes::new())));
     }
     Ok(parts)

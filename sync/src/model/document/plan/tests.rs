@@ -11,7 +11,7 @@ fn refused(world: &mut World, merge: Merge, action: Action) -> String {
 }
 
 #[test]
-fn what_is_refused_says_what_to_send_instead() {
+fn a_refusal_explains_what_to_send_instead() {
     let long = format!("{{\"{}\":1}}", "n".repeat(513));
     let deep = format!("{}{}", "[".repeat(128), "]".repeat(128));
     for (merge, put, text, words) in [
@@ -54,13 +54,13 @@ fn what_is_refused_says_what_to_send_instead() {
         } else {
             Action::Patch(body)
         };
-        let said = refused(&mut World::new(), merge, action);
-        assert!(said.contains(words), "{text}: {said}");
+        let message = refused(&mut World::new(), merge, action);
+        assert!(message.contains(words), "{text}: {message}");
     }
 }
 
 #[test]
-fn a_document_of_another_sort_has_to_be_deleted_first() {
+fn a_document_of_another_type_has_to_be_deleted_first() {
     for (merge, patch, value, words) in [
         (
             Merge::Counter,
@@ -84,23 +84,23 @@ fn a_document_of_another_sort_has_to_be_deleted_first() {
     ] {
         let mut world = World::new();
         world.put(0, Merge::Lww, value);
-        let said = refused(&mut world, merge, Action::Patch(bytes(patch)));
-        assert!(said.contains(words), "{said}");
+        let message = refused(&mut world, merge, Action::Patch(bytes(patch)));
+        assert!(message.contains(words), "{message}");
         world.delete(0, merge);
         world.patch(0, merge, patch);
     }
 }
 
 #[test]
-fn a_counter_stays_within_its_integers() {
+fn a_counter_does_not_overflow() {
     let mut world = World::new();
     world.put(0, Merge::Counter, &i64::MAX.to_string());
-    let said = refused(
+    let message = refused(
         &mut world,
         Merge::Counter,
         Action::Patch(bytes("{\"add\":1}")),
     );
-    assert!(said.contains("send a smaller step"), "{said}");
+    assert!(message.contains("send a smaller step"), "{message}");
     // An origin's running total must not overflow either.
     let put = Action::Put(bytes(&i64::MIN.to_string()));
     world.act(0, Merge::Counter, &put, None).unwrap();
@@ -108,14 +108,14 @@ fn a_counter_stays_within_its_integers() {
 }
 
 #[test]
-fn a_set_takes_as_many_elements_at_once_as_it_says() {
+fn a_set_operation_accepts_elements_up_to_its_limit() {
     let list = |count: usize| {
         let numbers: Vec<String> = (0..count).map(|n| n.to_string()).collect();
         bytes(&format!("[{}]", numbers.join(",")))
     };
     let mut world = World::new();
-    let said = refused(&mut world, Merge::Set, Action::Put(list(ELEMENTS_MAX + 1)));
-    assert!(said.contains("at most 4096"), "{said}");
+    let message = refused(&mut world, Merge::Set, Action::Put(list(ELEMENTS_MAX + 1)));
+    assert!(message.contains("at most 4096"), "{message}");
     let put = Action::Put(list(ELEMENTS_MAX));
     world.act(0, Merge::Set, &put, None).unwrap();
     world.put(1, Merge::Lww, std::str::from_utf8(&list(70_000)).unwrap());

@@ -3,8 +3,8 @@
 use super::*;
 
 /// Makes all writes so far causally stable: every node has them, and every clock is past them.
-fn settle_all(world: &mut World) -> (Timestamp, BTreeSet<Dot>) {
-    world.settle();
+fn stabilize_all(world: &mut World) -> (Timestamp, BTreeSet<Dot>) {
+    world.replicate_all();
     let dates = world.nodes.iter().map(|node| node.clock.last());
     let upto = dates.max().unwrap();
     world.now_ms = world.now_ms.max(upto.millis()) + 50;
@@ -82,21 +82,21 @@ proptest! {
 
     /// Some nodes garbage-collect immediately and some later, while all keep writing.
     #[test]
-    fn when_each_node_lets_go_makes_no_difference(
+    fn the_timing_of_garbage_collection_makes_no_difference(
         before in steps(16),
         after in steps(16),
         early in prop::collection::vec(any::<bool>(), NODES),
     ) {
         let mut world = World::new();
         world.run(&before);
-        let (first, settled) = settle_all(&mut world);
+        let (first, settled) = stabilize_all(&mut world);
         for (node, early) in world.nodes.iter_mut().zip(early) {
             if early {
                 collect(&mut node.doc, first, &settled);
             }
         }
         world.run(&after);
-        let (second, all) = settle_all(&mut world);
+        let (second, all) = stabilize_all(&mut world);
         let mut whole = Document::default();
         for write in &world.writes {
             whole.merge(write);
@@ -128,7 +128,7 @@ proptest! {
 
     /// Only one node has garbage-collected when a snapshot is installed.
     #[test]
-    fn removed_fields_that_were_let_go_of_do_not_come_back(
+    fn removed_fields_do_not_come_back_after_garbage_collection(
         before in steps_on_fields(16),
         after in steps_on_fields(12),
         last in steps_on_fields(8),
@@ -137,12 +137,12 @@ proptest! {
     ) {
         let mut world = World::new();
         world.run(&before);
-        let (upto, settled) = settle_all(&mut world);
+        let (upto, settled) = stabilize_all(&mut world);
         collect(&mut world.nodes[early].doc, upto, &settled);
         world.run(&after);
         take_over(&mut world, from, to);
         world.run(&last);
-        let (upto, settled) = settle_all(&mut world);
+        let (upto, settled) = stabilize_all(&mut world);
         let mut whole = Document::default();
         for write in &world.writes {
             whole.merge(write);
@@ -171,7 +171,7 @@ fn fields_that_came_and_went_leave_nothing_behind() {
         world.patch(0, Merge::Fields, &patch("null"));
     }
     world.patch(0, Merge::Fields, r#"{"last":1}"#);
-    let (upto, settled) = settle_all(&mut world);
+    let (upto, settled) = stabilize_all(&mut world);
     let document = &mut world.nodes[0].doc;
     assert!(document.writes().len() > 10);
     collect(document, upto, &settled);
@@ -180,12 +180,12 @@ fn fields_that_came_and_went_leave_nothing_behind() {
 }
 
 #[test]
-fn a_removal_stays_that_hides_a_field_of_the_root_or_is_all_there_is() {
+fn a_tombstone_stays_if_it_hides_a_root_field_or_is_the_only_part() {
     let mut world = World::new();
     world.put(0, Merge::Lww, r#"{"a":1,"b":2}"#);
     world.patch(0, Merge::Fields, r#"{"a":null,"c":null}"#);
     world.patch(0, Merge::Fields, r#"{"d":3}"#);
-    let (upto, settled) = settle_all(&mut world);
+    let (upto, settled) = stabilize_all(&mut world);
     collect(&mut world.nodes[0].doc, upto, &settled);
     assert_eq!(world.read(0), r#"{"b":2,"d":3}"#);
     let document = &world.nodes[0].doc;
@@ -195,7 +195,7 @@ fn a_removal_stays_that_hides_a_field_of_the_root_or_is_all_there_is() {
     let mut world = World::new();
     world.put(0, Merge::Fields, r#"{"a":1,"b":2}"#);
     world.put(0, Merge::Fields, "{}");
-    let (upto, settled) = settle_all(&mut world);
+    let (upto, settled) = stabilize_all(&mut world);
     collect(&mut world.nodes[0].doc, upto, &settled);
     assert_eq!(world.read(0), "{}");
     world.delete(0, Merge::Fields);
@@ -211,7 +211,7 @@ fn elements_that_came_and_went_leave_nothing_behind() {
         world.patch(0, Merge::Set, r#"{"remove":[2]}"#);
     }
     world.patch(0, Merge::Set, r#"{"add":[3]}"#);
-    let (upto, settled) = settle_all(&mut world);
+    let (upto, settled) = stabilize_all(&mut world);
     let document = &mut world.nodes[0].doc;
     assert!(document.writes().len() > 10);
     collect(document, upto, &settled);
@@ -220,11 +220,11 @@ fn elements_that_came_and_went_leave_nothing_behind() {
 }
 
 #[test]
-fn what_is_not_settled_stays() {
+fn only_causally_stable_tombstones_are_collected() {
     let mut world = World::new();
     world.put(0, Merge::Lww, "1");
     world.act(0, Merge::Lww, &Action::Delete, None).unwrap();
-    let (upto, settled) = settle_all(&mut world);
+    let (upto, settled) = stabilize_all(&mut world);
     let document = &mut world.nodes[0].doc;
     let version = document.version().unwrap();
     collect(document, Timestamp(version.clock.0 - 1), &settled);
@@ -235,15 +235,15 @@ fn what_is_not_settled_stays() {
 }
 
 #[test]
-fn an_expired_counter_is_buried_and_then_gone() {
+fn an_expired_counter_is_deleted_and_then_collected() {
     let mut world = World::new();
     let count = Action::Patch(bytes(r#"{"add":3}"#));
     world.act(0, Merge::Counter, &count, Some(20)).unwrap();
     world.act(1, Merge::Counter, &count, Some(20)).unwrap();
-    world.settle();
+    world.replicate_all();
     assert_eq!(world.nodes[2].doc.burial(1_000), None, "it has not expired");
     world.now_ms += 1_000;
-    let (upto, settled) = settle_all(&mut world);
+    let (upto, settled) = stabilize_all(&mut world);
     let mut document = world.nodes[2].doc.clone();
     collect(&mut document, upto, &settled);
     assert_eq!(document, world.nodes[2].doc);
@@ -265,7 +265,7 @@ fn an_expired_counter_is_buried_and_then_gone() {
 
 /// Node 2 was absent while a tombstone was garbage-collected, and deletes its stale copy.
 #[test]
-fn a_late_deletion_leaves_the_same_whether_an_earlier_one_is_still_remembered() {
+fn a_late_deletion_has_the_same_effect_whether_or_not_an_earlier_one_was_collected() {
     let mut world = World::new();
     let count = |world: &mut World, node| world.patch(node, Merge::Counter, r#"{"add":1}"#);
     count(&mut world, 0);
@@ -276,7 +276,7 @@ fn a_late_deletion_leaves_the_same_whether_an_earlier_one_is_still_remembered() 
     world.delete(1, Merge::Counter);
     world.send(1, 0);
     let away = world.nodes[2].doc.clone();
-    let (upto, settled) = settle_all(&mut world);
+    let (upto, settled) = stabilize_all(&mut world);
     world.nodes[2].doc = away;
     count(&mut world, 1);
     world.send(1, 0);

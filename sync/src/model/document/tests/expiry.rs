@@ -13,11 +13,11 @@ fn pass(world: &mut World, ms: u64) -> u64 {
 fn put_for(world: &mut World, merge: Merge, text: &str, ttl_ms: u64) {
     let action = Action::Put(bytes(text));
     world.act(0, merge, &action, Some(ttl_ms)).unwrap();
-    world.settle();
+    world.replicate_all();
 }
 
 #[test]
-fn what_expired_does_not_shine_through_what_is_written_over_it() {
+fn expired_data_stays_hidden_after_a_new_write() {
     for (merge, before, patch, after) in [
         (Merge::Lww, r#"{"a":1}"#, r#"{"b":2}"#, r#"{"b":2}"#),
         (Merge::Fields, r#"{"a":1}"#, r#"{"b":2}"#, r#"{"b":2}"#),
@@ -62,7 +62,7 @@ fn a_patch_keeps_the_expiry_and_a_put_without_one_ends_it() {
 }
 
 #[test]
-fn a_moment_that_is_over_ends_the_document_at_once() {
+fn an_expiry_in_the_past_ends_the_document_at_once() {
     let mut world = World::new();
     let action = Action::Put(bytes("1"));
     world.nodes[0].clock = HybridClock::resume(Timestamp::from_millis(5_000));
@@ -87,10 +87,10 @@ fn a_moment_that_is_over_ends_the_document_at_once() {
 }
 
 #[test]
-fn what_was_written_late_without_knowing_of_the_expiry_is_kept() {
+fn a_late_write_that_did_not_see_the_expiry_is_kept() {
     let mut world = World::new();
     world.put(0, Merge::Set, "[1]");
-    world.settle();
+    world.replicate_all();
     let action = Action::Patch(bytes(r#"{"add":[2]}"#));
     world.act(0, Merge::Set, &action, Some(50)).unwrap();
     pass(&mut world, 100);
@@ -102,7 +102,7 @@ fn what_was_written_late_without_knowing_of_the_expiry_is_kept() {
 
 /// If a document's timestamp is far ahead, a write's timestamp does not show when it was made.
 #[test]
-fn what_is_added_to_a_live_document_under_a_date_after_its_expiry_expires_with_it() {
+fn an_addition_dated_after_the_expiry_of_a_live_document_expires_with_it() {
     for (merge, put, patch, sum) in [
         (Merge::Lww, r#"{"a":1}"#, r#"{"b":2}"#, r#"{"a":1,"b":2}"#),
         (
@@ -142,7 +142,7 @@ fn what_is_added_to_a_live_document_under_a_date_after_its_expiry_expires_with_i
 /// Shows why expired values are kept: a write made before the expiry can arrive late and make them
 /// visible again, and a node that had dropped them would diverge.
 #[test]
-fn what_was_put_off_in_time_brings_back_what_had_expired() {
+fn a_timely_extension_revives_an_expired_document() {
     let mut world = World::new();
     put_for(&mut world, Merge::Fields, r#"{"a":1}"#, 50);
     let action = Action::Patch(bytes(r#"{"b":2}"#));
@@ -171,7 +171,7 @@ fn what_was_put_off_in_time_brings_back_what_had_expired() {
 
 proptest! {
     #[test]
-    fn what_is_gone_stays_so_until_something_is_written(steps in steps(24)) {
+    fn an_expired_document_stays_absent_until_it_is_written(steps in steps(24)) {
         let mut world = World::new();
         world.run(&steps);
         for node in &world.nodes {

@@ -95,7 +95,7 @@ proptest! {
         world.run(&steps);
         check_laws(&world.writes, &picks, sides)?;
         let all = merged(&world.writes);
-        world.settle();
+        world.replicate_all();
         for node in &world.nodes {
             check_same(&node.doc, &all)?;
         }
@@ -107,7 +107,7 @@ proptest! {
     }
 
     #[test]
-    fn a_merge_reports_what_came_and_what_died(
+    fn a_merge_reports_added_and_superseded_writes(
         steps in steps(30),
         raw in raw_writes(),
         picks in picks(),
@@ -176,7 +176,7 @@ fn a_late_reset_that_saw_little_does_not_undo_one_that_saw_more() {
 }
 
 #[test]
-fn writes_that_no_document_returned_are_refused() {
+fn invalid_write_lists_are_refused() {
     let mut world = World::new();
     world.put(0, Merge::Fields, r#"{"a":1}"#);
     world.put(0, Merge::Fields, r#"{"a":2}"#);

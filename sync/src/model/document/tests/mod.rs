@@ -1,12 +1,12 @@
 //! Replicas of one document in one thread. They use the production planner and merge when the test
 //! tells them to.
 
-mod again;
 mod collect;
 mod expiry;
 mod laws;
-mod meaning;
 mod raw;
+mod reapply;
+mod semantics;
 
 use std::collections::BTreeSet;
 
@@ -151,7 +151,7 @@ impl World {
     }
 
     /// Replicates all writes to all nodes.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn replicate_all(&mut self) {
         for node in 1..NODES {
             self.send(node, 0);
         }
@@ -181,7 +181,7 @@ impl World {
 
     /// The value that all nodes converge to.
     pub(super) fn outcome(&mut self) -> String {
-        self.settle();
+        self.replicate_all();
         for node in 1..NODES {
             assert_eq!(self.nodes[node].doc, self.nodes[0].doc);
         }

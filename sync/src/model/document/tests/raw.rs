@@ -94,7 +94,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_000))]
 
     #[test]
-    fn whatever_is_checked_can_be_read_as_json(writes in raw_writes(), garbled in garbled(), now in 0u64..20) {
+    fn every_validated_document_is_valid_json(writes in raw_writes(), garbled in garbled(), now in 0u64..20) {
         let mut doc = Document::default();
         for write in &writes {
             write.check().unwrap();

@@ -9,13 +9,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use super::*;
-use crate::storage::redb::lossy::{Change, Cut, Harm, Loss, Lossy, Random};
+use crate::storage::redb::lossy::{Change, Cut, Loss, Lossy, Random, SyncFault};
 
 /// So small that pages are written before they are synced, and read again.
 const CACHE_BYTES: usize = 64 * 1024;
 
 /// One in this many cuts is followed by further cuts during recovery.
-const AGAIN: usize = 5;
+const RECOVERY_CUT_EVERY: usize = 5;
 
 type Rows = BTreeMap<(Table, Vec<u8>), Vec<u8>>;
 
@@ -23,7 +23,7 @@ const TABLES: [Table; 3] = [Table::Entries, Table::Feed, Table::Past];
 
 /// The state that clients have observed.
 #[derive(Clone, Default)]
-struct Known {
+struct Observed {
     acknowledged: Arc<Rows>,
     /// The state if an unacknowledged write was applied.
     in_doubt: Option<Arc<Rows>>,
@@ -34,19 +34,19 @@ struct Known {
 #[derive(Clone)]
 struct Moment {
     journal: Disk,
-    known: Known,
+    observed: Observed,
 }
 
 /// Interleaves writes with a checkpoint. After a set number of file changes, one write is requested
 /// and awaited, so that each seed is deterministic.
-struct Turns {
+struct Interleaver {
     ask: Sender<()>,
     answered: Receiver<()>,
     left: u32,
     changes: u32,
 }
 
-impl Turns {
+impl Interleaver {
     fn count(&mut self) {
         self.changes += 1;
         if self.left > 0 && self.changes.is_multiple_of(12) {
@@ -61,23 +61,24 @@ impl Turns {
 struct Machine {
     file: Lossy<Moment>,
     journal: Disk,
-    known: Arc<Mutex<Known>>,
-    turns: Arc<Mutex<Option<Turns>>>,
+    observed: Arc<Mutex<Observed>>,
+    interleaver: Arc<Mutex<Option<Interleaver>>>,
 }
 
 impl Machine {
-    fn new(file: Vec<u8>, journal: Disk, known: Known) -> Self {
-        let known = Arc::new(Mutex::new(known));
-        let turns = Arc::new(Mutex::new(None::<Turns>));
+    fn new(file: Vec<u8>, journal: Disk, observed: Observed) -> Self {
+        let observed = Arc::new(Mutex::new(observed));
+        let interleaver = Arc::new(Mutex::new(None::<Interleaver>));
         let moment = {
-            let (journal, known, turns) = (journal.clone(), known.clone(), turns.clone());
+            let (journal, observed, interleaver) =
+                (journal.clone(), observed.clone(), interleaver.clone());
             move || {
                 let moment = Moment {
-                    known: known.lock().clone(),
-                    journal: journal.begin_again(),
+                    observed: observed.lock().clone(),
+                    journal: journal.restart(),
                 };
-                if let Some(turns) = &mut *turns.lock() {
-                    turns.count();
+                if let Some(interleaver) = &mut *interleaver.lock() {
+                    interleaver.count();
                 }
                 moment
             }
@@ -85,8 +86,8 @@ impl Machine {
         Self {
             file: Lossy::new(file, moment),
             journal,
-            known,
-            turns,
+            observed,
+            interleaver,
         }
     }
 
@@ -98,15 +99,15 @@ impl Machine {
         open_over(Box::new(self.base()?), &self.journal)
     }
 
-    fn known(&self) -> Known {
-        self.known.lock().clone()
+    fn observed(&self) -> Observed {
+        self.observed.lock().clone()
     }
 
     /// Stages a commit of a few random rows.
     fn stage(&self, storage: &JournaledStorage, random: &mut Random) {
-        let mut known = self.known();
-        known.commits += 1;
-        let mut rows = (*known.acknowledged).clone();
+        let mut observed = self.observed();
+        observed.commits += 1;
+        let mut rows = (*observed.acknowledged).clone();
         let mut changes = Batch::default();
         for _ in 0..=random.below(6) {
             let table = TABLES[usize::try_from(random.below(3)).unwrap()];
@@ -117,7 +118,7 @@ impl Machine {
                 90..99 => 8 + random.below(9_000),
                 _ => 80_000,
             };
-            let bytes = known.commits.to_be_bytes().into_iter().cycle();
+            let bytes = observed.commits.to_be_bytes().into_iter().cycle();
             let bytes: Vec<u8> = bytes.take(usize::try_from(length).unwrap()).collect();
             let value = Some(bytes).filter(|bytes| !bytes.is_empty());
             match &value {
@@ -126,25 +127,31 @@ impl Machine {
             };
             changes.set(table, key, value);
         }
-        self.stage_all(storage, known, rows, &changes);
+        self.stage_all(storage, observed, rows, &changes);
     }
 
     /// Stages a commit that removes almost all rows.
     fn stage_removal(&self, storage: &JournaledStorage) {
-        let mut known = self.known();
-        known.commits += 1;
-        let mut rows = (*known.acknowledged).clone();
+        let mut observed = self.observed();
+        observed.commits += 1;
+        let mut rows = (*observed.acknowledged).clone();
         let mut changes = Batch::default();
-        for (table, key) in known.acknowledged.keys().skip(10) {
+        for (table, key) in observed.acknowledged.keys().skip(10) {
             rows.remove(&(*table, key.clone()));
             changes.set(*table, key.clone(), None);
         }
-        self.stage_all(storage, known, rows, &changes);
+        self.stage_all(storage, observed, rows, &changes);
     }
 
-    fn stage_all(&self, storage: &JournaledStorage, mut known: Known, rows: Rows, changes: &Batch) {
-        known.in_doubt = Some(Arc::new(rows));
-        *self.known.lock() = known;
+    fn stage_all(
+        &self,
+        storage: &JournaledStorage,
+        mut observed: Observed,
+        rows: Rows,
+        changes: &Batch,
+    ) {
+        observed.in_doubt = Some(Arc::new(rows));
+        *self.observed.lock() = observed;
         let staged = storage.stage(&mut |writer| {
             for (table, key, value) in changes.iter() {
                 match value {
@@ -160,9 +167,9 @@ impl Machine {
     /// Makes the staged commit durable.
     fn settle(&self, storage: &JournaledStorage) {
         storage.settle().unwrap();
-        let mut known = self.known.lock();
-        if let Some(rows) = known.in_doubt.take() {
-            known.acknowledged = rows;
+        let mut observed = self.observed.lock();
+        if let Some(rows) = observed.in_doubt.take() {
+            observed.acknowledged = rows;
         }
     }
 
@@ -175,7 +182,7 @@ impl Machine {
     fn checkpoint(&self, storage: &JournaledStorage, random: &mut Random) {
         let (ask, asked) = channel();
         let (answer, answered) = channel();
-        *self.turns.lock() = Some(Turns {
+        *self.interleaver.lock() = Some(Interleaver {
             ask,
             answered,
             left: 3,
@@ -185,10 +192,10 @@ impl Machine {
             let checkpoint = scope.spawn(|| {
                 let outcome = storage.checkpoint();
                 // The thread goes on to flush what was written meanwhile.
-                while outcome.is_ok() && !storage.shared.rests() {
+                while outcome.is_ok() && !storage.shared.is_idle() {
                     std::thread::yield_now();
                 }
-                self.turns.lock().take();
+                self.interleaver.lock().take();
                 outcome
             });
             while asked.recv().is_ok() {
@@ -204,10 +211,10 @@ impl Machine {
 /// Runs a workload in which the store grows, is reopened, shrinks and is closed.
 fn work(seed: u64, rounds: u64) -> Machine {
     let mut random = Random(seed);
-    let new = Machine::new(Vec::new(), Disk::default(), Known::default());
+    let new = Machine::new(Vec::new(), Disk::default(), Observed::default());
     // A new file gets its final name only after it is initialized.
     drop(new.base().unwrap());
-    let machine = Machine::new(new.file.bytes(), new.journal, Known::default());
+    let machine = Machine::new(new.file.bytes(), new.journal, Observed::default());
     let mut storage = machine.open().unwrap();
     for round in 1..=rounds {
         for _ in 0..random.below(10) {
@@ -267,7 +274,7 @@ fn compare(found: &Rows, expected: &Rows) -> Result<(), String> {
 
 /// Coverage counters.
 #[derive(Default, Debug)]
-struct Seen {
+struct Coverage {
     writes: u32,
     syncs: u32,
     growths: u32,
@@ -280,48 +287,48 @@ struct Seen {
 }
 
 /// Opens the store after a cut, and checks that its data is complete and that it still works.
-fn open_left(
+fn open_after_cut(
     cut: &Cut<'_, Moment>,
     loss: Loss,
     random: &mut Random,
-    seen: &mut Seen,
+    coverage: &mut Coverage,
 ) -> Result<Machine, String> {
-    let said = |error: OpenError| format!("it cannot be opened: {error:?}");
+    let message = |error: OpenError| format!("it cannot be opened: {error:?}");
     let journal = cut.moment.journal.lose_power(|| match loss {
         Loss::Everything => false,
         Loss::Nothing => true,
         Loss::Random => random.one_in(2),
     });
-    let machine = Machine::new(cut.left(loss, random), journal, cut.moment.known.clone());
-    let storage = machine.open().map_err(said)?;
+    let machine = Machine::new(cut.left(loss, random), journal, cut.moment.observed.clone());
+    let storage = machine.open().map_err(message)?;
     machine.file.make_safe();
-    seen.openings += 1;
+    coverage.openings += 1;
 
-    let known = machine.known();
+    let observed = machine.observed();
     let found = all_rows(&storage).map_err(|error| format!("{error:?}"))?;
-    let found = match known.in_doubt {
+    let found = match observed.in_doubt {
         Some(rows) if compare(&found, &rows).is_ok() => {
-            seen.kept += 1;
+            coverage.kept += 1;
             rows
         }
         in_doubt => {
-            compare(&found, &known.acknowledged)?;
-            seen.dropped += u32::from(in_doubt.is_some());
-            known.acknowledged
+            compare(&found, &observed.acknowledged)?;
+            coverage.dropped += u32::from(in_doubt.is_some());
+            observed.acknowledged
         }
     };
-    *machine.known.lock() = Known {
+    *machine.observed.lock() = Observed {
         acknowledged: found,
         in_doubt: None,
-        commits: known.commits,
+        commits: observed.commits,
     };
 
     machine.commit(&storage, random);
     // A clean shutdown flushes everything to the file.
     drop(storage);
-    let mut base = machine.base().map_err(said)?;
+    let mut base = machine.base().map_err(message)?;
     let found = all_rows(&base).map_err(|error| format!("{error:?}"))?;
-    compare(&found, &machine.known().acknowledged)?;
+    compare(&found, &machine.observed().acknowledged)?;
     match base.is_sound() {
         Ok(true) => Ok(machine),
         unsound => Err(format!("its pages do not fit each other: {unsound:?}")),
@@ -329,34 +336,41 @@ fn open_left(
 }
 
 /// Cuts the power at every step of the workload, and again during recovery.
-fn cut_everywhere(seed: u64, rounds: u64, harm: Harm, seen: &mut Seen) -> Result<(), String> {
+fn cut_everywhere(
+    seed: u64,
+    rounds: u64,
+    sync_fault: SyncFault,
+    coverage: &mut Coverage,
+) -> Result<(), String> {
     let mut random = Random(!seed);
     let mut length = 0;
-    let checked = |cut: &Cut<'_, Moment>, loss, random: &mut Random, seen: &mut Seen| {
-        let opened = catch_unwind(AssertUnwindSafe(|| open_left(cut, loss, random, seen)));
+    let checked = |cut: &Cut<'_, Moment>, loss, random: &mut Random, coverage: &mut Coverage| {
+        let opened = catch_unwind(AssertUnwindSafe(|| {
+            open_after_cut(cut, loss, random, coverage)
+        }));
         let opened = opened.unwrap_or_else(|panic| Err(format!("a panic: {}", text(&*panic))));
-        opened.map_err(|said| format!("seed {seed}, change {}, {loss:?}: {said}", cut.number))
+        opened.map_err(|message| format!("seed {seed}, change {}, {loss:?}: {message}", cut.number))
     };
-    work(seed, rounds).file.each_cut(harm, |cut| {
+    work(seed, rounds).file.each_cut(sync_fault, |cut| {
         match cut.change {
-            Change::Write(..) => seen.writes += 1,
-            Change::Sync => seen.syncs += 1,
-            Change::SetLength(_) if cut.length < length => seen.shrinkings += 1,
-            Change::SetLength(_) => seen.growths += 1,
+            Change::Write(..) => coverage.writes += 1,
+            Change::Sync => coverage.syncs += 1,
+            Change::SetLength(_) if cut.length < length => coverage.shrinkings += 1,
+            Change::SetLength(_) => coverage.growths += 1,
         }
         length = cut.length;
         for loss in [Loss::Everything, Loss::Nothing] {
-            checked(cut, loss, &mut random, seen)?;
+            checked(cut, loss, &mut random, coverage)?;
         }
-        let machine = checked(cut, Loss::Random, &mut random, seen)?;
-        if !cut.number.is_multiple_of(AGAIN) {
+        let machine = checked(cut, Loss::Random, &mut random, coverage)?;
+        if !cut.number.is_multiple_of(RECOVERY_CUT_EVERY) {
             return Ok(());
         }
-        machine.file.each_cut(Harm::Nothing, |second| {
-            let again = checked(second, Loss::Random, &mut random, seen);
+        machine.file.each_cut(SyncFault::Nothing, |second| {
+            let again = checked(second, Loss::Random, &mut random, coverage);
             again
                 .map(drop)
-                .map_err(|said| format!("change {}, then {said}", cut.number))
+                .map_err(|message| format!("change {}, then {message}", cut.number))
         })
     })
 }
@@ -376,14 +390,17 @@ fn seeds() -> u64 {
 }
 
 #[test]
-fn what_was_acknowledged_survives_a_loss_of_power_at_every_write_and_every_sync() {
-    let mut seen = Seen::default();
+fn acknowledged_writes_survive_power_loss_at_every_write_and_sync() {
+    let mut coverage = Coverage::default();
     for seed in 0..seeds() {
-        cut_everywhere(seed, 4, Harm::Nothing, &mut seen).unwrap();
+        cut_everywhere(seed, 4, SyncFault::Nothing, &mut coverage).unwrap();
     }
-    eprintln!("{seen:?}");
-    assert!(seen.growths > 0 && seen.shrinkings > 0, "{seen:?}");
-    assert!(seen.kept > 0 && seen.dropped > 0, "{seen:?}");
+    eprintln!("{coverage:?}");
+    assert!(
+        coverage.growths > 0 && coverage.shrinkings > 0,
+        "{coverage:?}"
+    );
+    assert!(coverage.kept > 0 && coverage.dropped > 0, "{coverage:?}");
 }
 
 #[test]
@@ -394,22 +411,25 @@ fn a_seed_always_does_the_same() {
 }
 
 /// Asserts that the power loss test detects an injected fault. redb may panic on the resulting file.
-fn caught(harm: Harm) {
-    let noticed = cut_everywhere(0, 4, harm, &mut Seen::default());
-    eprintln!("{harm:?}: {}", noticed.expect_err("nothing is noticed"));
+fn assert_detected(sync_fault: SyncFault) {
+    let noticed = cut_everywhere(0, 4, sync_fault, &mut Coverage::default());
+    eprintln!(
+        "{sync_fault:?}: {}",
+        noticed.expect_err("nothing is noticed")
+    );
 }
 
 #[test]
-fn without_the_sync_an_acknowledged_write_is_found_to_be_lost() {
-    caught(Harm::NoSync);
+fn a_missing_sync_is_detected() {
+    assert_detected(SyncFault::NoSync);
 }
 
 #[test]
-fn a_sync_before_the_pages_that_wait_is_found_to_lose_some() {
-    caught(Harm::EarlySync);
+fn a_sync_before_the_buffered_pages_is_detected() {
+    assert_detected(SyncFault::EarlySync);
 }
 
 #[test]
-fn a_page_that_is_dropped_before_a_sync_is_found_to_be_lost() {
-    caught(Harm::LostPage);
+fn a_page_dropped_before_a_sync_is_detected() {
+    assert_detected(SyncFault::LostPage);
 }

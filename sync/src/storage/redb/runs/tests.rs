@@ -5,13 +5,13 @@ use super::*;
 
 /// A file that records its writes and fails some of them.
 #[derive(Debug)]
-struct Counting {
+struct CensusState {
     file: InMemoryBackend,
     fails: Mutex<Vec<bool>>,
     writes: Mutex<Vec<(u64, usize)>>,
 }
 
-impl Counting {
+impl CensusState {
     fn new(length: u64, fails: Vec<bool>) -> Self {
         let file = InMemoryBackend::new();
         file.set_len(length).unwrap();
@@ -23,7 +23,7 @@ impl Counting {
     }
 }
 
-impl StorageBackend for Counting {
+impl StorageBackend for CensusState {
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }
@@ -71,8 +71,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => (0..PAGES * PAGE - 400, 1..400_usize),
     ];
     let place = place.prop_map(|(at, length)| {
-        let room = usize::try_from(PAGES * PAGE - at).unwrap();
-        (at, length.min(room))
+        let buffer = usize::try_from(PAGES * PAGE - at).unwrap();
+        (at, length.min(buffer))
     });
     let step = prop_oneof![
         8 => place.clone().prop_map(|(at, length)| Step::Write { at, length }),
@@ -85,11 +85,11 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 proptest! {
     #[test]
-    fn what_is_written_in_runs_is_read_as_if_each_page_were_in_the_file(
+    fn buffered_pages_read_as_if_they_were_in_the_file(
         steps in steps(),
         fails in proptest::collection::vec(proptest::bool::weighted(0.2), 0..40),
     ) {
-        let runs = Runs::over(Counting::new(PAGES * PAGE, fails));
+        let runs = Runs::over(CensusState::new(PAGES * PAGE, fails));
         let mut model = vec![0; usize::try_from(PAGES * PAGE).unwrap()];
         let range = |at: u64, length: usize| {
             let at = usize::try_from(at).unwrap();
@@ -122,15 +122,15 @@ proptest! {
                 }
             }
             let waiting = runs.waiting.lock();
-            prop_assert!(waiting.newest.places.len() <= PAGES_MAX);
-            prop_assert!(waiting.leaving.places.is_empty());
+            prop_assert!(waiting.newest.slots.len() <= PAGES_MAX);
+            prop_assert!(waiting.flushing.slots.is_empty());
         }
     }
 }
 
 #[test]
 fn pages_that_follow_one_another_are_written_at_once() {
-    let file = Counting::new(1 << 20, Vec::new());
+    let file = CensusState::new(1 << 20, Vec::new());
     let runs = Runs::over(file);
     // In an order like redb's.
     for stripe in 0..8_u64 {
@@ -150,19 +150,19 @@ fn pages_that_follow_one_another_are_written_at_once() {
 
 /// Direct and cached I/O see each other's writes.
 #[test]
-fn a_file_is_the_same_past_the_cache() {
+fn direct_io_writes_the_same_file() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("file");
     let file = File::create_new(&path).unwrap();
     drop(file);
     let file = File::options().read(true).write(true).open(&path).unwrap();
-    let fills = Arc::new(AtomicBool::new(false));
-    let runs = Runs::new(file, &path, fills.clone()).unwrap();
+    let bootstrapping = Arc::new(AtomicBool::new(false));
+    let runs = Runs::new(file, &path, bootstrapping.clone()).unwrap();
     let length = 32 * PAGE_BYTES;
     runs.set_len(length as u64).unwrap();
     let mut model = vec![0; length];
     for round in 1..=40_u8 {
-        fills.store(round % 3 > 0, Ordering::Relaxed);
+        bootstrapping.store(round % 3 > 0, Ordering::Relaxed);
         let begin = usize::from(round) * 7 % 12 * PAGE_BYTES;
         let end = begin + DIRECT_RUN_PAGES_MIN * PAGE_BYTES + usize::from(round) % 4 * PAGE_BYTES;
         model[begin..end].fill(round);

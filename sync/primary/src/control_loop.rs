@@ -1,0 +1,119 @@
+//! Pursues the view's goal, and starts over whenever the goal or the term changes.
+//!
+//! A pursuit owns its replication connections, so dropping it fences this node. Every step must
+//! therefore be safe to drop at any point.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use basic_sql::{Code, Error};
+use tokio::time::timeout;
+use tracing::{debug, warn};
+
+use crate::directory::Member;
+use crate::history::Lineage;
+use crate::view::{Adoption, Goal, View};
+use crate::{Primary, Result};
+
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
+const BACKOFF_MAX: Duration = Duration::from_secs(15);
+/// A failure after this long is not part of a crash loop.
+const STABLE_AFTER: Duration = Duration::from_secs(60);
+const FOUNDING_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A server, or a set of SQLite files.
+pub(crate) trait Reconcile: Send {
+    /// It is called again if it returns.
+    fn reconcile(&mut self, goal: &Goal) -> impl Future<Output = Result<()>> + Send;
+    /// Takes the database out of use.
+    fn stop(&mut self) -> impl Future<Output = ()> + Send;
+}
+
+impl Primary {
+    /// Returns once the database has stopped for good.
+    pub(crate) async fn reconcile(self, mut target: impl Reconcile) {
+        let (mut backoff, mut failed_at) = (BACKOFF_MIN, Instant::now());
+        loop {
+            let (goal, term) = self.update(|view| {
+                let term = view.term;
+                view.local.restamp(|stamp| stamp.fence = term);
+                (view.local.interruption, view.local.warnings) = (None, Vec::new());
+                (view.goal(), term)
+            });
+            let is_outdated =
+                |view: &View| view.goal() != goal || view.term != term && goal != Goal::Found;
+            let outcome = tokio::select! {
+                biased;
+                () = self.until(is_outdated) => continue,
+                outcome = target.reconcile(&goal) => outcome,
+            };
+            if goal == Goal::Stop {
+                debug!(?outcome, "the database has stopped");
+                return self.update(|view| view.local.has_stopped = true);
+            }
+            let Err(error) = outcome else {
+                continue;
+            };
+            self.fail(error);
+            target.stop().await;
+            let is_loop =
+                std::mem::replace(&mut failed_at, Instant::now()).elapsed() < STABLE_AFTER;
+            backoff = if is_loop {
+                (2 * backoff).min(BACKOFF_MAX)
+            } else {
+                BACKOFF_MIN
+            };
+            let _ = timeout(
+                backoff,
+                self.until(|view| view.stopping || view.adoption.is_some()),
+            )
+            .await;
+        }
+    }
+
+    pub(crate) fn fail(&self, error: Error) {
+        self.update(|view| {
+            if view.local.failure.as_ref() != Some(&error) {
+                warn!(%error, next = error.next, "this node's database is not available");
+            }
+            (view.local.failure, view.local.is_copying, view.adoption) = (Some(error), false, None);
+        });
+    }
+
+    /// Starts a new writer record. The goal stays the same until the caller has stored the returned
+    /// membership and ended the adoption.
+    pub(crate) async fn found_record(&self) -> Result<Member> {
+        let lineage = Lineage {
+            cluster: random()?,
+            ..Lineage::default()
+        };
+        let (node, previous) = self.update(|view| {
+            view.adoption = Some(Adoption::AsSource);
+            view.found(Instant::now());
+            (view.quorum.node.clone(), view.term)
+        });
+        let is_founded = |view: &View| {
+            view.term != previous && view.record().is_some_and(|record| record.writer == node)
+        };
+        let late = |_| Error::new(Code::Server, "the writer record cannot be stored");
+        timeout(FOUNDING_TIMEOUT, self.until(is_founded))
+            .await
+            .map_err(late)?;
+        let mut member = Member::new(node.id, lineage);
+        (member.intact, member.led) = (true, true);
+        Ok(member)
+    }
+}
+
+pub(crate) fn different_data(path: &Path, source: &str) -> Error {
+    let message = format!(
+        "{} has tables, but is not a copy of the cluster's database on {source}",
+        path.display()
+    );
+    let next = "`basic-agent database adopt` on that node saves its data and copies the cluster's; with --as-source its data becomes the cluster's";
+    Error::new(Code::DifferentRows, message).next(next)
+}
+
+pub(crate) fn random() -> Result<u64> {
+    getrandom::u64().map_err(|error| Error::new(Code::Other, error.to_string()))
+}

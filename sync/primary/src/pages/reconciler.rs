@@ -1,0 +1,525 @@
+//! Brings this node's SQLite files to the view's goal.
+
+use std::future::pending;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basic_sql::{Code, Error};
+use basic_writer::Confirmation;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use super::copy::{self, Fingerprint};
+use super::store::{MAIN, Remembered, Store};
+use super::{blocking, bridged, failure, source, transfer};
+use crate::control_loop::{Reconcile, different_data, random};
+use crate::directory::{Directory, Member};
+use crate::engine::{Contents, Observation};
+use crate::history::{Lineage, Log};
+use crate::peers::Purpose;
+use crate::view::{Goal, Sample, Service, View};
+use crate::{Config, Primary, Result, TICK};
+
+const STATE_FILE: &str = "pages.json";
+/// A writer that has crashed does not know its last sequence number, and must be ahead of its standbys.
+const CRASH_ADVANCE: u64 = 1 << 32;
+/// The log is read this often while the app writes, so that it is not overwritten first.
+const BUSY_INTERVAL: Duration = Duration::from_millis(10);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a handover waits for requests in flight.
+const REQUESTS_MAX: Duration = Duration::from_secs(5);
+
+pub(crate) struct Reconciler {
+    primary: Primary,
+    store: Arc<Store>,
+    /// `None` until it has been read.
+    state: Option<Remembered>,
+}
+
+impl Reconcile for Reconciler {
+    async fn reconcile(&mut self, goal: &Goal) -> Result<()> {
+        if self.primary.view().local.promoted.is_some() {
+            // Its position counts again once the app can no longer change it.
+            self.stop().await;
+        }
+        if *goal != Goal::Stop {
+            self.primary.until(|view| !view.app_runs).await;
+        }
+        self.primary.update(|view| view.local.is_copying = false);
+        let store = self.store.clone();
+        let generation = blocking(move || Ok(store.next_generation())).await?;
+        self.load().await?;
+        let mut is_readable = true;
+        if self.member().is_some_and(|member| member.led) {
+            match self.capture().await {
+                Err(_) if matches!(goal, Goal::Follow { .. }) => is_readable = false,
+                captured => drop(captured?),
+            }
+        }
+        if is_readable {
+            self.observe(false);
+        }
+        match goal {
+            Goal::Found => self.found().await,
+            Goal::Lead => self.lead().await,
+            Goal::Follow { source, replace } => {
+                self.follow(source, *replace || !is_readable, generation)
+                    .await
+            }
+            Goal::Wait => {
+                self.primary.update(|view| view.local.failure = None);
+                sleep(MAINTENANCE_INTERVAL).await;
+                Ok(())
+            }
+            Goal::Stop => {
+                self.close().await?;
+                self.remember(|_| {})
+            }
+        }
+    }
+
+    async fn stop(&mut self) {
+        self.primary.update(|view| {
+            let local = &mut view.local;
+            (local.port, local.sample, local.promoted, local.service) =
+                (None, None, None, Service::Serving);
+        });
+    }
+}
+
+impl Reconciler {
+    pub(crate) fn new(primary: Primary, store: Arc<Store>) -> Self {
+        Self {
+            primary,
+            store,
+            state: None,
+        }
+    }
+
+    fn member(&self) -> Option<Member> {
+        self.primary.view().member().cloned()
+    }
+
+    /// Reads what is remembered, once. Until the files are a cluster's, it looks at them each time.
+    async fn load(&mut self) -> Result<()> {
+        let config = self.primary.0.config.clone();
+        if self.state.is_none() {
+            let json = directory(&config)?.read(STATE_FILE)?;
+            let mut state: Remembered = json.map_or(Ok(Remembered::default()), |json| {
+                serde_json::from_slice(&json)
+            })?;
+            self.store.set(state.sequence, state.files.keys().cloned());
+            let now = self.store.fingerprints();
+            let inode = |files: &std::collections::BTreeMap<_, Fingerprint>| {
+                files.get(MAIN).and_then(Fingerprint::inode)
+            };
+            if state.member.is_some()
+                && config.sqlite_file().is_some()
+                && (inode(&now).is_none() || inode(&now) != inode(&state.files))
+            {
+                warn!(
+                    "the database file is missing or was replaced, so it is no longer part of the cluster"
+                );
+                state.member.iter_mut().for_each(|member| member.node = 0);
+            }
+            if let Some(member) = &mut state.member {
+                member.intact &= member.led || !config.has_files();
+                if member.led && now != state.files {
+                    self.store
+                        .set(state.sequence + CRASH_ADVANCE, now.into_keys());
+                }
+            }
+            self.primary
+                .update(|view| view.local.member.clone_from(&state.member));
+            self.state = Some(state);
+            if self.member().is_some_and(|member| member.led) {
+                let store = self.store.clone();
+                blocking(move || store.lead()).await?;
+                self.remember(|_| {})?;
+            }
+        }
+        let contents = match (self.member(), config.sqlite_file()) {
+            (None, Some(path)) => {
+                self.close().await?;
+                let about = self.store.about(MAIN);
+                blocking(move || contents(&path).map_err(about)).await?
+            }
+            _ => Contents::Tables,
+        };
+        self.primary
+            .update(|view| view.local.contents = Some(contents));
+        self.maintenance();
+        Ok(())
+    }
+
+    /// Stores the state, and only then acts on it.
+    fn remember(&mut self, change: impl FnOnce(&mut Remembered)) -> Result<()> {
+        let mut state = self.state.clone().unwrap_or_default();
+        (state.sequence, state.files) = (self.store.sequence(), self.store.fingerprints());
+        change(&mut state);
+        directory(&self.primary.0.config)?.write(STATE_FILE, &serde_json::to_vec(&state)?)?;
+        self.primary
+            .update(|view| view.local.member.clone_from(&state.member));
+        self.state = Some(state);
+        Ok(())
+    }
+
+    fn maintenance(&self) {
+        let paths = self
+            .store
+            .names()
+            .into_iter()
+            .filter_map(|name| self.store.path(&name).ok());
+        let saved = paths.flat_map(|path| copy::saved_copies(&path)).collect();
+        let parent =
+            |path: std::path::PathBuf| Directory::unchecked(path.parent()?).is_full().then_some(());
+        let is_full = self
+            .primary
+            .0
+            .config
+            .sqlite_file()
+            .and_then(parent)
+            .is_some();
+        let warnings = self.store.rejections().into_iter().map(|message| {
+            Error::new(Code::Advice, message)
+                .next("repair or delete the file, or add it to [app] ignore")
+        });
+        self.primary.update(|view| {
+            let local = &mut view.local;
+            (local.saved, local.is_full, local.warnings) = (saved, is_full, warnings.collect());
+        });
+    }
+
+    /// Publishes the sequence number.
+    fn observe(&self, streaming: bool) {
+        let log = Log::at(self.store.sequence());
+        self.primary
+            .update(|view| view.observe_pages(log, streaming));
+    }
+
+    async fn capture(&self) -> Result<u64> {
+        let (store, found) = (self.store.clone(), self.primary.view().found_files.clone());
+        blocking(move || store.capture(&found)).await
+    }
+
+    async fn close(&self) -> Result<()> {
+        let store = self.store.clone();
+        blocking(move || {
+            drop(store.close());
+            Ok(())
+        })
+        .await
+    }
+
+    async fn found(&mut self) -> Result<()> {
+        let store = self.store.clone();
+        blocking(move || store.lead()).await?;
+        self.capture().await?;
+        let member = self.primary.found_record().await?;
+        self.remember(|state| (state.member, state.is_saved) = (Some(member), false))?;
+        self.primary
+            .update(|view| (view.local.failure, view.adoption) = (None, None));
+        Ok(())
+    }
+
+    async fn lead(&mut self) -> Result<()> {
+        let (primary, store) = (self.primary.clone(), self.store.clone());
+        let version = primary.found(|view| view.election.preparing()).await;
+        blocking(move || store.lead()).await?;
+        let (id, start) = (random()?, Log::at(self.capture().await?));
+        self.remember(|state| {
+            let member = state.member.get_or_insert_default();
+            member.lineage.begin(id, version.term, start);
+            (member.intact, member.led) = (true, true);
+        })?;
+        self.observe(false);
+        info!(term = version.term, "this node is the writer");
+        primary.update(|view| {
+            (view.local.promoted, view.local.failure) = (view.term, None);
+            view.election.prepared(version);
+        });
+        let observer = Self::new(primary.clone(), self.store.clone());
+        let keeping_up = async {
+            loop {
+                sleep(MAINTENANCE_INTERVAL).await;
+                observer.maintenance();
+            }
+        };
+        tokio::select! {
+            error = self.keep_capturing() => return Err(error),
+            () = observer.drain() => {}
+            () = keeping_up => {}
+        }
+        let end = Log::at(self.capture().await?);
+        let has_all = |view: &View| {
+            view.peers
+                .get(view.successor()?)?
+                .log
+                .as_ref()
+                .map(|log| log.covers(&end))
+        };
+        let _ = timeout(
+            REQUESTS_MAX,
+            primary.until(|view| has_all(view) != Some(false)),
+        )
+        .await;
+        primary.update(|view| view.local.service = Service::Closed);
+        primary.until(|view| view.successor().is_none()).await;
+        Ok(())
+    }
+
+    async fn keep_capturing(&mut self) -> Error {
+        let (primary, mut last) = (self.primary.clone(), (0, Default::default()));
+        if !primary.0.config.has_files() {
+            return pending().await;
+        }
+        loop {
+            let tickets = primary.view().tickets();
+            let sequence = match self.capture().await {
+                Ok(sequence) => sequence,
+                Err(error) => return error,
+            };
+            // After a crash, a file that was forgotten would be taken for deleted.
+            let knows_files = self
+                .state
+                .as_ref()
+                .is_some_and(|state| state.files.keys().eq(&self.store.names()));
+            if !knows_files && let Err(error) = self.remember(|_| {}) {
+                return error;
+            }
+            let interval = if sequence == last.0 {
+                TICK
+            } else {
+                BUSY_INTERVAL
+            };
+            if (sequence, &tickets) != (last.0, &last.1) {
+                primary.update(|view| {
+                    let position = view
+                        .member()
+                        .map(|member| member.lineage.position(&Log::at(sequence)));
+                    view.requests
+                        .captured(position.unwrap_or_default(), tickets.clone());
+                    view.observe_pages(Log::at(sequence), false);
+                });
+            }
+            last = (sequence, tickets);
+            let _ = timeout(interval, primary.until(|view| view.tickets() != last.1)).await;
+        }
+    }
+
+    /// Waits for a handover, then for the requests in flight, and then for the app to stop.
+    async fn drain(&self) {
+        let primary = &self.primary;
+        let is_quiet = |view: &View| {
+            let version = view.record().map(|record| record.version);
+            view.requests.in_flight == 0
+                && view
+                    .peers
+                    .values()
+                    .all(|peer| peer.version == version && !peer.busy)
+        };
+        loop {
+            primary.until(|view| view.successor().is_some()).await;
+            let _ = timeout(REQUESTS_MAX, primary.until(is_quiet)).await;
+            if primary.view().successor().is_some() {
+                break;
+            }
+        }
+        primary.update(|view| view.local.service = Service::Closing);
+        primary.until(|view| !view.app_runs).await;
+    }
+
+    async fn follow(&mut self, source: &str, replace: bool, generation: u64) -> Result<()> {
+        let primary = self.primary.clone();
+        let lineage = primary
+            .found(|view| view.peers.get(source)?.lineage.clone())
+            .await;
+        self.close().await?;
+        self.make_replaceable(source, &lineage, replace).await?;
+        primary.update(|view| view.local.is_copying = view.member().is_none());
+        // The files may be changing from now on, which a former writer would take for its app's work.
+        self.remember(|state| {
+            state
+                .member
+                .iter_mut()
+                .for_each(|member| member.led = false);
+        })?;
+        let (store, (applied, mut rounds)) = (self.store.clone(), watch::channel(()));
+        let Ok(stream) = primary.open(source, Purpose::Replicate).await else {
+            sleep(TICK).await;
+            return Ok(());
+        };
+        let receiving = bridged(stream, move |socket| {
+            transfer::receive(&store, generation, socket, || applied.send_replace(()))
+        });
+        let noting = async {
+            let mut stored: Option<tokio::time::Instant> = None;
+            while rounds.changed().await.is_ok() {
+                let is_due = |at: tokio::time::Instant| {
+                    at.elapsed() >= MAINTENANCE_INTERVAL
+                        && self
+                            .state
+                            .as_ref()
+                            .is_some_and(|state| state.files != self.store.fingerprints())
+                };
+                if stored.is_none_or(is_due) {
+                    self.record_followed(source, &lineage)?;
+                    stored = Some(tokio::time::Instant::now());
+                }
+                self.observe(true);
+            }
+            pending().await
+        };
+        let ended = tokio::select! {
+            ended = receiving => ended,
+            failed = noting => return failed,
+        };
+        self.observe(false);
+        match ended {
+            // The connection has ended, or another program has touched a file. The next round compares.
+            Err(error) if !is_transient(&error) => return Err(failure(error)),
+            _ => sleep(BUSY_INTERVAL).await,
+        }
+        Ok(())
+    }
+
+    /// Saves files that hold anything that the source may lack, or refuses to.
+    async fn make_replaceable(
+        &mut self,
+        source: &str,
+        lineage: &Lineage,
+        replace: bool,
+    ) -> Result<()> {
+        let (state, log) = (
+            self.state.clone().unwrap_or_default(),
+            Log::at(self.store.sequence()),
+        );
+        let is_related = state
+            .member
+            .as_ref()
+            .is_some_and(|member| member.lineage.cluster == lineage.cluster);
+        let has_tables = self.primary.view().local.contents == Some(Contents::Tables);
+        let path = self.primary.0.config.sqlite_file();
+        match self.member() {
+            Some(member)
+                if is_related
+                    && !replace
+                    && member.lineage.can_follow(&log, lineage)
+                    && !self.may_be_ahead(&member, source) =>
+            {
+                return Ok(());
+            }
+            _ if state.is_saved && !replace => return Ok(()),
+            member if !is_related && !replace && has_tables && path.is_some() => {
+                // Its data must never be elected, because the cluster has other data now.
+                if member.is_some() {
+                    self.remember(|state| state.member = None)?;
+                }
+                return Err(different_data(&path.unwrap_or_default(), source));
+            }
+            _ => {}
+        }
+        let mut names = std::collections::BTreeSet::from_iter(self.store.names());
+        names.extend(path.map(|_| MAIN.to_owned()));
+        let store = self.store.clone();
+        blocking(move || {
+            let _access = store.close();
+            for name in names.iter().filter(|name| has_tables || *name != MAIN) {
+                copy::save(&store.path(name)?).map_err(store.about(name))?;
+            }
+            store.set(0, names);
+            store.forget_digests()
+        })
+        .await?;
+        self.remember(|state| (state.member, state.is_saved) = (None, true))
+    }
+
+    /// Whether the sequence numbers may lie: this node's is stored only now and then, and a writer
+    /// that has crashed may have lost commits, or had its file put back to an earlier state.
+    fn may_be_ahead(&self, member: &Member, source: &str) -> bool {
+        let view = self.primary.view();
+        let theirs = view
+            .peers
+            .get(source)
+            .and_then(|peer| peer.log.as_ref())
+            .map_or(0, Log::total);
+        theirs.saturating_sub(self.store.sequence()) > CRASH_ADVANCE / 2
+            || !member.intact && !view.has_all_acknowledged(source)
+    }
+
+    /// Notes that the files are the source's as of some moment after this node began to follow it.
+    fn record_followed(&mut self, source: &str, lineage: &Lineage) -> Result<()> {
+        let (node, is_complete) = {
+            let view = self.primary.view();
+            (view.quorum.node.id, view.has_all_acknowledged(source))
+        };
+        let intact = is_complete || self.member().is_some_and(|member| member.intact);
+        self.observe(true);
+        self.remember(|state| {
+            let member = state.member.insert(Member::new(node, lineage.clone()));
+            (member.intact, state.is_saved) = (intact, false);
+        })?;
+        self.maintenance();
+        self.primary.update(|view| {
+            (view.local.failure, view.local.is_copying, view.adoption) = (None, false, None);
+        });
+        Ok(())
+    }
+}
+
+impl View {
+    fn observe_pages(&mut self, log: Log, streaming: bool) {
+        let observation = Observation {
+            received: Some(log.clone()),
+            applied: log,
+            streaming,
+            ..Observation::default()
+        };
+        self.local.stamp.confirmation = Confirmation::Checked;
+        let stamp = self.local.stamp.clone();
+        (self.local.port, self.local.sample) = (Some(0), Some(Sample { stamp, observation }));
+    }
+}
+
+/// Makes the files ordinary ones, while the agent is stopped.
+pub(crate) fn forget(config: &Config) -> Result<()> {
+    directory(config)?.remove(STATE_FILE)
+}
+
+pub(super) fn contents(path: &Path) -> io::Result<Contents> {
+    if Fingerprint::of(path).inode().is_none() {
+        return Ok(Contents::Nothing);
+    }
+    let has_tables = source::value(
+        &source::connect(path)?,
+        "SELECT count(*) > 0 FROM sqlite_master",
+    )?;
+    Ok(if has_tables {
+        Contents::Tables
+    } else {
+        Contents::Empty
+    })
+}
+
+fn directory(config: &Config) -> Result<Directory> {
+    let directory = Directory::open(&config.directory)?;
+    if !directory.path.exists() {
+        directory
+            .create()
+            .map_err(|error| Error::new(Code::Full, error.message))?;
+    }
+    Ok(directory)
+}
+
+fn is_transient(error: &io::Error) -> bool {
+    use io::ErrorKind::{
+        BrokenPipe, ConnectionAborted, ConnectionReset, Interrupted, UnexpectedEof,
+    };
+    matches!(
+        error.kind(),
+        UnexpectedEof | BrokenPipe | ConnectionReset | ConnectionAborted | Interrupted
+    )
+}

@@ -1,0 +1,266 @@
+//! A standby: streams the log of another node's server, or replaces its own data with a copy.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basic_sql::{Code, Error};
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use super::{MAINTENANCE_INTERVAL, Reconciler, Server, delete, listen, stage};
+use crate::Result;
+use crate::control_loop::{Reconcile as _, different_data};
+use crate::directory::{Directory, Member, Previous};
+use crate::engine::{Contents, Engine, Observation, Source};
+use crate::history::Lineage;
+use crate::peers::Purpose;
+use crate::server::ReconnectingSession;
+use crate::view::{Status, View};
+
+/// A standby that receives nothing for this long is reported.
+const INTERRUPTION_NOTICE: Duration = Duration::from_secs(5);
+
+impl Reconciler {
+    pub(super) async fn follow(
+        &mut self,
+        engine: Arc<dyn Engine>,
+        source: &str,
+        replace: bool,
+    ) -> Result<()> {
+        let (theirs, lineage) = self
+            .primary
+            .found(|view| {
+                view.peers
+                    .get(source)
+                    .and_then(|peer| Some((peer.clone(), peer.lineage.clone()?)))
+            })
+            .await;
+        if theirs.engine != engine.version() {
+            let message = format!(
+                "this node runs {}, but {source} runs {}",
+                engine.version(),
+                theirs.engine
+            );
+            return Err(Error::new(Code::Server, message)
+                .next("install the same major version on all nodes"));
+        }
+        let (stored, is_own, contents) = {
+            let view = self.primary.view();
+            (
+                view.local.member.clone(),
+                view.member().is_some(),
+                view.local.contents,
+            )
+        };
+        let is_current = stored
+            .as_ref()
+            .is_some_and(|member| member.lineage.epochs == lineage.epochs);
+        let is_related = stored.is_some_and(|member| member.lineage.cluster == lineage.cluster);
+        let previous = if is_related && is_own && !replace {
+            // PostgreSQL may need more of the log before it accepts connections.
+            let (primary, upstream) = (self.primary.clone(), self.upstream.clone());
+            let server = tokio::select! {
+                biased;
+                server = self.start(engine.clone(), true) => server?,
+                error = primary.tunnel(&upstream, source, Purpose::Replicate), if is_current => return Err(error),
+            };
+            self.stream(&server, source, &lineage).await?
+        } else if is_own && !replace {
+            // Its data must never be elected, because the cluster has other data now.
+            self.stop().await;
+            return engine.directory().set_member(None);
+        } else {
+            match contents {
+                _ if is_own => Previous::Unique,
+                Some(Contents::Nothing) => Previous::Redundant,
+                Some(Contents::Empty) => Previous::WithoutTables,
+                _ if replace || is_related => Previous::Unique,
+                _ => return Err(different_data(&engine.directory().path, source)),
+            }
+        };
+        self.stop().await;
+        self.primary.update(|view| view.local.is_copying = true);
+        let target = stage(engine.directory()).await?;
+        let copied = self
+            .copy(&*engine, source, &theirs, &target)
+            .await
+            .and_then(|()| {
+                let member = Member::new(self.primary.view().quorum.node.id, lineage);
+                target.set_member(Some(&member))?;
+                engine.directory().replace(&target, previous)?;
+                info!(source, "the database was copied");
+                let saved = engine.directory().saved();
+                self.primary.update(|view| {
+                    (view.local.member, view.local.saved) = (Some(member), saved);
+                    (view.local.failure, view.adoption) = (None, None);
+                });
+                Ok(())
+            });
+        copied.and(delete(target.parent()).await)
+    }
+
+    /// Returns if the server needs a new copy.
+    async fn stream(&self, server: &Server, source: &str, lineage: &Lineage) -> Result<Previous> {
+        let (primary, connection) = (&self.primary, server.connection());
+        let streaming = async {
+            let log = primary
+                .found(|view| view.local.current()?.received.clone())
+                .await;
+            if !primary
+                .view()
+                .member()
+                .is_some_and(|member| member.lineage.can_follow(&log, lineage))
+            {
+                warn!(
+                    source,
+                    "this node's log does not lead to the writer's; saving its data, and making a new copy"
+                );
+                return Ok(Previous::Unique);
+            }
+            self.update_member(server.engine.directory(), |member| {
+                (member.lineage, member.led) = (lineage.clone(), false);
+            })?;
+            let upstream = self.upstream.local_addr()?.port();
+            connection
+                .with(|session| async move { session.follow(upstream).await })
+                .await?;
+            primary.update(|view| {
+                view.local.restamp(|_| {});
+                (view.local.failure, view.local.is_copying) = (None, false);
+            });
+            tokio::select! {
+                error = primary.tunnel(&self.upstream, source, Purpose::Replicate) => Err(error),
+                error = self.catch_up(server, source) => Err(error),
+                () = self.report_interruptions(source) => pending().await,
+                error = self.keep_receiving(&connection, upstream) => Err(error),
+                cause = primary.found(|view| view.needs_copy(source)) => {
+                    warn!(source, cause, "the standby cannot catch up; making a new copy");
+                    Ok(Previous::Redundant)
+                }
+            }
+        };
+        self.supervise(server, streaming).await
+    }
+
+    /// Notes when the server has all that it may have confirmed earlier, and keeps the list of events.
+    async fn catch_up(&self, server: &Server, source: &str) -> Error {
+        let (primary, directory) = (&self.primary, server.engine.directory());
+        let following = async {
+            primary
+                .until(|view| view.local.current().is_some_and(|seen| seen.streaming))
+                .await;
+            let target = |view: &View| {
+                view.peers
+                    .get(source)?
+                    .log
+                    .clone()
+                    .filter(|_| view.has_all_acknowledged(source))
+            };
+            let target = primary.found(target).await;
+            primary
+                .until(|view| view.own.log.as_ref().is_some_and(|log| log.covers(&target)))
+                .await;
+            self.update_member(directory, |member| member.intact = true)?;
+            loop {
+                let events = primary.found(|view| {
+                    let theirs = &view.peers.get(source)?.lineage.as_ref()?.events;
+                    (*theirs != view.member()?.lineage.events).then(|| theirs.clone())
+                });
+                let events = events.await;
+                self.update_member(directory, |member| member.lineage.events = events)?;
+            }
+        };
+        let Err::<std::convert::Infallible, _>(error) = following.await;
+        error
+    }
+
+    async fn keep_receiving(&self, connection: &ReconnectingSession, upstream: u16) -> Error {
+        let is_stuck =
+            |seen: &&Observation| seen.is_paused || seen.has_given_up && seen.broken.is_none();
+        loop {
+            let is_paused = self.primary.found(|view| {
+                view.local
+                    .current()
+                    .filter(is_stuck)
+                    .map(|seen| seen.is_paused)
+            });
+            if is_paused.await {
+                return Error::new(
+                    Code::Busy,
+                    "the standby is restarted, because the writer has raised a limit",
+                );
+            } else if let Err(error) = connection
+                .with(|session| async move { session.follow(upstream).await })
+                .await
+            {
+                return error;
+            }
+            sleep(MAINTENANCE_INTERVAL).await;
+        }
+    }
+
+    async fn report_interruptions(&self, source: &str) {
+        let is_streaming = |view: &View| view.local.current().is_some_and(|seen| seen.streaming);
+        loop {
+            while timeout(INTERRUPTION_NOTICE, self.primary.until(is_streaming))
+                .await
+                .is_err()
+            {
+                self.primary.update(|view| {
+                    let cause = view.local.current().and_then(|seen| seen.interruption.as_deref());
+                    let message = format!("it receives no log from {source}: {}", cause.unwrap_or("its server's output says why"));
+                    let next = "see the agent's output; the account in [database] url must be allowed to replicate from 127.0.0.1";
+                    view.local.interruption = Some(Error::new(Code::Server, message).next(next));
+                });
+            }
+            self.primary.update(|view| view.local.interruption = None);
+            self.primary.until(|view| !is_streaming(view)).await;
+        }
+    }
+
+    async fn copy(
+        &self,
+        engine: &dyn Engine,
+        source: &str,
+        theirs: &Status,
+        target: &Directory,
+    ) -> Result<()> {
+        info!(source, "copying the database");
+        let (listener, port) = listen().await?;
+        let snapshot = match theirs.has_snapshots && engine.snapshot(0).is_some() {
+            true => Some(self.primary.open(source, Purpose::Snapshot).await?),
+            false => None,
+        };
+        let (node, launcher) = (
+            self.primary.view().quorum.node.clone(),
+            &self.primary.0.launcher,
+        );
+        let copying = engine.copy(
+            Source {
+                port,
+                snapshot,
+                node: &node,
+                launcher,
+            },
+            target,
+        );
+        let copied = tokio::select! {
+            copied = copying => copied,
+            error = self.primary.tunnel(&listener, source, Purpose::Copy) => Err(error),
+        };
+        copied.map_err(|error| Error {
+            message: format!("cannot copy the database of {source}: {error}"),
+            ..error
+        })
+    }
+}
+
+impl View {
+    fn needs_copy(&self, source: &str) -> Option<String> {
+        let (seen, oldest) = (self.local.current()?, &self.peers.get(source)?.oldest);
+        let is_too_old = !seen.streaming && !seen.received.as_ref()?.covers(oldest);
+        let too_old = || format!("{source} no longer has the log that it needs");
+        seen.broken.clone().or_else(|| is_too_old.then(too_old))
+    }
+}

@@ -1,0 +1,233 @@
+//! The writer: founds the cluster, promotes its server, makes commits wait for standbys, and hands over.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use basic_sql::Error;
+use basic_writer::Confirmation;
+use tokio::time::{sleep, timeout};
+use tracing::{debug, info};
+
+use super::{Reconciler, Server, delete, stage};
+use crate::Result;
+use crate::control_loop::random;
+use crate::directory::Previous;
+use crate::engine::{Contents, Engine};
+use crate::history::Lineage;
+use crate::server::ReconnectingSession;
+use crate::view::{Service, View};
+
+/// Clients that have been silent for this long are between requests. A handover waits for that, ...
+const QUIET: Duration = Duration::from_millis(120);
+/// ... but not for long, ...
+const QUIET_MAX: Duration = Duration::from_millis(360);
+/// ... and for the transactions that were open when it began.
+const TRANSACTIONS_MAX: Duration = Duration::from_secs(5);
+/// How long the server may take to stop writing, and the successor to receive the rest.
+const QUIESCE_MAX: Duration = Duration::from_secs(2);
+const WARNINGS_INTERVAL: Duration = Duration::from_secs(30);
+
+impl Reconciler {
+    pub(super) async fn found(&mut self, engine: Arc<dyn Engine>) -> Result<()> {
+        let (node, contents) = {
+            let view = self.primary.view();
+            (view.quorum.node.clone(), view.local.contents)
+        };
+        if contents == Some(Contents::Nothing) {
+            info!("creating a new database");
+            let target = stage(engine.directory()).await?;
+            let created = engine
+                .initialize(&target, &node, &self.primary.0.launcher)
+                .await;
+            let created =
+                created.and_then(|()| engine.directory().replace(&target, Previous::Redundant));
+            return created.and(delete(target.parent()).await);
+        }
+        let server = self.start(engine, false).await?;
+        let founding = async {
+            self.primary.until(|view| view.local.sample.is_some()).await;
+            let member = self.primary.found_record().await?;
+            server.engine.directory().set_member(Some(&member))?;
+            self.primary.update(|view| {
+                (view.local.member, view.local.failure, view.adoption) = (Some(member), None, None);
+            });
+            Ok(())
+        };
+        self.supervise(&server, founding).await
+    }
+
+    pub(super) async fn lead(&mut self, engine: Arc<dyn Engine>) -> Result<()> {
+        let server = self.start(engine, false).await?;
+        let connection = server.connection();
+        let leading = async {
+            self.promote(&server, &connection).await?;
+            tokio::select! {
+                error = self.require_standbys(&connection) => Err(error),
+                () = self.collect_warnings(&server) => pending().await,
+                has_quiesced = self.drain(&connection) => Ok(has_quiesced),
+            }
+        };
+        // A server that was a standby may still be connecting to its last source.
+        let refusing = async {
+            while self.upstream.accept().await.is_ok() {}
+            pending().await
+        };
+        let has_quiesced = tokio::select! {
+            outcome = self.supervise(&server, leading) => outcome?,
+            never = refusing => never,
+        };
+        // On a full disk it cannot finish its commits. The standbys have those that it acknowledged.
+        if !has_quiesced && !self.primary.view().local.is_full {
+            // It sends the rest of its log to the standbys before it exits.
+            server.process.stop().await?;
+        }
+        self.primary
+            .update(|view| view.local.service = Service::Closed);
+        // If the handover is called off, this node restarts its server and takes over from itself.
+        self.primary.until(|view| view.successor().is_none()).await;
+        Ok(())
+    }
+
+    async fn promote(&self, server: &Server, connection: &ReconnectingSession) -> Result<()> {
+        let primary = &self.primary;
+        let (version, start) = primary
+            .found(|view| {
+                view.election
+                    .preparing()
+                    .zip(view.local.current()?.received.clone())
+            })
+            .await;
+        connection
+            .with(|session| async move { session.secure().await })
+            .await?;
+        let (id, mut lineage) = (random()?, Lineage::default());
+        self.update_member(server.engine.directory(), |member| {
+            member.lineage.begin(id, version.term, start.clone());
+            (member.intact, member.led) = (true, true);
+            lineage.clone_from(&member.lineage);
+        })?;
+        primary.update(|view| view.local.promoted = view.term);
+        let (start, lineage) = (&start, &lineage);
+        connection
+            .with(|session| async move { session.promote(start, lineage).await })
+            .await?;
+        if lineage.epochs.len() == 1 {
+            connection
+                .with(|session| async move { session.create_database().await })
+                .await?;
+        }
+        info!(
+            term = version.term,
+            "this node's database server is the writer"
+        );
+        primary.update(|view| {
+            view.local.restamp(|_| {});
+            view.local.failure = None;
+            view.election.prepared(version);
+        });
+        Ok(())
+    }
+
+    /// Keeps the server's commits waiting for the standbys that the election requires.
+    async fn require_standbys(&self, connection: &ReconnectingSession) -> Error {
+        let wanted = |view: &View| {
+            view.record()
+                .map(|record| view.election.confirmation(record))
+        };
+        loop {
+            // Until the server has adopted the change, the election must not rely on either condition.
+            let confirmation = self.primary.update(|view| {
+                let confirmation = wanted(view).unwrap_or(Confirmation::ByOneOf([].into()));
+                view.local.confirmers = confirmation.clone();
+                view.local
+                    .restamp(|stamp| stamp.confirmation = Confirmation::NotRequired);
+                confirmation
+            });
+            let required = &confirmation;
+            if let Err(error) = connection
+                .with(|session| async move { session.require(required).await })
+                .await
+            {
+                return error;
+            }
+            self.primary.update(|view| {
+                view.local
+                    .restamp(|stamp| stamp.confirmation = confirmation.clone());
+            });
+            self.primary
+                .until(|view| wanted(view).as_ref() != Some(&confirmation))
+                .await;
+        }
+    }
+
+    async fn collect_warnings(&self, server: &Server) {
+        // Not during the failover itself, and not on the connection that a handover needs.
+        self.primary.until(|view| view.own.open).await;
+        loop {
+            match server
+                .connection()
+                .with(|session| async move { session.warnings().await })
+                .await
+            {
+                Ok(warnings) => self.primary.update(|view| view.local.warnings = warnings),
+                Err(error) => debug!(%error, "cannot examine the database"),
+            }
+            sleep(WARNINGS_INTERVAL).await;
+        }
+    }
+
+    /// Waits for a handover, and ends the clients' work. Returns whether the server has stopped writing.
+    async fn drain(&self, connection: &ReconnectingSession) -> bool {
+        let primary = &self.primary;
+        loop {
+            primary.until(|view| view.successor().is_some()).await;
+            tokio::select! {
+                () = primary.until(|view| view.successor().is_none()) => {}
+                _ = timeout(TRANSACTIONS_MAX, self.await_transactions(connection)) => break,
+            }
+        }
+        primary.update(|view| view.local.service = Service::Closing);
+        let quiescing = async {
+            if !connection
+                .with(|session| async move { session.quiesce().await })
+                .await?
+            {
+                return Ok(false);
+            }
+            let end = connection
+                .with(|session| async move { session.observe().await })
+                .await?
+                .received
+                .unwrap_or_default();
+            let has_all = |view: &View| {
+                view.peers
+                    .get(view.successor()?)?
+                    .log
+                    .as_ref()
+                    .map(|log| log.covers(&end))
+            };
+            primary.until(|view| has_all(view) != Some(false)).await;
+            Ok::<_, Error>(true)
+        };
+        timeout(QUIESCE_MAX, quiescing).await == Ok(Ok(true))
+    }
+
+    async fn await_transactions(&self, connection: &ReconnectingSession) -> Result<()> {
+        let transactions =
+            || connection.with(|session| async move { session.transactions().await });
+        let (began, mut open) = (Instant::now(), transactions().await?);
+        loop {
+            let traffic = self.primary.0.traffic.load(Relaxed);
+            // MySQL refreshes its list of transactions only if it was not read for 100 ms.
+            sleep(QUIET).await;
+            let current = transactions().await?;
+            open.retain(|transaction| current.contains(transaction));
+            let is_quiet = current.is_empty() && self.primary.0.traffic.load(Relaxed) == traffic;
+            if is_quiet || open.is_empty() && began.elapsed() >= QUIET_MAX {
+                return Ok(());
+            }
+        }
+    }
+}

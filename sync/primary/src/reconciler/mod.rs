@@ -1,0 +1,344 @@
+//! Brings the database server to the view's goal.
+
+mod follow;
+mod lead;
+
+use std::future::pending;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use basic_sql::{Code, Error};
+use basic_writer::Confirmation;
+use tokio::net::TcpListener;
+use tokio::time::{sleep, timeout};
+use tracing::{debug, info, warn};
+
+use crate::control_loop::Reconcile;
+use crate::directory::{Directory, Member};
+use crate::engine::{self, Engine, Start};
+use crate::server::{Process, ReconnectingSession};
+use crate::view::{Goal, Local, Service, View};
+use crate::{Primary, Result};
+
+/// A server that does not respond for this long is restarted.
+pub(crate) const HANG_MAX: Duration = Duration::from_secs(30);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+/// Crash recovery can take long, so a slow start is reported, but not ended.
+const START_NOTICE: Duration = Duration::from_secs(20);
+
+pub(crate) struct Reconciler {
+    primary: Primary,
+    server: Option<Server>,
+    /// A standby's server connects here. Its connections wait in the backlog while there is no source.
+    upstream: Arc<TcpListener>,
+}
+
+#[derive(Clone)]
+struct Server {
+    engine: Arc<dyn Engine>,
+    process: Process,
+    port: u16,
+    as_standby: bool,
+}
+
+impl Reconcile for Reconciler {
+    async fn reconcile(&mut self, goal: &Goal) -> Result<()> {
+        // A server that has had clients is never trusted to have stopped committing for them.
+        let is_spent = self.primary.view().local.promoted.is_some();
+        let is_stopping = self
+            .server
+            .as_ref()
+            .is_some_and(|server| server.process.is_stopping());
+        if is_spent || is_stopping || *goal == Goal::Stop {
+            self.stop().await;
+        }
+        if !matches!(goal, Goal::Follow { .. }) {
+            self.primary.update(|view| view.local.is_copying = false);
+        }
+        if *goal == Goal::Stop {
+            return Ok(());
+        }
+        let engine = self.inspect().await?;
+        match goal {
+            Goal::Found => self.found(engine).await,
+            Goal::Lead => self.lead(engine).await,
+            Goal::Follow { source, replace } => self.follow(engine, source, *replace).await,
+            Goal::Wait | Goal::Stop => self.wait(engine).await,
+        }
+    }
+
+    /// The view changes first, which closes the clients' connections: a stopping server may report
+    /// success for commits that still wait for a standby.
+    async fn stop(&mut self) {
+        if self
+            .primary
+            .update(|view| std::mem::take(&mut view.local.is_silent))
+        {
+            let next = "check the host's disks and load; the agent restarts the server, and kills it if it does not stop";
+            self.primary
+                .fail(Error::new(Code::Server, "the database server did not respond").next(next));
+        }
+        self.primary.update(|view| {
+            let local = &mut view.local;
+            (local.port, local.sample, local.promoted) = (None, None, None);
+            (local.service, local.confirmers) = (Service::Serving, Confirmation::default());
+            local.restamp(|stamp| stamp.confirmation = Confirmation::NotRequired);
+        });
+        if let Some(server) = &self.server {
+            let is_running = !server.process.is_stopping();
+            match server.process.stop().await {
+                Ok(()) if is_running => info!("stopped the database server"),
+                outcome => debug!(?outcome, "the database server has ended"),
+            }
+        }
+        self.server = None;
+    }
+}
+
+impl Reconciler {
+    pub(crate) async fn new(primary: Primary) -> Result<Self> {
+        let upstream = Arc::new(listen().await?.0);
+        Ok(Self {
+            primary,
+            server: None,
+            upstream,
+        })
+    }
+
+    async fn wait(&mut self, engine: Arc<dyn Engine>) -> Result<()> {
+        if self.primary.view().member().is_none() {
+            self.stop().await;
+            self.recover();
+            // The operator may be putting data there.
+            sleep(MAINTENANCE_INTERVAL).await;
+            return Ok(());
+        }
+        // A standby's start empties PostgreSQL's unlogged tables, so a lone writer starts as it was.
+        let is_alone = |view: &View| {
+            view.member().is_some_and(|member| member.led)
+                && view.record().is_some_and(|record| {
+                    record.writer == view.quorum.node && record.standbys.is_empty()
+                })
+        };
+        let as_standby = !is_alone(&self.primary.view());
+        let server = self.start(engine, as_standby).await?;
+        self.recover();
+        self.supervise(&server, pending()).await
+    }
+
+    /// Reads the data directory, unless the agent's server is running on it.
+    async fn inspect(&mut self) -> Result<Arc<dyn Engine>> {
+        if let Some(server) = &self.server {
+            return Ok(server.engine.clone());
+        }
+        let engine = engine::open(&self.primary.0.config).await?;
+        let (directory, contents) = (engine.directory(), engine.contents()?);
+        if engine.is_in_use() {
+            return Err(engine::in_use(directory));
+        }
+        if directory.member()?.is_some() && engine.has_run_unsupervised() {
+            warn!(
+                "a server has run on the data directory without the agent, so it is no longer part of the cluster"
+            );
+            directory.set_member(None)?;
+        }
+        let mut member = directory.member()?;
+        if let Some(member) = &mut member {
+            member.intact &= member.led || engine.keeps_received_log();
+        }
+        let (has_snapshots, saved) = (engine.snapshot(0).is_some(), directory.saved());
+        self.primary.update(|view| {
+            let local = &mut view.local;
+            (local.engine, local.has_snapshots) = (Some(engine.clone()), has_snapshots);
+            (local.contents, local.member, local.saved) = (Some(contents), member, saved);
+        });
+        // If the relay cannot listen, the app is using another server.
+        self.primary
+            .until(|view| view.listening == Some(Ok(())))
+            .await;
+        Ok(engine)
+    }
+
+    /// Returns once the server accepts connections. One that may be writable is restarted if need be.
+    async fn start(&mut self, engine: Arc<dyn Engine>, as_standby: bool) -> Result<Server> {
+        if self
+            .server
+            .as_ref()
+            .is_some_and(|server| as_standby && !server.as_standby)
+        {
+            self.stop().await;
+        }
+        let server = match &self.server {
+            Some(server) => server.clone(),
+            None => {
+                let port = listen().await?.1;
+                let node = self.primary.view().quorum.node.clone();
+                let upstream = self.upstream.local_addr()?.port();
+                let launch = engine
+                    .launch(&Start {
+                        node: &node,
+                        port,
+                        upstream,
+                        as_standby,
+                    })
+                    .await?;
+                info!(
+                    engine = engine.version(),
+                    port, "starting the database server"
+                );
+                let process = Process::start(&self.primary.0.launcher, launch);
+                self.server
+                    .insert(Server {
+                        engine,
+                        process,
+                        port,
+                        as_standby,
+                    })
+                    .clone()
+            }
+        };
+        if self.primary.view().local.port.is_none() {
+            tokio::select! {
+                error = server.process.exit() => return Err(error),
+                connected = self.await_connections(&server) => connected?,
+            }
+            self.primary
+                .update(|view| view.local.port = Some(server.port));
+        }
+        Ok(server)
+    }
+
+    async fn await_connections(&self, server: &Server) -> Result<()> {
+        let began = Instant::now();
+        loop {
+            let late = || Err(Error::new(Code::Connection, "it does not respond"));
+            match timeout(START_NOTICE, server.engine.connect(server.port))
+                .await
+                .unwrap_or_else(|_| late())
+            {
+                Err(error) if error.code == Code::Connection && began.elapsed() > START_NOTICE => {
+                    let error = Error::new(
+                        Code::Busy,
+                        format!("the database server is still starting: {error}"),
+                    );
+                    let error = error.next("wait, because recovery after a crash takes time; if the agent's output shows no progress, `basic-agent database adopt` makes a new copy");
+                    self.primary
+                        .update(|view| view.local.interruption = Some(error));
+                }
+                Err(error) if error.code == Code::Connection => {}
+                outcome => {
+                    self.primary.update(|view| view.local.interruption = None);
+                    return outcome?.resume().await;
+                }
+            }
+            sleep((began.elapsed() / 10).clamp(Duration::from_millis(20), MAINTENANCE_INTERVAL))
+                .await;
+        }
+    }
+
+    fn recover(&self) {
+        self.primary.update(|view| view.local.failure = None);
+    }
+
+    /// Stores a change of the membership, and only then acts on it.
+    fn update_member(&self, directory: &Directory, change: impl FnOnce(&mut Member)) -> Result<()> {
+        let mut member = self.primary.view().local.member.clone().unwrap_or_default();
+        change(&mut member);
+        directory.set_member(Some(&member))?;
+        self.primary.update(|view| view.local.member = Some(member));
+        Ok(())
+    }
+
+    /// Runs `work` for as long as the server lives and responds.
+    async fn supervise<T>(
+        &self,
+        server: &Server,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let responds = |view: &View| view.local.sample.is_some();
+        let watchdog = async {
+            while timeout(HANG_MAX, self.primary.until(responds))
+                .await
+                .is_ok()
+            {
+                self.primary.until(|view| !responds(view)).await;
+            }
+        };
+        tokio::select! {
+            outcome = work => outcome,
+            error = server.process.exit() => Err(error),
+            error = self.keep_up(server) => Err(error),
+            () = watchdog => Err(Error::new(Code::Server, format!("the database server did not respond for {HANG_MAX:?}"))),
+        }
+    }
+
+    /// It has a connection of its own, because its statements can wait behind commits that wait for a standby.
+    async fn keep_up(&self, server: &Server) -> Error {
+        let (directory, connection) = (server.engine.directory(), server.connection());
+        loop {
+            sleep(MAINTENANCE_INTERVAL).await;
+            let (is_full, saved) = (directory.is_full(), directory.saved());
+            self.primary
+                .update(|view| (view.local.is_full, view.local.saved) = (is_full, saved));
+            let maintenance = match connection
+                .with(|session| async move { session.maintenance().await })
+                .await
+            {
+                Ok(maintenance) => maintenance,
+                Err(error) => {
+                    debug!(%error, "cannot check the database server's log");
+                    continue;
+                }
+            };
+            let has_new_events = self.primary.update(|view| {
+                let Local {
+                    oldest,
+                    member,
+                    is_saturated,
+                    ..
+                } = &mut view.local;
+                (*oldest, *is_saturated) = (maintenance.oldest, maintenance.is_saturated);
+                view.own.leading
+                    && member
+                        .as_ref()
+                        .is_some_and(|member| member.lineage.events != maintenance.events)
+            });
+            if has_new_events
+                && let Err(error) = self.update_member(directory, |member| {
+                    member.lineage.events = maintenance.events;
+                })
+            {
+                return error;
+            }
+        }
+    }
+}
+
+impl Server {
+    fn connection(&self) -> ReconnectingSession {
+        ReconnectingSession::new(self.engine.clone(), self.port)
+    }
+}
+
+/// A listener on a free loopback port.
+async fn listen() -> Result<(TcpListener, u16)> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    let port = listener.local_addr()?.port();
+    Ok((listener, port))
+}
+
+/// Returns where to prepare a new data directory. Its parent is empty, and beside the server's.
+async fn stage(directory: &Directory) -> Result<Directory> {
+    let staging = directory.staging()?;
+    delete(staging.clone()).await?;
+    staging.create()?;
+    Ok(staging.child("data"))
+}
+
+async fn delete(directory: Directory) -> Result<()> {
+    let deleting = tokio::task::spawn_blocking(move || directory.delete());
+    deleting
+        .await
+        .map_err(|error| Error::new(Code::Other, error.to_string()))?
+}
