@@ -3,8 +3,8 @@
 //! - [`peers`]: peer port streams for replication and large gossip frames.
 //! - [`routing`]: turns members into balancer endpoints and replication peers; `servers` does so for registered servers.
 //! - [`targets`]: the addresses to which an app's requests may go.
-//! - `behind`, [`relay`], `tunnel`, `batching`: the client, server and multiplexing of connections to apps on other nodes.
-//! - `encrypted`, `translated`: connections to TLS apps and HTTP/2-only apps.
+//! - `tunnel`: connections to apps on other nodes, multiplexed over the peer port. [`relay`] is its server.
+//! - `upstream`: connections to the local app, by host name, over TLS or over HTTP/2.
 //! - [`clock`]: refuses writes while this node's clock is ahead.
 //! - `database`: members, streams and the proxy's write gate for database replication.
 //! - [`primary`]: the same for topology `primary`.
@@ -22,11 +22,8 @@
 //! - [`settings`]: converts the settings to each crate's configuration.
 
 pub mod adoption;
-mod batching;
-mod behind;
 pub mod database;
 pub mod directories;
-mod encrypted;
 pub mod error;
 pub mod health;
 pub mod isolation;
@@ -35,20 +32,18 @@ pub mod peers;
 pub mod primary;
 pub mod probes;
 pub mod readiness;
-pub mod relay;
 pub mod reload;
-mod resolving;
 pub mod routing;
 mod servers;
 pub mod settings;
 pub mod targets;
 pub mod tasks;
-mod translated;
 mod tunnel;
+mod upstream;
 pub mod voting;
 pub mod witnesses;
 pub mod writer;
 
 pub use basic_agent_control::{clock, scrub};
-pub use encrypted::EncryptedAppError;
-pub use encrypted::tls_trusting;
+pub use tunnel::relay;
+pub use upstream::tls::{EncryptedAppError, tls_trusting};

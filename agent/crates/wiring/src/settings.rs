@@ -13,9 +13,10 @@ use basic_sync::protocol::Policy;
 use basic_sync::storage::history::Keep;
 use http::uri::PathAndQuery;
 
-use super::resolving::{Addresses, look_up};
 use super::targets::is_on_host_of;
-use super::{clock, encrypted, health, translated};
+use super::upstream::dns::{Addresses, look_up};
+use super::upstream::{http2, tls};
+use super::{clock, health};
 use crate::error::RunError;
 use basic_agent_config::{
     AccessLogFormat, Affinity, AppConfig, AppUrl, CollectionSettings, Config, HostPort, Preference,
@@ -218,12 +219,12 @@ pub async fn app(config: &Config) -> Result<Target, RunError> {
         AppUrl::Https(host) => {
             let addresses = resolve(host).await?;
             let tls_ca = config.app.tls_ca.as_deref();
-            encrypted::target(host, addresses, tls_ca)?
+            tls::target(host, addresses, tls_ca)?
         }
         AppUrl::Unix(file) => Target::Unix(file.as_path().into()),
     };
     Ok(match config.app.http2 {
-        true => translated::target(app),
+        true => http2::target(app),
         false => app,
     })
 }

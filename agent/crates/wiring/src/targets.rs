@@ -3,7 +3,7 @@
 //! The local app is reached directly. A member's app is reached at its announced address, but only if that is on
 //! the member's host or in an allowed network. Otherwise one faulty member could redirect every proxy's requests
 //! anywhere. Each member is validated independently. If a member announces no address, its app is local to its host
-//! and is reached through its agent (`behind.rs`).
+//! and is reached through its agent (`tunnel/`).
 //!
 //! A server without an agent is reached at its registered address, if that is allowed (`servers/address.rs`).
 
@@ -16,7 +16,7 @@ use ipnet::IpNet;
 use tokio::runtime::Handle;
 use tracing::warn;
 
-use super::behind::Ways;
+use super::tunnel::client::Tunnels;
 use basic_agent_control::names::{Lookup, Names};
 use basic_agent_control::servers::address::{AddressFault, judge_ip};
 use basic_agent_control::servers::{Server, Servers};
@@ -28,7 +28,7 @@ pub struct Targets {
     own: Target,
     /// Networks in which apps may be, besides their members' hosts.
     allowed: Vec<IpNet>,
-    ways: Ways,
+    tunnels: Tunnels,
     names: Names,
     /// Rejected addresses that have already been logged.
     refused: HashSet<(NodeId, String)>,
@@ -40,7 +40,7 @@ impl Targets {
         Self {
             own,
             allowed,
-            ways: Ways::new(connector, runtime),
+            tunnels: Tunnels::new(connector, runtime),
             names: Names::default(),
             refused: HashSet::new(),
         }
@@ -52,7 +52,7 @@ impl Targets {
             return Some(self.own.clone());
         }
         let Some(announced) = member.metadata.app.address.as_deref() else {
-            return Some(self.ways.to(member));
+            return Some(self.tunnels.to(member));
         };
         let address = self.look_up(announced)?;
         if is_on_host_of(address, member.peer) || self.is_allowed(address.ip()) {

@@ -1,7 +1,7 @@
 //! An app that speaks TLS (`[app] url = "https://…"`).
 //!
 //! Only the local agent uses TLS to the app. Other nodes' proxies go through that agent, as for any app that they
-//! cannot reach directly (`relay.rs`). The certificate therefore matters on one machine only, and the traffic
+//! cannot reach directly ([`crate::relay`]). The certificate therefore matters on one machine only, and the traffic
 //! usually stays there. The agent accepts:
 //!
 //! - with `[app] tls_ca`, a certificate that is in that file or signed by one in it;
@@ -28,14 +28,14 @@ use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use tokio_rustls::TlsConnector;
 
-use super::resolving::Addresses;
+use super::dns::Addresses;
 use basic_agent_config::HostPort;
 use basic_agent_http::system_roots::{NoRoots, system_roots};
 use basic_agent_peer::configure;
 
 /// How long an app may leave sent data unread. The kernel cannot distinguish that from a dead host,
 /// so this is longer than the limit for other agents, which always read.
-const UNREAD_MAX: Duration = Duration::from_secs(60);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why TLS to the app cannot be set up.
 #[derive(Debug, thiserror::Error)]
@@ -65,7 +65,7 @@ pub enum EncryptedAppError {
 }
 
 /// Connects to the local app over TLS.
-struct EncryptedApp {
+struct TlsApp {
     addresses: Arc<Addresses>,
     /// Its certificate is not verified, which is safe only on loopback.
     unverified: bool,
@@ -78,7 +78,7 @@ struct EncryptedApp {
 ///
 /// # Errors
 /// [`EncryptedAppError`].
-pub(super) fn target(
+pub(crate) fn target(
     host: &HostPort,
     addresses: Arc<Addresses>,
     tls_ca: Option<&Path>,
@@ -86,17 +86,17 @@ pub(super) fn target(
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()?;
-    let by = match tls_ca {
-        None if addresses.is_loopback() => Some(By::Host),
+    let trust = match tls_ca {
+        None if addresses.is_loopback() => Some(Trust::Loopback),
         None => None,
         Some(file) => Some(listed(file, &provider)?),
     };
-    let unverified = matches!(by, Some(By::Host));
-    let builder = match by {
+    let unverified = matches!(trust, Some(Trust::Loopback));
+    let builder = match trust {
         None => builder.with_root_certificates(system_roots()?),
-        Some(by) => builder
+        Some(trust) => builder
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Believed { provider, by })),
+            .with_custom_certificate_verifier(Arc::new(AppVerifier { provider, trust })),
     };
     let config = builder.with_no_client_auth();
     let speaking = |version: HttpVersion| {
@@ -104,7 +104,7 @@ pub(super) fn target(
         config.alpn_protocols = vec![version.alpn().into()];
         TlsConnector::from(Arc::new(config))
     };
-    let app = EncryptedApp {
+    let app = TlsApp {
         addresses,
         unverified,
         name: ServerName::try_from(host.host().to_owned())?,
@@ -119,14 +119,14 @@ pub(super) fn target(
 pub fn tls_trusting(file: &Path) -> Result<ClientConfig, EncryptedAppError> {
     let mut config = basic_agent_http::tls(RootCertStore::empty());
     let provider = Arc::clone(config.crypto_provider());
-    let by = listed(file, &provider)?;
+    let trust = listed(file, &provider)?;
     config
         .dangerous()
-        .set_certificate_verifier(Arc::new(Believed { provider, by }));
+        .set_certificate_verifier(Arc::new(AppVerifier { provider, trust }));
     Ok(config)
 }
 
-fn listed(file: &Path, provider: &Arc<CryptoProvider>) -> Result<By, EncryptedAppError> {
+fn listed(file: &Path, provider: &Arc<CryptoProvider>) -> Result<Trust, EncryptedAppError> {
     let unusable = |source| EncryptedAppError::File {
         path: file.to_owned(),
         source,
@@ -141,10 +141,10 @@ fn listed(file: &Path, provider: &Arc<CryptoProvider>) -> Result<By, EncryptedAp
         roots.add(certificate.clone())?;
     }
     let signed = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(provider));
-    Ok(By::Listed(listed, signed.build()?))
+    Ok(Trust::Listed(listed, signed.build()?))
 }
 
-impl Connect for EncryptedApp {
+impl Connect for TlsApp {
     fn scheme(&self) -> Scheme {
         Scheme::HTTPS
     }
@@ -157,15 +157,15 @@ impl Connect for EncryptedApp {
                     "the app has moved to another host; set [app] tls_ca",
                 ));
             }
-            configure(&stream, UNREAD_MAX)?;
+            configure(&stream, WRITE_TIMEOUT)?;
             let connector = match version {
                 HttpVersion::Http1 => &self.http1,
                 HttpVersion::Http2 => &self.http2,
             };
-            let shaken = connector.connect(self.name.clone(), stream).await;
-            let stream = shaken.map_err(|error| {
-                let said = explain(&error);
-                io::Error::new(error.kind(), said)
+            let handshake = connector.connect(self.name.clone(), stream).await;
+            let stream = handshake.map_err(|error| {
+                let message = explain(&error);
+                io::Error::new(error.kind(), message)
             })?;
             let agreed = stream.get_ref().1.alpn_protocol();
             if version == HttpVersion::Http2 && agreed != Some(version.alpn().as_bytes()) {
@@ -187,38 +187,40 @@ fn explain(error: &io::Error) -> String {
 
 /// Verifies the app's certificate. Possession of the private key is always checked.
 #[derive(Debug)]
-struct Believed {
+struct AppVerifier {
     provider: Arc<CryptoProvider>,
-    by: By,
+    trust: Trust,
 }
 
 #[derive(Debug)]
-enum By {
+enum Trust {
     /// Any certificate is accepted, because the app is on this host.
-    Host,
+    Loopback,
     /// The app presents one of these certificates, issued for its name, or one that the verifier
     /// finds signed by them.
     Listed(Vec<CertificateDer<'static>>, Arc<WebPkiServerVerifier>),
 }
 
-impl ServerCertVerifier for Believed {
+impl ServerCertVerifier for AppVerifier {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         status: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        match &self.by {
-            By::Host => Ok(ServerCertVerified::assertion()),
+        match &self.trust {
+            Trust::Loopback => Ok(ServerCertVerified::assertion()),
             // Many servers use a self-signed CA certificate, as `openssl req -x509` creates. The
             // webpki verifier rejects a CA certificate as a server's, so check it here.
-            By::Listed(listed, _) if listed.contains(shown) => {
-                verify_server_name(&ParsedCertificate::try_from(shown)?, name)?;
+            Trust::Listed(listed, _) if listed.contains(end_entity) => {
+                verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)?;
                 Ok(ServerCertVerified::assertion())
             }
-            By::Listed(_, signed) => signed.verify_server_cert(shown, between, name, status, now),
+            Trust::Listed(_, signed) => {
+                signed.verify_server_cert(end_entity, intermediates, name, status, now)
+            }
         }
     }
 

@@ -1,7 +1,7 @@
 //! Connects to another node's app through that node's agent.
 //!
 //! Each request needs its own connection to the app. These are multiplexed over a few connections to the agent
-//! ([`tunnel`]), because a TLS handshake costs more than most requests. Another connection is opened when all are
+//! ([`connection`]), because a TLS handshake costs more than most requests. Another connection is opened when all are
 //! at their stream limit, and closed when it has no streams; the first stays open. Callers wait for a connection
 //! that is being opened. If it fails, each of their requests goes to another endpoint.
 //!
@@ -23,9 +23,9 @@ use http::uri::Scheme;
 use tokio::runtime::{self, Handle};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
-use super::peers::connect_to;
-use super::relay::{APP_TLS, REASON};
-use super::tunnel::{self, STREAMS, Tunnel};
+use super::connection::{self, APP_TLS, REASON, STREAMS};
+use super::stream::Tunnel;
+use crate::peers::connect_to;
 use basic_agent_peer::{Connector, Protocol};
 
 /// Workers with their own connections to a peer. With the shared pool, 100 nodes stay within a peer's limit of
@@ -33,16 +33,16 @@ use basic_agent_peer::{Connector, Protocol};
 const LOCAL_POOLS: usize = 8;
 
 /// The tunnels to apps that are reachable only through their agents.
-pub(super) struct Ways {
+pub(crate) struct Tunnels {
     connector: Connector,
     /// Drives the shared connections, because the runtime that opened one may stop before its other
     /// users.
     runtime: Handle,
-    known: HashMap<String, Weak<AppBehindAgent>>,
+    known: HashMap<String, Weak<TunnelClient>>,
 }
 
-impl Ways {
-    pub(super) fn new(connector: Connector, runtime: Handle) -> Self {
+impl Tunnels {
+    pub(crate) fn new(connector: Connector, runtime: Handle) -> Self {
         Self {
             connector,
             runtime,
@@ -51,11 +51,11 @@ impl Ways {
     }
 
     /// The tunnel to `member`'s app. The same one is returned for as long as it is in use.
-    pub(super) fn to(&mut self, member: &Member) -> Target {
+    pub(crate) fn to(&mut self, member: &Member) -> Target {
         let name = format!("the agent of {} at {}", member.id, member.peer);
         let known = self.known.get(&name).and_then(Weak::upgrade);
-        let way = known.unwrap_or_else(|| {
-            let way = Arc::new(AppBehindAgent {
+        let client = known.unwrap_or_else(|| {
+            let client = Arc::new(TunnelClient {
                 connector: self.connector.clone(),
                 runtime: self.runtime.clone(),
                 node: member.id.clone(),
@@ -65,93 +65,95 @@ impl Ways {
                 is_tls: AtomicBool::default(),
             });
             self.known.retain(|_, known| known.strong_count() > 0);
-            self.known.insert(name.clone(), Arc::downgrade(&way));
-            way
+            self.known.insert(name.clone(), Arc::downgrade(&client));
+            client
         });
-        Target::Via(Way::new(name, way))
+        Target::Via(Way::new(name, client))
     }
 }
 
-/// An app that is reached through its node's agent.
-struct AppBehindAgent {
+/// Connects to one app through its node's agent.
+struct TunnelClient {
     connector: Connector,
     runtime: Handle,
     node: NodeId,
     peer: SocketAddr,
     /// Each pool belongs to the first runtime that claims it.
-    local: [(OnceLock<runtime::Id>, Mutex<Vec<Link>>); LOCAL_POOLS],
-    shared: Mutex<Vec<Link>>,
+    local: [(OnceLock<runtime::Id>, Mutex<Vec<Connection>>); LOCAL_POOLS],
+    shared: Mutex<Vec<Connection>>,
     /// Whether the app speaks TLS, as its agent last reported.
     is_tls: AtomicBool,
 }
 
 /// A connection to the agent.
-struct Link {
+struct Connection {
     sender: SendRequest<Bytes>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
-impl Link {
+impl Connection {
     fn is_idle(&self) -> bool {
-        self.places.available_permits() == STREAMS as usize
+        self.permits.available_permits() == STREAMS as usize
     }
 }
 
-impl AppBehindAgent {
+impl TunnelClient {
     /// Reserves capacity for one more stream.
-    async fn place(&self) -> io::Result<(SendRequest<Bytes>, OwnedSemaphorePermit)> {
+    async fn reserve(&self) -> io::Result<(SendRequest<Bytes>, OwnedSemaphorePermit)> {
         let current = Handle::current();
         let mut pools = self.local.iter();
         let own = pools.find(|(owner, _)| *owner.get_or_init(|| current.id()) == current.id());
-        let (links, runtime) = match own {
-            Some((_, links)) => (links, &current),
+        let (pool, runtime) = match own {
+            Some((_, pool)) => (pool, &current),
             None => (&self.shared, &self.runtime),
         };
-        let mut links = links.lock().await;
+        let mut pool = pool.lock().await;
         let mut is_first = true;
-        links.retain(|link| std::mem::take(&mut is_first) || !link.is_idle());
+        pool.retain(|pooled| std::mem::take(&mut is_first) || !pooled.is_idle());
         loop {
-            let mut places = links.iter().map(|link| link.places.clone());
-            let place = places.by_ref().enumerate().find_map(|(at, places)| {
-                let place = places.try_acquire_owned().ok()?;
-                Some((at, place))
+            let mut permits = pool.iter().map(|pooled| pooled.permits.clone());
+            let permit = permits.by_ref().enumerate().find_map(|(at, permits)| {
+                let permit = permits.try_acquire_owned().ok()?;
+                Some((at, permit))
             });
-            let Some((at, place)) = place else {
-                links.push(self.open(runtime).await?);
+            let Some((at, permit)) = permit else {
+                pool.push(self.open(runtime).await?);
                 continue;
             };
-            match links[at].sender.clone().ready().await {
-                Ok(sender) => return Ok((sender, place)),
+            match pool[at].sender.clone().ready().await {
+                Ok(sender) => return Ok((sender, permit)),
                 // The connection has closed, or accepts no new streams because its agent is
                 // stopping.
-                Err(_) => drop(links.swap_remove(at)),
+                Err(_) => drop(pool.swap_remove(at)),
             }
         }
     }
 
-    async fn open(&self, runtime: &Handle) -> io::Result<Link> {
+    async fn open(&self, runtime: &Handle) -> io::Result<Connection> {
         let node = self.node.as_str();
         let mut stream = connect_to(&self.connector, node, self.peer, Protocol::App).await?;
         if runtime.id() != Handle::current().id() {
             let _entered = runtime.enter();
             stream.move_to_current_runtime()?;
         }
-        let (sender, connection) = tunnel::open(stream).await.map_err(io::Error::other)?;
+        let (sender, connection) = connection::open(stream).await.map_err(io::Error::other)?;
         runtime.spawn(connection);
-        Ok(Link {
+        Ok(Connection {
             sender,
-            places: Arc::new(Semaphore::new(STREAMS as usize)),
+            permits: Arc::new(Semaphore::new(STREAMS as usize)),
         })
     }
 }
 
-impl Connect for AppBehindAgent {
+impl Connect for TunnelClient {
     fn connect(&self, version: HttpVersion) -> Connecting<'_> {
         Box::pin(async move {
-            let (sender, place) = self.place().await?;
-            let (tunnel, is_tls) = ask(version, sender, place).await.map_err(|error| {
-                io::Error::new(error.kind(), format!("the agent of {} {error}", self.node))
-            })?;
+            let (sender, permit) = self.reserve().await?;
+            let (tunnel, is_tls) = open_stream(version, sender, permit)
+                .await
+                .map_err(|error| {
+                    io::Error::new(error.kind(), format!("the agent of {} {error}", self.node))
+                })?;
             self.is_tls.store(is_tls, Ordering::Relaxed);
             Ok(Box::new(tunnel) as Box<dyn Stream>)
         })
@@ -167,30 +169,33 @@ impl Connect for AppBehindAgent {
 
 /// Opens a stream to the app, and returns it with whether the app speaks TLS. An error's text is printable.
 /// If the agent is at its connection limit, the error is [`io::ErrorKind::ResourceBusy`].
-pub(super) async fn ask(
+pub(super) async fn open_stream(
     version: HttpVersion,
     mut sender: SendRequest<Bytes>,
-    place: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 ) -> io::Result<(Tunnel, bool)> {
     let refused = |text| io::Error::new(io::ErrorKind::ConnectionRefused, text);
-    let asked = sender.send_request(tunnel::request(version), false);
-    let (answer, send) = asked.map_err(|error| refused(error.to_string()))?;
-    let answer = answer.await;
-    let answer =
-        answer.map_err(|error| refused(format!("does not accept requests for it: {error}")))?;
-    if answer.status() != StatusCode::OK {
-        let reason = answer.headers().get(REASON).map(|reason| reason.as_bytes());
+    let sent = sender.send_request(connection::request(version), false);
+    let (response, send) = sent.map_err(|error| refused(error.to_string()))?;
+    let response = response.await;
+    let response =
+        response.map_err(|error| refused(format!("does not accept requests for it: {error}")))?;
+    if response.status() != StatusCode::OK {
+        let reason = response
+            .headers()
+            .get(REASON)
+            .map(|reason| reason.as_bytes());
         let reason = String::from_utf8_lossy(reason.unwrap_or_default());
         let reason = reason.replace(char::is_control, " ");
-        let kind = match answer.status() {
+        let kind = match response.status() {
             StatusCode::SERVICE_UNAVAILABLE => io::ErrorKind::ResourceBusy,
             _ => io::ErrorKind::ConnectionRefused,
         };
         let text = format!("cannot connect to its app: {reason}");
         return Err(io::Error::new(kind, text));
     }
-    let is_tls = answer.headers().contains_key(APP_TLS);
-    Ok((Tunnel::new(send, answer.into_body(), place), is_tls))
+    let is_tls = response.headers().contains_key(APP_TLS);
+    Ok((Tunnel::new(send, response.into_body(), permit), is_tls))
 }
 
 #[cfg(test)]

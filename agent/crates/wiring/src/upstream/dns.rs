@@ -18,10 +18,10 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// The latest known addresses of a host.
-pub(super) struct Addresses(ArcSwap<Vec<SocketAddr>>);
+pub(crate) struct Addresses(ArcSwap<Vec<SocketAddr>>);
 
 /// IPv4 first, as most servers listen there.
-pub(super) async fn look_up(host: &HostPort) -> io::Result<Vec<SocketAddr>> {
+pub(crate) async fn look_up(host: &HostPort) -> io::Result<Vec<SocketAddr>> {
     let mut found: Vec<_> = lookup_host((host.host(), host.port())).await?.collect();
     found.sort_by_key(SocketAddr::is_ipv6);
     found.dedup();
@@ -29,12 +29,12 @@ pub(super) async fn look_up(host: &HostPort) -> io::Result<Vec<SocketAddr>> {
 }
 
 impl Addresses {
-    pub(super) fn fixed(found: Vec<SocketAddr>) -> Arc<Self> {
+    pub(crate) fn fixed(found: Vec<SocketAddr>) -> Arc<Self> {
         Arc::new(Self(ArcSwap::from_pointee(found)))
     }
 
     /// Refreshes `found` in the background until dropped, so that a slow resolver delays no request.
-    pub(super) fn following(host: HostPort, found: Vec<SocketAddr>) -> Arc<Self> {
+    pub(crate) fn following(host: HostPort, found: Vec<SocketAddr>) -> Arc<Self> {
         let addresses = Self::fixed(found);
         let weak = Arc::downgrade(&addresses);
         tokio::spawn(async move {
@@ -52,14 +52,14 @@ impl Addresses {
         addresses
     }
 
-    pub(super) fn is_loopback(&self) -> bool {
+    pub(crate) fn is_loopback(&self) -> bool {
         self.0
             .load()
             .first()
             .is_some_and(|address| address.ip().is_loopback())
     }
 
-    pub(super) async fn open(&self) -> io::Result<TcpStream> {
+    pub(crate) async fn open(&self) -> io::Result<TcpStream> {
         let mut attempts = FuturesUnordered::new();
         let mut failure = None;
         for address in self.0.load_full().iter() {

@@ -31,22 +31,22 @@ use tokio::time::timeout;
 use replay::Replay;
 
 /// The buffer size between the proxy and the translator, in each direction.
-const WAITING_MAX: usize = 16 * 1024;
+const BUFFER_BYTES: usize = 16 * 1024;
 /// How long replacing a connection may take.
-const RECONNECT_MAX: Duration = Duration::from_secs(5);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often an unprocessed request is sent again.
 const RESENDS_MAX: usize = 3;
 
 /// Connects to an HTTP/2-only app.
-struct Translated(Target);
+struct Http2App(Target);
 
 /// Wraps the target of an `app` that speaks only HTTP/2.
-pub(super) fn target(app: Target) -> Target {
+pub(crate) fn target(app: Target) -> Target {
     let (name, host) = (format!("{app} over HTTP/2"), app.host());
-    Target::Via(Way::new(name, Arc::new(Translated(app))).with_host(host))
+    Target::Via(Way::new(name, Arc::new(Http2App(app))).with_host(host))
 }
 
-impl Connect for Translated {
+impl Connect for Http2App {
     fn scheme(&self) -> Scheme {
         self.0.scheme()
     }
@@ -55,7 +55,7 @@ impl Connect for Translated {
         Box::pin(async move {
             let stream = self.0.connect(HttpVersion::Http2).await?;
             match version {
-                HttpVersion::Http1 => translated(self.0.clone(), stream).await,
+                HttpVersion::Http1 => translate(self.0.clone(), stream).await,
                 HttpVersion::Http2 => Ok(stream),
             }
         })
@@ -63,17 +63,21 @@ impl Connect for Translated {
 }
 
 /// HTTP/1.1 over a connection to an app that speaks HTTP/2.
-async fn translated(app: Target, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
+async fn translate(app: Target, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
     let ended = Arc::new(Notify::new());
-    let link = Mutex::new(Link::open(stream, Arc::clone(&ended)).await?);
-    let upstream = Arc::new(Upstream { app, link, ended });
-    let (near, far) = duplex(WAITING_MAX);
+    let current = Mutex::new(Connection::open(stream, Arc::clone(&ended)).await?);
+    let upstream = Arc::new(Upstream {
+        app,
+        current,
+        ended,
+    });
+    let (near, far) = duplex(BUFFER_BYTES);
     tokio::spawn(async move {
-        let answer = service_fn(|request| Arc::clone(&upstream).ask(request));
+        let service = service_fn(|request| Arc::clone(&upstream).forward(request));
         let serving = http1::Builder::new()
             .half_close(true)
             .auto_date_header(false)
-            .serve_connection(TokioIo::new(far), answer);
+            .serve_connection(TokioIo::new(far), service);
         let mut serving = pin!(serving);
         tokio::select! {
             _ = serving.as_mut() => return,
@@ -87,12 +91,12 @@ async fn translated(app: Target, stream: Box<dyn Stream>) -> io::Result<Box<dyn 
 }
 
 /// One HTTP/2 connection.
-struct Link {
+struct Connection {
     sender: SendRequest<Replay>,
     used: bool,
 }
 
-impl Link {
+impl Connection {
     async fn open(stream: Box<dyn Stream>, ended: Arc<Notify>) -> io::Result<Self> {
         let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
         let (sender, connection) = handshake.await.map_err(io::Error::other)?;
@@ -111,14 +115,14 @@ impl Link {
 /// The successive HTTP/2 connections behind one HTTP/1.1 connection.
 struct Upstream {
     app: Target,
-    link: Mutex<Link>,
+    current: Mutex<Connection>,
     ended: Arc<Notify>,
 }
 
 impl Upstream {
-    async fn reconnect(&self, link: &mut Link) -> io::Result<()> {
-        let stream = timeout(RECONNECT_MAX, self.app.connect(HttpVersion::Http2)).await??;
-        *link = Link::open(stream, Arc::clone(&self.ended)).await?;
+    async fn reconnect(&self, current: &mut Connection) -> io::Result<()> {
+        let stream = timeout(RECONNECT_TIMEOUT, self.app.connect(HttpVersion::Http2)).await??;
+        *current = Connection::open(stream, Arc::clone(&self.ended)).await?;
         Ok(())
     }
 
@@ -126,14 +130,16 @@ impl Upstream {
     async fn keep_connected(&self) {
         loop {
             self.ended.notified().await;
-            let mut link = self.link.lock().await;
-            if link.sender.is_closed() && (!link.used || self.reconnect(&mut link).await.is_err()) {
+            let mut current = self.current.lock().await;
+            if current.sender.is_closed()
+                && (!current.used || self.reconnect(&mut current).await.is_err())
+            {
                 return;
             }
         }
     }
 
-    async fn ask(
+    async fn forward(
         self: Arc<Self>,
         mut request: Request<Incoming>,
     ) -> io::Result<Response<Incoming>> {
@@ -151,12 +157,12 @@ impl Upstream {
         *request.version_mut() = Version::HTTP_2;
         let (head, body) = request.into_parts();
         let mut body = Replay::new(body);
-        let mut link = self.link.lock().await;
+        let mut current = self.current.lock().await;
         let mut resends = 0;
         loop {
-            link.used = true;
+            current.used = true;
             let request = Request::from_parts(head.clone(), body.clone());
-            let mut failure = match link.sender.try_send_request(request).await {
+            let mut failure = match current.sender.try_send_request(request).await {
                 Ok(mut response) => {
                     *response.version_mut() = Version::HTTP_11;
                     return Ok(response);
@@ -169,7 +175,7 @@ impl Upstream {
                 return Err(io::Error::other(error));
             }
             resends += 1;
-            self.reconnect(&mut link).await?;
+            self.reconnect(&mut current).await?;
         }
     }
 }

@@ -16,8 +16,8 @@ fn credentials(secret: &str, node: &str) -> Credentials {
 }
 
 /// A tunnel from an agent with this secret to the app of node `of`, which is expected at `peer`.
-fn way(secret: &str, of: &str, peer: SocketAddr) -> AppBehindAgent {
-    AppBehindAgent {
+fn client(secret: &str, of: &str, peer: SocketAddr) -> TunnelClient {
+    TunnelClient {
         connector: Connector::new(&credentials(secret, "n1"), Duration::from_secs(20)),
         runtime: Handle::current(),
         node: of.parse().unwrap(),
@@ -80,21 +80,21 @@ async fn the_scheme_is_that_of_the_app_behind_the_agent() {
     let relay = Relay::new(target, Duration::from_secs(20), stop.subscribe());
     let tls = Agent::listen((Ipv4Addr::LOCALHOST, 0).into(), app, relay, stop);
     for (agent, scheme) in [(tls, Scheme::HTTPS), (Agent::start().await, Scheme::HTTP)] {
-        let way = way("one", "n2", agent.peer);
-        soon(way.connect(HttpVersion::Http2)).await.unwrap();
-        assert_eq!(way.scheme(), scheme);
+        let client = client("one", "n2", agent.peer);
+        soon(client.connect(HttpVersion::Http2)).await.unwrap();
+        assert_eq!(client.scheme(), scheme);
     }
 }
 
 #[tokio::test]
 async fn only_an_agent_of_the_cluster_reaches_the_app_and_only_that_of_the_node_it_means() {
     let agent = Agent::start().await;
-    let stranger = soon(way("two", "n2", agent.peer).connect(HttpVersion::Http1)).await;
-    assert!(stranger.err().unwrap().to_string().contains("secret"));
-    let mistaken = soon(way("one", "n3", agent.peer).connect(HttpVersion::Http1)).await;
+    let foreign = soon(client("two", "n2", agent.peer).connect(HttpVersion::Http1)).await;
+    assert!(foreign.err().unwrap().to_string().contains("secret"));
+    let mistaken = soon(client("one", "n3", agent.peer).connect(HttpVersion::Http1)).await;
     assert!(mistaken.err().unwrap().to_string().contains("is \"n2\""));
-    let way = way("one", "n2", agent.peer);
-    let mut stream = soon(way.connect(HttpVersion::Http1)).await.unwrap();
+    let client = client("one", "n2", agent.peer);
+    let mut stream = soon(client.connect(HttpVersion::Http1)).await.unwrap();
     stream.write_all(b"question").await.unwrap();
     let (mut accepted, _) = soon(agent.app.accept()).await.unwrap();
     let mut received = [0; 8];
@@ -105,11 +105,11 @@ async fn only_an_agent_of_the_cluster_reaches_the_app_and_only_that_of_the_node_
 #[tokio::test]
 async fn many_connections_to_the_app_share_few_to_its_agent() {
     let agent = Agent::start().await;
-    let way = Arc::new(way("one", "n2", agent.peer));
+    let client = Arc::new(client("one", "n2", agent.peer));
     let connecting: Vec<_> = (0..250)
         .map(|_| {
-            let way = Arc::clone(&way);
-            tokio::spawn(async move { way.connect(HttpVersion::Http1).await })
+            let client = Arc::clone(&client);
+            tokio::spawn(async move { client.connect(HttpVersion::Http1).await })
         })
         .collect();
     let mut served = Vec::new();
@@ -123,25 +123,25 @@ async fn many_connections_to_the_app_share_few_to_its_agent() {
     assert_eq!(agent.statistics.snapshot().admitted, 3);
     drop(streams);
     // Connections that no stream needs any more are closed.
-    while way.local[0]
+    while client.local[0]
         .1
         .lock()
         .await
         .iter()
-        .any(|link| !link.is_idle())
+        .any(|pooled| !pooled.is_idle())
     {
         soon(tokio::task::yield_now()).await;
     }
-    let _one = soon(way.connect(HttpVersion::Http1)).await.unwrap();
-    assert_eq!(way.local[0].1.lock().await.len(), 1);
+    let _one = soon(client.connect(HttpVersion::Http1)).await.unwrap();
+    assert_eq!(client.local[0].1.lock().await.len(), 1);
 }
 
 #[tokio::test]
 async fn what_one_client_does_not_read_holds_back_no_other() {
     let agent = Agent::start().await;
-    let way = way("one", "n2", agent.peer);
+    let client = client("one", "n2", agent.peer);
     for _ in 0..2 {
-        let _unread = soon(way.connect(HttpVersion::Http1)).await.unwrap();
+        let _unread = soon(client.connect(HttpVersion::Http1)).await.unwrap();
         let (mut flooding, _) = soon(agent.app.accept()).await.unwrap();
         let mut sent = 0_u64;
         let filling = async {
@@ -152,11 +152,11 @@ async fn what_one_client_does_not_read_holds_back_no_other() {
         // Write until backpressure stops progress.
         let _ = tokio::time::timeout(Duration::from_millis(300), filling).await;
         assert!(sent > 0);
-        let mut other = soon(way.connect(HttpVersion::Http1)).await.unwrap();
-        let (mut answering, _) = soon(agent.app.accept()).await.unwrap();
+        let mut other = soon(client.connect(HttpVersion::Http1)).await.unwrap();
+        let (mut responder, _) = soon(agent.app.accept()).await.unwrap();
         other.write_all(&[1; 100_000]).await.unwrap();
-        soon(answering.read_exact(&mut [0; 100_000])).await.unwrap();
-        answering.write_all(b"answer").await.unwrap();
+        soon(responder.read_exact(&mut [0; 100_000])).await.unwrap();
+        responder.write_all(b"answer").await.unwrap();
         soon(other.read_exact(&mut [0; 6])).await.unwrap();
     }
 }
@@ -164,22 +164,22 @@ async fn what_one_client_does_not_read_holds_back_no_other() {
 #[tokio::test]
 async fn an_agent_that_stops_and_comes_back_is_connected_to_anew() {
     let agent = Agent::start().await;
-    let way = way("one", "n2", agent.peer);
-    let mut owed = soon(way.connect(HttpVersion::Http1)).await.unwrap();
-    owed.write_all(b"question").await.unwrap();
-    let (mut answering, _) = soon(agent.app.accept()).await.unwrap();
-    soon(answering.read_exact(&mut [0; 8])).await.unwrap();
+    let client = client("one", "n2", agent.peer);
+    let mut pending = soon(client.connect(HttpVersion::Http1)).await.unwrap();
+    pending.write_all(b"question").await.unwrap();
+    let (mut responder, _) = soon(agent.app.accept()).await.unwrap();
+    soon(responder.read_exact(&mut [0; 8])).await.unwrap();
     agent.stop.send_replace(true);
-    answering.write_all(b"answer").await.unwrap();
-    soon(owed.read_exact(&mut [0; 6])).await.unwrap();
+    responder.write_all(b"answer").await.unwrap();
+    soon(pending.read_exact(&mut [0; 6])).await.unwrap();
     let peer = agent.peer;
-    drop((agent, answering));
-    assert!(soon(way.connect(HttpVersion::Http1)).await.is_err());
+    drop((agent, responder));
+    assert!(soon(client.connect(HttpVersion::Http1)).await.is_err());
 
     let (app, relay, stop) = app().await;
     let relay = Arc::into_inner(relay).unwrap();
     let back = Agent::listen(peer, app, relay, stop);
-    let mut stream = soon(way.connect(HttpVersion::Http1)).await.unwrap();
+    let mut stream = soon(client.connect(HttpVersion::Http1)).await.unwrap();
     stream.write_all(b"again").await.unwrap();
     let (mut accepted, _) = soon(back.app.accept()).await.unwrap();
     soon(accepted.read_exact(&mut [0; 5])).await.unwrap();
@@ -188,13 +188,13 @@ async fn an_agent_that_stops_and_comes_back_is_connected_to_anew() {
 #[tokio::test(flavor = "multi_thread")]
 async fn workers_beyond_the_local_pools_share_a_connection_that_outlives_them() {
     let agent = Agent::start().await;
-    let way = Arc::new(way("one", "n2", agent.peer));
+    let client = Arc::new(client("one", "n2", agent.peer));
     for _ in 0..LOCAL_POOLS + 3 {
-        let way = Arc::clone(&way);
+        let client = Arc::clone(&client);
         let worker = tokio::task::spawn_blocking(move || {
             let mut runtime = runtime::Builder::new_current_thread();
             let runtime = runtime.enable_all().build().unwrap();
-            runtime.block_on(async { soon(way.connect(HttpVersion::Http1)).await.map(drop) })
+            runtime.block_on(async { soon(client.connect(HttpVersion::Http1)).await.map(drop) })
         });
         worker.await.unwrap().unwrap();
     }

@@ -1,6 +1,6 @@
 //! Relays requests from other nodes' proxies to the local app.
 //!
-//! This serves apps that are reachable only from their own host. A peer opens one stream (`tunnel.rs`) per
+//! This serves apps that are reachable only from their own host. A peer opens one stream per
 //! connection. The agent connects to its own app, never to an address from the peer, reports the result, and copies
 //! bytes both ways ([`Relay`]). A half-close is forwarded, and an error is kept distinct from a clean close. A slow
 //! client does not block others.
@@ -32,31 +32,28 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::tunnel::{self, Tunnel};
+use super::connection::{self, APP_TLS, REASON};
+use super::stream::Tunnel;
 use basic_agent_peer::Incoming;
 
-/// A response header that is present if the app speaks TLS.
-pub(super) const APP_TLS: &str = "app-tls";
-/// The response header that explains why the app is unreachable.
-pub(super) const REASON: &str = "reason";
-/// The maximum length of that header's value.
+/// The maximum length of the [`REASON`] header's value.
 const REASON_BYTES_MAX: usize = 255;
 /// Maximum concurrent connections to the app, across all peers.
 const CONNECTIONS_MAX: usize = 2048;
 /// Bytes copied at once in one direction.
-const CHUNK: usize = tunnel::FRAME_BYTES_MAX as usize;
+const CHUNK: usize = connection::FRAME_BYTES_MAX as usize;
 /// The idle timeout of a stream. It is longer than any timeout of a proxy.
-const IDLE_MAX: Duration = Duration::from_secs(2 * 3600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 /// The idle timeout during shutdown, when no response is pending.
-const IDLE_MAX_STOPPING: Duration = Duration::from_millis(500);
+const IDLE_TIMEOUT_STOPPING: Duration = Duration::from_millis(500);
 /// The timeout for a peer's HTTP/2 handshake.
-const GREETING_MAX: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Gives other nodes' proxies access to the local app.
 pub struct Relay {
     app: Target,
-    connect_max: Duration,
-    places: Arc<Semaphore>,
+    connect_timeout: Duration,
+    permits: Arc<Semaphore>,
     stopping: watch::Receiver<bool>,
     threads_max: Option<NonZeroUsize>,
 }
@@ -89,13 +86,13 @@ impl Thread {
 }
 
 impl Relay {
-    /// Relays to `app`, with `connect_max` as the connect timeout, until `stopping` is true and all
+    /// Relays to `app`, with `connect_timeout` for each connection, until `stopping` is true and all
     /// streams have finished.
-    pub fn new(app: Target, connect_max: Duration, stopping: watch::Receiver<bool>) -> Self {
+    pub fn new(app: Target, connect_timeout: Duration, stopping: watch::Receiver<bool>) -> Self {
         Self {
             app,
-            connect_max,
-            places: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            connect_timeout,
+            permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             stopping,
             threads_max: None,
         }
@@ -143,8 +140,8 @@ impl Relay {
     /// Serves one peer until its connection closes or, during shutdown, until its streams have
     /// finished.
     async fn serve_peer(self: Arc<Self>, stream: impl Stream) {
-        let greeted = timeout(GREETING_MAX, tunnel::accept(stream)).await;
-        let Ok(Ok(mut connection)) = greeted else {
+        let handshake = timeout(HANDSHAKE_TIMEOUT, connection::accept(stream)).await;
+        let Ok(Ok(mut connection)) = handshake else {
             return;
         };
         let mut stopping = self.stopping.clone();
@@ -155,25 +152,29 @@ impl Relay {
                 connection.graceful_shutdown();
             }
             tokio::select! {
-                asked = connection.accept() => match asked {
-                    Some(Ok((request, answer))) => {
-                        streams.spawn(Arc::clone(&self).relay(request, answer));
+                accepted = connection.accept() => match accepted {
+                    Some(Ok((request, respond))) => {
+                        streams.spawn(Arc::clone(&self).relay(request, respond));
                     }
                     Some(Err(_)) | None => return,
                 },
                 Some(_) = streams.join_next() => {}
                 // A frozen peer never confirms the shutdown.
-                () = sleep(GREETING_MAX), if is_stopping && streams.is_empty() => return,
+                () = sleep(HANDSHAKE_TIMEOUT), if is_stopping && streams.is_empty() => return,
                 Ok(()) = stopping.changed() => {}
             }
         }
     }
 
-    async fn relay(self: Arc<Self>, request: Request<RecvStream>, mut answer: SendResponse<Bytes>) {
-        let version = tunnel::version_of(&request);
-        let connected = match Arc::clone(&self.places).try_acquire_owned() {
-            Ok(place) => match self.connect(version).await {
-                Ok(app) => Ok((app, place)),
+    async fn relay(
+        self: Arc<Self>,
+        request: Request<RecvStream>,
+        mut respond: SendResponse<Bytes>,
+    ) {
+        let version = connection::version_of(&request);
+        let connected = match Arc::clone(&self.permits).try_acquire_owned() {
+            Ok(permit) => match self.connect(version).await {
+                Ok(app) => Ok((app, permit)),
                 Err(reason) => Err((StatusCode::BAD_GATEWAY, reason)),
             },
             Err(_) => {
@@ -181,11 +182,11 @@ impl Relay {
                 Err((StatusCode::SERVICE_UNAVAILABLE, reason))
             }
         };
-        let (app, place) = match connected {
+        let (app, permit) = match connected {
             Ok(connected) => connected,
             Err((status, reason)) => {
                 // The peer may have gone, here and below.
-                let _ = answer.send_response(refusal(status, &reason), true);
+                let _ = respond.send_response(refusal(status, &reason), true);
                 return;
             }
         };
@@ -193,14 +194,14 @@ impl Relay {
         if self.app.scheme() == Scheme::HTTPS {
             response.headers_mut().insert(APP_TLS, HeaderValue::from(1));
         }
-        if let Ok(to_peer) = answer.send_response(response, false) {
-            self.carry(Tunnel::new(to_peer, request.into_body(), place), app)
+        if let Ok(to_peer) = respond.send_response(response, false) {
+            self.copy(Tunnel::new(to_peer, request.into_body(), permit), app)
                 .await;
         }
     }
 
     async fn connect(&self, version: HttpVersion) -> Result<Box<dyn Stream>, String> {
-        let limit = self.connect_max;
+        let limit = self.connect_timeout;
         match timeout(limit, self.app.connect(version)).await {
             Ok(connected) => connected.map_err(|error| error.to_string()),
             Err(_) => Err(format!("no connection within {limit:?}")),
@@ -209,26 +210,26 @@ impl Relay {
 
     /// Copies bytes in both directions until both sides have closed, one fails, or the idle timeout
     /// expires.
-    async fn carry(&self, peer: impl Stream, app: Box<dyn Stream>) {
+    async fn copy(&self, peer: impl Stream, app: Box<dyn Stream>) {
         let traffic = Traffic::default();
         let (from_peer, to_peer) = split(peer);
         let (from_app, to_app) = split(app);
-        let requests = carry_requests(from_peer, to_app, &traffic);
-        let answers = carry_answers(from_app, to_peer, &traffic);
-        let mut both = pin!(async { tokio::try_join!(requests, answers) });
+        let requests = copy_requests(from_peer, to_app, &traffic);
+        let responses = copy_responses(from_app, to_peer, &traffic);
+        let mut both = pin!(async { tokio::try_join!(requests, responses) });
         let mut stopping = self.stopping.clone();
         loop {
             let is_stopping = *stopping.borrow_and_update();
-            let idle_max = if is_stopping {
-                IDLE_MAX_STOPPING
+            let idle_timeout = if is_stopping {
+                IDLE_TIMEOUT_STOPPING
             } else {
-                IDLE_MAX
+                IDLE_TIMEOUT
             };
             tokio::select! {
                 _ = &mut both => return,
-                () = sleep(idle_max) => {
+                () = sleep(idle_timeout) => {
                     let has_moved = traffic.has_moved.swap(false, Ordering::Relaxed);
-                    let is_awaited = is_stopping && traffic.is_under_way();
+                    let is_awaited = is_stopping && traffic.is_in_flight();
                     if !has_moved && !is_awaited {
                         return;
                     }
@@ -257,27 +258,27 @@ struct Traffic {
     /// Bytes have been copied since the last idle check.
     has_moved: AtomicBool,
     /// The peer has sent something, and the app nothing since.
-    is_asked: AtomicBool,
+    has_request: AtomicBool,
     /// The app has sent bytes that the peer has not accepted yet.
-    is_answering: AtomicBool,
+    is_responding: AtomicBool,
 }
 
 impl Traffic {
-    fn is_under_way(&self) -> bool {
-        self.is_asked.load(Ordering::Relaxed) || self.is_answering.load(Ordering::Relaxed)
+    fn is_in_flight(&self) -> bool {
+        self.has_request.load(Ordering::Relaxed) || self.is_responding.load(Ordering::Relaxed)
     }
 }
 
 /// Copies the peer's bytes to the app. An app that stops reading a request may already have
 /// responded. The rest of the request is then discarded, because closing a connection with unread
 /// bytes would lose the response.
-async fn carry_requests(
+async fn copy_requests(
     mut peer: impl AsyncRead + Unpin,
     mut app: impl AsyncWrite + Unpin,
     traffic: &Traffic,
 ) -> io::Result<()> {
     let mut buffer = Vec::with_capacity(CHUNK);
-    let mut is_taken = true;
+    let mut is_writable = true;
     loop {
         buffer.clear();
         if peer.read_buf(&mut buffer).await? == 0 {
@@ -285,17 +286,17 @@ async fn carry_requests(
             let _ = app.shutdown().await;
             return Ok(());
         }
-        traffic.is_asked.store(true, Ordering::Relaxed);
+        traffic.has_request.store(true, Ordering::Relaxed);
         let passing = async {
             app.write_all(&buffer).await?;
             app.flush().await
         };
-        is_taken = is_taken && passing.await.is_ok();
+        is_writable = is_writable && passing.await.is_ok();
         traffic.has_moved.store(true, Ordering::Relaxed);
     }
 }
 
-async fn carry_answers(
+async fn copy_responses(
     mut app: impl AsyncRead + Unpin,
     mut peer: impl AsyncWrite + Unpin,
     traffic: &Traffic,
@@ -306,11 +307,11 @@ async fn carry_answers(
         if app.read_buf(&mut buffer).await? == 0 {
             return peer.shutdown().await;
         }
-        traffic.is_answering.store(true, Ordering::Relaxed);
-        traffic.is_asked.store(false, Ordering::Relaxed);
+        traffic.is_responding.store(true, Ordering::Relaxed);
+        traffic.has_request.store(false, Ordering::Relaxed);
         peer.write_all(&buffer).await?;
         peer.flush().await?;
-        traffic.is_answering.store(false, Ordering::Relaxed);
+        traffic.is_responding.store(false, Ordering::Relaxed);
         traffic.has_moved.store(true, Ordering::Relaxed);
     }
 }
@@ -329,4 +330,4 @@ fn refusal(status: StatusCode, reason: &str) -> Response<()> {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

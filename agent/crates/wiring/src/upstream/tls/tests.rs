@@ -42,8 +42,8 @@ async fn app(made: &CertifiedKey<KeyPair>, versions: &[HttpVersion]) -> SocketAd
         while let Ok((accepted, _)) = listener.accept().await {
             if let Ok(mut stream) = acceptor.accept(accepted).await {
                 let agreed = stream.get_ref().1.alpn_protocol();
-                let said = agreed.unwrap_or(b"hello").to_vec();
-                stream.write_all(&said).await.unwrap();
+                let message = agreed.unwrap_or(b"hello").to_vec();
+                stream.write_all(&message).await.unwrap();
                 stream.shutdown().await.unwrap();
             }
         }
@@ -108,10 +108,10 @@ async fn is_believed_by_what_it_shows(made: CertifiedKey<KeyPair>) {
     assert_eq!(known.unwrap(), "hello");
     for (host, file) in [("jobs.example", &other), ("127.0.0.1", &own)] {
         let refused = hear(host, address, Some(file)).await.unwrap_err();
-        let said = refused.to_string();
+        let message = refused.to_string();
         assert!(
-            said.contains("TLS handshake with the app failed: invalid peer certificate"),
-            "{said}"
+            message.contains("TLS handshake with the app failed: invalid peer certificate"),
+            "{message}"
         );
     }
 }
@@ -124,8 +124,8 @@ fn a_file_without_a_certificate_is_refused_with_its_name() {
         let host = "127.0.0.1:1".parse().unwrap();
         target(&host, Addresses::fixed(Vec::new()), Some(&file)).unwrap_err()
     };
-    let said = target().to_string();
-    assert!(said.contains("ca.pem"), "{said}");
+    let message = target().to_string();
+    assert!(message.contains("ca.pem"), "{message}");
     fs::write(&file, "nothing").unwrap();
     assert!(matches!(target(), EncryptedAppError::File { .. }));
 }

@@ -5,7 +5,7 @@ use tokio::io::duplex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-use super::super::behind::ask;
+use super::super::client::open_stream;
 use super::*;
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -39,19 +39,19 @@ pub(crate) fn https(address: SocketAddr) -> Target {
 }
 
 /// A peer's only stream, if the app accepts, and the task that serves the peer.
-async fn asked(relay: Arc<Relay>) -> (io::Result<Tunnel>, JoinHandle<()>) {
+async fn opened(relay: Arc<Relay>) -> (io::Result<Tunnel>, JoinHandle<()>) {
     let (near, far) = duplex(1024);
     let task = tokio::spawn(relay.serve_peer(far));
-    let (sender, connection) = soon(tunnel::open(near)).await.unwrap();
+    let (sender, connection) = soon(connection::open(near)).await.unwrap();
     tokio::spawn(connection);
-    let place = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
-    let asked = soon(ask(HttpVersion::Http1, sender, place)).await;
-    (asked.map(|(tunnel, _)| tunnel), task)
+    let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+    let opened = soon(open_stream(HttpVersion::Http1, sender, permit)).await;
+    (opened.map(|(tunnel, _)| tunnel), task)
 }
 
 /// Opens a stream that the app accepts, and also returns the app's end.
 async fn relayed(app: &TcpListener, relay: Arc<Relay>) -> (Tunnel, TcpStream, JoinHandle<()>) {
-    let (tunnel, task) = asked(relay).await;
+    let (tunnel, task) = opened(relay).await;
     let (accepted, _) = soon(app.accept()).await.unwrap();
     (tunnel.unwrap(), accepted, task)
 }
@@ -94,7 +94,7 @@ async fn an_app_that_answers_early_is_heard_though_the_request_goes_on() {
 async fn an_app_that_does_not_accept_is_told_with_its_reason() {
     let (app, relay, _stop) = app().await;
     drop(app);
-    let error = asked(relay).await.0.err().unwrap();
+    let error = opened(relay).await.0.err().unwrap();
     assert!(error.to_string().contains("refused"), "{error}");
     assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
 }
@@ -117,16 +117,16 @@ async fn an_app_that_breaks_off_has_not_ended() {
 async fn beyond_the_bound_a_connection_is_refused_and_the_others_go_on() {
     let (app, relay, _stop) = app().await;
     let (mut peer, mut served, _task) = relayed(&app, Arc::clone(&relay)).await;
-    let all = u32::try_from(relay.places.available_permits()).unwrap();
-    let taken = Arc::clone(&relay.places).try_acquire_many_owned(all);
-    let error = asked(Arc::clone(&relay)).await.0.err().unwrap();
+    let all = u32::try_from(relay.permits.available_permits()).unwrap();
+    let taken = Arc::clone(&relay.permits).try_acquire_many_owned(all);
+    let error = opened(Arc::clone(&relay)).await.0.err().unwrap();
     assert!(error.to_string().contains("are open"), "{error}");
     // The error must not blame the app.
     assert_eq!(error.kind(), io::ErrorKind::ResourceBusy);
     peer.write_all(b"question").await.unwrap();
     soon(served.read_exact(&mut [0; 8])).await.unwrap();
     drop(taken);
-    assert!(asked(relay).await.0.is_ok());
+    assert!(opened(relay).await.0.is_ok());
 }
 
 #[test]
