@@ -154,7 +154,7 @@ pub struct Features {
     /// The tracer, if traces are exported.
     pub traces: Option<Arc<basic_agent_observe::traces::Traces>>,
     /// Sources of findings and metrics.
-    pub monitored: Vec<Arc<dyn basic_agent_control::monitor::Monitored>>,
+    pub monitored: Vec<Arc<dyn basic_agent_control::instrumentation::Monitored>>,
     /// Routes that carry their own state.
     pub routes: Vec<utoipa_axum::router::OpenApiRouter>,
 }

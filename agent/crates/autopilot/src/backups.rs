@@ -20,7 +20,7 @@ use basic_agent_api_types::autopilot::{
 };
 use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_config::{BackupConfig, Config, read_backup_key};
-use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_http::retry::RetryPolicy;
 use basic_directories::Directories;
 use basic_membership::replace::replace;

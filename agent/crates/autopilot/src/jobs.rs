@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_api_types::jobs::{Job, JobOutcome, JobRun};
 use basic_agent_config::JobSettings;
-use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::{Records, Table};
 use basic_agent_control::rpc::Rpc;
 use basic_agent_http::retry::RetryPolicy;

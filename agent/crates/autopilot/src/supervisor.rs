@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use basic_agent_api_types::autopilot::{AppProcess, ProcessState};
 use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_config::{AppUrl, Config, LaunchConfig};
-use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_http::retry::RetryPolicy;
 use basic_agent_observe::logs;
 use basic_agent_wiring::settings;

@@ -2,7 +2,7 @@
 
 use basic_agent_api_types::autopilot::{AppProcesses, BackupReport, ScalingAdvice};
 use basic_agent_config::{Environment, Printable};
-use basic_agent_control::host::bytes;
+use basic_agent_control::os::resources::bytes;
 use clap::Args;
 use serde::de::DeserializeOwned;
 use serde_json::json;

@@ -2,7 +2,7 @@
 
 use basic_agent_client::{Client, Target};
 use basic_agent_config::{Environment, Printable};
-use basic_agent_control::host::bytes;
+use basic_agent_control::os::resources::bytes;
 use basic_directories::DirectoryReport;
 use bytes::Bytes;
 use clap::{Args, Subcommand};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 
 use basic_agent_config::{Config, Environment, FlagValue, Loaded, PeerSecret, SET};
-use basic_agent_control::host::OpenFiles;
+use basic_agent_control::os::resources::OpenFiles;
 use basic_agent_observe::telemetry;
 
 use super::settings::SettingsArgs;

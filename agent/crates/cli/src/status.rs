@@ -11,7 +11,7 @@ use basic_agent_api_types::proxy::Endpoint;
 use basic_agent_api_types::status::Status as Report;
 use clap::Args;
 
-use basic_agent_control::host::bytes;
+use basic_agent_control::os::resources::bytes;
 
 use super::CliError;
 use super::client::{Client, Target};

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use basic_agent_api_types::replication::{OriginProgress, PeerProgress, ReplicaLine, SyncPeers};
 use clap::{Args, Subcommand};
 
-use basic_agent_control::host::bytes;
+use basic_agent_control::os::resources::bytes;
 
 use super::CliError;
 use super::client::{Client, Target};

@@ -13,27 +13,28 @@
 //! - `maintenance`, `scrub`: restore, repair, quarantined writes and background verification.
 //! - `clock`: refuses writes while this node's clock is ahead.
 //!
-//! Helpers for the crates above this one:
-//! - `monitor`, `spans`: how a feature reports findings, metrics and trace spans.
-//! - `command`, `host`, `names`: subprocesses, host resources and DNS.
+//! Interfaces that these features share with the crates above this one:
+//! - `instrumentation`: how a feature reports findings, metrics and trace spans.
+//! - `os`: DNS, host resources and subprocesses.
 //!
 //! The HTTP handlers are not here: the `api` crate calls into these modules.
 
 pub mod access;
 pub mod clock;
-pub mod command;
-pub mod host;
+pub mod instrumentation;
 pub mod keys;
 pub mod maintenance;
-pub mod monitor;
-pub mod names;
 pub mod operations;
+pub mod os;
 pub mod owner;
 pub mod records;
 pub mod rpc;
 pub mod scrub;
 pub mod servers;
 pub mod sessions;
-pub mod spans;
 #[doc(hidden)]
 pub mod testing;
+
+// The paths of earlier releases.
+pub use instrumentation::{self as monitor, spans};
+pub use os::{dns as names, resources as host, subprocess as command};

@@ -5,7 +5,7 @@ use std::fmt;
 use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_api_types::links::{LinkList, LinkRole, LinkState, LinkStatus};
 use basic_agent_api_types::rfc3339_of_ms;
-use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
 
 use super::record::{NodeState, Stream};
 use super::registry::Carrier;

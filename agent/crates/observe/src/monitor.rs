@@ -8,7 +8,7 @@ use std::time::Instant;
 use basic_agent_api_types::finding::Finding;
 use basic_agent_config::Config;
 use basic_agent_control::clock::ClockGuard;
-use basic_agent_control::monitor::Monitored;
+use basic_agent_control::instrumentation::Monitored;
 use basic_agent_control::operations::{ConflictLatch, Strategies};
 use basic_agent_control::records::Records;
 use basic_agent_control::scrub::Scrub;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use basic_agent_api_types::nodes::{NodeList, NodeResources};
 use basic_agent_api_types::status::Disk;
-use basic_agent_control::host::{DiskSpace, Usage};
+use basic_agent_control::os::resources::{DiskSpace, Usage};
 use basic_agent_control::rpc::Rpc;
 use tokio::task::spawn_blocking;
 

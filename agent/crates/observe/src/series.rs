@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 use basic_agent_api_types::finding::Finding;
 use basic_agent_api_types::millis;
 use basic_agent_api_types::series::{ClusterSeries, TrafficSeries};
-use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::rpc::Rpc;
 use basic_balancer::metrics::{DURATION_BOUNDS, Durations, ProxyMetrics};
 use basic_balancer::{Balancer, EndpointId};

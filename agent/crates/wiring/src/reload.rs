@@ -8,7 +8,7 @@ use std::time::Duration;
 use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_api_types::settings::SettingsStatus;
 use basic_agent_config::{Config, ConfigErrors, LiveConfig, Loaded};
-use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::operations::{Actor, AuditLog, Strategies};
 use basic_agent_observe::telemetry;
 use basic_balancer::{AffinityKeys, Reconfigure};

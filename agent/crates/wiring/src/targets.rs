@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 use tracing::warn;
 
 use super::tunnel::client::Tunnels;
-use basic_agent_control::names::{Lookup, Names};
+use basic_agent_control::os::dns::{Lookup, Names};
 use basic_agent_control::servers::address::{AddressFault, judge_ip};
 use basic_agent_control::servers::{Server, Servers};
 use basic_agent_peer::Connector;

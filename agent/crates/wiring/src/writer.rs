@@ -7,7 +7,7 @@ use std::time::Duration;
 use basic_agent_api_types::database::DatabaseStatus;
 use basic_agent_api_types::finding::{Code, Finding, Severity};
 use basic_agent_api_types::jobs::WriterStatus;
-use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
 use basic_primary::{Permit, Primary};
 use basic_sql::{Database, Error, Primary as _, Topology};

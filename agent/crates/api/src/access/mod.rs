@@ -16,7 +16,7 @@ use basic_agent_api_types::access::{Role, TENANT_HEADER, Tenant};
 use basic_agent_api_types::finding::Finding;
 use basic_agent_config::Auth;
 use basic_agent_control::access::{Tenants, Token, Tokens};
-use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_membership::{AnnouncedState, Cluster};
 use futures_util::{StreamExt as _, stream};
 

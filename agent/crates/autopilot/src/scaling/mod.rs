@@ -11,7 +11,7 @@ use std::time::SystemTime;
 use basic_agent_api_types::autopilot::ScalingAdvice;
 use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_config::ScalingConfig;
-use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::owner;
 use basic_agent_observe::events::record::{Cause, CauseCode};
 use basic_agent_observe::events::{Events, Fact, Kind};

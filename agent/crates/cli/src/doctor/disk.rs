@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::data_dir::existing;
 use super::report::Check;
 use super::{Subject, blocking};
-use basic_agent_control::host::{DiskSpace, bytes};
+use basic_agent_control::os::resources::{DiskSpace, bytes};
 
 const SPACE: &str = "disk space";
 const LATENCY: &str = "disk latency";

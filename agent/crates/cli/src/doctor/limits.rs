@@ -2,7 +2,7 @@
 
 use super::Subject;
 use super::report::Check;
-use basic_agent_control::host::OpenFiles;
+use basic_agent_control::os::resources::OpenFiles;
 
 const NAME: &str = "file limit";
 

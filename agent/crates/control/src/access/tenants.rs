@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::quota::{Meter, QuotaError, Reservation};
 use super::{audit_entry, follow, lock};
-use crate::monitor::{Encoder, Monitored};
+use crate::instrumentation::{Encoder, Monitored};
 use crate::operations::{Actor, AuditLog};
 use crate::records::{Batch, RecordError, Records, Table};
 

@@ -20,7 +20,7 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use super::{audit_entry, follow, lock};
-use crate::monitor::{Encoder, Monitored};
+use crate::instrumentation::{Encoder, Monitored};
 use crate::operations::{Actor, AuditLog};
 use crate::records::{Batch, RecordError, Records, Table};
 

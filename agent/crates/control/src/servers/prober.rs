@@ -23,7 +23,7 @@ use super::owner;
 use super::registry::{self, Registry};
 use super::server::{Server, Servers};
 use super::verdict::Verdict;
-use crate::names::{Lookup, Names};
+use crate::os::dns::{Lookup, Names};
 use crate::records::{RecordError, Records, System};
 
 /// How often the published verdict is compared with the probe's result. This bounds how long

@@ -21,9 +21,9 @@ use super::preflight;
 use super::registration::{Record, Registration};
 use super::server::{Server, Servers};
 use super::verdict::Verdict;
-use crate::names::resolve;
 use crate::operations::decision::{self, Kind};
 use crate::operations::{Actor, AuditEntry, AuditLog};
+use crate::os::dns::resolve;
 use crate::records::{Batch, RecordError, Records, System};
 use basic_agent_config::HostPort;
 

@@ -23,7 +23,7 @@ use basic_agent_api_types::alerts::{
 };
 use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_config::{AlertsConfig, Config};
-use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::operations::AuditLog;
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;

@@ -3,7 +3,7 @@
 use basic_sync::net::DiskFailure;
 
 use super::{Code, Facts, Finding};
-use basic_agent_control::host::bytes;
+use basic_agent_control::os::resources::bytes;
 
 /// Reports only the first of a stall, a write failure and low space, plus any corruption. A stalled
 /// disk gives no other information, and one that refused a write for lack of space is full whatever
@@ -115,7 +115,7 @@ mod tests {
 
     use super::super::scene::{Scene, now};
     use super::*;
-    use basic_agent_control::host::DiskSpace;
+    use basic_agent_control::os::resources::DiskSpace;
 
     #[test]
     fn a_disk_is_a_warning_before_it_is_an_error() {

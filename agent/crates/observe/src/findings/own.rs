@@ -7,7 +7,7 @@ use basic_sync::net::LinkStatus;
 
 use super::{Code, Facts, Finding, START_MAX};
 use crate::events::HookStatus;
-use basic_agent_control::host::OpenFiles;
+use basic_agent_control::os::resources::OpenFiles;
 
 /// A gossip tick this late indicates an overloaded or paused machine.
 const TICK_DELAY_MAX: Duration = Duration::from_millis(500);

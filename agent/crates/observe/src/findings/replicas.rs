@@ -8,7 +8,7 @@ use basic_sync::codec::{VECTORS_BYTES_MAX, vector_bytes};
 use basic_sync::protocol::{PeerStatus, ROSTER_MAX, Trust};
 
 use super::{Code, Facts, Finding};
-use basic_agent_control::host::bytes;
+use basic_agent_control::os::resources::bytes;
 use basic_agent_control::scrub::Scrubbed;
 
 /// Only rebuilding the cluster clears the metadata that nodes keep forever.

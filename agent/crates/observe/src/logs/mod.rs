@@ -22,7 +22,7 @@ use std::{fmt, io};
 use basic_agent_api_types::finding::Finding;
 use basic_agent_api_types::logs::LogPage;
 use basic_agent_config::LogStoreConfig;
-use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::rpc::Rpc;
 use basic_membership::Cluster;
 use tokio::sync::Semaphore;

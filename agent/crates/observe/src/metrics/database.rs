@@ -6,7 +6,7 @@ use basic_sql::{Failover, NodeReport, Report};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
-use basic_agent_control::monitor::Encoder;
+use basic_agent_control::instrumentation::Encoder;
 
 #[derive(Debug)]
 pub(super) struct Database(pub(super) Report, pub(super) Failover);

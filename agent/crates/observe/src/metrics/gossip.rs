@@ -8,7 +8,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
 use crate::monitor::Sources;
-use basic_agent_control::monitor::Encoder;
+use basic_agent_control::instrumentation::Encoder;
 use basic_agent_peer::StatisticsSnapshot;
 
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue};
 
 use crate::monitor::Sources;
-use basic_agent_control::monitor::Encoder;
+use basic_agent_control::instrumentation::Encoder;
 
 /// Maximum number of members with their own series.
 const MEMBERS_MAX: usize = 1024;

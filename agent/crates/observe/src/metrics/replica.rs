@@ -9,7 +9,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
 use crate::monitor::Sources;
-use basic_agent_control::monitor::Encoder;
+use basic_agent_control::instrumentation::Encoder;
 use basic_agent_control::scrub::Scrubbed;
 
 #[derive(Debug)]

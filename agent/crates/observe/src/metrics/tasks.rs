@@ -6,7 +6,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
 use crate::monitor::Sources;
-use basic_agent_control::monitor::Encoder;
+use basic_agent_control::instrumentation::Encoder;
 use basic_agent_delivery::sync_tasks::Statistics;
 use basic_agent_delivery::sync_tasks::board::Counts;
 

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::*;
 use crate::status::jobfirst::NodeCounts;
 
-use basic_agent_control::host::DiskSpace;
+use basic_agent_control::os::resources::DiskSpace;
 use basic_agent_delivery::sync_tasks::Statistics;
 use basic_agent_delivery::sync_tasks::board::Counts;
 

@@ -92,7 +92,7 @@ fn directives(level: &str) -> String {
         ("config", "config"),
         ("peer_port", "peer"),
         ("keys", "control::keys"),
-        ("names", "control::names"),
+        ("names", "control::os::dns"),
         ("operations", "control::operations"),
         ("records", "control::records"),
         ("servers", "control::servers"),

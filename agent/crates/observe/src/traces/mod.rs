@@ -16,9 +16,9 @@ use std::time::{Duration, SystemTime};
 
 use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_config::{Config, PrivateUrl};
-use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_agent_control::instrumentation::spans::{Change, DeliverySpan, DeliveryTracer};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::rpc::Rpc;
-use basic_agent_control::spans::{Change, DeliverySpan, DeliveryTracer};
 use basic_balancer::{RequestSpan, RequestTracer, TraceContext};
 use basic_sync::net::{Handle, WriteError};
 use basic_sync::protocol::WriteReceipt;

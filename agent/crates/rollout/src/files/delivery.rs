@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use basic_agent_api_types::files::ListenerKind;
 use basic_agent_config::{CommandLine, FileSettings, ReloadSignal};
-use basic_agent_control::command::CommandHook;
+use basic_agent_control::os::subprocess::CommandHook;
 use basic_balancer::probe::{AppState, Probe, ProbeConfig, ProbeHandle, ProbeOptions};
 use basic_membership::{AnnouncedState, MemberState};
 use rustix::process::{Pid, Signal, kill_process};

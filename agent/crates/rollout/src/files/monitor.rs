@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use basic_agent_api_types::files::ListenerState;
 use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_api_types::rfc3339;
-use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
 
 use super::Files;
 

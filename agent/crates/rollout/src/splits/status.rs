@@ -7,7 +7,7 @@ use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_api_types::migration::{
     Migration, MigrationGroup, MigrationState, MigrationStatus,
 };
-use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_membership::{Member, NodeId};
 use tokio::time::sleep;
 

@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use basic_agent_api_types::finding::{Code, Finding};
-use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
 use basic_directories::{

@@ -30,7 +30,7 @@ use super::kind::Kind;
 use super::record::Record;
 use basic_agent_config::{EventsConfig, HooksOn};
 
-use basic_agent_control::command::CommandHook;
+use basic_agent_control::os::subprocess::CommandHook;
 use lane::{Hook, Lane};
 use queue::Queue;
 use webhook::Webhook;

@@ -1,12 +1,15 @@
-//! How a feature contributes to `status` and `/metrics`.
+//! The interfaces through which a feature reports findings, metrics and trace spans.
+//!
+//! The `observe` crate collects and serves these. It depends on the features, so the interfaces live below both.
 
-mod encoder;
+mod metrics;
+pub mod spans;
 
 use std::fmt;
 
 use basic_agent_api_types::finding::Finding;
 
-pub use encoder::Encoder;
+pub use metrics::Encoder;
 
 /// A feature that reports findings and metrics. Both calls must be cheap and must not wait for the network.
 pub trait Monitored: fmt::Debug + Send + Sync {
