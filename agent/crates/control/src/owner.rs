@@ -16,10 +16,25 @@ pub fn of<'a>(job: &str, candidates: impl IntoIterator<Item = &'a Member>) -> Op
 }
 
 /// The rendezvous score of a list of names. Agents of all versions must compute the same.
+///
+/// Each name ends with a zero byte, which no name contains, so different lists never give the same input.
 pub fn score(parts: &[&str]) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new();
     for part in parts {
         hasher.update(part.as_bytes()).update(&[0]);
     }
     *hasher.finalize().as_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scores_are_those_of_released_agents() {
+        assert_eq!(
+            hex::encode(score(&["alerts", "n1"])),
+            "2dba385059ddb1713a250507d38a4c38359b3b02062f92eba12c0d650c62c3e4"
+        );
+    }
 }

@@ -7,6 +7,8 @@
 
 use basic_membership::{MemberState, Members, NodeId};
 
+use crate::owner::score;
+
 /// The owner of a server among the agents that take traffic and can publish results. If none can
 /// publish, all are candidates until one recovers. `None` while no agent takes traffic.
 pub fn of<'m>(
@@ -37,17 +39,7 @@ fn first_able<'a, A: Iterator<Item = &'a NodeId>>(
 fn winner<'a>(server: &NodeId, agents: impl IntoIterator<Item = &'a NodeId>) -> Option<&'a NodeId> {
     agents
         .into_iter()
-        .max_by_key(|agent| (score(server, agent), *agent))
-}
-
-/// Each name is terminated by a byte that names cannot contain, so different pairs never give the
-/// same input.
-fn score(server: &NodeId, agent: &NodeId) -> [u8; 32] {
-    let mut hasher = blake3::Hasher::new();
-    for name in [server, agent] {
-        hasher.update(name.as_str().as_bytes()).update(&[0]);
-    }
-    *hasher.finalize().as_bytes()
+        .max_by_key(|agent| (score(&[server.as_str(), agent.as_str()]), *agent))
 }
 
 #[cfg(test)]
@@ -62,6 +54,14 @@ mod tests {
         (0..count)
             .map(|number| format!("{prefix}{number}").parse().unwrap())
             .collect()
+    }
+
+    #[test]
+    fn owners_are_those_that_released_agents_choose() {
+        let agents = ids("n", 3);
+        let owner = |server| winner(&server, &agents).unwrap().as_str();
+        let owners: Vec<_> = ids("s", 8).into_iter().map(owner).collect();
+        assert_eq!(owners, ["n0", "n2", "n0", "n0", "n1", "n2", "n1", "n1"]);
     }
 
     #[test]
