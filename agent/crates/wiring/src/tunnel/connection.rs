@@ -3,8 +3,11 @@
 //! Each stream is opened with CONNECT (RFC 9113, 8.5) and can only target the app.
 //!
 //! A stalled stream does not block others, because the connection window covers all stream windows. Each stalled
-//! stream uses up to [`WINDOW`] plus [`SEND_BUFFER_BYTES`] of memory. The exception is tiny frames: h2 bounds their overhead,
-//! and closes a connection once about 50,000 of them are unread.
+//! stream uses up to [`WINDOW`] plus [`SEND_BUFFER_BYTES`] of data.
+//!
+//! h2 defends against hostile peers by closing a connection that has too many small frames or reset streams. Those
+//! limits are off here. The peer is an authenticated agent, which only passes on what its clients do, so a few clients
+//! could otherwise end the streams of all others. [`super::stream`] bounds the memory of small frames instead.
 
 use basic_balancer::HttpVersion;
 use bytes::Bytes;
@@ -20,7 +23,7 @@ pub(super) const STREAMS: u32 = 100;
 /// has closed may still be open at the server.
 const STREAMS_ACCEPTED: u32 = 2 * STREAMS;
 /// The flow-control window of a stream. It allows 5 MB/s at a round-trip time of 50 ms.
-const WINDOW: u32 = 256 * 1024;
+pub(super) const WINDOW: u32 = 256 * 1024;
 /// The largest payload of a frame. With its header and TLS, it fits one 64 KiB TCP segment.
 pub(super) const FRAME_BYTES_MAX: u32 = 63 * 1024;
 /// The send buffer of a stream. It holds exactly one full frame, because extra space would produce
@@ -49,6 +52,8 @@ pub(super) async fn open(
         .max_send_buffer_size(SEND_BUFFER_BYTES)
         .max_header_list_size(HEADER_BYTES_MAX)
         .max_frame_size(FRAME_BYTES_MAX)
+        .data_frame_budget(usize::MAX)
+        .max_local_error_reset_streams(None)
         .handshake(Batching::new(connection));
     let (sender, connection) = handshake.await?;
     // Each stream receives the connection's error itself.
@@ -61,11 +66,14 @@ pub(super) async fn accept<C: AsyncRead + AsyncWrite + Unpin>(
 ) -> Result<server::Connection<Batching<C>, Bytes>, h2::Error> {
     server::Builder::new()
         .max_concurrent_streams(STREAMS_ACCEPTED)
+        .max_pending_accept_reset_streams(usize::MAX)
         .initial_window_size(WINDOW)
         .initial_connection_window_size(WINDOW * STREAMS_ACCEPTED)
         .max_send_buffer_size(SEND_BUFFER_BYTES)
         .max_header_list_size(HEADER_BYTES_MAX)
         .max_frame_size(FRAME_BYTES_MAX)
+        .data_frame_budget(usize::MAX)
+        .max_local_error_reset_streams(None)
         .handshake(Batching::new(connection))
         .await
 }

@@ -2,25 +2,48 @@
 //!
 //! Half-close is supported. Dropping a stream before both directions have closed resets it, which the peer sees as an
 //! error.
+//!
+//! Flow control counts only payload, but each frame that waits in h2 takes about 256 bytes and keeps a read buffer
+//! alive. An event stream with a stalled client fills its window with thousands of tiny frames. Each stream therefore
+//! has a task that takes frames from h2 as they arrive, and copies the small ones into one buffer. The window reopens
+//! only when the bytes are read, so backpressure still reaches the sender.
 
+use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, Bytes, BytesMut};
 use h2::{Reason, RecvStream, SendStream};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::AbortHandle;
+
+/// Frames of at least this size are queued without a copy.
+const LARGE_FRAME_BYTES: usize = 8 * 1024;
 
 /// One stream.
 pub(super) struct Tunnel {
     send: SendStream<Bytes>,
-    receive: RecvStream,
-    /// Bytes received but not yet read.
-    unread: Bytes,
+    inbox: Arc<Mutex<Inbox>>,
+    /// The task that fills the inbox.
+    receiving: AbortHandle,
     has_ended: bool,
     /// Its slot in the connection's stream limit.
     _permit: OwnedSemaphorePermit,
+}
+
+/// Bytes received but not yet read: first `chunks`, then `small_frames`.
+struct Inbox {
+    receive: RecvStream,
+    chunks: VecDeque<Bytes>,
+    small_frames: BytesMut,
+    /// The peer has closed or reset the stream.
+    is_complete: bool,
+    reader: Option<Waker>,
 }
 
 impl Tunnel {
@@ -29,33 +52,89 @@ impl Tunnel {
         receive: RecvStream,
         permit: OwnedSemaphorePermit,
     ) -> Self {
+        let inbox = Arc::new(Mutex::new(Inbox {
+            receive,
+            chunks: VecDeque::new(),
+            small_frames: BytesMut::new(),
+            is_complete: false,
+            reader: None,
+        }));
+        // Weak, so that the stream is reset before its permit is released.
+        let weak = Arc::downgrade(&inbox);
+        let receiving = tokio::spawn(poll_fn(move |cx| match weak.upgrade() {
+            Some(inbox) => inbox.lock().poll_fill(cx),
+            None => Poll::Ready(()),
+        }));
         Self {
             send,
-            receive,
-            unread: Bytes::new(),
+            inbox,
+            receiving: receiving.abort_handle(),
             has_ended: false,
             _permit: permit,
         }
     }
 }
 
+impl Drop for Tunnel {
+    fn drop(&mut self) {
+        self.receiving.abort();
+    }
+}
+
+impl Inbox {
+    /// Takes all frames that h2 has received. Ready once no more can follow.
+    fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        while !self.is_complete {
+            match ready!(self.receive.poll_data(cx)) {
+                Some(Ok(frame)) if frame.len() < LARGE_FRAME_BYTES => {
+                    self.small_frames.extend_from_slice(&frame);
+                }
+                Some(Ok(frame)) => {
+                    self.queue_small_frames();
+                    self.chunks.push_back(frame);
+                }
+                Some(Err(_)) | None => self.is_complete = true,
+            }
+            if let Some(reader) = self.reader.take() {
+                reader.wake();
+            }
+        }
+        Poll::Ready(())
+    }
+
+    fn queue_small_frames(&mut self) {
+        if !self.small_frames.is_empty() {
+            self.chunks.push_back(self.small_frames.split().freeze());
+        }
+    }
+}
+
 impl AsyncRead for Tunnel {
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        while self.unread.is_empty() {
-            match ready!(self.receive.poll_data(cx)) {
-                Some(Ok(data)) => self.unread = data,
-                Some(Err(error)) => return Poll::Ready(Err(io_error(error))),
-                None => return Poll::Ready(Ok(())),
-            }
+        let inbox = &mut *self.inbox.lock();
+        if inbox.chunks.is_empty() {
+            inbox.queue_small_frames();
         }
-        let length = buffer.remaining().min(self.unread.len());
-        buffer.put_slice(&self.unread[..length]);
-        self.unread.advance(length);
-        let flow = self.receive.flow_control();
+        let Some(chunk) = inbox.chunks.front_mut() else {
+            if inbox.is_complete {
+                // h2 reports the end or the error each time it is polled.
+                let end = ready!(inbox.receive.poll_data(cx));
+                return Poll::Ready(end.transpose().map(drop).map_err(io_error));
+            }
+            inbox.reader = Some(cx.waker().clone());
+            return Poll::Pending;
+        };
+        let length = buffer.remaining().min(chunk.len());
+        buffer.put_slice(&chunk[..length]);
+        chunk.advance(length);
+        if chunk.is_empty() {
+            inbox.chunks.pop_front();
+        }
+        let flow = inbox.receive.flow_control();
         Poll::Ready(flow.release_capacity(length).map_err(io_error))
     }
 }
@@ -104,3 +183,6 @@ fn io_error(error: h2::Error) -> io::Error {
         _ => io::Error::other(error),
     }
 }
+
+#[cfg(test)]
+mod tests;
