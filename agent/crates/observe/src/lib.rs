@@ -10,6 +10,7 @@
 //! History, which each node keeps for itself:
 //! - `events`: the event journal and its hooks.
 //! - `logs`: the agent's and the app's log lines.
+//! - `segments`: the files in which both of these are stored.
 //! - `series`: the history of selected metrics.
 //! - `traces`: the spans of sampled requests.
 //!
@@ -24,6 +25,7 @@ pub mod logs;
 pub mod metrics;
 pub mod monitor;
 pub mod nodes;
+mod segments;
 pub mod series;
 mod status;
 pub mod telemetry;

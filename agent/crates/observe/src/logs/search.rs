@@ -122,13 +122,13 @@ impl Search {
         let pattern = self.pattern().map_err(io::Error::other)?;
         let source = self.source.as_deref().filter(|source| *source != APP);
         let mut segments = store::segments(directory)?;
-        segments.retain(|(first, _)| *first < times.end);
-        let older = segments.partition_point(|(first, _)| *first <= times.start);
+        segments.retain(|segment| segment.number < times.end);
+        let older = segments.partition_point(|segment| segment.number <= times.start);
         segments.drain(..older.saturating_sub(1));
-        segments.sort_by_key(|(first, _)| self.rank(*first));
+        segments.sort_by_key(|segment| self.rank(segment.number));
         let (mut found, mut fits, mut unchecked) = (Vec::new(), self.budget(), 0);
-        for (_, path) in segments {
-            let segment = store::read(&path)?;
+        for segment in segments {
+            let segment = store::read(&segment.path)?;
             let mut lines = store::lines(&segment);
             while let Some(line) = if self.after.is_some() {
                 lines.next()

@@ -1,19 +1,23 @@
-//! A directory of segment files with a size limit.
+//! The format of the log segments, and their size limit.
 //!
 //! A segment is named after the time of its first line. A line is `TIME \t LEVEL \t SOURCE \t TEXT \n`, where the time
 //! is in microseconds since 1970 and the level is 0 to 3. Times increase strictly on each node, so a time is also a
 //! cursor. Nothing is synced. After a restart or a failed write a new segment begins, so only its last line can be torn.
 
-use std::collections::VecDeque;
 use std::fmt::Write as _;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use basic_agent_api_types::logs::LogLevel;
 use serde::{Deserialize, Serialize};
 
+use crate::segments::{Layout, Segment, Segments, unless_missing};
+
+const LAYOUT: Layout = Layout {
+    suffix: ".log",
+    digits: 0,
+    is_durable: false,
+};
 const SEGMENT_BYTES_MAX: u64 = 1 << 20;
 const BUFFER_BYTES: usize = 32 << 10;
 /// What a file is assumed to take besides its content. This also bounds the number of files.
@@ -28,13 +32,9 @@ pub(super) struct Line<T> {
 }
 
 /// The writing end of a directory.
-#[derive(Default)]
 pub(super) struct Store {
-    directory: PathBuf,
+    segments: Segments,
     bytes_max: u64,
-    /// Paths and sizes, oldest first.
-    segments: VecDeque<(PathBuf, u64)>,
-    file: Option<File>,
     buffer: String,
     /// Lines written and lost since the caller reset the counts.
     pub(super) stored: u64,
@@ -45,30 +45,28 @@ pub(super) struct Store {
 
 impl Store {
     pub(super) fn open(directory: PathBuf, bytes_max: u64) -> Self {
-        let sized = segments(&directory)
-            .unwrap_or_default()
-            .into_iter()
-            .map(|(_, path)| {
-                let bytes = fs::metadata(&path).map_or(0, |file| file.len());
-                (path, bytes + FILE_OVERHEAD)
-            });
+        let existing = segments(&directory).unwrap_or_default();
         Self {
-            segments: sized.collect(),
-            directory,
+            segments: Segments::new(directory, LAYOUT, existing),
             bytes_max,
-            ..Self::default()
+            buffer: String::new(),
+            stored: 0,
+            dropped: 0,
+            error: None,
         }
     }
 
     pub(super) fn last_time(&self) -> Option<u64> {
         self.segments
+            .all()
             .iter()
             .rev()
-            .find_map(|(path, _)| Some(lines(&read(path).ok()?).next_back()?.time))
+            .find_map(|segment| Some(lines(&read(&segment.path).ok()?).next_back()?.time))
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.segments.iter().map(|(_, bytes)| bytes).sum()
+        let segments = self.segments.all().iter();
+        segments.map(|segment| segment.bytes + FILE_OVERHEAD).sum()
     }
 
     pub(super) fn push(&mut self, line: &Line<&str>) {
@@ -91,6 +89,7 @@ impl Store {
         };
         self.error = self.write(first.time, &buffer).err();
         let count = if self.error.is_some() {
+            self.segments.close();
             &mut self.dropped
         } else {
             &mut self.stored
@@ -100,56 +99,22 @@ impl Store {
 
     fn write(&mut self, time: u64, text: &str) -> io::Result<()> {
         let segment_max = SEGMENT_BYTES_MAX.min(self.bytes_max / 8);
-        let usable = self
-            .segments
-            .back()
-            .is_some_and(|(path, bytes)| *bytes < segment_max && path.exists());
-        let mut file = match self.file.take().filter(|_| usable) {
-            Some(file) => file,
-            None => {
-                fs::create_dir_all(&self.directory)?;
-                let path = self.directory.join(format!("{time}.log"));
-                let file = File::options()
-                    .append(true)
-                    .create(true)
-                    .mode(0o600)
-                    .open(&path)?;
-                self.segments.push_back((path, FILE_OVERHEAD));
-                file
-            }
-        };
-        if let Some((_, bytes)) = self.segments.back_mut() {
-            *bytes += text.len() as u64;
+        let is_usable = self.segments.active().is_some_and(|active| {
+            active.bytes + FILE_OVERHEAD < segment_max && active.path.exists()
+        });
+        if !is_usable {
+            self.segments.start(time, &[])?;
         }
-        while self.segments.len() > 1 && self.bytes() > self.bytes_max {
-            unless_missing(fs::remove_file(&self.segments[0].0))?;
-            self.segments.pop_front();
+        while self.segments.all().len() > 1 && self.bytes() + text.len() as u64 > self.bytes_max {
+            self.segments.remove_oldest()?;
         }
-        file.write_all(text.as_bytes())?;
-        self.file = Some(file);
-        Ok(())
+        self.segments.append(text.as_bytes())
     }
 }
 
-/// The segments with the times of their first lines, oldest first.
-pub(super) fn segments(directory: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
-    let entries: Vec<_> = unless_missing(fs::read_dir(directory).and_then(Iterator::collect))?;
-    let mut segments: Vec<_> = entries
-        .iter()
-        .filter_map(|entry: &fs::DirEntry| {
-            Some((
-                entry
-                    .file_name()
-                    .to_str()?
-                    .strip_suffix(".log")?
-                    .parse()
-                    .ok()?,
-                entry.path(),
-            ))
-        })
-        .collect();
-    segments.sort();
-    Ok(segments)
+/// The segments, oldest first.
+pub(super) fn segments(directory: &Path) -> io::Result<Vec<Segment>> {
+    unless_missing(LAYOUT.list(directory))
 }
 
 /// The text of a segment; empty if it has been deleted meanwhile.
@@ -178,24 +143,42 @@ pub(super) fn lines(segment: &str) -> impl DoubleEndedIterator<Item = Line<&str>
     })
 }
 
-fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
-        other => other,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
 
+    #[test]
+    fn the_oldest_segments_are_deleted_and_a_restart_begins_a_new_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let text = "x".repeat(5_000);
+        for times in [1..20, 20..21] {
+            let mut store = Store::open(directory.path().to_owned(), 64 << 10);
+            assert_eq!(store.last_time().unwrap_or(0), times.start - 1);
+            for time in times {
+                store.push(&Line {
+                    time,
+                    level: LogLevel::Warn,
+                    source: "a",
+                    text: &text,
+                });
+                store.flush();
+            }
+        }
+        let found = segments(directory.path()).unwrap();
+        let numbers: Vec<_> = found.iter().map(|segment| segment.number).collect();
+        assert_eq!(numbers, [14, 15, 16, 17, 18, 19, 20]);
+        let newest = read(&directory.path().join("20.log")).unwrap();
+        assert_eq!(newest, format!("20\t2\ta\t{text}\n"));
+    }
+
     proptest! {
         #![proptest_config(crate::seeded())]
         #[test]
         fn a_torn_segment_yields_its_whole_lines(text in "\\PC{0,20}", cut in 0..200_usize) {
-            let mut store = Store::default();
+            let directory = tempfile::tempdir().unwrap();
+            let mut store = Store::open(directory.path().to_owned(), 0);
             for time in 0..3 {
                 store.push(&Line { time, level: LogLevel::Warn, source: "a b", text: &text });
             }

@@ -1,7 +1,7 @@
 //! The journal: every event of this node, in order, bounded, and on disk.
 //!
 //! The journal assigns each event an [`EventId`] and serves records from any retained position. The latest
-//! [`MEMORY_RECORDS`] are in memory; older ones are read from files (see `segments`). Appending never blocks: a
+//! [`MEMORY_RECORDS`] are in memory; older ones are read from files (see `store`). Appending never blocks: a
 //! background task writes new records immediately and syncs at most once a second. A process crash loses about a
 //! millisecond of events, and a power failure a second.
 //!
@@ -10,7 +10,7 @@
 //! the journal logs that once and continues in memory. On recovery it logs again and writes out what is still in
 //! memory.
 
-mod segments;
+mod store;
 mod writer;
 
 use std::collections::VecDeque;
@@ -27,7 +27,7 @@ use tracing::warn;
 use super::filter::Filter;
 use super::record::{EventId, Fact, Record, millis};
 
-use segments::{Opened, Segments};
+use store::{Opened, Store};
 
 /// Records kept in memory.
 pub const MEMORY_RECORDS: usize = 2_000;
@@ -85,7 +85,7 @@ pub struct JournalStatus {
 #[derive(Debug)]
 struct Shared {
     own: NodeId,
-    segments: Option<Arc<Path>>,
+    store: Option<Arc<Path>>,
     memory: Mutex<Memory>,
     newest: watch::Sender<EventId>,
     /// Asks the writer to make everything up to here durable.
@@ -108,7 +108,7 @@ struct Memory {
 #[derive(Debug)]
 struct Disk {
     /// The low watermark: every record after it is on disk. `None` without files.
-    floor: Option<EventId>,
+    low_watermark: Option<EventId>,
     failure: Option<String>,
     unwritten: u64,
 }
@@ -124,7 +124,7 @@ pub(super) struct Start<F> {
 /// Reads the records in a data directory, whether or not an agent is running on it. Empty if they
 /// cannot be read.
 pub(super) fn kept(data_dir: &Path) -> Vec<Arc<Record>> {
-    let read = segments::read(&data_dir.join(DIRECTORY), EventId::default(), usize::MAX);
+    let read = store::read(&data_dir.join(DIRECTORY), EventId::default(), usize::MAX);
     let found = read.ok().flatten();
     found.map_or_else(Vec::new, |(_, records)| records)
 }
@@ -142,45 +142,47 @@ impl Journal {
             .unwrap_or_default();
         let start = millis(since).max(1);
         let directory = data_dir.join(DIRECTORY);
-        let (opened, failure) = match Segments::open(&directory, EventId(start - 1)) {
+        let (opened, failure) = match Store::open(&directory, EventId(start - 1)) {
             Ok(opened) => (Some(opened), None),
             Err(error) => {
                 warn!(%error, directory = %directory.display(), "events are kept in memory only: their files cannot be used");
                 (None, Some(error.to_string()))
             }
         };
-        let (segments, kept, floor) = match opened {
+        let (store, kept, low_watermark) = match opened {
             Some(Opened {
-                segments,
+                store,
                 records,
-                floor,
-            }) => (Some(segments), records, floor),
+                low_watermark,
+            }) => (Some(store), records, low_watermark),
             None => (None, Vec::new(), EventId(start - 1)),
         };
-        let last = kept.last().map_or(floor, |record: &Arc<Record>| record.id);
+        let last = kept
+            .last()
+            .map_or(low_watermark, |record: &Arc<Record>| record.id);
         let next = EventId(start.max(last.0.saturating_add(1)));
         let surplus = kept.len().saturating_sub(MEMORY_RECORDS);
         let (older, latest) = kept.split_at(surplus);
         let memory = Memory {
             records: latest.iter().cloned().collect(),
-            after: older.last().map_or(floor, |record| record.id),
+            after: older.last().map_or(low_watermark, |record| record.id),
             next,
         };
         let shared = Arc::new(Shared {
             own,
-            segments: segments.as_ref().map(|_| Arc::from(directory)),
+            store: store.as_ref().map(|_| Arc::from(directory)),
             memory: Mutex::new(memory),
             newest: watch::Sender::new(last),
             wanted: watch::Sender::new(last),
             durable: watch::Sender::new(last),
             disk: Mutex::new(Disk {
-                floor: segments.as_ref().map(|_| floor),
+                low_watermark: store.as_ref().map(|_| low_watermark),
                 failure,
                 unwritten: 0,
             }),
         });
         Start {
-            writing: writer::run(Arc::clone(&shared), segments, last),
+            writing: writer::run(Arc::clone(&shared), store, last),
             journal: Journal(shared),
             kept,
         }
@@ -214,7 +216,11 @@ impl Journal {
     /// The oldest valid cursor: every record after it is retained.
     pub fn first(&self) -> EventId {
         let in_memory = self.0.memory().after;
-        self.0.disk().floor.unwrap_or(in_memory).min(in_memory)
+        self.0
+            .disk()
+            .low_watermark
+            .unwrap_or(in_memory)
+            .min(in_memory)
     }
 
     /// Up to `limit` consecutive records after `cursor`.
@@ -298,7 +304,7 @@ impl Journal {
     /// Waits until everything so far is durable, or the files fail, or `limit` has passed.
     pub(super) async fn flush(&self, limit: Duration) {
         let newest = *self.0.newest.borrow();
-        if self.0.segments.is_none() {
+        if self.0.store.is_none() {
             return;
         }
         let mut durable = self.0.durable.subscribe();
@@ -316,18 +322,18 @@ impl Journal {
             let first = self.0.memory().after;
             ReadError::Gone { cursor, first }
         };
-        let directory = self.0.segments.clone().ok_or_else(nothing)?;
-        let read = spawn_blocking(move || segments::read(&directory, cursor, limit));
+        let directory = self.0.store.clone().ok_or_else(nothing)?;
+        let read = spawn_blocking(move || store::read(&directory, cursor, limit));
         let unreadable = |reason: String| ReadError::Unreadable { reason };
         let found = read
             .await
             .map_err(|error| unreadable(error.to_string()))?
             .map_err(|error| unreadable(error.to_string()))?;
         match found {
-            Some((floor, records)) if cursor >= floor => Ok(records),
-            Some((floor, _)) => Err(ReadError::Gone {
+            Some((low_watermark, records)) if cursor >= low_watermark => Ok(records),
+            Some((low_watermark, _)) => Err(ReadError::Gone {
                 cursor,
-                first: floor,
+                first: low_watermark,
             }),
             None => Err(nothing()),
         }

@@ -206,8 +206,8 @@ async fn without_usable_files_it_goes_on_in_memory() {
 }
 
 /// Opens segments of a small size.
-fn segments(directory: &std::path::Path) -> Opened {
-    Segments::open_with(directory, EventId(0), 2_000).unwrap()
+fn store(directory: &std::path::Path) -> Opened {
+    Store::open_with(directory, EventId(0), 2_000).unwrap()
 }
 
 fn record(id: u64) -> Arc<Record> {
@@ -221,41 +221,41 @@ fn record(id: u64) -> Arc<Record> {
 #[test]
 fn the_oldest_segment_makes_room_for_the_next() {
     let directory = TempDir::new().unwrap();
-    let mut opened = segments(directory.path());
+    let mut opened = store(directory.path());
     for id in 1..=100 {
-        opened
-            .segments
-            .append(EventId(id - 1), &[record(id)])
-            .unwrap();
+        opened.store.append(EventId(id - 1), &[record(id)]).unwrap();
     }
     let count = fs::read_dir(directory.path()).unwrap().count();
-    assert_eq!(count, segments::SEGMENTS_MAX);
-    let floor = opened.segments.floor();
-    let (read_floor, records) = segments::read(directory.path(), floor, usize::MAX)
+    assert_eq!(count, store::SEGMENTS_MAX);
+    let low_watermark = opened.store.low_watermark();
+    let (read_watermark, records) = store::read(directory.path(), low_watermark, usize::MAX)
         .unwrap()
         .unwrap();
-    assert_eq!(read_floor, floor);
+    assert_eq!(read_watermark, low_watermark);
     let ids: Vec<_> = records.iter().map(|record| record.id.0).collect();
-    assert_eq!(ids, (floor.0 + 1..=100).collect::<Vec<_>>());
+    assert_eq!(ids, (low_watermark.0 + 1..=100).collect::<Vec<_>>());
     assert!(ids.len() >= 8, "{ids:?}");
-    let reopened = segments(directory.path());
-    assert_eq!((reopened.floor, reopened.records.len()), (floor, ids.len()));
-    assert_eq!(reopened.segments.last(), EventId(100));
+    let reopened = store(directory.path());
+    assert_eq!(
+        (reopened.low_watermark, reopened.records.len()),
+        (low_watermark, ids.len())
+    );
+    assert_eq!(reopened.store.last(), EventId(100));
 }
 
 #[test]
 fn what_is_before_a_gap_is_not_given_out() {
     let directory = TempDir::new().unwrap();
-    let mut opened = segments(directory.path());
+    let mut opened = store(directory.path());
     let (before, after) = ([record(1), record(2)], [record(9)]);
-    opened.segments.append(EventId(0), &before).unwrap();
+    opened.store.append(EventId(0), &before).unwrap();
     // 3 to 8 were lost while the disk was full.
-    opened.segments.append(EventId(8), &after).unwrap();
-    assert_eq!(opened.segments.floor(), EventId(8));
-    let (floor, records) = segments::read(directory.path(), EventId(0), 10)
+    opened.store.append(EventId(8), &after).unwrap();
+    assert_eq!(opened.store.low_watermark(), EventId(8));
+    let (low_watermark, records) = store::read(directory.path(), EventId(0), 10)
         .unwrap()
         .unwrap();
-    assert_eq!(floor, EventId(8));
+    assert_eq!(low_watermark, EventId(8));
     assert_eq!(records.len(), 1);
-    assert_eq!(segments(directory.path()).floor, EventId(8));
+    assert_eq!(store(directory.path()).low_watermark, EventId(8));
 }

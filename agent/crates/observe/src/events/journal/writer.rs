@@ -11,7 +11,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
 
-use super::segments::Segments;
+use super::store::Store;
 use super::{EventId, Shared};
 
 /// Delay between a write and its fsync, unless a flush is requested earlier.
@@ -20,15 +20,15 @@ const SYNC_DELAY: Duration = Duration::from_secs(1);
 const FAILED_PAUSE: Duration = Duration::from_secs(10);
 
 /// Writes records until the future is dropped. Does nothing without files.
-pub(super) async fn run(shared: Arc<Shared>, segments: Option<Segments>, last: EventId) {
-    let Some(segments) = segments else {
+pub(super) async fn run(shared: Arc<Shared>, store: Option<Store>, last: EventId) {
+    let Some(store) = store else {
         return std::future::pending().await;
     };
     let mut newest = shared.newest.subscribe();
     let mut wanted = shared.wanted.subscribe();
     let mut writer = Writer {
         shared,
-        segments: Some(segments),
+        store: Some(store),
         written: last,
         sync_at: None,
         retry_at: None,
@@ -55,7 +55,7 @@ pub(super) async fn run(shared: Arc<Shared>, segments: Option<Segments>, last: E
 struct Writer {
     shared: Arc<Shared>,
     /// `None` while a blocking task is writing to them.
-    segments: Option<Segments>,
+    store: Option<Store>,
     written: EventId,
     /// When the next fsync is due.
     sync_at: Option<Instant>,
@@ -65,34 +65,34 @@ struct Writer {
 
 impl Writer {
     async fn write(&mut self, durably: bool) {
-        let Some(mut segments) = self.segments.take() else {
+        let Some(mut store) = self.store.take() else {
             return;
         };
         let (after, records) = self.shared.unwritten(self.written);
-        let lost = after > self.written && after > segments.last();
+        let lost = after > self.written && after > store.last();
         let sync = durably || self.sync_at.is_some_and(|at| at <= Instant::now());
         let writing = spawn_blocking(move || {
-            let result = segments.append(after, &records).and_then(|()| match sync {
-                true => segments.sync(),
+            let result = store.append(after, &records).and_then(|()| match sync {
+                true => store.sync(),
                 false => Ok(()),
             });
-            (segments, result)
+            (store, result)
         });
-        let Ok((segments, result)) = writing.await else {
+        let Ok((store, result)) = writing.await else {
             // The blocking task panicked, and the open files were lost with it.
             self.fail(&io::Error::other("writing them failed"), None);
             return;
         };
-        let last = segments.last();
+        let last = store.last();
         if lost && last > after {
             self.count_lost(after);
         }
         self.written = self.written.max(last);
-        let floor = segments.floor();
-        self.segments = Some(segments);
+        let low_watermark = store.low_watermark();
+        self.store = Some(store);
         match result {
             Ok(()) => {
-                self.succeed(floor);
+                self.succeed(low_watermark);
                 if sync {
                     self.sync_at = None;
                     self.shared.durable.send_replace(self.written);
@@ -101,7 +101,7 @@ impl Writer {
                         .get_or_insert_with(|| Instant::now() + SYNC_DELAY);
                 }
             }
-            Err(error) => self.fail(&error, Some(floor)),
+            Err(error) => self.fail(&error, Some(low_watermark)),
         }
     }
 
@@ -120,10 +120,10 @@ impl Writer {
         );
     }
 
-    fn succeed(&mut self, floor: EventId) {
+    fn succeed(&mut self, low_watermark: EventId) {
         self.retry_at = None;
         let mut disk = self.shared.disk();
-        disk.floor = Some(floor);
+        disk.low_watermark = Some(low_watermark);
         let recovered = disk.failure.take().is_some();
         drop(disk);
         if recovered {
@@ -131,10 +131,10 @@ impl Writer {
         }
     }
 
-    fn fail(&mut self, error: &io::Error, floor: Option<EventId>) {
+    fn fail(&mut self, error: &io::Error, low_watermark: Option<EventId>) {
         self.retry_at = Some(Instant::now() + FAILED_PAUSE);
         let mut disk = self.shared.disk();
-        disk.floor = floor.or(disk.floor);
+        disk.low_watermark = low_watermark.or(disk.low_watermark);
         let first = disk.failure.replace(error.to_string()).is_none();
         drop(disk);
         if first {
