@@ -34,11 +34,9 @@ use super::Api;
 use super::caller::Caller;
 use super::database::Admin;
 use super::extract::{JsonBody, Params};
+use super::limits::transfer;
 use super::problem::{Problem, Reply};
 use super::state::Documents;
-
-/// Maximum concurrent backups and restores. Each uses a few megabytes of memory.
-pub(super) const TRANSFERS_MAX: usize = 2;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -119,17 +117,6 @@ fn collections(caller: &Caller, text: &str) -> Result<BTreeSet<Collection>, Prob
         Collection::new(name).map_err(|error| Problem::bad_request(error.to_string()))
     });
     names.collect()
-}
-
-/// Acquires one of the transfer permits.
-pub(super) fn transfer(transfers: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, Problem> {
-    transfers.clone().try_acquire_owned().map_err(|_| {
-        let detail =
-            format!("{TRANSFERS_MAX} backups or restores are already running on this node");
-        Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)
-            .with_code("too-many-transfers")
-            .with_next("wait for one to finish, or use another node")
-    })
 }
 
 /// Streams the backup on demand. A failure aborts the body, so that the client cannot mistake it

@@ -103,7 +103,7 @@ fn failed(error: WriteError, names: &[String]) -> Problem {
         ) => Some(0),
         _ => None,
     };
-    let problem = data::write_failed(error);
+    let problem = Problem::from(error);
     match index.and_then(|index| Some((index, names.get(index)?))) {
         Some((index, name)) => problem.of_operation(index, name),
         None => problem,

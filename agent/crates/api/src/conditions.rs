@@ -1,4 +1,4 @@
-//! `If-Match` and `If-None-Match` (RFC 9110, section 13.1).
+//! `ETag`, `If-Match` and `If-None-Match` (RFC 9110, section 13.1).
 
 use axum::http::{HeaderMap, HeaderName, header};
 use basic_sync::model::document::Revision;
@@ -107,4 +107,9 @@ impl Preconditions {
                 .as_ref()
                 .is_none_or(|tags| !tags.matches(current))
     }
+}
+
+/// The `ETag` header of a document.
+pub(super) fn etag(revision: &Revision) -> (HeaderName, String) {
+    (header::ETAG, format!("\"{revision}\""))
 }

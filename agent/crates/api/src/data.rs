@@ -13,34 +13,25 @@ use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use basic_agent_api_types::access::public_name;
 use basic_agent_api_types::data::{CollectionLine, Collections, DataItem, DataPage, Written};
-use basic_agent_control::records::{RESERVED_PREFIX, RecordError, System};
-use basic_sync::model::document::{Action, Revision};
+use basic_agent_control::records::{RESERVED_PREFIX, System};
+use basic_sync::model::document::Action;
 use basic_sync::model::{Collection, Frontier, Key, VALUE_BYTES_MAX};
 use basic_sync::net::{ReadError, WriteError};
 use basic_sync::protocol::{AckTarget, Condition, Operation, WriteReceipt, WriteRefused};
 use basic_sync::storage::state::Page;
 use serde::Deserialize;
 
-use serde_json::value::RawValue;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::caller::Caller;
-use super::conditions::Preconditions;
-use super::extract::{Named, Params, collect};
-use super::problem::Problem;
+use super::conditions::{Preconditions, etag};
+use super::extract::{Named, Params, collect, page_limit, raw, wait_limit};
+use super::problem::{Problem, condition_failed, not_found};
 use super::sessions::{Session, SessionHeader};
 use super::state::Documents;
 use super::{Api, history};
-
-/// The default and maximum page size of a list.
-const PAGE_DEFAULT: usize = 100;
-pub(super) const PAGE_MAX: usize = 1000;
-/// The default and maximum time that a request waits for other nodes: for its session's
-/// dependencies, and for peers to acknowledge a write.
-const WAIT_DEFAULT: Duration = Duration::from_secs(5);
-const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// The allowed range of a document's TTL.
 const TTL_MIN: Duration = Duration::from_secs(1);
@@ -48,12 +39,6 @@ const TTL_MAX: Duration = Duration::from_secs(10 * 366 * 24 * 3600);
 
 /// The only patch format that is supported.
 const MERGE_PATCH: &str = "application/merge-patch+json";
-
-/// The suggested next step when this node refuses writes.
-const ELSEWHERE: &str = "write on another node meanwhile; `basic-agent status` shows what is wrong";
-/// The suggested next step when a write's outcome is unknown.
-const READ_AGAIN: &str =
-    "read the document again before you repeat the write; `basic-agent status` shows what is wrong";
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -289,23 +274,6 @@ async fn list(
     Ok(session.leave(&store, Ok(Json(listing(page)).into_response())))
 }
 
-/// Parses the `limit` query parameter.
-pub(super) fn page_limit(text: Option<&str>) -> Result<usize, Problem> {
-    let Some(text) = text else {
-        return Ok(PAGE_DEFAULT);
-    };
-    let limit = text.parse().ok();
-    let limit = limit.filter(|limit| (1..=PAGE_MAX).contains(limit));
-    limit
-        .ok_or_else(|| Problem::bad_request(format!("limit must be a number from 1 to {PAGE_MAX}")))
-}
-
-/// Wraps a stored document so that it can be embedded in JSON verbatim.
-pub(super) fn raw(document: &[u8]) -> Option<Box<RawValue>> {
-    // Checked to be JSON before it was stored.
-    RawValue::from_string(String::from_utf8(document.to_vec()).ok()?).ok()
-}
-
 async fn write(
     store: &Documents,
     caller: &Caller,
@@ -350,7 +318,7 @@ async fn write(
         headers,
         vec![operation],
         wait,
-        write_failed,
+        Problem::from,
         |receipt| {
             let revision = receipt.revisions.first()?;
             let body = Json(Written {
@@ -453,17 +421,6 @@ pub(super) fn writable(collection: &str) -> Result<(), Problem> {
         .with_next(next))
 }
 
-pub(super) fn not_found(key: &Key) -> Problem {
-    Problem::new(
-        StatusCode::NOT_FOUND,
-        format!(
-            "there is no document \"{}\" in the collection \"{}\" on this node",
-            key.name(),
-            public_name(key.collection().as_str())
-        ),
-    )
-}
-
 /// Whether a read's `If-None-Match` lists the document's entity tag (RFC 9110, section 13.1.2).
 /// Malformed values match nothing.
 fn is_known(headers: &HeaderMap, (_, tag): &(HeaderName, String)) -> bool {
@@ -488,16 +445,6 @@ fn acks(text: Option<&str>) -> Result<AckTarget, Problem> {
     }
 }
 
-pub(super) fn wait_limit(text: Option<&str>) -> Result<Duration, Problem> {
-    let Some(text) = text else {
-        return Ok(WAIT_DEFAULT);
-    };
-    let limit = basic_agent_config::durations::parse_duration(text).ok();
-    limit
-        .filter(|limit| *limit <= WAIT_MAX)
-        .ok_or_else(|| Problem::bad_request("timeout must be a duration up to 60s, such as 500ms"))
-}
-
 /// Parses the `ttl` query parameter.
 pub(super) fn ttl(text: Option<&str>) -> Result<Option<Duration>, Problem> {
     let Some(text) = text else { return Ok(None) };
@@ -506,77 +453,6 @@ pub(super) fn ttl(text: Option<&str>) -> Result<Option<Duration>, Problem> {
     ttl.map(Some).ok_or_else(|| {
         Problem::bad_request("ttl must be a duration from 1s to 10 years, such as 30m or 7d")
     })
-}
-
-/// Maps an error from the agents' own records to a response.
-pub(super) fn record_failed(error: RecordError) -> Problem {
-    match error {
-        RecordError::Key(error) => Problem::bad_request(error.to_string()),
-        RecordError::Write(error) => write_failed(error),
-        RecordError::Read(_) | RecordError::Encode { .. } | RecordError::Unintelligible { .. } => {
-            Problem::internal(&error)
-        }
-    }
-}
-
-/// Maps a write error to a response.
-pub(super) fn write_failed(error: WriteError) -> Problem {
-    let (status, next) = match &error {
-        WriteError::HeldBack(_) | WriteError::DiskStuck(_) => {
-            (StatusCode::SERVICE_UNAVAILABLE, Some(ELSEWHERE))
-        }
-        WriteError::Stopped | WriteError::Unknown => (StatusCode::SERVICE_UNAVAILABLE, None),
-        // Not 503, which invites clients to retry a write that may have been applied.
-        WriteError::Unanswered(_) => (StatusCode::GATEWAY_TIMEOUT, Some(READ_AGAIN)),
-        WriteError::Refused(refused) => match refused {
-            WriteRefused::Operation { reason, .. } => {
-                return write_failed(WriteError::Refused((**reason).clone()));
-            }
-            WriteRefused::NotFound(key) => return not_found(key),
-            WriteRefused::ConditionFailed { current, .. } => {
-                return condition_failed(*current);
-            }
-            WriteRefused::Empty
-            | WriteRefused::TooManyOperations { .. }
-            | WriteRefused::Unfit(_) => (StatusCode::BAD_REQUEST, None),
-            WriteRefused::Conflict(_) => (StatusCode::CONFLICT, None),
-            WriteRefused::DocumentTooLarge { .. }
-            | WriteRefused::DocumentTooDeep(_)
-            | WriteRefused::TooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, None),
-            WriteRefused::TooManyWaiting | WriteRefused::Filling => {
-                (StatusCode::SERVICE_UNAVAILABLE, None)
-            }
-            WriteRefused::NotExported(_) => (StatusCode::CONFLICT, None),
-            WriteRefused::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, Some(ELSEWHERE)),
-            // The full cause is in the log: the driver logs the first of consecutive failures.
-            WriteRefused::Storage(_) => (StatusCode::INTERNAL_SERVER_ERROR, Some(READ_AGAIN)),
-        },
-    };
-    let problem = Problem::new(status, error.to_string());
-    let problem = match error {
-        WriteError::HeldBack(_) | WriteError::DiskStuck(_) => problem.with_code("writes-refused"),
-        WriteError::Unknown | WriteError::Unanswered(_) => problem.with_code("outcome-unknown"),
-        WriteError::Refused(WriteRefused::Filling) => problem.with_code("bootstrapping"),
-        _ => problem,
-    };
-    match next {
-        Some(next) => problem.with_next(next),
-        None => problem,
-    }
-}
-
-fn condition_failed(current: Option<Revision>) -> Problem {
-    let detail = match current {
-        Some(revision) => {
-            format!("the document is at version {revision}; read it again and repeat the change")
-        }
-        None => "there is no such document on this node".to_owned(),
-    };
-    Problem::new(StatusCode::PRECONDITION_FAILED, detail)
-}
-
-pub(super) fn etag(revision: &Revision) -> (HeaderName, String) {
-    (header::ETAG, format!("\"{revision}\""))
 }
 
 fn listing(page: Page) -> DataPage {

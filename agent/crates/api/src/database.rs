@@ -29,10 +29,11 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use super::Api;
 use super::caller::Caller;
 use super::extract::{JsonBody, Named, Params};
+use super::limits::transfer;
 use super::problem::{Problem, Reply};
-use super::{Api, backup};
 
 /// The idle timeout of an upload.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
@@ -285,7 +286,7 @@ async fn restore(
     Params(query): Params<Restore>,
     body: Body,
 ) -> Reply<basic_sql::Restored> {
-    let _permit = backup::transfer(&transfers)?;
+    let _permit = transfer(&transfers)?;
     admin
         .record(
             "database-restore",

@@ -22,9 +22,9 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use crate::backup::transfer;
 use crate::caller::Caller;
 use crate::extract::{Named, Params};
+use crate::limits::transfer;
 use crate::problem::{Problem, Reply};
 
 /// The longest pause within an upload.

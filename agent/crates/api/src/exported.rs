@@ -10,10 +10,10 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use super::Api;
 use super::caller::Caller;
-use super::extract::{JsonBody, Params};
+use super::extract::{JsonBody, Params, page_limit};
 use super::problem::{Problem, Reply};
-use super::{Api, data};
 
 /// Maximum size of a decision request, in bytes.
 const BODY_MAX: usize = 1024 * 1024;
@@ -37,7 +37,7 @@ async fn list(
     State(maintenance): State<Maintenance>,
     Params(query): Params<ListQuery>,
 ) -> Reply<ExportedList> {
-    let limit = data::page_limit(query.limit.as_deref())?;
+    let limit = page_limit(query.limit.as_deref())?;
     let read = move || maintenance.quarantined(query.from.unwrap_or(0), limit);
     Ok(Json(tokio::task::spawn_blocking(read).await??))
 }

@@ -1,4 +1,4 @@
-//! Extractors that report invalid input as a [`Problem`].
+//! Extractors that report invalid input as a [`Problem`], and the conversions that several routes share.
 
 use std::time::Duration;
 
@@ -8,12 +8,20 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
 use tokio::time::timeout;
 
 use super::problem::Problem;
 
 /// How long a body may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The default and maximum page size of a list.
+const PAGE_DEFAULT: usize = 100;
+pub(super) const PAGE_MAX: usize = 1000;
+/// The default and maximum time that a request waits for other nodes: for its session's
+/// dependencies, and for peers to acknowledge a write.
+const WAIT_DEFAULT: Duration = Duration::from_secs(5);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// A JSON body of at most `MAX` bytes. An empty body reads as `{}`.
 pub(super) struct JsonBody<T, const MAX: usize = 16_384>(pub(super) T);
@@ -79,4 +87,32 @@ pub(super) async fn collect(body: Body, most: usize) -> Result<Bytes, Problem> {
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     serde_json::from_slice(bytes)
         .map_err(|error| Problem::bad_request(format!("invalid request body: {error}")))
+}
+
+/// Parses the `limit` query parameter.
+pub(super) fn page_limit(text: Option<&str>) -> Result<usize, Problem> {
+    let Some(text) = text else {
+        return Ok(PAGE_DEFAULT);
+    };
+    let limit = text.parse().ok();
+    let limit = limit.filter(|limit| (1..=PAGE_MAX).contains(limit));
+    limit
+        .ok_or_else(|| Problem::bad_request(format!("limit must be a number from 1 to {PAGE_MAX}")))
+}
+
+/// Parses the `timeout` query parameter.
+pub(super) fn wait_limit(text: Option<&str>) -> Result<Duration, Problem> {
+    let Some(text) = text else {
+        return Ok(WAIT_DEFAULT);
+    };
+    let limit = basic_agent_config::durations::parse_duration(text).ok();
+    limit
+        .filter(|limit| *limit <= WAIT_MAX)
+        .ok_or_else(|| Problem::bad_request("timeout must be a duration up to 60s, such as 500ms"))
+}
+
+/// Wraps a stored document so that it can be embedded in JSON verbatim.
+pub(super) fn raw(document: &[u8]) -> Option<Box<RawValue>> {
+    // Checked to be JSON before it was stored.
+    RawValue::from_string(String::from_utf8(document.to_vec()).ok()?).ok()
 }

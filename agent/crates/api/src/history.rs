@@ -23,9 +23,9 @@ use utoipa_axum::routes;
 
 use super::Api;
 use super::caller::Caller;
-use super::data::{self, PAGE_MAX};
-use super::extract::{Named, Params};
-use super::problem::Problem;
+use super::conditions::etag;
+use super::extract::{Named, PAGE_MAX, Params, page_limit, raw, wait_limit};
+use super::problem::{Problem, not_found};
 use super::sessions::{Session, SessionHeader};
 use super::state::Documents;
 use super::watch::Effect;
@@ -58,12 +58,12 @@ async fn list(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let key = caller.key(&collection, &name)?;
-    let limit = data::page_limit(query.limit.as_deref())?;
+    let limit = page_limit(query.limit.as_deref())?;
     let before = query.before.as_deref().map(str::parse::<u64>).transpose();
     let before = before.map_err(|_| {
         Problem::bad_request("before must be the number returned as `next` by the previous page")
     })?;
-    let timeout = data::wait_limit(query.timeout.as_deref())?;
+    let timeout = wait_limit(query.timeout.as_deref())?;
     let (mut session, _) = Session::enter(&store, &headers, timeout).await?;
     let answer = page(&store, &key, before, limit, session.seen()).await;
     Ok(session.leave(&store, answer))
@@ -121,14 +121,14 @@ pub(super) async fn one(
     let value = value.ok_or_else(|| missing(format!("version {wanted} is a deletion")))?;
     let headers = [
         (header::CONTENT_TYPE, "application/json".to_owned()),
-        data::etag(&wanted),
+        etag(&wanted),
     ];
     Ok((headers, value).into_response())
 }
 
 async fn versions(store: &Documents, key: &Key, seen: &mut Frontier) -> Result<Vec<Kept>, Problem> {
     let present = store.replica.entry_noting(key, seen)?;
-    present.ok_or_else(|| data::not_found(key))?;
+    present.ok_or_else(|| not_found(key))?;
     let (replica, key) = (store.replica.clone(), key.clone());
     let read = tokio::task::spawn_blocking(move || replica.history(&key));
     let read = read.await.map_err(|error| Problem::internal(&error))?;
@@ -144,6 +144,6 @@ fn describe(kept: &Kept) -> HistoryVersion {
         superseded: kept.superseded_ms.map(rfc3339_of_ms),
         op: op.into(),
         reason: reason.map(Into::into),
-        value: value.and_then(data::raw),
+        value: value.and_then(raw),
     }
 }

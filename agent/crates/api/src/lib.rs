@@ -126,7 +126,7 @@ pub struct Parts {
 
 /// Creates the semaphore that limits concurrent backups and restores.
 pub fn transfers() -> Arc<Semaphore> {
-    Arc::new(Semaphore::new(backup::TRANSFERS_MAX))
+    Arc::new(Semaphore::new(limits::TRANSFERS_MAX))
 }
 
 /// The state of the API. Clones share it.

@@ -1,4 +1,4 @@
-//! Separate connection limits for requests and watches.
+//! Separate limits for requests, watches and backup transfers.
 //!
 //! A watch holds its connection for hours, so under a shared limit watches would eventually starve requests. A
 //! connection takes a request permit when it is accepted. When it becomes a watch, it exchanges that permit for one
@@ -19,6 +19,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::problem::Problem;
 
+/// Maximum concurrent backups and restores. Each uses a few megabytes of memory.
+pub(super) const TRANSFERS_MAX: usize = 2;
 /// Maximum concurrent request connections. Further clients wait in the kernel's backlog.
 const REQUESTS_MAX: usize = 4096;
 
@@ -112,6 +114,17 @@ pub(super) fn close_after(mut response: Response) -> Response {
     let close = HeaderValue::from_static("close");
     response.headers_mut().insert(header::CONNECTION, close);
     response
+}
+
+/// Acquires one of the transfer permits.
+pub(super) fn transfer(transfers: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, Problem> {
+    transfers.clone().try_acquire_owned().map_err(|_| {
+        let detail =
+            format!("{TRANSFERS_MAX} backups or restores are already running on this node");
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)
+            .with_code("too-many-transfers")
+            .with_next("wait for one to finish, or use another node")
+    })
 }
 
 #[cfg(test)]

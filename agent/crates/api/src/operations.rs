@@ -16,11 +16,11 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use super::Api;
 use super::caller::Caller;
-use super::extract::{JsonBody, Named, Params};
+use super::extract::{JsonBody, Named, Params, page_limit};
 use super::problem::{Problem, Reply};
 use super::state::Shutdown;
-use super::{Api, data};
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -127,7 +127,7 @@ async fn remove(
 /// Returns the audit log.
 #[utoipa::path(get, path = "/v1/audit", params(AuditQuery), responses((status = 200, body = AuditPage)))]
 async fn audit(State(log): State<AuditLog>, Params(query): Params<AuditQuery>) -> Reply<AuditPage> {
-    let limit = data::page_limit(query.limit.as_deref())?;
+    let limit = page_limit(query.limit.as_deref())?;
     let read = move || log.newest(query.node.as_deref(), limit);
     let items = tokio::task::spawn_blocking(read).await??;
     Ok(Json(AuditPage { items }))

@@ -4,13 +4,21 @@ use axum::Json;
 use axum::extract::Request;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use basic_agent_api_types::access::public_name;
 use basic_agent_api_types::problem::{MEDIA_TYPE, ProblemDetails, default_code};
 use basic_agent_control::records::RecordError;
+use basic_sync::model::Key;
+use basic_sync::model::document::Revision;
 use basic_sync::net::{ReadError, WriteError};
+use basic_sync::protocol::WriteRefused;
 use serde::Serialize;
 use tokio::task::JoinError;
 
-use super::data;
+/// The suggested next step when this node refuses writes.
+const ELSEWHERE: &str = "write on another node meanwhile; `basic-agent status` shows what is wrong";
+/// The suggested next step when a write's outcome is unknown.
+const READ_AGAIN: &str =
+    "read the document again before you repeat the write; `basic-agent status` shows what is wrong";
 
 /// The result of a handler that returns JSON.
 pub(super) type Reply<T> = Result<Json<T>, Problem>;
@@ -80,13 +88,62 @@ impl Problem {
 
 impl From<RecordError> for Problem {
     fn from(error: RecordError) -> Self {
-        data::record_failed(error)
+        match error {
+            RecordError::Key(error) => Self::bad_request(error.to_string()),
+            RecordError::Write(error) => error.into(),
+            RecordError::Read(_)
+            | RecordError::Encode { .. }
+            | RecordError::Unintelligible { .. } => Self::internal(&error),
+        }
     }
 }
 
 impl From<WriteError> for Problem {
     fn from(error: WriteError) -> Self {
-        data::write_failed(error)
+        let (status, next) = match &error {
+            WriteError::HeldBack(_) | WriteError::DiskStuck(_) => {
+                (StatusCode::SERVICE_UNAVAILABLE, Some(ELSEWHERE))
+            }
+            WriteError::Stopped | WriteError::Unknown => (StatusCode::SERVICE_UNAVAILABLE, None),
+            // Not 503, which invites clients to retry a write that may have been applied.
+            WriteError::Unanswered(_) => (StatusCode::GATEWAY_TIMEOUT, Some(READ_AGAIN)),
+            WriteError::Refused(refused) => match refused {
+                WriteRefused::Operation { reason, .. } => {
+                    return WriteError::Refused((**reason).clone()).into();
+                }
+                WriteRefused::NotFound(key) => return not_found(key),
+                WriteRefused::ConditionFailed { current, .. } => {
+                    return condition_failed(*current);
+                }
+                WriteRefused::Empty
+                | WriteRefused::TooManyOperations { .. }
+                | WriteRefused::Unfit(_) => (StatusCode::BAD_REQUEST, None),
+                WriteRefused::Conflict(_) => (StatusCode::CONFLICT, None),
+                WriteRefused::DocumentTooLarge { .. }
+                | WriteRefused::DocumentTooDeep(_)
+                | WriteRefused::TooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, None),
+                WriteRefused::TooManyWaiting | WriteRefused::Filling => {
+                    (StatusCode::SERVICE_UNAVAILABLE, None)
+                }
+                WriteRefused::NotExported(_) => (StatusCode::CONFLICT, None),
+                WriteRefused::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, Some(ELSEWHERE)),
+                // The full cause is in the log: the driver logs the first of consecutive failures.
+                WriteRefused::Storage(_) => (StatusCode::INTERNAL_SERVER_ERROR, Some(READ_AGAIN)),
+            },
+        };
+        let problem = Self::new(status, error.to_string());
+        let problem = match error {
+            WriteError::HeldBack(_) | WriteError::DiskStuck(_) => {
+                problem.with_code("writes-refused")
+            }
+            WriteError::Unknown | WriteError::Unanswered(_) => problem.with_code("outcome-unknown"),
+            WriteError::Refused(WriteRefused::Filling) => problem.with_code("bootstrapping"),
+            _ => problem,
+        };
+        match next {
+            Some(next) => problem.with_next(next),
+            None => problem,
+        }
     }
 }
 
@@ -145,4 +202,25 @@ pub(super) async fn no_such_method(request: Request) -> Problem {
         StatusCode::METHOD_NOT_ALLOWED,
         format!("{path} does not support {}", request.method()),
     )
+}
+
+pub(super) fn not_found(key: &Key) -> Problem {
+    Problem::new(
+        StatusCode::NOT_FOUND,
+        format!(
+            "there is no document \"{}\" in the collection \"{}\" on this node",
+            key.name(),
+            public_name(key.collection().as_str())
+        ),
+    )
+}
+
+pub(super) fn condition_failed(current: Option<Revision>) -> Problem {
+    let detail = match current {
+        Some(revision) => {
+            format!("the document is at version {revision}; read it again and repeat the change")
+        }
+        None => "there is no such document on this node".to_owned(),
+    };
+    Problem::new(StatusCode::PRECONDITION_FAILED, detail)
 }

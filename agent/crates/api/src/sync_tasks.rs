@@ -18,7 +18,7 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::extract::{Named, Params, collect, decode};
+use super::extract::{Named, Params, collect, decode, page_limit};
 use super::problem::Problem;
 use super::{Api, data};
 
@@ -115,7 +115,7 @@ async fn list(
     State(tasks): State<SyncTasks>,
     Params(query): Params<ListQuery>,
 ) -> Result<Response, Problem> {
-    let limit = data::page_limit(query.limit.as_deref())?;
+    let limit = page_limit(query.limit.as_deref())?;
     let status = query.status.as_deref().map(status).transpose()?;
     let items = tasks.list(status, limit);
     Ok(Json(TaskList { items }).into_response())
