@@ -113,7 +113,7 @@ impl Access {
 /// Adds the user's name and the reason, for the audit log.
 pub(super) fn attributed(target: Target, why: Option<String>) -> Target {
     target
-        .optional("by", super::operate::user().as_deref())
+        .optional("by", super::user::user().as_deref())
         .optional("why", why.as_deref())
 }
 

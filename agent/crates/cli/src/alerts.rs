@@ -10,9 +10,9 @@ use super::CliError;
 use super::client::{Client, Target};
 use super::flags::{ClientArgs, FormatArgs};
 use super::logs::report_unreachable;
-use super::operate::user;
 use super::output::{Colour, Output};
 use super::table::{Cell, Table};
+use super::user::user;
 
 /// Flags of `alerts`.
 #[derive(Debug, Args)]

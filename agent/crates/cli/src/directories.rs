@@ -10,9 +10,9 @@ use clap::{Args, Subcommand};
 use crate::CliError;
 use crate::database::TIMEOUT;
 use crate::flags::{ClientArgs, FormatArgs};
-use crate::operate::user;
 use crate::output::Output;
 use crate::table::{Cell, Table};
+use crate::user::user;
 
 #[derive(Debug, Args)]
 #[command(mut_args = |arg| arg.global(true))]

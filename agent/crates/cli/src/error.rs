@@ -13,7 +13,7 @@ use basic_agent_peer::CertificateFileError;
 
 use super::backup::ArchiveError;
 use super::client::ClientError;
-use super::data::DocumentError;
+use super::document::DocumentError;
 use super::launch::LaunchError;
 use super::setup::SetupError;
 

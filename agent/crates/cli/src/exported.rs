@@ -14,9 +14,9 @@ use serde_json::json;
 use super::CliError;
 use super::client::{Client, Target};
 use super::flags::{ClientArgs, FormatArgs};
-use super::operate::user;
 use super::output::{Output, shown};
 use super::table::{Cell, Table};
+use super::user::user;
 
 /// How long the agent may take for a decision about all of them.
 const TIMEOUT: Duration = Duration::from_secs(600);

@@ -9,8 +9,9 @@ use basic_agent_config::{Environment, HostPort, HttpUrl, Sources};
 
 use super::CliError;
 use super::credentials::CredentialArgs;
-use super::setup::FILE_DEFAULT;
 
+/// Name of the configuration file where none is given.
+pub(super) const FILE_DEFAULT: &str = "basic-agent.toml";
 /// The default API port, for an address that has only a host.
 const API_PORT: &str = ":9401";
 
@@ -108,7 +109,7 @@ pub(super) struct ChangeArgs {
 impl ChangeArgs {
     /// A request body: the JSON object, with `by` and `why` added.
     pub(super) fn body(&self, mut object: serde_json::Value) -> bytes::Bytes {
-        object["by"] = self.by.clone().or_else(crate::operate::user).into();
+        object["by"] = self.by.clone().or_else(crate::user::user).into();
         object["why"] = self.why.clone().into();
         object.to_string().into()
     }

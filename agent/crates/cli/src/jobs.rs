@@ -8,9 +8,9 @@ use serde_json::json;
 
 use crate::client::{Client, Target};
 use crate::flags::{ClientArgs, FormatArgs};
-use crate::operate::user;
 use crate::output::Output;
 use crate::table::{Cell, Table};
+use crate::user::user;
 use crate::{CliError, block_on};
 
 /// Flags of `jobs`.

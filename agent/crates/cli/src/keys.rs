@@ -17,9 +17,9 @@ use tokio::time::{Instant, sleep};
 use super::CliError;
 use super::client::{Client, ClientError, Target};
 use super::flags::{ClientArgs, FormatArgs};
-use super::operate::user;
 use super::output::{Colour, Output};
 use super::table::{Cell, Table};
+use super::user::user;
 use basic_agent_config::Printable;
 
 /// How often a rotation's progress is polled.

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep};
 use super::CliError;
 use super::client::{Client, ClientError, Target};
 use super::flags::ClientArgs;
-use super::operate::user;
 use super::output::Output;
+use super::user::user;
 
 /// How often to check whether the agent has stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -20,9 +20,8 @@ use crate::client::{Client, Response, Target};
 use crate::credentials::CredentialArgs;
 use crate::flags::{ChangeArgs, ClientArgs, FormatArgs};
 use crate::output::{Colour, Output};
-use crate::sync::span;
 use crate::table::{Cell, Table};
-use crate::verify::{SLACK, limit};
+use crate::time::{SLACK, as_parameter, span};
 
 const PATH: &str = "/v1/links";
 
@@ -274,7 +273,7 @@ impl Invite {
         let body = json!({
             "name": self.name, "grant": grant, "expires_ms": duration_ms(self.expires),
             "addresses": self.addresses.address, "dial_addresses": self.addresses.dial,
-            "by": crate::operate::user(), "why": self.why,
+            "by": crate::user::user(), "why": self.why,
         });
         let client = Client::new(client.api(environment)?);
         let response = client
@@ -299,7 +298,7 @@ pub(super) async fn verify(
 ) -> Result<(), CliError> {
     let target = target(name)
         .segment("verify")
-        .parameter("timeout", &limit(timeout));
+        .parameter("timeout", &as_parameter(timeout));
     let response = client
         .with_timeout(timeout.saturating_add(SLACK))
         .post(target, "{}".into())

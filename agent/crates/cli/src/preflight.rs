@@ -6,6 +6,7 @@ use basic_agent_config::Loaded;
 
 use crate::doctor::{self, Verdict};
 use crate::output::Output;
+use crate::settings::sqlite_file;
 use crate::{CliError, block_on, diagnose};
 
 #[derive(Debug, thiserror::Error)]
@@ -37,12 +38,6 @@ pub(super) fn check(loaded: &Loaded, is_strict: bool, output: &mut Output) -> Re
             _ => Ok(()),
         }
     })
-}
-
-/// The app's SQLite database, if it has one.
-pub(super) fn sqlite_file(loaded: &Loaded) -> Option<PathBuf> {
-    let url = loaded.config.database.url.as_ref()?.parsed();
-    url.sqlite_path().map(PathBuf::from)
 }
 
 /// The agent creates what is missing, so a misspelled path would go unnoticed.

@@ -11,9 +11,9 @@ use serde_json::json;
 use super::CliError;
 use super::client::{Client, Target};
 use super::flags::{ClientArgs, FormatArgs};
-use super::operate::user;
 use super::output::{Colour, Output};
 use super::table::{Cell, Table};
+use super::user::user;
 use basic_agent_config::Printable;
 
 /// The argument that removes an override.

@@ -11,8 +11,8 @@ use serde_json::json;
 use super::CliError;
 use super::client::{Client, Target};
 use super::flags::{ClientArgs, FormatArgs};
-use super::operate::user;
 use super::output::Output;
+use super::user::user;
 use basic_agent_config::Printable;
 use basic_agent_control::servers::Request;
 

@@ -14,7 +14,7 @@ use basic_agent_config::Loaded;
 
 use crate::CliError;
 use crate::output::Output;
-use crate::preflight::sqlite_file;
+use crate::settings::sqlite_file;
 
 /// The unit's configuration file.
 pub(super) const CONFIG: &str = "/etc/basic-agent/basic-agent.toml";

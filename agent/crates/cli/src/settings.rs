@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
 use super::flags::file_or_default;
-use basic_agent_config::{Environment, FlagShape, FlagValue, Initial, KEYS, SET, Sources};
+use basic_agent_config::{Environment, FlagShape, FlagValue, Initial, KEYS, Loaded, SET, Sources};
 
 const HEADING: &str = "Settings";
 
@@ -130,4 +130,10 @@ fn occurrences(matches: &ArgMatches, flag: &'static str) -> Vec<(usize, String)>
 /// What clap calls a flag: its name without the dashes.
 fn id(flag: &'static str) -> &'static str {
     flag.trim_start_matches('-')
+}
+
+/// The app's SQLite database, if it has one.
+pub(super) fn sqlite_file(loaded: &Loaded) -> Option<PathBuf> {
+    let url = loaded.config.database.url.as_ref()?.parsed();
+    url.sqlite_path().map(PathBuf::from)
 }

@@ -13,15 +13,14 @@ use std::path::{Path, PathBuf, absolute};
 use basic_membership::{IdentityError, NodeId};
 
 use super::CliError;
-use super::preflight::sqlite_file;
+use super::flags::FILE_DEFAULT;
+use super::settings::sqlite_file;
 use basic_agent_config::{
     Config, ConfigErrors, Environment, FlagValue, Loaded, SECRET_FILE_NAME, SET, Sources,
 };
 use basic_agent_control::keys::{KeyFileError, TokenError};
 use basic_membership::replace::replace;
 
-/// Name of the configuration file where none is given.
-pub(super) const FILE_DEFAULT: &str = "basic-agent.toml";
 /// Name of the data directory where none is given.
 const DATA_DIR_DEFAULT: &str = "basic-agent-data";
 

@@ -15,7 +15,7 @@ use super::client::{Client, Response, Target};
 use super::flags::{ChangeArgs, ClientArgs, FormatArgs};
 use super::output::Output;
 use super::table::{Cell, Table};
-use super::verify::{SLACK, limit};
+use super::time::{SLACK, as_parameter};
 
 /// `test --key` and `forget` may read every row.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -270,7 +270,7 @@ pub(super) async fn verify(
 ) -> Result<(), CliError> {
     let target = sink(name)
         .segment("repair")
-        .parameter("timeout", &limit(timeout));
+        .parameter("timeout", &as_parameter(timeout));
     let response = client
         .with_timeout(timeout.saturating_add(SLACK))
         .post(target, json!(request).to_string().into())

@@ -17,8 +17,8 @@ use super::CliError;
 use super::client::{Client, Target};
 use super::flags::{ClientArgs, FormatArgs};
 use super::output::{Colour, Output, shown};
-use super::sync::{SILENT_MS, span};
-use super::time::{age, age_of};
+use super::sync::SILENT_MS;
+use super::time::{age, age_of, span};
 
 /// Flags of `status`.
 #[derive(Debug, Args)]

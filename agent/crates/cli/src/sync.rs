@@ -20,7 +20,7 @@ use super::output::{Colour, Output, shown};
 use super::sinks::SinkAction;
 use super::sync_task::TaskAction;
 use super::table::{Cell, Table};
-use super::time::{age, age_of};
+use super::time::{age, age_of, span};
 use super::verify::{Mending, Verify};
 
 /// A write that has not arrived after this long is late. Writes are pushed immediately, and lost
@@ -346,13 +346,4 @@ fn late(ms: Option<u64>) -> Option<Colour> {
 /// Abbreviates a replica id, or an origin, which begins with one.
 fn short(id: &str) -> String {
     id.chars().take(REPLICA_CHARS).collect()
-}
-
-/// Such as `350ms`, `4.2s` or `3m 12s`.
-pub(super) fn span(ms: u64) -> String {
-    match ms {
-        0..1_000 => format!("{ms}ms"),
-        1_000..60_000 => format!("{}.{}s", ms / 1_000, ms % 1_000 / 100),
-        _ => age(Duration::from_millis(ms)),
-    }
 }

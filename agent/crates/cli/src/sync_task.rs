@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 
 use super::CliError;
 use super::client::{Client, Target};
-use super::data::read_document;
+use super::document::read_document;
 use super::flags::{ClientArgs, FormatArgs};
 use super::output::{Colour, Output};
 use super::table::{Cell, Table};

@@ -1,6 +1,10 @@
-//! Durations and ages as text.
+//! Durations and ages as text, and time limits of requests.
 
 use std::time::{Duration, SystemTime};
+
+/// Extra time for the response. The agent stops at the time limit, but may first have to wait for a
+/// node.
+pub(super) const SLACK: Duration = Duration::from_secs(60);
 
 /// A duration in its two largest units, such as `3m 12s` or `2days 4h`.
 pub(super) fn age(duration: Duration) -> String {
@@ -13,6 +17,20 @@ pub(super) fn age(duration: Duration) -> String {
 pub(super) fn age_of(time: &str, now: SystemTime) -> Option<String> {
     let time = humantime::parse_rfc3339_weak(time).ok()?;
     Some(age(now.duration_since(time).unwrap_or_default()))
+}
+
+/// Such as `350ms`, `4.2s` or `3m 12s`.
+pub(super) fn span(ms: u64) -> String {
+    match ms {
+        0..1_000 => format!("{ms}ms"),
+        1_000..60_000 => format!("{}.{}s", ms / 1_000, ms % 1_000 / 100),
+        _ => age(Duration::from_millis(ms)),
+    }
+}
+
+/// A duration as the value of a query parameter.
+pub(super) fn as_parameter(duration: Duration) -> String {
+    format!("{}ms", duration.as_millis())
 }
 
 #[cfg(test)]

@@ -19,15 +19,12 @@ use tokio::time::sleep;
 use super::CliError;
 use super::client::{Client, ClientError, Response, Target};
 use super::flags::{ClientArgs, FormatArgs};
-use super::operate::user;
 use super::output::{Colour, Output, shown};
 use super::sinks;
-use super::sync::span;
 use super::table::{Cell, Table};
+use super::time::{SLACK, as_parameter, span};
+use super::user::user;
 
-/// Extra time for the response. The agent stops at the time limit, but may first have to wait for a
-/// node.
-pub(super) const SLACK: Duration = Duration::from_secs(60);
 /// The interval between progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Longest value that a table shows, in characters; `--json` has more of it.
@@ -98,7 +95,7 @@ impl Verify {
             return sinks::verify(name, request, self.timeout, self.format, client, output).await;
         }
         let target = Target::new("/v1/sync/verify")
-            .parameter("timeout", &limit(self.timeout))
+            .parameter("timeout", &as_parameter(self.timeout))
             .optional("deep", self.deep.then_some("true"));
         let answer = ask(client, target, "{}".to_owned(), self.timeout, output).await?;
         show(&answer, self.format, false, output)
@@ -120,7 +117,7 @@ impl Mending {
             return sinks::verify(name, request, self.timeout, self.format, client, output).await;
         }
         let target = Target::new("/v1/sync/repair")
-            .parameter("timeout", &limit(self.timeout))
+            .parameter("timeout", &as_parameter(self.timeout))
             .optional("dry_run", self.apply.then_some("false"))
             .optional("partial", self.partial.then_some("true"));
         let words = json!(Attribution {
@@ -130,10 +127,6 @@ impl Mending {
         let answer = ask(client, target, words.to_string(), self.timeout, output).await?;
         show(&answer, self.format, true, output)
     }
-}
-
-pub(super) fn limit(timeout: Duration) -> String {
-    format!("{}ms", timeout.as_millis())
 }
 
 /// Sends the request, and shows its progress on a terminal.

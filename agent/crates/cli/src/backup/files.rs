@@ -11,7 +11,7 @@ use basic_sync::model::Collection;
 use serde::de::DeserializeOwned;
 
 use super::ArchiveError;
-use super::rollback::is_about_documents;
+use super::operation::is_about_documents;
 use super::sides::Then;
 use crate::CliError;
 use crate::client::{Client, Target};

@@ -6,6 +6,8 @@ use basic_agent_api_types::data::{BatchOperation as Operation, Op};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
+use crate::client::ClientError;
+
 /// Maximum number of set elements per operation.
 const ELEMENTS_MAX: usize = 4096;
 
@@ -45,6 +47,16 @@ pub(super) fn attempts(operation: &Operation) -> Vec<Vec<Vec<Operation>>> {
 
 fn raw(value: &impl Serialize) -> Option<Box<RawValue>> {
     serde_json::value::to_raw_value(value).ok()
+}
+
+/// Whether the error concerns particular documents, so that others may still be accepted.
+pub(super) fn is_about_documents(error: &ClientError) -> bool {
+    match error {
+        ClientError::Refused { refusal } => {
+            refusal.status().is_client_error() && !matches!(refusal.status().as_u16(), 401 | 429)
+        }
+        _ => false,
+    }
 }
 
 #[cfg(test)]

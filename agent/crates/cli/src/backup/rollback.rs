@@ -26,7 +26,7 @@ use super::super::client::{Client, ClientError, Target};
 use super::super::output::Output;
 use super::ArchiveError;
 use super::attachments::Summary;
-use super::operation::attempts;
+use super::operation::{attempts, is_about_documents};
 use super::sides::{Now, Then, now_ms};
 use super::source::Source;
 use super::survey::{Survey, moment};
@@ -315,16 +315,6 @@ async fn write(client: &Client, operations: &[Operation]) -> Result<(), ClientEr
     let body = serde_json::to_string(&batch).map_err(ClientError::Unintelligible)?;
     let answer = client.post(Target::new("/v1/data:batch"), body.into());
     answer.await.map(drop)
-}
-
-/// Whether the error concerns particular documents, so that others may still be accepted.
-pub(super) fn is_about_documents(error: &ClientError) -> bool {
-    match error {
-        ClientError::Refused { refusal } => {
-            refusal.status().is_client_error() && !matches!(refusal.status().as_u16(), 401 | 429)
-        }
-        _ => false,
-    }
 }
 
 fn is_gone(written: &Result<(), ClientError>) -> bool {

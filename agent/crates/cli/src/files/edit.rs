@@ -15,8 +15,8 @@ use clap::Args;
 use super::{File, json, render};
 use crate::CliError;
 use crate::client::{Client, ClientError, Response, Target};
-use crate::operate::user;
 use crate::output::Output;
+use crate::user::user;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

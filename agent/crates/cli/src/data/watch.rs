@@ -7,12 +7,12 @@ use clap::Args;
 
 use basic_agent_config::Printable;
 
-use super::CliError;
-use super::client::{Client, ClientError, Event, Target};
-use super::data::one_line;
-use super::flags::{ClientArgs, FormatArgs};
-use super::follow::follow;
-use super::output::{Colour, Output};
+use crate::CliError;
+use crate::client::{Client, ClientError, Event, Target};
+use crate::document::one_line;
+use crate::flags::{ClientArgs, FormatArgs};
+use crate::follow::follow;
+use crate::output::{Colour, Output};
 
 /// Flags of `data watch`.
 #[derive(Debug, Args)]

@@ -5,12 +5,13 @@ use std::num::NonZeroUsize;
 use basic_agent_api_types::data::{HistoryPage, HistoryVersion};
 use clap::Args;
 
-use super::CliError;
-use super::client::Client;
-use super::data::{Place, excerpt, one_line};
-use super::flags::{ClientArgs, FormatArgs};
-use super::output::Output;
-use super::table::{Cell, Table};
+use super::args::Place;
+use crate::CliError;
+use crate::client::Client;
+use crate::document::{excerpt, one_line};
+use crate::flags::{ClientArgs, FormatArgs};
+use crate::output::Output;
+use crate::table::{Cell, Table};
 
 /// The number of versions per page.
 const PAGE_SIZE: usize = 200;

@@ -6,11 +6,12 @@ use basic_agent_api_types::data::BatchReceipt;
 use bytes::Bytes;
 use clap::Args;
 
-use super::CliError;
-use super::client::{Client, Response, Target};
-use super::data::{DocumentError, WriteArgs, all_acks, print_acks, read_document};
-use super::flags::{ClientArgs, FormatArgs};
-use super::output::Output;
+use super::args::{WriteArgs, all_acks, print_acks};
+use crate::CliError;
+use crate::client::{Client, Response, Target};
+use crate::document::{DocumentError, read_document};
+use crate::flags::{ClientArgs, FormatArgs};
+use crate::output::Output;
 
 /// Flags of `data batch`.
 #[derive(Debug, Args)]

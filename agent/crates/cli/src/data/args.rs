@@ -1,0 +1,61 @@
+//! The arguments that the `data` commands share, and the outcome of `--acks`.
+
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+
+use crate::CliError;
+use crate::client::Target;
+use crate::output::Output;
+
+/// A document's collection and key.
+#[derive(Debug, Args)]
+pub(super) struct Place {
+    /// The collection, such as users.
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    collection: String,
+    /// The key within the collection.
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    key: String,
+}
+
+impl Place {
+    pub(super) fn target(&self) -> Target {
+        Target::new("/v1/data")
+            .segment(&self.collection)
+            .segment(&self.key)
+    }
+}
+
+/// Write options.
+#[derive(Debug, Args)]
+pub(super) struct WriteArgs {
+    /// Number of peers that must have the write on disk, or all; local (the default) waits for none.
+    #[arg(long, value_name = "N|all|local")]
+    acks: Option<String>,
+    /// How long to wait for acknowledgements, such as 500ms; 5s by default.
+    #[arg(long, value_name = "DURATION")]
+    timeout: Option<String>,
+}
+
+impl WriteArgs {
+    pub(super) fn apply(&self, target: Target) -> Target {
+        target
+            .optional("acks", self.acks.as_deref())
+            .optional("timeout", self.timeout.as_deref())
+    }
+}
+
+/// Prints how many peers acknowledged a write, if any did.
+pub(super) fn print_acks(acks: usize, output: &mut Output) {
+    if acks > 0 {
+        output.remark(format_args!("also on disk on {acks} peers"));
+    }
+}
+
+/// Fails if fewer peers acknowledged a write than were requested.
+pub(super) fn all_acks(is_partial: bool, acks: usize) -> Result<(), CliError> {
+    let acks = acks as u64;
+    (!is_partial)
+        .then_some(())
+        .ok_or(CliError::FewerAcks { acks })
+}
