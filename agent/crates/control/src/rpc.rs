@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use basic_agent_peer::framing::{read_frame, write_frame};
 use basic_agent_peer::{Connector, Incoming, PeerStream, Protocol};
 use basic_membership::{Cluster, Member, MemberState, NodeId};
 use dashmap::DashMap;
@@ -17,13 +18,13 @@ use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::{RawValue, to_raw_value};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncReadExt as _;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// The largest request or response, in bytes.
-const FRAME_MAX: u32 = 16 << 20;
+const FRAME_MAX: usize = 16 << 20;
 /// Calls that are served at once, and that one fan-out makes at once.
 const CALLS_MAX: usize = 64;
 /// Connections that wait for a streaming method. A pool of database connections opens many at once.
@@ -183,22 +184,11 @@ impl fmt::Debug for Rpc {
 }
 
 async fn write(stream: &mut PeerStream, value: &impl Serialize) -> io::Result<()> {
-    let json = serde_json::to_vec(value)?;
-    stream
-        .write_u32(json.len().try_into().map_err(io::Error::other)?)
-        .await?;
-    stream.write_all(&json).await?;
-    stream.flush().await
+    write_frame(stream, &serde_json::to_vec(value)?).await
 }
 
 async fn read<T: DeserializeOwned>(stream: &mut PeerStream) -> io::Result<T> {
-    let length = stream.read_u32().await?;
-    if length > FRAME_MAX {
-        return Err(io::Error::other(format!(
-            "the message exceeds {FRAME_MAX} bytes"
-        )));
-    }
-    let mut json = Vec::new();
-    stream.take(length.into()).read_to_end(&mut json).await?;
-    Ok(serde_json::from_slice(&json)?)
+    Ok(serde_json::from_slice(
+        &read_frame(stream, FRAME_MAX).await?,
+    )?)
 }

@@ -3,6 +3,7 @@
 //! This crate owns the UDP socket and TCP listener of `[peer] listen`, the certificates (derived from the cluster
 //! secrets or read from files) and every TLS handshake. It provides the bound UDP socket, authenticated
 //! [`PeerStream`]s by [`Protocol`], and a [`Connector`] that opens such streams. Its users never handle TLS.
+//! [`framing`] splits a stream into messages.
 //!
 //! Binding ([`BindError`]), loading certificates ([`CredentialsError`]) and connecting ([`ConnectError`]) can fail.
 //! Input from an unauthenticated client can only cause a [`Refusal`], which is counted and logged at a limited rate.
@@ -14,6 +15,7 @@ mod certificates;
 mod client_certificate;
 mod connect;
 mod credentials;
+pub mod framing;
 mod generation;
 mod handshake;
 pub mod large_frames;

@@ -31,9 +31,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::queue::FrameQueue;
 pub use self::wire::FRAME_BYTES_MAX;
-use self::wire::{ReadError, read_body, read_hello, read_length, write_frame, write_hello};
+use self::wire::{read_hello, write_hello};
 use super::accept::Incoming;
 use super::connect::Connector;
+use super::framing::{ReadError, read_body, read_length, write_frame};
 use super::notices::Notices;
 use super::protocol::Protocol;
 use super::stream::PeerStream;
@@ -256,7 +257,7 @@ impl Shared {
             Ok(()) | Err(ReadError::End) => return,
             Err(error) => error,
         };
-        if matches!(error, ReadError::Length(..) | ReadError::Hello) {
+        if matches!(error, ReadError::Length(..) | ReadError::Content(_)) {
             self.counters.refused();
             if let Some(suppressed) = self.notices.admit(address.ip(), Instant::now()) {
                 tracing::warn!(%peer, %address, %error, suppressed, "refused gossip from a peer");

@@ -12,32 +12,14 @@
 use std::io;
 use std::net::SocketAddr;
 
-use bytes::{BufMut, Bytes, BytesMut};
-use thiserror::Error;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use crate::framing::{ReadError, read_body, read_length, write_frame};
 
 /// The maximum frame size in bytes, equal to that of gossip.
 pub const FRAME_BYTES_MAX: usize = basic_membership::FRAME_LEN_MAX;
 /// `[v6]:port` with a scope takes 58 characters.
 const HELLO_BYTES_MAX: usize = 64;
-const LENGTH_BYTES: usize = 4;
-
-/// Why no frame could be read.
-#[derive(Debug, Error)]
-pub(super) enum ReadError {
-    /// The stream ended between two frames.
-    #[error("the stream has ended")]
-    End,
-    /// The length is zero or above the limit.
-    #[error("a frame of {0} bytes, where 1 to {1} are allowed")]
-    Length(u32, usize),
-    /// The hello is not an address.
-    #[error("the first frame is not the address of its sender")]
-    Hello,
-    /// The stream broke, perhaps within a frame.
-    #[error("the stream failed")]
-    Io(#[from] io::Error),
-}
 
 pub(super) async fn write_hello(
     stream: &mut (impl AsyncWrite + Unpin),
@@ -46,59 +28,26 @@ pub(super) async fn write_hello(
     write_frame(stream, advertised.to_string().as_bytes()).await
 }
 
-/// Writes a frame in a single write. The caller enforces [`FRAME_BYTES_MAX`].
-pub(super) async fn write_frame(
-    stream: &mut (impl AsyncWrite + Unpin),
-    frame: &[u8],
-) -> io::Result<()> {
-    let length = u32::try_from(frame.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
-    let mut bytes = BytesMut::with_capacity(LENGTH_BYTES + frame.len());
-    bytes.put_u32(length);
-    bytes.put_slice(frame);
-    stream.write_all(&bytes).await?;
-    stream.flush().await
-}
-
 pub(super) async fn read_hello(
     stream: &mut (impl AsyncRead + Unpin),
 ) -> Result<SocketAddr, ReadError> {
     let length = read_length(stream, HELLO_BYTES_MAX).await?;
     let hello = read_body(stream, length).await?;
-    let text = std::str::from_utf8(&hello).map_err(|_| ReadError::Hello)?;
-    text.parse().map_err(|_| ReadError::Hello)
-}
-
-/// Reads the length of the next frame; [`read_body`] reads the rest.
-pub(super) async fn read_length(
-    stream: &mut (impl AsyncRead + Unpin),
-    bytes_max: usize,
-) -> Result<usize, ReadError> {
-    let mut length = [0; LENGTH_BYTES];
-    if stream.read(&mut length[..1]).await? == 0 {
-        return Err(ReadError::End);
-    }
-    stream.read_exact(&mut length[1..]).await?;
-    let length = u32::from_be_bytes(length);
-    match usize::try_from(length) {
-        Ok(bytes) if (1..=bytes_max).contains(&bytes) => Ok(bytes),
-        _ => Err(ReadError::Length(length, bytes_max)),
-    }
-}
-
-pub(super) async fn read_body(
-    stream: &mut (impl AsyncRead + Unpin),
-    length: usize,
-) -> Result<Bytes, ReadError> {
-    let mut body = vec![0; length];
-    stream.read_exact(&mut body).await?;
-    Ok(body.into())
+    let address = std::str::from_utf8(&hello)
+        .ok()
+        .and_then(|text| text.parse().ok());
+    address.ok_or(ReadError::Content(
+        "the first frame is not the address of its sender",
+    ))
 }
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use proptest::prelude::*;
 
     use super::*;
+    use crate::framing::LENGTH_BYTES;
 
     fn block_on<T>(future: impl Future<Output = T>) -> T {
         tokio::runtime::Builder::new_current_thread()
