@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -210,15 +210,15 @@ impl Backups {
         let series = self.stored_series();
         self.prepare_directory(&series)?;
         let name = self.name(Timestamp::now());
-        let draft = self
-            .directory
-            .join(format!("{}.backup.partial", self.about.node));
+        let partial = format!("{}.backup.partial", self.about.node);
         // A crash may have left one.
-        let _ = fs::remove_file(&draft);
-        let omitted = self
-            .write(&draft, rows)
-            .inspect_err(|_| drop(fs::remove_file(&draft)))?;
-        fs::rename(draft, self.directory.join(&name))?;
+        let _ = fs::remove_file(self.directory.join(&partial));
+        let mut file = tempfile::Builder::new()
+            .prefix(&partial)
+            .rand_bytes(0)
+            .tempfile_in(&self.directory)?;
+        let omitted = self.write(file.as_file_mut(), rows)?;
+        file.persist(self.directory.join(&name))?;
         File::open(&self.directory)?.sync_all()?;
         info!(name, "scheduled backup completed");
         if !omitted.is_empty() {
@@ -275,16 +275,11 @@ impl Backups {
     }
 
     /// Returns what the backup omits.
-    fn write(&self, path: &Path, rows: Option<basic_sql::Backup>) -> io::Result<Vec<String>> {
+    fn write(&self, file: &mut File, rows: Option<basic_sql::Backup>) -> io::Result<Vec<String>> {
         let mut sealer = self.sealer()?;
         let documents = (self.replica.backup(self.about.clone())).map_err(io::Error::other)?;
         let files = self.directories.get().map(Directories::archive);
         let mut contents = Contents::new(documents, rows, files.transpose()?, self.is_witness);
-        let mut file = File::options()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(path)?;
         file.write_all(&sealer.header())?;
         // Reading the stream verifies it, and splits it into frames to encrypt.
         let mut reader = Reader::new(None);

@@ -5,10 +5,12 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fmt;
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{DirBuilder, File};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+
+use tempfile::{NamedTempFile, PersistError};
 
 /// The name of the key ring in the data directory.
 pub const KEYS_FILE_NAME: &str = "keys.json";
@@ -332,15 +334,12 @@ fn read_file(path: &Path) -> Result<Option<PeerSecret>, SecretError> {
 /// Atomically replaces the secret at `path` (mode 0600, its directory 0700).
 ///
 /// # Errors
-/// [`SecretError::FileUnwritable`], [`SecretError::Random`]; the previous file is unchanged.
+/// [`SecretError::FileUnwritable`]; the previous file is unchanged.
 pub fn write_secret(path: &Path, secret: &PeerSecret) -> Result<(), SecretError> {
-    let draft = write_draft(path, secret)?;
-    let unwritable = |source| SecretError::FileUnwritable {
+    store(path, secret, |file| file.persist(path)).map_err(|source| SecretError::FileUnwritable {
         path: path.to_owned(),
         source,
-    };
-    fs::rename(&draft, path).map_err(unwritable)?;
-    sync_directory(path).map_err(unwritable)
+    })
 }
 
 /// Generates a secret and creates `path` atomically. If another process created it first, that
@@ -351,16 +350,8 @@ fn create_file(path: &Path) -> Result<PeerSecret, SecretError> {
         path: path.to_owned(),
         source,
     };
-    let draft = write_draft(path, &secret)?;
-    let outcome = fs::hard_link(&draft, path);
-    // The temporary file is no longer needed. If it cannot be removed, it is as private as the
-    // secret itself.
-    let _ = fs::remove_file(&draft);
-    match outcome {
-        Ok(()) => {
-            sync_directory(path).map_err(unwritable)?;
-            Ok(secret)
-        }
+    match store(path, &secret, |file| file.persist_noclobber(path)) {
+        Ok(()) => Ok(secret),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             read_file(path)?.ok_or_else(|| unwritable(error))
         }
@@ -368,31 +359,23 @@ fn create_file(path: &Path) -> Result<PeerSecret, SecretError> {
     }
 }
 
-/// Writes a secret to a new file beside `path`, whose directory is made if need be.
-fn write_draft(path: &Path, secret: &PeerSecret) -> Result<PathBuf, SecretError> {
-    let unwritable = |source| SecretError::FileUnwritable {
-        path: path.to_owned(),
-        source,
-    };
-    let dir = directory_of(path);
+/// Writes a secret durably to a private temporary file, which `persist` renames to `path`. The directory is created
+/// if necessary.
+fn store(
+    path: &Path,
+    secret: &PeerSecret,
+    persist: impl FnOnce(NamedTempFile) -> Result<File, PersistError>,
+) -> io::Result<()> {
+    let directory = directory_of(path);
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
-        .create(dir)
-        .map_err(unwritable)?;
-    let mut suffix = [0; 8];
-    getrandom::fill(&mut suffix).map_err(SecretError::Random)?;
-    let draft = dir.join(format!("{SECRET_FILE_NAME}.{}", hexadecimal(&suffix)));
-    write_new(&draft, secret).map_err(|error| {
-        // Remove the partial file.
-        let _ = fs::remove_file(&draft);
-        unwritable(error)
-    })?;
-    Ok(draft)
-}
-
-fn sync_directory(path: &Path) -> io::Result<()> {
-    File::open(directory_of(path)).and_then(|dir| dir.sync_all())
+        .create(directory)?;
+    let mut file = NamedTempFile::with_prefix_in(format!("{SECRET_FILE_NAME}."), directory)?;
+    writeln!(file.as_file_mut(), "{}", secret.0)?;
+    file.as_file().sync_all()?;
+    persist(file)?;
+    File::open(directory)?.sync_all()
 }
 
 /// The directory of a file; the working directory for a bare name.
@@ -400,18 +383,4 @@ fn directory_of(path: &Path) -> &Path {
     path.parent()
         .filter(|dir| !dir.as_os_str().is_empty())
         .unwrap_or(Path::new("."))
-}
-
-fn write_new(path: &Path, secret: &PeerSecret) -> io::Result<()> {
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
-    writeln!(file, "{}", secret.0)?;
-    file.sync_all()
-}
-
-fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

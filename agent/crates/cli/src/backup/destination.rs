@@ -1,21 +1,19 @@
 //! An output file that gets its final name only when it is complete.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
-use rustix::io::Errno;
+use tempfile::TempPath;
 
 use super::ArchiveError;
 
 /// A file being written. If it is unfinished when dropped, it is removed.
 pub(super) struct Destination {
     path: PathBuf,
-    draft: PathBuf,
+    temporary: TempPath,
     replace: bool,
-    file: Option<BufWriter<File>>,
+    file: BufWriter<File>,
 }
 
 impl Destination {
@@ -25,20 +23,18 @@ impl Destination {
         if !replace && path.symlink_metadata().is_ok() {
             return Err(ArchiveError::Exists { path });
         }
-        let mut name = path.file_name().unwrap_or_default().to_owned();
-        name.push(format!(".{}.partial", std::process::id()));
-        let draft = path.with_file_name(name);
-        let opened = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&draft);
-        match opened {
-            Ok(file) => Ok(Self {
+        let mut prefix = path.file_name().unwrap_or_default().to_owned();
+        prefix.push(".");
+        let created = tempfile::Builder::new()
+            .prefix(&prefix)
+            .suffix(".partial")
+            .tempfile_in(directory_of(&path));
+        match created.map(|created| created.into_parts()) {
+            Ok((file, temporary)) => Ok(Self {
                 path,
-                draft,
+                temporary,
                 replace,
-                file: Some(BufWriter::with_capacity(1 << 20, file)),
+                file: BufWriter::with_capacity(1 << 20, file),
             }),
             Err(source) => Err(ArchiveError::Unwritable { path, source }),
         }
@@ -50,66 +46,48 @@ impl Destination {
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), ArchiveError> {
-        let written = match &mut self.file {
-            Some(file) => file.write_all(bytes),
-            None => Ok(()),
-        };
-        written.map_err(|source| self.unwritable(source))
+        self.file
+            .write_all(bytes)
+            .map_err(|source| ArchiveError::Unwritable {
+                path: self.path.clone(),
+                source,
+            })
     }
 
     /// Syncs the file and renames it to its final name.
-    pub(super) fn finish(mut self) -> Result<(), ArchiveError> {
-        match self.publish() {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                Err(ArchiveError::Exists {
-                    path: self.path.clone(),
-                })
-            }
-            published => published.map_err(|source| self.unwritable(source)),
-        }
+    pub(super) fn finish(self) -> Result<(), ArchiveError> {
+        let path = self.path.clone();
+        self.persist().map_err(|source| match source.kind() {
+            io::ErrorKind::AlreadyExists => ArchiveError::Exists { path },
+            _ => ArchiveError::Unwritable { path, source },
+        })
     }
 
-    fn publish(&mut self) -> io::Result<()> {
-        if let Some(file) = self.file.take() {
-            file.into_inner().map_err(io::Error::from)?.sync_all()?;
-        }
-        self.rename()?;
-        let parent = self.path.parent();
-        let parent = parent.filter(|parent| !parent.as_os_str().is_empty());
-        File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
-    }
-
-    fn rename(&self) -> io::Result<()> {
+    fn persist(self) -> io::Result<()> {
+        self.file.into_inner()?.sync_all()?;
         if self.replace {
-            return fs::rename(&self.draft, &self.path);
-        }
-        match renameat_with(CWD, &self.draft, CWD, &self.path, RenameFlags::NOREPLACE) {
-            // Not every file system supports an atomic rename without replacement.
-            Err(Errno::INVAL | Errno::NOSYS) if self.path.symlink_metadata().is_err() => {
-                fs::rename(&self.draft, &self.path)
+            self.temporary.persist(&self.path)?;
+        } else if let Err(refused) = self.temporary.persist_noclobber(&self.path) {
+            if self.path.symlink_metadata().is_ok() {
+                return Err(io::ErrorKind::AlreadyExists.into());
             }
-            Err(Errno::INVAL | Errno::NOSYS) => Err(io::ErrorKind::AlreadyExists.into()),
-            renamed => Ok(renamed?),
+            // Some file systems have neither a rename without replacement nor hard links.
+            refused.path.persist(&self.path)?;
         }
-    }
-
-    fn unwritable(&self, source: io::Error) -> ArchiveError {
-        ArchiveError::Unwritable {
-            path: self.path.clone(),
-            source,
-        }
+        File::open(directory_of(&self.path))?.sync_all()
     }
 }
 
-impl Drop for Destination {
-    fn drop(&mut self) {
-        // The temporary file has either been renamed or is incomplete.
-        let _ = fs::remove_file(&self.draft);
-    }
+fn directory_of(path: &Path) -> &Path {
+    let parent = path
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty());
+    parent.unwrap_or(Path::new("."))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;

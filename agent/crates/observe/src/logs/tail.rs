@@ -129,6 +129,7 @@ impl Tail {
     }
 
     /// Writes the checkpoint. If that fails, the next call tries again; at worst a restart repeats lines.
+    /// It is not synced, because it changes several times a second while the app logs.
     pub(super) fn save(&mut self) {
         let positions: Vec<_> = self
             .files

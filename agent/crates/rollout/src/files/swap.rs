@@ -7,7 +7,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 /// A target file. All methods block.
@@ -96,26 +96,28 @@ impl Swap {
 
     /// Writes `path` atomically, with the target's owner and mode, so that the app can still read it.
     fn write(&self, path: &Path, content: &[u8], secret: bool) -> io::Result<()> {
-        let draft = self.sibling("new");
-        optional(fs::remove_file(&draft))?;
-        let mut file = File::options()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&draft)?;
+        // The name is fixed, so that a file left by a crash does not stay in the app's directory.
+        let leftover = self.sibling("new");
+        optional(fs::remove_file(&leftover))?;
+        let directory = path.parent().unwrap_or(path);
+        let temporary = tempfile::Builder::new()
+            .prefix(leftover.file_name().unwrap_or_default())
+            .rand_bytes(0)
+            .tempfile_in(directory)?;
+        let mut file = temporary.as_file();
         file.write_all(content)?;
         if let Some(old) = optional(fs::metadata(&self.0))? {
             // Only root can change the owner. Other users keep at least the group, if they belong
             // to it.
-            let _ = fchown(&file, Some(old.uid()), Some(old.gid()))
-                .or_else(|_| fchown(&file, None, Some(old.gid())));
+            let _ = fchown(file, Some(old.uid()), Some(old.gid()))
+                .or_else(|_| fchown(file, None, Some(old.gid())));
             file.set_permissions(old.permissions())?;
         } else if !secret {
             file.set_permissions(Permissions::from_mode(0o644))?;
         }
         file.sync_all()?;
-        fs::rename(&draft, path)?;
-        File::open(path.parent().unwrap_or(path))?.sync_all()
+        temporary.persist(path)?;
+        File::open(directory)?.sync_all()
     }
 }
 
