@@ -9,12 +9,13 @@
 //! waits.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::problem::Problem;
@@ -47,7 +48,7 @@ pub(super) struct ConnectionPermit(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
 impl ConnectionPermit {
     /// Frees the permit for another connection.
     fn release(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.0.lock().take();
     }
 }
 

@@ -21,11 +21,12 @@
 //! no majority announces the same: a majority of clocks cannot be ahead of a majority.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use basic_membership::{Cluster, Members};
 use basic_sync::net::Handle;
+use parking_lot::Mutex;
 use tokio::time::{Duration, MissedTickBehavior, interval};
 use tracing::{error, info, warn};
 
@@ -72,10 +73,14 @@ pub struct ClockGuard {
     ahead: Arc<Mutex<Option<OwnClockAhead>>>,
 }
 
+// These are part of the public API, and parking_lot's mutex does not provide them.
+impl std::panic::UnwindSafe for ClockGuard {}
+impl std::panic::RefUnwindSafe for ClockGuard {}
+
 impl ClockGuard {
     /// The clock offset, if writes are being refused because of it.
     pub fn ahead(&self) -> Option<OwnClockAhead> {
-        *self.ahead.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.ahead.lock()
     }
 
     /// Samples the clock offsets until the agent stops.
@@ -98,7 +103,7 @@ impl ClockGuard {
 
     /// Blocks or unblocks writes, and logs each change once.
     fn tell(&self, refuses: Option<u64>, replica: &Handle) {
-        let mut told = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut told = self.ahead.lock();
         match (*told, refuses) {
             (None, None) => return,
             (Some(known), Some(ms)) if known.ahead_ms.abs_diff(ms) <= NEWS_MS => return,

@@ -8,11 +8,12 @@
 //! An incomplete run can only raise the reported number of differences. While there are differences, runs are more
 //! frequent, so that a repair from any node clears the finding.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use basic_membership::{Cluster, MemberState, Members};
 use basic_sync::net::{Handle, Repair, Report, VerifyError, VerifyOptions};
+use parking_lot::Mutex;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -40,10 +41,14 @@ pub struct Scrubbed {
     pub differing: u64,
 }
 
+// These are part of the public API, and parking_lot's mutex does not provide them.
+impl std::panic::UnwindSafe for Scrub {}
+impl std::panic::RefUnwindSafe for Scrub {}
+
 impl Scrub {
     /// The last comparison; `None` if another node runs them or none has run yet.
     pub fn last(&self) -> Option<Scrubbed> {
-        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = self.last.lock();
         last.clone()
     }
 
@@ -77,7 +82,7 @@ impl Scrub {
     }
 
     fn keep(&self, found: Option<Scrubbed>) {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = found;
+        *self.last.lock() = found;
     }
 }
 

@@ -15,7 +15,7 @@ use super::record::{LINKS, Link, set};
 use super::registry::Carrier;
 use super::session::ADDRESSES_MAX;
 use super::token::Token;
-use super::{LinkError, Links, Result, grant, lock, now, unavailable, until};
+use super::{LinkError, Links, Result, grant, now, unavailable, until};
 
 const LINKS_MAX: usize = 32;
 const DAY_MS: u64 = 86_400_000;
@@ -194,7 +194,7 @@ impl Links {
             ));
         }
         grant::filter(grant)?;
-        let mut others = lock(&self.carriers).clone();
+        let mut others = self.carriers.lock().clone();
         replaced.and_then(|replaced| others.remove(&replaced.id));
         if others.len() >= LINKS_MAX {
             return refuse(format!(

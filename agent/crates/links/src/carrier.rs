@@ -27,7 +27,7 @@ use super::record::{HOLDS, LINKS, Link, StoredHold};
 use super::registry::Carrier;
 use super::session::{Session, printable};
 use super::wire::{Frame, Hello, Message, Reader, Writer, malformed};
-use super::{LinkError, Links, Result, lock, now, unavailable};
+use super::{LinkError, Links, Result, now, unavailable};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const BACKOFF: RetryPolicy =
@@ -43,14 +43,14 @@ impl Links {
     pub(super) async fn dial(self: Arc<Self>, carrier: Arc<Carrier>) {
         let dialling = async {
             // This clears the session of an earlier run. If it fails, that session expires.
-            if lock(&carrier.state).connected_at > 0 {
+            if carrier.state.lock().connected_at > 0 {
                 let _ = self.save(&carrier).await;
             }
             let (mut vacant_since, mut failures) = (Instant::now(), 0);
             loop {
                 let link = &carrier.opened().link;
                 let is_vacant =
-                    lock(&carrier.state).session.is_none() && self.carrier_node(&carrier).is_none();
+                    carrier.state.lock().session.is_none() && self.carrier_node(&carrier).is_none();
                 if !is_vacant {
                     (vacant_since, failures) = (Instant::now(), 0);
                 }
@@ -68,7 +68,7 @@ impl Links {
                     Err(_) if is_backup => {}
                     Err(error) => self.note_failure(&carrier, &error).await,
                 }
-                if lock(&carrier.state).connected_at.abs_diff(now()) < 1000
+                if carrier.state.lock().connected_at.abs_diff(now()) < 1000
                     && began.elapsed() > TURN
                 {
                     (vacant_since, failures) = (Instant::now(), 0);
@@ -215,10 +215,10 @@ impl Links {
                 link = carrier.opened().link.name,
                 cluster, "the link is connected"
             );
-            lock(&carrier.state).failure = None;
+            carrier.state.lock().failure = None;
             let session = Session::new(self, carrier, id, writer, theirs);
             let ended = session.run(reader, own.vector, &mut questions).await;
-            lock(&carrier.state).session = None;
+            carrier.state.lock().session = None;
             self.save(carrier).await.and(ended)
         };
         if let Err(error) = carrying.await {
@@ -319,7 +319,7 @@ impl Links {
     async fn note_failure(&self, carrier: &Carrier, error: &LinkError) {
         let (cause, refused) = (error.to_string(), matches!(error, LinkError::Refused(_)));
         let failure = (now(), cause.clone(), refused);
-        let before = lock(&carrier.state).failure.replace(failure);
+        let before = carrier.state.lock().failure.replace(failure);
         if before.is_none_or(|(_, known, _)| known != cause) {
             warn!(link = carrier.opened().link.name, %error, "a connection of the link failed");
             // A failing store is reported by its own findings.

@@ -12,7 +12,7 @@ use super::grant::CONFIG;
 use super::record::Stream;
 use super::session::{HEARTBEAT, Session};
 use super::wire::{Frame, Message, malformed};
-use super::{Result, lock, now, unavailable, until};
+use super::{Result, now, unavailable, until};
 
 const BATCH_BYTES: u64 = 512 << 10;
 /// Batching interval. Under a stream of writes, fewer and larger batches are cheaper for both
@@ -47,7 +47,7 @@ impl Session<'_> {
                 commits.mark_unchanged();
                 began = (Instant::now(), now());
             }
-            export.learn(&std::mem::take(&mut lock(&self.learned)));
+            export.learn(&std::mem::take(&mut self.learned.lock()));
             let replica = replica.clone();
             let reading = tokio::task::spawn_blocking(move || {
                 (
@@ -63,7 +63,7 @@ impl Session<'_> {
             };
             if !batch.changes.is_empty() {
                 self.send_keys(&batch).await?;
-                lock(&self.carrier.state).sent.1 += batch.changes.len() as u64;
+                self.carrier.state.lock().sent.1 += batch.changes.len() as u64;
                 self.send(Frame::Documents(batch)).await?;
             }
             if export.is_between_passes() {
@@ -103,7 +103,7 @@ impl Session<'_> {
     ) -> Result<()> {
         let (parts, mut arrived) = (&self.links.parts, Vec::new());
         while arrivals.recv_many(&mut arrived, COMMIT_BATCHES).await > 0 {
-            let (mut all, mut marks) = (Batch::default(), lock(&self.local).marks);
+            let (mut all, mut marks) = (Batch::default(), self.local.lock().marks);
             for arrival in arrived.drain(..) {
                 match arrival {
                     Arrival::Mark(stream, time) => marks[stream as usize] = Some(time),
@@ -131,12 +131,12 @@ impl Session<'_> {
             }
             if !all.changes.is_empty() {
                 // The sender has these writes, so they are not sent back.
-                lock(&self.learned).merge(&all.claim);
-                lock(&self.carrier.state).received.1 += all.changes.len() as u64;
+                self.learned.lock().merge(&all.claim);
+                self.carrier.state.lock().received.1 += all.changes.len() as u64;
                 let stored = parts.replica.take_in(all.changes, Some(all.claim)).await;
                 stored.map_err(unavailable)?;
             }
-            lock(&self.local).marks = marks;
+            self.local.lock().marks = marks;
         }
         Ok(())
     }

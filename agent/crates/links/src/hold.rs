@@ -7,7 +7,7 @@ use basic_sync::protocol::Condition;
 
 use super::record::{HOLDS, StoredHold, Stream};
 use super::session::Session;
-use super::{Result, lock, now, unavailable};
+use super::{Result, now, unavailable};
 
 /// A step can take hours, so this outlives a session.
 #[derive(Default)]
@@ -24,12 +24,12 @@ impl Session<'_> {
         let hold = parts.records.get(HOLDS, &carrier.id)?;
         let mut hold: StoredHold = hold.ok_or_else(|| unavailable("the link's hold is missing"))?;
         let received = match self.link.receives(Stream::Documents, self.role()) {
-            true => lock(&self.local).marks[Stream::Documents as usize].unwrap_or(0),
+            true => self.local.lock().marks[Stream::Documents as usize].unwrap_or(0),
             false => u64::MAX,
         };
         let remote = self.remote.borrow().clone();
         {
-            let mut holding = lock(&carrier.holding);
+            let mut holding = carrier.holding.lock();
             let spread = parts
                 .replica
                 .spread(&mut holding.spread, received.min(now()));

@@ -25,7 +25,7 @@ mod wire;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use basic_agent_config::Config;
@@ -38,6 +38,7 @@ use basic_agent_peer::link::LinkKeys;
 use basic_membership::Cluster;
 use basic_sql::Database;
 use basic_sync::net::Handle;
+use parking_lot::Mutex;
 
 use self::registry::Carrier;
 
@@ -172,8 +173,4 @@ async fn until(mut condition: impl FnMut() -> bool) {
     while !condition() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,12 +1,13 @@
 //! Follows the links' records, and applies them to this node: accepted keys, refused writes and held tombstones.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use basic_agent_control::keys::data::Encrypted;
 use basic_agent_peer::link::{LinkKey, LinkStream};
 use basic_sync::link::Filter;
 use basic_sync::model::{Collection, Key};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -15,7 +16,7 @@ use tracing::warn;
 use super::hold::Holding;
 use super::record::{Control, HOLDS, LINKS, Link, NODES, NodeState, StoredHold, Stream};
 use super::verify::Question;
-use super::{LinkError, Links, Parts, Result, grant, lock, unavailable};
+use super::{LinkError, Links, Parts, Result, grant, unavailable};
 
 /// Maximum number of concurrent sessions, handshakes and dialling loops.
 const TASKS_MAX: usize = 256;
@@ -45,7 +46,7 @@ pub(super) struct Opened {
 
 impl Carrier {
     pub(super) fn opened(&self) -> Arc<Opened> {
-        lock(&self.opened).clone()
+        self.opened.lock().clone()
     }
 
     pub(super) fn control(&self) -> Control {
@@ -110,7 +111,7 @@ impl Links {
     }
 
     pub(super) fn carriers(&self) -> Vec<Arc<Carrier>> {
-        lock(&self.carriers).values().cloned().collect()
+        self.carriers.lock().values().cloned().collect()
     }
 
     pub(super) fn named(&self, name: &str) -> Result<Arc<Carrier>> {
@@ -134,7 +135,7 @@ impl Links {
         change: impl FnOnce(&mut Control),
     ) -> Result<()> {
         let _saving = carrier.saving.lock().await;
-        let (mut state, before) = (lock(&carrier.state).clone(), carrier.control());
+        let (mut state, before) = (carrier.state.lock().clone(), carrier.control());
         state.control = before;
         change(&mut state.control);
         if *carrier.removed.borrow() {
@@ -164,7 +165,7 @@ impl Links {
 
     /// Reads the records and applies them.
     pub(super) fn refresh(&self) -> Result<()> {
-        let mut carriers = lock(&self.carriers);
+        let mut carriers = self.carriers.lock();
         let stored = self.parts.records.all::<Link>(LINKS)?;
         let is_gone = |id: &String| stored.iter().all(|(other, _)| other != id);
         for (_, carrier) in carriers.extract_if(.., |id, _| is_gone(id)) {
@@ -184,7 +185,7 @@ impl Links {
                 opened.accepted().next().is_none() || opened.key.is_some() != link.secret.is_some();
             if opened.link != link || lacks_key {
                 opened = self.unlock(&id, link);
-                *lock(&carrier.opened) = opened.clone();
+                *carrier.opened.lock() = opened.clone();
             }
             let controls = states.iter().map(|(_, state)| state.control);
             let control = controls.fold(carrier.control(), Control::merge);

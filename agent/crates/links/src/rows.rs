@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::record::{Stream, set};
 use super::session::{HEARTBEAT, Session, printable};
 use super::wire::{Frame, Message};
-use super::{Result, lock, now, unavailable, until};
+use super::{Result, now, unavailable, until};
 
 const PIECE_BYTES: u64 = 256 << 10;
 const BACKOFF: RetryPolicy =
@@ -59,7 +59,7 @@ impl Session<'_> {
                         failures += 1;
                         // A database that is busy for a moment is not worth a report.
                         if failures > 1 {
-                            lock(&self.local).stalled = Some(printable(&cause));
+                            self.local.lock().stalled = Some(printable(&cause));
                         }
                         sleep(
                             BACKOFF
@@ -72,7 +72,7 @@ impl Session<'_> {
                 }
             }
             if std::mem::take(&mut failures) > 0 {
-                lock(&self.local).stalled = None;
+                self.local.lock().stalled = None;
             }
             self.send(Message::Mark(Stream::Rows, began.1)).await?;
             let _ = timeout(HEARTBEAT, database.moved_from(Some(own))).await;
@@ -145,7 +145,7 @@ impl Session<'_> {
                     .await?;
             }
             if std::mem::replace(&mut failed, outcome.is_err()) {
-                lock(&self.local).stalled = outcome.clone().err();
+                self.local.lock().stalled = outcome.clone().err();
             }
             self.send(Message::Applied(outcome)).await?;
         }

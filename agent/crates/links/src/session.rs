@@ -2,7 +2,6 @@
 //!
 //! The reading task never writes, so two clusters with full buffers cannot block each other.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use basic_agent_control::operations::Actor;
 use basic_agent_peer::PeerStream;
 use basic_membership::MemberState;
 use basic_sync::model::{Collection, VersionVector};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, watch};
@@ -23,7 +23,7 @@ use super::record::{Link, Role, Stream};
 use super::registry::Carrier;
 use super::verify::Question;
 use super::wire::{Frame, Hello, Message, Reader, Status, Writer, malformed};
-use super::{LinkError, Links, Result, lock, now, unavailable};
+use super::{LinkError, Links, Result, now, unavailable};
 
 pub(super) const HEARTBEAT: Duration = Duration::from_millis(200);
 /// How often the state is stored for the other nodes.
@@ -105,7 +105,7 @@ impl Links {
             rules: rules.collect(),
             position: database.and_then(basic_sql::Database::position),
             received_until: None,
-            spread_until: lock(&carrier.holding).spread_until,
+            spread_until: carrier.holding.lock().spread_until,
         }
     }
 
@@ -163,7 +163,7 @@ impl<'a> Session<'a> {
             let (mut rows, unexpected) = (None, || malformed("it was not expected"));
             loop {
                 let (frame, bytes) = reader.receive().await?;
-                lock(&self.carrier.state).received.0 += bytes;
+                self.carrier.state.lock().received.0 += bytes;
                 let arrival = match frame {
                     Frame::Documents(batch) => Arrival::Batch(batch),
                     Frame::Rows(bytes) => {
@@ -180,9 +180,9 @@ impl<'a> Session<'a> {
                             match other {
                                 Message::Status(status) => {
                                     self.hear(status).await?;
-                                    lock(&self.local).checked = true;
+                                    self.local.lock().checked = true;
                                 }
-                                Message::Have(vector) => drop(lock(&self.learned).merge(&vector)),
+                                Message::Have(vector) => drop(self.learned.lock().merge(&vector)),
                                 Message::Delta(base) => {
                                     let rows = rows.take().ok_or_else(unexpected)?;
                                     delta.try_send((rows, base)).map_err(|_| unexpected())?;
@@ -224,7 +224,7 @@ impl<'a> Session<'a> {
 
     pub(super) async fn send(&self, frame: impl Into<Frame>) -> Result<()> {
         let bytes = self.writer.lock().await.send(frame).await?;
-        lock(&self.carrier.state).sent.0 += bytes;
+        self.carrier.state.lock().sent.0 += bytes;
         Ok(())
     }
 
@@ -236,7 +236,7 @@ impl<'a> Session<'a> {
         let (control, remote, local) = (
             self.carrier.control(),
             self.remote.borrow(),
-            lock(&self.local),
+            self.local.lock(),
         );
         let is_paused = control.paused.1 || remote.paused.is_some() || local.fault.is_some();
         local.checked
@@ -252,7 +252,8 @@ impl<'a> Session<'a> {
                 "the other cluster sent data against the link's direction",
             ));
         }
-        lock(&self.local)
+        self.local
+            .lock()
             .fault
             .clone()
             .map_or(Ok(()), |fault| Err(unavailable(fault)))
@@ -267,11 +268,11 @@ impl<'a> Session<'a> {
             }
             self.adopt(status.role).await?;
         }
-        lock(&self.local).fault = self.fault(&status);
+        self.local.lock().fault = self.fault(&status);
         status.addresses.truncate(ADDRESSES_MAX);
         status.addresses.retain(|address| address.len() < 300);
         status.paused = status.paused.as_deref().map(printable);
-        let mut state = lock(&self.carrier.state);
+        let mut state = self.carrier.state.lock();
         (state.session, state.connected_at) = (Some(self.id), now());
         state.delivered_until = state
             .delivered_until
@@ -332,7 +333,7 @@ impl<'a> Session<'a> {
             announced = current;
             let mut status = self.links.heartbeat(self.carrier);
             {
-                let (local, mut state) = (lock(&self.local), lock(&self.carrier.state));
+                let (local, mut state) = (self.local.lock(), self.carrier.state.lock());
                 let streams = [Stream::Documents, Stream::Rows].into_iter();
                 let streams = streams.filter(|stream| self.link.receives(*stream, status.role));
                 status.received_until = streams
@@ -357,7 +358,7 @@ impl<'a> Session<'a> {
         loop {
             let remote = self.remote.borrow().clone();
             let problem = {
-                let local = lock(&self.local);
+                let local = self.local.lock();
                 local
                     .fault
                     .clone()
@@ -365,7 +366,7 @@ impl<'a> Session<'a> {
                     .or(local.stalled.clone())
             };
             let synced = {
-                let mut state = lock(&carrier.state);
+                let mut state = carrier.state.lock();
                 state.problem.clone_from(&problem);
                 self.link.synced_until(self.role(), &state)
             };
@@ -375,7 +376,7 @@ impl<'a> Session<'a> {
                 links.save(carrier).await?;
                 self.advance_hold(synced).await?;
                 let errors = links.count_errors.get().map_or(0, |count| count());
-                lock(&self.local).errors = errors;
+                self.local.lock().errors = errors;
                 let states = links.states(&carrier.id)?;
                 if links
                     .sessions(&states)

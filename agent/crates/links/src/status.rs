@@ -9,7 +9,7 @@ use basic_agent_control::instrumentation::{Encoder, Monitored};
 
 use super::record::{NodeState, Stream};
 use super::registry::Carrier;
-use super::{Links, Result, lock, now};
+use super::{Links, Result, now};
 
 /// A session whose state has not been stored for this long counts as ended.
 const SESSION_EXPIRY_MS: u64 = 15_000;
@@ -63,7 +63,7 @@ impl Links {
         let (link, control) = (&carrier.opened().link, carrier.control());
         let mut states = self.states(&carrier.id)?;
         states.retain(|(node, _)| node != self.node());
-        states.push((self.node().to_owned(), lock(&carrier.state).clone()));
+        states.push((self.node().to_owned(), carrier.state.lock().clone()));
         let node = self
             .sessions(&states)
             .min_by_key(|(_, session)| *session)
@@ -190,7 +190,7 @@ impl Monitored for Links {
             .map(|carrier| {
                 (
                     carrier.opened().link.name.clone(),
-                    lock(&carrier.state).clone(),
+                    carrier.state.lock().clone(),
                 )
             })
             .collect();

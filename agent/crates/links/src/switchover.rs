@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::record::{Role, Stream};
 use super::session::{HEARTBEAT, Session};
-use super::{LinkError, Links, Result, lock, now, unavailable, until};
+use super::{LinkError, Links, Result, now, unavailable, until};
 
 pub(super) const FENCE: &str = "link-fence";
 const FENCE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -111,7 +111,7 @@ impl Links {
         let Some((id, role)) = request else {
             return Ok(Stored::default());
         };
-        let known = || lock(&self.carriers).get(&id).cloned();
+        let known = || self.carriers.lock().get(&id).cloned();
         until(|| known().is_some_and(|carrier| carrier.control().role >= role)).await;
         let has_rows = known().is_some_and(|carrier| carrier.opened().link.grant.database);
         let database = self

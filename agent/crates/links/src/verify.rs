@@ -16,7 +16,7 @@ use super::grant::CONFIG;
 use super::registry::Carrier;
 use super::session::{Session, printable};
 use super::wire::Message;
-use super::{Links, Result, lock, now, unavailable, until};
+use super::{Links, Result, now, unavailable, until};
 
 pub(super) const VERIFY: &str = "link-verify";
 const BUCKETS: usize = 4096;
@@ -55,7 +55,7 @@ impl Links {
     }
 
     pub(super) async fn verify_here(&self, id: String) -> Result<LinkVerification> {
-        let carrier = lock(&self.carriers).get(&id).cloned();
+        let carrier = self.carriers.lock().get(&id).cloned();
         let carrier = carrier.ok_or_else(|| unavailable("the link was removed"))?;
         let (own, theirs) = self.survey_both(&carrier, None).await?;
         let mut report = LinkVerification {
@@ -86,7 +86,7 @@ impl Links {
         let suspects: Vec<_> = names.into_iter().filter(differs).collect();
         if !suspects.is_empty() {
             let (began, link) = (now(), &carrier.opened().link);
-            let synced = || link.synced_until(carrier.control().role, &lock(&carrier.state));
+            let synced = || link.synced_until(carrier.control().role, &carrier.state.lock());
             let _ = timeout(EXCHANGE_TIMEOUT, until(|| synced() > Some(began))).await;
             let second = self.survey_both(&carrier, Some(buckets)).await?;
             for name in suspects {

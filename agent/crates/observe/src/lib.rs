@@ -31,12 +31,7 @@ mod status;
 pub mod telemetry;
 pub mod traces;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Microseconds since 1970.
 fn micros(time: SystemTime) -> u64 {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use basic_agent_api_types::finding::Finding;
@@ -15,9 +15,10 @@ use basic_balancer::{Balancer, EndpointId};
 use basic_membership::{Cluster, NodeId};
 use basic_sql::Database;
 use basic_sync::net::Handle;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::{fan_out, lock};
+use crate::fan_out;
 
 /// How far back the series go.
 pub const WINDOW_MAX: Duration = Duration::from_secs(3600);
@@ -68,7 +69,7 @@ impl Series {
         let samples = Arc::<Mutex<Samples>>::default();
         let served = Arc::clone(&samples);
         rpc.handle(METHOD, move |(start, step)| {
-            std::future::ready(Ok(resample(&lock(&served), start, step)))
+            std::future::ready(Ok(resample(&served.lock(), start, step)))
         });
         Self {
             samples,
@@ -117,7 +118,7 @@ impl Series {
             };
             before = totals;
             let start = period * SAMPLE_SECONDS;
-            let mut samples = lock(&self.samples);
+            let mut samples = self.samples.lock();
             samples.retain(|time, _| {
                 (start.saturating_sub(WINDOW_MAX.as_secs())..start).contains(time)
             });
@@ -175,7 +176,7 @@ impl Monitored for Series {
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
-        let minute = Sample::sum(lock(&self.samples).values().rev().take(6));
+        let minute = Sample::sum(self.samples.lock().values().rev().take(6));
         let ratio =
             (minute.requests > 0).then(|| (minute.errors as f64 / minute.requests as f64).min(1.0));
         encoder.gauge_if_known(

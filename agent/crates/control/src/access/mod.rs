@@ -8,7 +8,6 @@ pub use quota::{QuotaError, Reservation};
 pub use tenants::{Account, OpenWatch, Tenants};
 pub use tokens::{Token, TokenError, Tokens};
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -36,8 +35,4 @@ fn audit_entry(audit: &AuditLog, action: &str, actor: &Actor, after: Value) -> A
         before: Value::Null,
         after,
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

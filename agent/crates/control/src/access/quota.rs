@@ -4,7 +4,7 @@
 //! nodes and expiry show at the next scan, so a quota is a soft limit. Scans happen on demand, never while idle.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::access::{Tenant, TenantLimits};
@@ -12,8 +12,7 @@ use basic_sync::model::document::Action;
 use basic_sync::model::{Collection, Key};
 use basic_sync::net::{Handle, ReadError};
 use basic_sync::protocol::Operation;
-
-use super::lock;
+use parking_lot::Mutex;
 
 /// A count is reused for this long, or for `SCAN_SPACING` times the duration of its scan if that is longer.
 const SCAN_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -72,7 +71,7 @@ impl Meter {
 
     /// The latest count, if there has been a scan.
     pub(super) fn latest(&self) -> Option<Usage> {
-        lock(&self.usage).as_deref().map(|usage| *lock(usage))
+        self.usage.lock().as_deref().map(|usage| *usage.lock())
     }
 
     /// Scans if the count is stale.
@@ -85,7 +84,7 @@ impl Meter {
         let meter = Arc::clone(self);
         tokio::task::spawn_blocking(move || {
             let usage = meter.scan()?;
-            *lock(&meter.usage) = Some(Arc::new(usage.into()));
+            *meter.usage.lock() = Some(Arc::new(usage.into()));
             *next_scan = began + SCAN_INTERVAL_MIN.max(began.elapsed() * SCAN_SPACING);
             Ok(())
         })
@@ -118,8 +117,8 @@ impl Meter {
             documents: before.documents.max(after.documents),
             bytes: before.bytes.max(after.bytes),
         };
-        let usage = lock(&self.usage).clone().unwrap_or_default();
-        lock(&usage).grow(before, held, limits)?;
+        let usage = self.usage.lock().clone().unwrap_or_default();
+        usage.lock().grow(before, held, limits)?;
         Ok(Reservation {
             replica: self.replica.clone(),
             usage,
@@ -130,8 +129,8 @@ impl Meter {
 
     /// Adds bytes that the next scan confirms or drops.
     pub(super) fn charge(&self, bytes: u64, limits: TenantLimits) -> Result<(), QuotaError> {
-        let usage = lock(&self.usage).clone().unwrap_or_default();
-        lock(&usage).grow(
+        let usage = self.usage.lock().clone().unwrap_or_default();
+        usage.lock().grow(
             Usage::default(),
             Usage {
                 documents: 0,
@@ -184,7 +183,7 @@ impl Drop for Reservation {
             // The next scan corrects a failed read.
             stored.add(key, stored_size(&self.replica, key).unwrap_or_default());
         }
-        let mut usage = lock(&self.usage);
+        let mut usage = self.usage.lock();
         *usage = usage.replacing(self.held, stored);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::access::{Tenant, TenantLimits, TenantStatus, split_collection};
@@ -10,10 +10,11 @@ use basic_agent_api_types::finding::{Code, Finding};
 use basic_sync::net::Handle;
 use basic_sync::protocol::Operation;
 use dashmap::DashMap;
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::quota::{Meter, QuotaError, Reservation};
-use super::{audit_entry, follow, lock};
+use super::{audit_entry, follow};
 use crate::instrumentation::{Encoder, Monitored};
 use crate::operations::{Actor, AuditLog};
 use crate::records::{Batch, RecordError, Records, Table};
@@ -141,10 +142,10 @@ impl Tenants {
     }
 
     fn reload(&self) -> Result<(), RecordError> {
-        let _reloading = lock(&self.reloading);
+        let _reloading = self.reloading.lock();
         for (name, limits) in self.records.all(LIMITS)? {
             if let Ok(tenant) = name.parse() {
-                lock(&self.register(&tenant).state).limits = limits;
+                self.register(&tenant).state.lock().limits = limits;
             }
         }
         Ok(())
@@ -161,7 +162,7 @@ impl Tenants {
 impl Account {
     /// Counts a request; false if it exceeds the rate limit.
     pub fn admit_request(&self) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let rate = state.limits.requests_per_second;
         let admitted = rate.is_none_or(|rate| state.draw(rate, Instant::now()));
         state.requests += 1;
@@ -171,7 +172,7 @@ impl Account {
 
     /// Counts a watch, unless the tenant has too many.
     pub fn admit_watch(self: Arc<Self>) -> Option<OpenWatch> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state
             .limits
             .watches_max
@@ -211,7 +212,7 @@ impl Account {
         self.meter.refresh().await?;
         let reserved = reserve(limits);
         if let Err(QuotaError::Exceeded(..)) = reserved {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             state.over_quota += 1;
             state.over_quota_at = Some(Instant::now());
         }
@@ -219,7 +220,7 @@ impl Account {
     }
 
     fn limits(&self) -> TenantLimits {
-        lock(&self.state).limits
+        self.state.lock().limits
     }
 }
 
@@ -240,14 +241,14 @@ impl State {
 
 impl Drop for OpenWatch {
     fn drop(&mut self) {
-        lock(&self.0.state).watches -= 1;
+        self.0.state.lock().watches -= 1;
     }
 }
 
 impl Monitored for Tenants {
     fn findings(&self) -> Vec<Finding> {
         let full = self.by_name(|account| {
-            let age = lock(&account.state).over_quota_at?.elapsed();
+            let age = account.state.lock().over_quota_at?.elapsed();
             account.meter.latest().filter(|_| age < FINDING_AGE_MAX)
         });
         let findings = full.iter().map(|(name, usage)| {
@@ -269,7 +270,7 @@ impl Monitored for Tenants {
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
-        let states = self.by_name(|account| Some(*lock(&account.state)));
+        let states = self.by_name(|account| Some(*account.state.lock()));
         let usage = self.by_name(|account| account.meter.latest());
         let refused = states.iter().flat_map(|(name, state)| {
             [

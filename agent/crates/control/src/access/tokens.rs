@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
@@ -15,11 +15,12 @@ use basic_agent_api_types::access::{AccessToken, NewToken, Role, Tenant};
 use basic_agent_api_types::finding::{Code, Finding};
 use basic_agent_api_types::{millis, rfc3339};
 use basic_agent_config::durations::parse_duration;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::watch;
 
-use super::{audit_entry, follow, lock};
+use super::{audit_entry, follow};
 use crate::instrumentation::{Encoder, Monitored};
 use crate::operations::{Actor, AuditLog};
 use crate::records::{Batch, RecordError, Records, Table};
@@ -195,7 +196,7 @@ impl Tokens {
     }
 
     fn reload(&self) -> Result<(), RecordError> {
-        let _reloading = lock(&self.reloading);
+        let _reloading = self.reloading.lock();
         let stored = self.records.all::<Token>(TOKENS)?.into_iter();
         let tokens = stored.map(|(_, token)| (token.hash.clone(), Arc::new(token)));
         self.by_hash.send_replace(tokens.collect());

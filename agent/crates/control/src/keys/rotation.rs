@@ -7,11 +7,12 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use basic_balancer::AffinityKeys;
 use basic_membership::{Cluster, KeyId, Keyring, Member, MemberState, NodeId};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
@@ -170,10 +171,7 @@ impl Keys {
 
     /// A snapshot of the ring.
     pub fn ring(&self) -> KeyRing {
-        self.ring
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.ring.lock().clone()
     }
 
     /// The keys that each member announces, ordered by member id. Removed members are omitted.
@@ -334,7 +332,7 @@ impl Keys {
         self.parts.keyring.replace(in_use, others)?;
         let cookies = keys.iter().map(PeerKeys::affinity_key).collect();
         self.parts.affinity.replace(cookies);
-        *self.ring.lock().unwrap_or_else(PoisonError::into_inner) = next;
+        *self.ring.lock() = next;
         changes.iter().for_each(log);
         Ok(())
     }

@@ -7,11 +7,12 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use basic_membership::{Cluster, NodeId};
 use basic_sync::net::Handle;
+use parking_lot::Mutex;
 use tracing::{error, info};
 
 /// The name under which this latch blocks writes.
@@ -80,7 +81,7 @@ impl ConflictLatch {
 
     /// The conflict, if writes are being refused because of one.
     pub fn closed(&self) -> Option<TwoNodes> {
-        self.lock().clone()
+        self.closed.lock().clone()
     }
 
     /// Opens the latch, and returns the conflict that had closed it, if any.
@@ -90,7 +91,7 @@ impl ConflictLatch {
     pub fn open(&self) -> Result<Option<TwoNodes>, TwoNodes> {
         // A duplicate detected before the lock is taken is seen below. One detected later closes
         // the latch again once the lock is released.
-        let mut closed = self.lock();
+        let mut closed = self.closed.lock();
         let Some(conflict) = closed.clone() else {
             return Ok(None);
         };
@@ -113,7 +114,7 @@ impl ConflictLatch {
             rival,
             since: SystemTime::now(),
         };
-        let mut closed = self.lock();
+        let mut closed = self.closed.lock();
         match &mut *closed {
             Some(known) if known.rival == rival => return,
             Some(known) => known.rival = rival,
@@ -125,14 +126,10 @@ impl ConflictLatch {
 
     /// Closes the latch as it was before [`ConflictLatch::open`], because the decision to open it was not recorded.
     pub(super) fn close_again(&self, conflict: TwoNodes) {
-        let mut closed = self.lock();
+        let mut closed = self.closed.lock();
         // A duplicate detected in the meantime is more recent, so keep that one.
         let conflict = closed.get_or_insert(conflict);
         self.replica.refuse_writes(HOLDER, &conflict.to_string());
         error!(node = %conflict.id, rival = %conflict.rival, "cannot record the decision that this node keeps its id; it still refuses writes");
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<TwoNodes>> {
-        self.closed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

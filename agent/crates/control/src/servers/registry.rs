@@ -7,7 +7,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use basic_membership::{Directives, JoinMark, MemberState, Members, NodeId};
@@ -101,7 +101,7 @@ pub struct Registry {
     servers: Arc<watch::Sender<Arc<Servers>>>,
     /// Held while the records are read and published, so that an older read cannot replace a newer
     /// one.
-    refreshing: Arc<std::sync::Mutex<()>>,
+    refreshing: Arc<parking_lot::Mutex<()>>,
     /// Serializes registrations, so that their checks still hold when they are stored.
     registering: Arc<Mutex<()>>,
 }
@@ -265,10 +265,7 @@ impl Registry {
 
     /// Rereads all records and publishes the resulting servers.
     fn refresh(&self) -> Result<Arc<Servers>, RecordError> {
-        let _one = self
-            .refreshing
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _one = self.refreshing.lock();
         let documents = self.records.all::<Value>(System::Members)?;
         let verdicts = self.records.all::<Verdict>(System::Probes)?;
         let (directives, _) = decision::directives(&documents);

@@ -15,7 +15,7 @@ mod thresholds;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::ready;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
 use basic_agent_api_types::alerts::{
@@ -27,12 +27,13 @@ use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::operations::AuditLog;
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::fan_out;
 use crate::metrics::Format;
 use crate::monitor::Monitor;
-use crate::{fan_out, lock};
 pub use silences::{SilenceError, Silences};
 
 const REPORT: &str = "alerts.report";
@@ -74,7 +75,7 @@ impl Alerts {
     ) -> Self {
         let local = Arc::<Mutex<Report>>::default();
         let (report, config, source) = (Arc::clone(&local), settings.clone(), monitor.clone());
-        rpc.handle(REPORT, move |()| ready(Ok(lock(&report).clone())));
+        rpc.handle(REPORT, move |()| ready(Ok(report.lock().clone())));
         rpc.handle(RECEIVERS, move |()| {
             ready(Ok(Vec::from_iter(
                 config.borrow().alerts.receivers.keys().cloned(),
@@ -111,7 +112,7 @@ impl Alerts {
                     rates.exceeded(&config.rules, &self.exposition(&config), self.node(), now);
                 let alerts =
                     evaluator.evaluate(&config, self.node(), findings.chain(exceeded), now);
-                lock(&self.local).alerts = alerts;
+                self.local.lock().alerts = alerts;
             }
         };
         tokio::join!(evaluating, notifier::run(&self));
@@ -261,7 +262,8 @@ impl Monitored for Alerts {
             .next(format!("basic-agent alerts test {name}"));
             Some(finding)
         };
-        lock(&self.local)
+        self.local
+            .lock()
             .receivers
             .iter()
             .filter_map(failing)
@@ -269,7 +271,7 @@ impl Monitored for Alerts {
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
-        let report = lock(&self.local);
+        let report = self.local.lock();
         let counts = [AlertState::Pending, AlertState::Firing].map(|state| {
             (
                 [("state", rules::word(state))],

@@ -16,7 +16,7 @@ use tracing::{debug, info, warn};
 
 use super::ledger::{Entry, Ledger};
 use super::{Alerts, RECEIVERS, message};
-use crate::{fan_out, lock};
+use crate::fan_out;
 
 /// One record per receiver and alert, so that the two sides of a partition merge.
 const TABLE: Table = Table::new("agent.state.alerts");
@@ -55,7 +55,7 @@ pub(super) async fn run(alerts: &Alerts) {
                 node: alerts.node().to_owned(),
                 name,
             });
-        lock(&alerts.local).receivers = statuses.collect();
+        alerts.local.lock().receivers = statuses.collect();
         tokio::time::sleep(alerts.config().interval).await;
     }
 }
@@ -126,7 +126,7 @@ impl Notifier {
         let mut pause = message::pause(receiver.format);
         match message::send(receiver, alerts.cluster_name(), &due).await {
             Ok(()) => {
-                lock(&alerts.local).sent += 1;
+                alerts.local.lock().sent += 1;
                 self.ledger.accepted(&due, Instant::now());
                 self.failures = 0;
                 if self.error.take().is_some() {
@@ -134,7 +134,7 @@ impl Notifier {
                 }
             }
             Err(error) => {
-                lock(&alerts.local).failed += 1;
+                alerts.local.lock().failed += 1;
                 if error.failure == Failure::Lasting {
                     self.ledger.rejected(&due);
                 }

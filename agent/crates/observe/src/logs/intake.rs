@@ -2,11 +2,10 @@
 //!
 //! The queue is process-wide, like the `tracing` subscriber, so it also holds the lines logged before the store opens.
 
-use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 use std::{io, mem};
 
-use crate::lock;
+use parking_lot::{Condvar, Mutex};
 
 /// The longest line that is stored whole. One more byte is kept until then, as the sign of truncation.
 pub(super) const LINE_BYTES_MAX: usize = 16 << 10;
@@ -23,7 +22,7 @@ static NOT_EMPTY: Condvar = Condvar::new();
 
 /// Queues a line for the store. It never waits: if the queue is full, the line is dropped and counted.
 pub fn append(source: &str, line: &[u8]) {
-    if lock(&QUEUE).push(source, line) {
+    if QUEUE.lock().push(source, line) {
         NOT_EMPTY.notify_one();
     }
 }
@@ -81,9 +80,9 @@ pub(super) struct Queue {
 impl Queue {
     /// Empties the queue, after waiting up to `limit` for a line.
     pub(super) fn take(limit: Duration) -> Self {
-        let waited =
-            NOT_EMPTY.wait_timeout_while(lock(&QUEUE), limit, |queue| queue.lines.is_empty());
-        mem::take(&mut waited.unwrap_or_else(PoisonError::into_inner).0)
+        let mut queue = QUEUE.lock();
+        NOT_EMPTY.wait_while_for(&mut queue, |queue| queue.lines.is_empty(), limit);
+        mem::take(&mut queue)
     }
 
     /// Returns whether this is the first line.

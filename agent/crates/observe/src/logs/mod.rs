@@ -13,9 +13,9 @@ mod tail;
 mod writer;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
@@ -25,9 +25,10 @@ use basic_agent_config::LogStoreConfig;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::rpc::Rpc;
 use basic_membership::Cluster;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::{fan_out, lock};
+use crate::fan_out;
 pub use clean::redact;
 pub(crate) use intake::OwnLines;
 pub use intake::{Lines, append};
@@ -148,7 +149,7 @@ impl Logs {
 
 impl Monitored for Logs {
     fn findings(&self) -> Vec<Finding> {
-        lock(&self.shared.findings).clone()
+        self.shared.findings.lock().clone()
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {

@@ -15,7 +15,7 @@ use super::intake::{LINE_BYTES_MAX, Queue};
 use super::store::{Line, Store};
 use super::tail::Tail;
 use super::{AGENT, APP, Shared};
-use crate::{lock, micros};
+use crate::micros;
 
 /// How often idle files are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -147,6 +147,6 @@ impl Writer {
                 .evidence(format!("unreadable log files: {}", tail.errors.len()))
                 .next("correct [log] files, or give the agent's user read access")
         });
-        *lock(&shared.findings) = unwritten.into_iter().chain(unread).collect();
+        *shared.findings.lock() = unwritten.into_iter().chain(unread).collect();
     }
 }

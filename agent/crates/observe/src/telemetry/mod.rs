@@ -114,9 +114,10 @@ fn directives(level: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
 
     use basic_agent_config::{Config, FlagValue, PeerSecret, Sources};
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -135,7 +136,7 @@ mod tests {
         let writer = Arc::clone(&written);
         let (subscriber, _) = subscriber(&config, false, move || Shared(Arc::clone(&writer)));
         tracing::subscriber::with_default(subscriber, log);
-        let bytes = written.lock().unwrap().clone();
+        let bytes = written.lock().clone();
         String::from_utf8(bytes).unwrap()
     }
 
@@ -143,7 +144,7 @@ mod tests {
 
     impl io::Write for Shared {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.lock().unwrap().extend_from_slice(bytes);
+            self.0.lock().extend_from_slice(bytes);
             Ok(bytes.len())
         }
 

@@ -2,9 +2,9 @@
 //!
 //! It replaces the SDK's batch processor, which needs a thread and does not expose how many spans it drops.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
@@ -17,11 +17,11 @@ use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
 use opentelemetry_otlp::{Protocol, SpanExporter, WithExportConfig as _, WithHttpConfig as _};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{SpanData, SpanExporter as _};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::span::Span;
-use crate::lock;
 
 const QUEUE_MAX: usize = 4096;
 const BATCH_MAX: usize = 512;
@@ -159,7 +159,7 @@ impl HttpClient for Transport {
                 .headers(request.headers().clone())
                 .body(request.body().clone());
             let result = self.client.fetch(post, RESPONSE_BYTES_MAX).await;
-            *lock(&self.status.error) = result.as_ref().err().map(ToString::to_string);
+            *self.status.error.lock() = result.as_ref().err().map(ToString::to_string);
             attempts += 1;
             match result {
                 Err(error) if error.failure == Failure::Passing && attempts <= RETRY.retries => {

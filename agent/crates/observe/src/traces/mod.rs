@@ -27,7 +27,7 @@ use opentelemetry::trace::SpanKind;
 use opentelemetry_http::HttpError;
 use tokio::sync::{mpsc, watch};
 
-use crate::{lock, micros};
+use crate::micros;
 use causes::{Cause, Causes};
 use export::{Queue, Queued};
 use span::Span;
@@ -47,6 +47,10 @@ pub struct Traces {
     announcements: mpsc::Sender<Cause>,
     causes: watch::Sender<Causes>,
 }
+
+// These are part of the public API, and parking_lot's mutex does not provide them.
+impl std::panic::UnwindSafe for Traces {}
+impl std::panic::RefUnwindSafe for Traces {}
 
 impl Traces {
     /// Returns the handle and its background task.
@@ -215,7 +219,7 @@ impl Monitored for Traces {
                 ))
                 .next("check that [traces] endpoint accepts OTLP over HTTP, usually on port 4318")
         };
-        lock(&status.error).iter().map(finding).collect()
+        status.error.lock().iter().map(finding).collect()
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {

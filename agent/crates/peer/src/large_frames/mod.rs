@@ -16,12 +16,13 @@ use std::collections::HashMap;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use basic_membership::LargeFrameError;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
@@ -101,7 +102,7 @@ impl LargeFrames {
         if frame.is_empty() || frame.len() > FRAME_BYTES_MAX {
             return Err(LargeFrameError::Length);
         }
-        let mut queues = self.shared.lock_queues();
+        let mut queues = self.shared.queues.lock();
         if let Some(queue) = queues.get(&to) {
             return Ok(queue.push(frame));
         }
@@ -208,7 +209,7 @@ impl fmt::Debug for Shared {
 impl Shared {
     /// Runs one outgoing connection, from its first frame until it is idle.
     async fn link(self: Arc<Self>, to: SocketAddr) {
-        let Some(queue) = self.lock_queues().get(&to).cloned() else {
+        let Some(queue) = self.queues.lock().get(&to).cloned() else {
             return;
         };
         loop {
@@ -219,7 +220,7 @@ impl Shared {
             }
             // A sender holds this lock while it pushes: either it finds no
             // queue and opens a new link, or the frame is seen here.
-            let mut queues = self.lock_queues();
+            let mut queues = self.queues.lock();
             if queue.is_empty() {
                 queues.remove(&to);
                 return;
@@ -283,10 +284,6 @@ impl Shared {
             self.counters.received();
         }
         Ok(())
-    }
-
-    fn lock_queues(&self) -> MutexGuard<'_, HashMap<SocketAddr, Arc<FrameQueue>>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,9 +3,9 @@
 //! Gossip resends the latest state every round, so a full queue drops its oldest frame.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// A bounded queue with many writers and one reader.
@@ -27,7 +27,7 @@ impl FrameQueue {
 
     /// Appends a frame and returns how many had to be dropped for it.
     pub(super) fn push(&self, frame: Bytes) -> u64 {
-        let mut frames = self.lock();
+        let mut frames = self.frames.lock();
         let mut dropped = 0;
         while frames.len() >= self.waiting_max && frames.pop_front().is_some() {
             dropped += 1;
@@ -41,7 +41,7 @@ impl FrameQueue {
     pub(super) async fn pop(&self) -> Bytes {
         loop {
             let filled = self.filled.notified();
-            if let Some(frame) = self.lock().pop_front() {
+            if let Some(frame) = self.frames.lock().pop_front() {
                 return frame;
             }
             filled.await;
@@ -49,22 +49,18 @@ impl FrameQueue {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.lock().is_empty()
+        self.frames.lock().is_empty()
     }
 
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
-        self.lock().len()
+        self.frames.lock().len()
     }
 
     /// Empties the queue and returns the number of frames dropped.
     pub(super) fn clear(&self) -> u64 {
-        let count = std::mem::take(&mut *self.lock()).len();
+        let count = std::mem::take(&mut *self.frames.lock()).len();
         u64::try_from(count).unwrap_or(u64::MAX)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Bytes>> {
-        self.frames.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -104,7 +104,7 @@ async fn a_frame_that_no_agent_would_accept_is_dropped_before_it_is_sent() {
         assert_eq!(sent, Err(LargeFrameError::Length));
     }
     assert_eq!(a.frames.statistics().dropped, 2);
-    assert!(a.frames.shared.lock_queues().is_empty());
+    assert!(a.frames.shared.queues.lock().is_empty());
 }
 
 #[tokio::test]
@@ -119,7 +119,7 @@ async fn frames_for_an_unreachable_peer_are_dropped_and_the_link_is_forgotten() 
     })
     .await;
     tests::eventually("the link is gone", || {
-        a.frames.shared.lock_queues().is_empty()
+        a.frames.shared.queues.lock().is_empty()
     })
     .await;
 }
@@ -146,7 +146,7 @@ async fn a_peer_with_another_secret_receives_nothing() {
 async fn a_peer_too_many_is_dropped_and_counted() {
     let a = Gossiper::start("n1", SECRET);
     let queue = Arc::new(FrameQueue::new(1));
-    let mut queues = a.frames.shared.lock_queues();
+    let mut queues = a.frames.shared.queues.lock();
     for port in 1..=LINKS_MAX {
         let port = u16::try_from(port).expect("a port");
         queues.insert(SocketAddr::from(([127, 0, 0, 2], port)), queue.clone());
@@ -210,7 +210,8 @@ async fn a_slow_receiver_costs_a_bounded_number_of_frames() {
     let waiting = a
         .frames
         .shared
-        .lock_queues()
+        .queues
+        .lock()
         .get(&b.agent.address)
         .map(|queue| queue.len());
     assert!(

@@ -1,8 +1,8 @@
 //! One hook and its queue, delivered in order, one event at a time.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
+use parking_lot::Mutex;
 use tracing::{debug, warn};
 
 use super::payload::Payload;
@@ -71,7 +71,7 @@ impl Lane {
     }
 
     pub(super) fn count_dropped(&self) {
-        let mut counters = self.counters();
+        let mut counters = self.counters.lock();
         counters.dropped += 1;
         counters.last_dropped = Some(SystemTime::now());
         let dropped = counters.dropped;
@@ -91,7 +91,7 @@ impl Lane {
             let delivered = self.deliver(&job).await;
             let hook = self.hook.name();
             let event = job.record.id;
-            let mut counters = self.counters();
+            let mut counters = self.counters.lock();
             match delivered {
                 Ok(()) => {
                     counters.delivered += 1;
@@ -111,7 +111,7 @@ impl Lane {
 
     pub(super) fn status(&self) -> HookStatus {
         let waiting = self.queue.len();
-        let counters = self.counters();
+        let counters = self.counters.lock();
         HookStatus {
             hook: self.hook.name(),
             target: self.hook.target(),
@@ -133,7 +133,7 @@ impl Lane {
             Hook::Command(command) => command.deliver(&payload.body).await?,
             Hook::Webhook(webhook) => {
                 let retried = |error: &WebhookError| {
-                    let mut counters = self.counters();
+                    let mut counters = self.counters.lock();
                     counters.retried += 1;
                     counters.last_failed = Some(SystemTime::now());
                     counters.last_error = Some(chain(error));
@@ -142,10 +142,6 @@ impl Lane {
             }
         }
         Ok(())
-    }
-
-    fn counters(&self) -> MutexGuard<'_, Counters> {
-        self.counters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

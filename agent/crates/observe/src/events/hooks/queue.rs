@@ -1,8 +1,8 @@
 //! A bounded queue that drops its oldest entry when full.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Items in order, for one reader.
@@ -24,7 +24,7 @@ impl<T> Queue<T> {
 
     /// Appends an item. If the queue was full, drops the oldest item and returns it.
     pub(super) fn push(&self, item: T) -> Option<T> {
-        let mut items = self.items();
+        let mut items = self.items.lock();
         let full = items.len() >= self.max;
         let dropped = full.then(|| items.pop_front()).flatten();
         items.push_back(item);
@@ -37,7 +37,7 @@ impl<T> Queue<T> {
     pub(super) async fn next(&self) -> T {
         loop {
             let filled = self.filled.notified();
-            if let Some(item) = self.items().pop_front() {
+            if let Some(item) = self.items.lock().pop_front() {
                 return item;
             }
             filled.await;
@@ -45,11 +45,7 @@ impl<T> Queue<T> {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.items().len()
-    }
-
-    fn items(&self) -> MutexGuard<'_, VecDeque<T>> {
-        self.items.lock().unwrap_or_else(PoisonError::into_inner)
+        self.items.lock().len()
     }
 }
 

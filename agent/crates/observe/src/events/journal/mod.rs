@@ -15,10 +15,11 @@ mod writer;
 
 use std::collections::VecDeque;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use basic_membership::NodeId;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -129,6 +130,10 @@ pub(super) fn kept(data_dir: &Path) -> Vec<Arc<Record>> {
     found.map_or_else(Vec::new, |(_, records)| records)
 }
 
+// These are part of the public API, and parking_lot's mutex does not provide them.
+impl std::panic::UnwindSafe for Journal {}
+impl std::panic::RefUnwindSafe for Journal {}
+
 impl Journal {
     /// Opens the journal in a data directory. If that fails, logs the error and continues in
     /// memory.
@@ -190,7 +195,7 @@ impl Journal {
 
     /// Appends a fact as the next record.
     pub(super) fn append(&self, fact: Fact) -> Arc<Record> {
-        let mut memory = self.0.memory();
+        let mut memory = self.0.memory.lock();
         let record = Arc::new(Record {
             id: memory.next,
             fact,
@@ -215,9 +220,10 @@ impl Journal {
 
     /// The oldest valid cursor: every record after it is retained.
     pub fn first(&self) -> EventId {
-        let in_memory = self.0.memory().after;
+        let in_memory = self.0.memory.lock().after;
         self.0
-            .disk()
+            .disk
+            .lock()
             .low_watermark
             .unwrap_or(in_memory)
             .min(in_memory)
@@ -233,7 +239,7 @@ impl Journal {
         limit: usize,
     ) -> Result<Vec<Arc<Record>>, ReadError> {
         {
-            let memory = self.0.memory();
+            let memory = self.0.memory.lock();
             let newest = *self.0.newest.borrow();
             if cursor > newest {
                 return Err(ReadError::Unknown { cursor, newest });
@@ -246,7 +252,7 @@ impl Journal {
         let found = self.read_disk(cursor, limit).await?;
         if found.is_empty() && limit > 0 {
             // They are neither on disk nor in memory, so they were never written.
-            let first = self.0.memory().after;
+            let first = self.0.memory.lock().after;
             return Err(ReadError::Gone { cursor, first });
         }
         Ok(found)
@@ -263,7 +269,7 @@ impl Journal {
         limit: usize,
     ) -> Result<(Vec<Arc<Record>>, EventId), ReadError> {
         let (mut found, newest, before) = {
-            let memory = self.0.memory();
+            let memory = self.0.memory.lock();
             let passing = memory.records.iter().rev();
             let found: Vec<_> = passing
                 .filter(|record| filter.passes(record))
@@ -292,7 +298,7 @@ impl Journal {
     /// The journal's current state.
     pub fn status(&self) -> JournalStatus {
         let first = self.first();
-        let disk = self.0.disk();
+        let disk = self.0.disk.lock();
         JournalStatus {
             first,
             newest: *self.0.newest.borrow(),
@@ -319,7 +325,7 @@ impl Journal {
         limit: usize,
     ) -> Result<Vec<Arc<Record>>, ReadError> {
         let nothing = || {
-            let first = self.0.memory().after;
+            let first = self.0.memory.lock().after;
             ReadError::Gone { cursor, first }
         };
         let directory = self.0.store.clone().ok_or_else(nothing)?;
@@ -341,17 +347,9 @@ impl Journal {
 }
 
 impl Shared {
-    fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn disk(&self) -> MutexGuard<'_, Disk> {
-        self.disk.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The records in memory after `written`, and the id that they follow without a gap.
     fn unwritten(&self, written: EventId) -> (EventId, Vec<Arc<Record>>) {
-        let memory = self.memory();
+        let memory = self.memory.lock();
         let begin = memory
             .records
             .partition_point(|record| record.id <= written);

@@ -115,7 +115,7 @@ async fn memory_is_bounded_and_the_rest_is_read_from_disk() {
         }
     }
     journal.flush(Duration::from_secs(60)).await;
-    assert_eq!(journal.0.memory().records.len(), MEMORY_RECORDS);
+    assert_eq!(journal.0.memory.lock().records.len(), MEMORY_RECORDS);
     let mut cursor = journal.first();
     let mut read = Vec::new();
     while read.len() < count {
@@ -137,7 +137,7 @@ async fn memory_is_bounded_and_the_rest_is_read_from_disk() {
 
     let Start { journal, kept, .. } = Journal::open(data.path(), "n1".parse().unwrap(), at(7));
     assert_eq!(kept.len(), count);
-    assert_eq!(journal.0.memory().records.len(), MEMORY_RECORDS);
+    assert_eq!(journal.0.memory.lock().records.len(), MEMORY_RECORDS);
 }
 
 #[tokio::test]

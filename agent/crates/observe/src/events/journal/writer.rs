@@ -111,7 +111,7 @@ impl Writer {
         // Ids within one run are consecutive, so the difference is the count, unless a run started
         // in between.
         let missing = after.0.saturating_sub(self.written.0);
-        let mut disk = self.shared.disk();
+        let mut disk = self.shared.disk.lock();
         disk.unwritten = disk.unwritten.saturating_add(missing);
         drop(disk);
         warn!(
@@ -122,7 +122,7 @@ impl Writer {
 
     fn succeed(&mut self, low_watermark: EventId) {
         self.retry_at = None;
-        let mut disk = self.shared.disk();
+        let mut disk = self.shared.disk.lock();
         disk.low_watermark = Some(low_watermark);
         let recovered = disk.failure.take().is_some();
         drop(disk);
@@ -133,7 +133,7 @@ impl Writer {
 
     fn fail(&mut self, error: &io::Error, low_watermark: Option<EventId>) {
         self.retry_at = Some(Instant::now() + FAILED_PAUSE);
-        let mut disk = self.shared.disk();
+        let mut disk = self.shared.disk.lock();
         disk.low_watermark = low_watermark.or(disk.low_watermark);
         let first = disk.failure.replace(error.to_string()).is_none();
         drop(disk);

@@ -2,11 +2,12 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming};
+use parking_lot::Mutex;
 
 /// Bytes kept for another attempt.
 const KEPT_MAX: usize = 128 * 1024;
@@ -43,7 +44,7 @@ impl Replay {
     /// Starts over and invalidates earlier clones. Returns whether that was possible.
     pub(super) fn rewind(&mut self) -> bool {
         self.attempt += 1;
-        let mut source = self.source();
+        let mut source = self.source.lock();
         source.attempt = self.attempt;
         source.pending = source
             .kept
@@ -51,10 +52,6 @@ impl Replay {
             .filter(|kept| !kept.is_empty())
             .map(Bytes::from);
         source.kept.is_some()
-    }
-
-    fn source(&self) -> MutexGuard<'_, Source> {
-        self.source.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -66,7 +63,7 @@ impl Body for Replay {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        let mut source = self.source();
+        let mut source = self.source.lock();
         if source.attempt != self.attempt {
             return Poll::Ready(Some(Err(io::ErrorKind::ConnectionAborted.into())));
         }
@@ -89,7 +86,7 @@ impl Body for Replay {
     }
 
     fn is_end_stream(&self) -> bool {
-        let source = self.source();
+        let source = self.source.lock();
         source.attempt == self.attempt && source.pending.is_none() && source.body.is_end_stream()
     }
 }

@@ -1,7 +1,8 @@
 //! Webhooks against a listener with scripted responses.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{RootCertStore, ServerConfig};
@@ -32,7 +33,7 @@ async fn listener(
                 },
                 None => answer(stream, status).await,
             };
-            seen.lock().unwrap().push(request);
+            seen.lock().push(request);
         }
     });
     (port, requests)
@@ -82,7 +83,7 @@ async fn an_event_is_posted_with_its_headers() {
     let (port, requests) = listener(&[204], None).await;
     let webhook = Webhook::new(&url(&format!("http://127.0.0.1:{port}/in?token=x"))).unwrap();
     webhook.deliver(&payload(), |_| {}).await.unwrap();
-    let request = requests.lock().unwrap()[0].clone();
+    let request = requests.lock()[0].clone();
     assert!(
         request.starts_with("POST /in?token=x HTTP/1.1\r\n"),
         "{request}"
@@ -105,13 +106,13 @@ async fn a_receiver_that_is_busy_twice_is_told_at_the_third_try() {
     let retries = Mutex::new(Vec::new());
     let payload = payload();
     let delivered = webhook.deliver(&payload, |error| {
-        retries.lock().unwrap().push(error.to_string());
+        retries.lock().push(error.to_string());
     });
     delivered.await.unwrap();
-    assert_eq!(requests.lock().unwrap().len(), 3);
+    assert_eq!(requests.lock().len(), 3);
     let target = format!("127.0.0.1:{port}");
     assert_eq!(
-        *retries.lock().unwrap(),
+        *retries.lock(),
         [
             format!("{target} answered 500 Internal Server Error"),
             format!("{target} answered 429 Too Many Requests")
@@ -125,7 +126,7 @@ async fn the_last_pause_repeats_until_the_retry_time_is_used_up() {
     let webhook = quick(Webhook::new(&url(&format!("http://127.0.0.1:{port}"))).unwrap());
     let error = webhook.deliver(&payload(), |_| {}).await.unwrap_err();
     assert!(error.to_string().contains("503"), "{error}");
-    assert!((7..=10).contains(&requests.lock().unwrap().len()));
+    assert!((7..=10).contains(&requests.lock().len()));
 }
 
 #[tokio::test]
@@ -134,7 +135,7 @@ async fn a_receiver_that_does_not_want_it_is_not_asked_again() {
     let target = format!("http://127.0.0.1:{port}/secret-token");
     let webhook = quick(Webhook::new(&url(&target)).unwrap());
     let error = webhook.deliver(&payload(), |_| {}).await.unwrap_err();
-    assert_eq!(requests.lock().unwrap().len(), 1);
+    assert_eq!(requests.lock().len(), 1);
     assert!(!error.to_string().contains("secret-token"), "{error}");
 }
 
@@ -173,13 +174,13 @@ async fn https_is_spoken_with_those_whom_the_system_trusts_and_nobody_else() {
     let distrustful = quick(trusting(stranger));
     let error = distrustful.deliver(&payload(), |_| {}).await.unwrap_err();
     assert!(error.to_string().contains("certificate"), "{error}");
-    assert_eq!(requests.lock().unwrap().len(), 0);
+    assert_eq!(requests.lock().len(), 0);
 
     let mut roots = RootCertStore::empty();
     roots.add(cert.der().clone()).unwrap();
     let webhook = trusting(roots);
     webhook.deliver(&payload(), |_| {}).await.unwrap();
-    assert_eq!(requests.lock().unwrap().len(), 1);
+    assert_eq!(requests.lock().len(), 1);
 }
 
 #[tokio::test]
@@ -187,9 +188,5 @@ async fn retry_after_lengthens_the_pause() {
     let (port, requests) = listener(&[425], None).await;
     let webhook = quick(Webhook::new(&url(&format!("http://127.0.0.1:{port}"))).unwrap());
     webhook.deliver(&payload(), |_| {}).await.unwrap_err();
-    assert_eq!(
-        requests.lock().unwrap().len(),
-        2,
-        "one pause uses up the retry time"
-    );
+    assert_eq!(requests.lock().len(), 2, "one pause uses up the retry time");
 }
