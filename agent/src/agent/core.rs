@@ -120,11 +120,11 @@ impl Core {
             "join checks",
             namesake::answer(incoming_join, cluster.clone()),
         );
-        let (writing, recording, telling) =
+        let (writing, recording, delivering) =
             events_background.into_tasks(&events, &cluster, records.clone());
         tasks.spawn("event journal", writing);
         tasks.spawn("events", recording);
-        tasks.spawn("hooks", telling);
+        tasks.spawn("hooks", delivering);
         let rpc = Rpc::new(cluster.clone(), connector.clone());
         tasks.spawn("calls from peers", rpc.clone().serve(incoming_control));
         Ok(Self {

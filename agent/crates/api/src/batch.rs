@@ -57,7 +57,7 @@ async fn write(
     let operations = operations(&caller, &collect(body, BODY_MAX).await?)?;
     let names: Vec<String> = operations.iter().map(name).collect();
     let failed = |error| failed(error, &names);
-    data::carry_out(
+    data::execute(
         &store,
         &caller,
         &headers,

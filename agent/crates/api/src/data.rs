@@ -110,11 +110,11 @@ async fn get(
     let key = caller.key(&collection, &name)?;
     let limit = wait_limit(query.timeout.as_deref())?;
     let (mut session, _) = Session::enter(&store, &headers, limit).await?;
-    let answer = match &query.version {
+    let reply = match &query.version {
         Some(version) => history::one(&store, &key, version, session.seen()).await,
         None => document(&store, &key, &headers, session.seen()),
     };
-    Ok(session.leave(&store, answer))
+    Ok(session.leave(&store, reply))
 }
 
 /// Reads a document. A 404 also advances the session token, to the tombstone's version.
@@ -312,7 +312,7 @@ async fn write(
         condition,
         ttl,
     };
-    carry_out(
+    execute(
         store,
         caller,
         headers,
@@ -348,7 +348,7 @@ impl Wait {
 
 /// Performs a write within the request's session. `written` builds the response from the receipt,
 /// and `failed` maps an error.
-pub(super) async fn carry_out(
+pub(super) async fn execute(
     store: &Documents,
     caller: &Caller,
     headers: &HeaderMap,
@@ -367,13 +367,13 @@ pub(super) async fn carry_out(
     if let Some(end) = span {
         end(&result);
     }
-    let answer = match result {
+    let reply = match result {
         Ok(receipt) => {
             for revision in &receipt.revisions {
-                session.told(revision);
+                session.observe(revision);
             }
-            let answer = written(&receipt).ok_or_else(|| Problem::internal(&WriteRefused::Empty));
-            answer.map(|mut response| {
+            let reply = written(&receipt).ok_or_else(|| Problem::internal(&WriteRefused::Empty));
+            reply.map(|mut response| {
                 if !receipt.complete {
                     *response.status_mut() = StatusCode::ACCEPTED;
                 }
@@ -393,7 +393,7 @@ pub(super) async fn carry_out(
             Err(failed(error))
         }
     };
-    Ok(session.leave(store, answer))
+    Ok(session.leave(store, reply))
 }
 
 /// Rejects writes to the reserved collections.

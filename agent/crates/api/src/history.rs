@@ -65,8 +65,8 @@ async fn list(
     })?;
     let timeout = wait_limit(query.timeout.as_deref())?;
     let (mut session, _) = Session::enter(&store, &headers, timeout).await?;
-    let answer = page(&store, &key, before, limit, session.seen()).await;
-    Ok(session.leave(&store, answer))
+    let response = page(&store, &key, before, limit, session.seen()).await;
+    Ok(session.leave(&store, response))
 }
 
 async fn page(

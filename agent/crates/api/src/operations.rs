@@ -70,7 +70,7 @@ async fn decide(
         }
     };
     let actor = caller.actor(by, why)?;
-    carry_out(&operations, &id, action, &actor, query.force).await
+    execute(&operations, &id, action, &actor, query.force).await
 }
 
 /// Sets a member's weight.
@@ -88,7 +88,7 @@ async fn weight(
         number => Some(share(number)?),
     };
     let actor = caller.actor(request.by, request.why)?;
-    carry_out(
+    execute(
         &operations,
         &id,
         Action::Weight(weight),
@@ -121,7 +121,7 @@ async fn remove(
         };
         return Ok((StatusCode::ACCEPTED, Json(body)).into_response());
     }
-    carry_out(&operations, &id, Action::Remove, &actor, query.force).await
+    execute(&operations, &id, Action::Remove, &actor, query.force).await
 }
 
 /// Returns the audit log.
@@ -133,7 +133,7 @@ async fn audit(State(log): State<AuditLog>, Params(query): Params<AuditQuery>) -
     Ok(Json(AuditPage { items }))
 }
 
-async fn carry_out(
+async fn execute(
     operations: &Operations,
     id: &str,
     action: Action,

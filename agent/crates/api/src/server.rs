@@ -38,7 +38,7 @@ const BUFFER_MAX: usize = 64 * 1024;
 /// How long responses in progress may take during shutdown. Watches are closed after that.
 const CLOSE_MAX: Duration = Duration::from_millis(500);
 /// Backoff after `accept` fails, usually for lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// What one listener serves.
 pub(super) struct Server {
@@ -80,11 +80,11 @@ pub(super) async fn serve(
                 }
                 Err(error) => {
                     warn!(%error, "the API could not accept a connection");
-                    sleep(ACCEPT_PAUSE).await;
+                    sleep(ACCEPT_BACKOFF).await;
                 }
             },
             Some(_) = connections.join_next() => {}
-            () = told_to_close(&mut closed) => break,
+            () = close_requested(&mut closed) => break,
         }
     }
     drop(listener);
@@ -160,7 +160,7 @@ impl Connection {
         let mut connection = std::pin::pin!(connection);
         let served = tokio::select! {
             served = connection.as_mut() => served,
-            () = told_to_close(&mut closed) => {
+            () = close_requested(&mut closed) => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
@@ -171,7 +171,7 @@ impl Connection {
     }
 }
 
-async fn told_to_close(closed: &mut watch::Receiver<bool>) {
+async fn close_requested(closed: &mut watch::Receiver<bool>) {
     // A dropped sender also means shutdown.
     let _ = closed.wait_for(|closed| *closed).await;
 }

@@ -91,19 +91,15 @@ impl Session {
 
     /// Adds a revision that the response reveals: one that the request wrote, or that caused its
     /// rejection.
-    pub(super) fn told(&mut self, revision: &Revision) {
+    pub(super) fn observe(&mut self, revision: &Revision) {
         if self.wanted {
             self.rests_on.note(revision.version.dot);
         }
     }
 
     /// Adds the next session token to the response, even if it is an error.
-    pub(super) fn leave(
-        mut self,
-        store: &Documents,
-        answer: Result<Response, Problem>,
-    ) -> Response {
-        let mut response = answer.into_response();
+    pub(super) fn leave(mut self, store: &Documents, reply: Result<Response, Problem>) -> Response {
+        let mut response = reply.into_response();
         if self.wanted {
             sessions::trim(&mut self.rests_on, everywhere(&store.replica));
             let token = sessions::encode(&self.rests_on, &store.cluster);

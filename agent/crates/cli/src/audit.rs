@@ -34,11 +34,11 @@ impl Audit {
         let target = Target::new("/v1/audit")
             .parameter("limit", &self.limit.to_string())
             .optional("node", self.node.as_deref());
-        let answer = client.get(target).await?;
+        let response = client.get(target).await?;
         if self.format.json {
-            return output.document(&answer.body);
+            return output.document(&response.body);
         }
-        let records: AuditPage = answer.json()?;
+        let records: AuditPage = response.json()?;
         if records.items.is_empty() {
             return output.text("no decision is recorded\n");
         }

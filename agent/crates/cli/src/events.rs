@@ -59,11 +59,11 @@ impl Events {
             let target = self
                 .target(self.from.as_deref())
                 .optional("limit", limit.as_deref());
-            let answer = client.get(target).await?;
+            let response = client.get(target).await?;
             if self.format.json {
-                return output.document(&answer.body);
+                return output.document(&response.body);
             }
-            let page: EventPage = answer.json()?;
+            let page: EventPage = response.json()?;
             if page.events.is_empty() {
                 output.remark("no matching events");
             }

@@ -70,11 +70,11 @@ impl Exported {
         loop {
             let from_text = from.map(|from| from.to_string());
             let target = Target::new("/v1/sync/exported").optional("from", from_text.as_deref());
-            let answer = client.get(target).await?;
-            let page: ExportedList = answer.json()?;
+            let response = client.get(target).await?;
+            let page: ExportedList = response.json()?;
             if self.format.json {
                 // Print one JSON document per page, as the agent sends them.
-                output.document(&answer.body)?;
+                output.document(&response.body)?;
             }
             // Ignore a cursor that does not advance, or the page would be requested forever.
             let next = page
@@ -110,12 +110,12 @@ impl Exported {
             by: self.by.or_else(user),
             why: self.why
         });
-        let patient = client.with_timeout(TIMEOUT);
+        let long_timeout = client.with_timeout(TIMEOUT);
         let target = Target::new("/v1/sync/exported");
-        let answer = patient.post(target, order.to_string().into()).await?;
-        let decided: ExportedDecision = answer.json()?;
+        let response = long_timeout.post(target, order.to_string().into()).await?;
+        let decided: ExportedDecision = response.json()?;
         if self.format.json {
-            output.document(&answer.body)?;
+            output.document(&response.body)?;
         } else {
             output.text(&format!(
                 "{} writes reapplied, {} discarded, {} refused; {} are left\n",

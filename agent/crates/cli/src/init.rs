@@ -154,7 +154,7 @@ impl Init {
             })
             .unwrap_or_default();
         if self.setup.json {
-            let answer = json!({
+            let response = json!({
                 "config": node.file,
                 "node": identity.id.as_str(),
                 "cluster": config.node.cluster.as_str(),
@@ -163,7 +163,7 @@ impl Init {
                 "token": token,
                 "next": [run, join],
             });
-            return output.document(answer.to_string().as_bytes());
+            return output.document(response.to_string().as_bytes());
         }
         output.remark(format_args!(
             "node {} of cluster {} is set up: {}",

@@ -159,14 +159,14 @@ impl Join {
         let run = self.setup.run_command(node);
         if self.setup.json {
             let attempts: Vec<_> = attempts.iter().map(Attempt::to_json).collect();
-            let answer = json!({
+            let response = json!({
                 "config": node.file,
                 "node": id,
                 "cluster": node.loaded.config.node.cluster.as_str(),
                 "attempts": attempts,
                 "next": [run],
             });
-            output.document(answer.to_string().as_bytes())?;
+            output.document(response.to_string().as_bytes())?;
         } else {
             output.text(&format!(
                 "node {id} of cluster {} is set up: {}\n",

@@ -111,9 +111,9 @@ impl Keys {
                 let force = force.then_some("true");
                 let target = Target::new("/v1/keys").segment(&id).segment("retire");
                 let target = target.optional("force", force);
-                let answer = client.post(target, order.document()).await?;
+                let response = client.post(target, order.document()).await?;
                 if order.format.json {
-                    return output.document(&answer.body);
+                    return output.document(&response.body);
                 }
                 let id = Printable::plain(&id);
                 output.text(&format!(
@@ -137,11 +137,11 @@ impl Order {
 }
 
 async fn list(client: &Client, format: FormatArgs, output: &mut Output) -> Result<(), CliError> {
-    let answer = client.get(Target::new("/v1/keys")).await?;
+    let response = client.get(Target::new("/v1/keys")).await?;
     if format.json {
-        return output.document(&answer.body);
+        return output.document(&response.body);
     }
-    let view: KeyRing = answer.json()?;
+    let view: KeyRing = response.json()?;
     let mut keys = Table::new(&["KEY", "STATE", "SINCE"]);
     for key in &view.keys {
         let (state, colour) = if key.id == view.in_use {
@@ -180,10 +180,10 @@ async fn rotate(
     limit: Duration,
     output: &mut Output,
 ) -> Result<(), CliError> {
-    let answer = client
+    let response = client
         .post(Target::new("/v1/keys/rotate"), order.document())
         .await?;
-    let rotation: KeyRotation = answer.json()?;
+    let rotation: KeyRotation = response.json()?;
     let id = Some(rotation.id.clone()).filter(|id| !id.is_empty());
     let id = id.ok_or(ClientError::Incomplete { field: "id" })?;
     output.remark(format_args!("key {} created", Printable::plain(&id)));

@@ -53,13 +53,13 @@ impl Leave {
         let target = Target::new("/v1/members").segment(&node);
         let by = self.by.clone().or_else(user);
         let words = json!(Attribution { by, why: self.why }).to_string();
-        let answer: Leaving = match client.delete_with(target, words.into()).await {
-            Ok(answer) => answer.json().unwrap_or_default(),
+        let response: Leaving = match client.delete_with(target, words.into()).await {
+            Ok(response) => response.json().unwrap_or_default(),
             // The agent may stop before its response is complete. The wait below confirms that.
             Err(ClientError::Broken { .. }) => Leaving::default(),
             Err(error) => return Err(error.into()),
         };
-        let shutdown = Duration::from_millis(answer.shutdown_timeout_ms);
+        let shutdown = Duration::from_millis(response.shutdown_timeout_ms);
         let limit = self.timeout.unwrap_or(shutdown + STOP_MAX);
         output.remark(format_args!("{node} was asked to leave"));
         let cut = Self::wait_until_gone(client, &node, limit, output).await?;
@@ -94,8 +94,8 @@ impl Leave {
         while started.elapsed() < limit {
             match client.get(Target::new("/v1/status")).await {
                 Err(ClientError::Unreachable { .. }) => return Ok(cut),
-                Ok(answer) => {
-                    let status = answer.json::<Status>().unwrap_or_default();
+                Ok(response) => {
+                    let status = response.json::<Status>().unwrap_or_default();
                     cut |= status.requests_cut;
                     let state = status.state;
                     // The final state is printed with the result.

@@ -45,16 +45,16 @@ impl Members {
             None if states.is_empty() => target,
             None => target.parameter("state", &states),
         };
-        let answer = client.get(target).await?;
+        let response = client.get(target).await?;
         if self.format.json {
-            return output.document(&answer.body);
+            return output.document(&response.body);
         }
         let members = match self.node {
             Some(_) => List {
                 own_id: String::new(),
-                members: vec![answer.json()?],
+                members: vec![response.json()?],
             },
-            None => answer.json()?,
+            None => response.json()?,
         };
         let table = table(&members, SystemTime::now());
         let text = table.render(output);
@@ -91,13 +91,13 @@ fn table(members: &List, now: SystemTime) -> Table {
         let state = &member.state;
         // For an agent that is down, the app's health is only its last report, so it is not shown.
         let is_gone = member.live == Some(false) && member.agent;
-        let app_said = Some(&member.app).filter(|_| !is_gone);
-        let (app, app_colour) = match app_said.and_then(|app| app.healthy) {
+        let app_report = Some(&member.app).filter(|_| !is_gone);
+        let (app, app_colour) = match app_report.and_then(|app| app.healthy) {
             Some(true) => ("healthy", Some(Colour::Good)),
             Some(false) => ("unhealthy", Some(Colour::Bad)),
             None => ("-", None),
         };
-        let app = match app_said.and_then(|app| app.by.as_ref()) {
+        let app = match app_report.and_then(|app| app.by.as_ref()) {
             Some(by) => format!("{app}, says {by}"),
             None => app.to_owned(),
         };

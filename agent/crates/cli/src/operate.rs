@@ -139,7 +139,7 @@ impl Weight {
             Share::Fixed(share) => json!(share),
         };
         self.decide
-            .carry_out(Verb::Weight, Some(share), client, output)
+            .submit(Verb::Weight, Some(share), client, output)
             .await
     }
 }
@@ -166,7 +166,7 @@ impl Remove {
         {
             confirm(node, state)?;
         }
-        self.decide.carry_out(verb, None, client, output).await
+        self.decide.submit(verb, None, client, output).await
     }
 }
 
@@ -192,19 +192,19 @@ fn confirm(node: &str, state: &str) -> Result<(), CliError> {
         Printable::plain(state)
     );
     let mut stderr = io::stderr();
-    let mut answer = String::new();
+    let mut response = String::new();
     let asked = stderr
         .write_all(question.as_bytes())
         .and_then(|()| stderr.flush());
     // A failure to ask or to read counts as a refusal.
     if asked
-        .and_then(|()| stdin.lock().read_line(&mut answer))
+        .and_then(|()| stdin.lock().read_line(&mut response))
         .is_err()
     {
         return Err(refused());
     }
-    let answer = answer.trim();
-    if answer.eq_ignore_ascii_case("y") || answer.eq_ignore_ascii_case("yes") {
+    let response = response.trim();
+    if response.eq_ignore_ascii_case("y") || response.eq_ignore_ascii_case("yes") {
         Ok(())
     } else {
         Err(refused())
@@ -218,10 +218,10 @@ impl Decide {
         client: &Client,
         output: &mut Output,
     ) -> Result<(), CliError> {
-        self.carry_out(verb, None, client, output).await
+        self.submit(verb, None, client, output).await
     }
 
-    async fn carry_out(
+    async fn submit(
         self,
         verb: Verb,
         weight: Option<Value>,
@@ -243,15 +243,15 @@ impl Decide {
             true => target.parameter("force", "true"),
             false => target,
         };
-        let answer = match verb {
+        let response = match verb {
             Verb::Weight => client.put(target, body).await?,
             Verb::Remove | Verb::Unregister => client.delete_with(target, body).await?,
             _ => client.post(target, body).await?,
         };
-        let decided: Decided = answer.json()?;
+        let decided: Decided = response.json()?;
         let state = self.wait(verb, &decided, client, output).await?;
         if self.json {
-            return output.document(&answer.body);
+            return output.document(&response.body);
         }
         let unchanged = decided.result == "unchanged";
         let effect = match decided.ended_conflict {
@@ -300,7 +300,7 @@ impl Decide {
         output: &mut Output,
     ) -> Result<Option<String>, CliError> {
         let started = Instant::now();
-        let mut said = String::new();
+        let mut printed = String::new();
         loop {
             let members: Members = client.get(Target::new("/v1/members")).await?.json()?;
             let member = members.members.into_iter().find(|one| one.id == self.node);
@@ -323,9 +323,9 @@ impl Decide {
                     waited: self.timeout,
                 });
             }
-            if awaited != said {
+            if awaited != printed {
                 output.remark(format_args!("waiting for {awaited}"));
-                said = awaited;
+                printed = awaited;
             }
             sleep(POLL_INTERVAL).await;
         }

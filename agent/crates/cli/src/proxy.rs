@@ -74,11 +74,11 @@ impl Proxy {
         client: &Client,
         output: &mut Output,
     ) -> Result<(), CliError> {
-        let answer = client.get(Target::new("/v1/proxy")).await?;
+        let response = client.get(Target::new("/v1/proxy")).await?;
         if self.format.json {
-            return output.document(&answer.body);
+            return output.document(&response.body);
         }
-        let proxy: Response = answer.json()?;
+        let proxy: Response = response.json()?;
 
         let decided = proxy
             .decision
@@ -212,11 +212,11 @@ impl Strategy {
         output: &mut Output,
     ) -> Result<(), CliError> {
         let Some(strategy) = self.strategy else {
-            let answer = client.get(Target::new("/v1/proxy")).await?;
+            let response = client.get(Target::new("/v1/proxy")).await?;
             if self.format.json {
-                return output.document(&answer.body);
+                return output.document(&response.body);
             }
-            let proxy: Response = answer.json()?;
+            let proxy: Response = response.json()?;
             let text = rules(&proxy).render(output);
             return output.text(&text);
         };
@@ -237,18 +237,18 @@ impl Strategy {
             format!(" for requests to {}", Printable::plain(path))
         });
         let target = Target::new("/v1/proxy/strategy");
-        let answer = client
+        let response = client
             .put(target, json!(request).to_string().into())
             .await?;
         if self.format.json {
-            return output.document(&answer.body);
+            return output.document(&response.body);
         }
-        let said: StrategySet = answer.json()?;
-        let already = match said.result.as_str() {
+        let reported: StrategySet = response.json()?;
+        let already = match reported.result.as_str() {
             "unchanged" => "nothing was changed: ",
             _ => "",
         };
-        let here = Printable::plain(&said.strategy);
+        let here = Printable::plain(&reported.strategy);
         output.text(&match strategy {
             Some(strategy) => {
                 format!("{already}all proxies choose servers{path} by {strategy}{details}\n")

@@ -81,13 +81,13 @@ impl Register {
             true => target.parameter("replace", "true"),
             false => target,
         };
-        let answer = client
+        let response = client
             .post(target, json!(request).to_string().into())
             .await?;
         if self.format.json {
-            return output.document(&answer.body);
+            return output.document(&response.body);
         }
-        let server: Member = answer.json()?;
+        let server: Member = response.json()?;
         let state = server.state.as_str();
         let next = match state {
             "joining" => "; an agent is probing it, and it gets requests once it is healthy",

@@ -41,11 +41,11 @@ impl Status {
         if self.coverage {
             return super::alerts::coverage(client, self.format, output).await;
         }
-        let answer = client.get(Target::new("/v1/status")).await?;
+        let response = client.get(Target::new("/v1/status")).await?;
         if self.format.json {
-            output.document(&answer.body)?;
+            output.document(&response.body)?;
         }
-        let status: Report = answer.json()?;
+        let status: Report = response.json()?;
         if !self.format.json {
             output.text(&describe(&status, SystemTime::now(), output))?;
         }

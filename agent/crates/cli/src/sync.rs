@@ -5,7 +5,7 @@
 //! `sync verify` as a health check.
 
 use std::fmt::Write as _;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use basic_agent_api_types::replication::{OriginProgress, PeerProgress, ReplicaLine, SyncPeers};
 use clap::{Args, Subcommand};
@@ -20,8 +20,8 @@ use super::output::{Colour, Output, shown};
 use super::sinks::SinkAction;
 use super::sync_task::TaskAction;
 use super::table::{Cell, Table};
-use super::time::{age, age_of, span};
-use super::verify::{Mending, Verify};
+use super::time::{age_of, span};
+use super::verify::{Repair, Verify};
 
 /// A write that has not arrived after this long is late. Writes are pushed immediately, and lost
 /// ones are fetched within two seconds.
@@ -61,7 +61,7 @@ enum Action {
     ///
     /// Exit code 0: nothing is wrong, or everything was repaired; 1: repairs are pending or failed, or not all nodes
     /// took part.
-    Repair(Mending),
+    Repair(Repair),
 }
 
 #[derive(Debug, Args)]
@@ -103,11 +103,11 @@ impl Sync {
 
 impl Status {
     async fn execute(self, client: &Client, output: &mut Output) -> Result<(), CliError> {
-        let answer = client.get(Target::new("/v1/sync/peers")).await?;
+        let response = client.get(Target::new("/v1/sync/peers")).await?;
         if self.format.json {
-            return output.document(&answer.body);
+            return output.document(&response.body);
         }
-        let sync: SyncPeers = answer.json()?;
+        let sync: SyncPeers = response.json()?;
         let now = SystemTime::now();
         let mut text = String::new();
         if !sync.peers.is_empty() {
@@ -123,10 +123,10 @@ impl Status {
         }
         text.push_str(&totals(&sync));
         for peer in &sync.peers {
-            text.push_str(&words(peer, now));
+            text.push_str(&describe(peer, now));
             text.extend(trust(peer));
         }
-        text.push_str(&own_words(&sync));
+        text.push_str(&describe_own(&sync));
         output.text(&text)
     }
 }
@@ -203,7 +203,7 @@ fn replicas(lines: &[ReplicaLine]) -> Table {
 /// Why a peer's writes are not accepted, and what to do; `None` if they are.
 fn trust(peer: &PeerProgress) -> Option<String> {
     let id = shown(&peer.id);
-    let words = match peer.trust.as_str() {
+    let reason = match peer.trust.as_str() {
         "fenced" => {
             "its replica is incomplete because it was offline for too long or is installing a snapshot; it recovers automatically"
         }
@@ -215,11 +215,11 @@ fn trust(peer: &PeerProgress) -> Option<String> {
         }
         _ => return None,
     };
-    Some(format!("not replicating from {id}: {words}\n"))
+    Some(format!("not replicating from {id}: {reason}\n"))
 }
 
 /// Remarks about this node itself.
-fn own_words(sync: &SyncPeers) -> String {
+fn describe_own(sync: &SyncPeers) -> String {
     let mut text = String::new();
     if let Some(filling) = &sync.filling {
         let name = filling.collection.as_ref().zip(filling.key.as_ref());
@@ -281,7 +281,7 @@ fn totals(sync: &SyncPeers) -> String {
 }
 
 /// Describes a peer's problems. Empty if it is healthy or catching up.
-fn words(peer: &PeerProgress, now: SystemTime) -> String {
+fn describe(peer: &PeerProgress, now: SystemTime) -> String {
     let id = shown(&peer.id);
     let mut text = String::new();
     if is_far(peer) {

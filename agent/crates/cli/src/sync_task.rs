@@ -92,11 +92,11 @@ impl Put {
             "-" => read_document("-", io::stdin())?,
             file => read_document(&format!("@{file}"), io::stdin())?,
         };
-        let answer = client.post(Target::new("/v1/sync/tasks"), task).await?;
+        let response = client.post(Target::new("/v1/sync/tasks"), task).await?;
         if self.format.json {
-            return output.document(&answer.body);
+            return output.document(&response.body);
         }
-        let task: TaskAccepted = answer.json()?;
+        let task: TaskAccepted = response.json()?;
         let id = &task.task_id;
         output.text(&format!("{id}\n"))?;
         output.remark(&task.status);
@@ -107,12 +107,12 @@ impl Put {
 impl Get {
     async fn execute(self, client: &Client, output: &mut Output) -> Result<(), CliError> {
         let target = Target::new("/v1/sync/tasks").segment(&self.id);
-        let answer = client.get(target).await?;
+        let response = client.get(target).await?;
         if self.format.json {
-            return output.document(&answer.body);
+            return output.document(&response.body);
         }
         let mut targets = Table::new(&["TARGET", "STATUS", "AT", "REASON"]);
-        let task = match answer.json()? {
+        let task = match response.json()? {
             AnyTaskStatus::Cluster(task) => task,
             AnyTaskStatus::Service(task) => {
                 for (name, target) in task.targets {
@@ -144,11 +144,11 @@ impl List {
         let target = Target::new("/v1/sync/tasks")
             .parameter("limit", &self.limit.to_string())
             .optional("status", self.status.as_deref());
-        let answer = client.get(target).await?;
+        let response = client.get(target).await?;
         if self.format.json {
-            return output.document(&answer.body);
+            return output.document(&response.body);
         }
-        let tasks: TaskList = answer.json()?;
+        let tasks: TaskList = response.json()?;
         let text = match tasks.items.is_empty() {
             true => "there are no such tasks on this node\n".to_owned(),
             false => table(&tasks.items.iter().collect::<Vec<_>>()).render(output),

@@ -43,12 +43,12 @@ impl Token {
         if self.json {
             let addresses: Vec<String> =
                 token.addresses().iter().map(ToString::to_string).collect();
-            let answer = json!({
+            let response = json!({
                 "token": token.expose(),
                 "cluster": token.cluster().as_str(),
                 "addresses": addresses,
             });
-            return output.document(answer.to_string().as_bytes());
+            return output.document(response.to_string().as_bytes());
         }
         output.text(&format!("{}\n", token.expose()))
     }

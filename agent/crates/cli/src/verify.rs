@@ -53,7 +53,7 @@ pub(super) struct Verify {
 
 /// Flags of `sync repair`.
 #[derive(Debug, Args)]
-pub(super) struct Mending {
+pub(super) struct Repair {
     #[command(flatten)]
     pub(super) client: ClientArgs,
     #[command(flatten)]
@@ -97,12 +97,12 @@ impl Verify {
         let target = Target::new("/v1/sync/verify")
             .parameter("timeout", &as_parameter(self.timeout))
             .optional("deep", self.deep.then_some("true"));
-        let answer = ask(client, target, "{}".to_owned(), self.timeout, output).await?;
-        show(&answer, self.format, false, output)
+        let response = send(client, target, "{}".to_owned(), self.timeout, output).await?;
+        show(&response, self.format, false, output)
     }
 }
 
-impl Mending {
+impl Repair {
     pub(super) async fn execute(
         self,
         client: &Client,
@@ -120,30 +120,30 @@ impl Mending {
             .parameter("timeout", &as_parameter(self.timeout))
             .optional("dry_run", self.apply.then_some("false"))
             .optional("partial", self.partial.then_some("true"));
-        let words = json!(Attribution {
+        let body = json!(Attribution {
             by: self.by.or_else(user),
             why: self.why
         });
-        let answer = ask(client, target, words.to_string(), self.timeout, output).await?;
-        show(&answer, self.format, true, output)
+        let response = send(client, target, body.to_string(), self.timeout, output).await?;
+        show(&response, self.format, true, output)
     }
 }
 
 /// Sends the request, and shows its progress on a terminal.
-async fn ask(
+async fn send(
     client: &Client,
     target: Target,
     body: String,
     limit: Duration,
     output: &mut Output,
 ) -> Result<Response, CliError> {
-    let patient = client.with_timeout(limit.saturating_add(SLACK));
-    let answer = patient.post(target, body.into());
-    tokio::pin!(answer);
+    let long_timeout = client.with_timeout(limit.saturating_add(SLACK));
+    let response = long_timeout.post(target, body.into());
+    tokio::pin!(response);
     let watched = io::stderr().is_terminal();
     loop {
         tokio::select! {
-            answer = &mut answer => return Ok(answer?),
+            response = &mut response => return Ok(response?),
             () = sleep(PROGRESS_INTERVAL), if watched => {
                 if let Ok(VerificationProgress { documents: Some(documents), differing, .. }) = progress(client).await {
                     let differing = differing.unwrap_or(0);
@@ -159,14 +159,14 @@ async fn progress(client: &Client) -> Result<VerificationProgress, ClientError> 
 }
 
 fn show(
-    answer: &Response,
+    response: &Response,
     format: FormatArgs,
     repair: bool,
     output: &mut Output,
 ) -> Result<(), CliError> {
-    let report: Verification = answer.json()?;
+    let report: Verification = response.json()?;
     if format.json {
-        output.document(&answer.body)?;
+        output.document(&response.body)?;
     } else {
         let mut text = nodes(&report).render(output);
         if !report.differences.is_empty() {
@@ -177,7 +177,7 @@ fn show(
             let table = remedies(&report).render(output);
             let _ = write!(text, "\n{table}");
         }
-        let _ = write!(text, "\n{}", words(&report, repair));
+        let _ = write!(text, "\n{}", describe(&report, repair));
         output.text(&text)?;
     }
     match report.equal {
@@ -278,7 +278,7 @@ fn reason(one: &DifferingKey) -> &'static str {
 }
 
 /// Describes the result in sentences.
-fn words(report: &Verification, repair: bool) -> String {
+fn describe(report: &Verification, repair: bool) -> String {
     let mut text = String::new();
     for node in report.nodes.iter().filter(|node| !node.compared) {
         let reason = node.error.as_deref().unwrap_or("it could not be queried");

@@ -86,23 +86,23 @@ impl FileError {
 
 /// Parses the bytes of a file into `layer`.
 pub(super) fn parse(path: &Path, bytes: &[u8], layer: &mut Layer) {
-    let places = Places::new(path, bytes);
+    let line_index = LineIndex::new(path, bytes);
     let text = match std::str::from_utf8(bytes) {
         Ok(text) => text,
         Err(error) => {
-            let origin = places.origin(error.valid_up_to());
+            let origin = line_index.origin(error.valid_up_to());
             return layer.refuse(origin, None, Fault::File(FileError::NotUtf8));
         }
     };
     match Document::parse(text) {
         Ok(document) => {
             for (name, item) in document.as_table() {
-                read_table(document.as_table(), name, item, &places, layer);
+                read_table(document.as_table(), name, item, &line_index, layer);
             }
         }
         Err(error) => {
             let offset = error.span().map_or(0, |span| span.start);
-            let origin = places.origin(offset);
+            let origin = line_index.origin(offset);
             let number = text.bytes().take(offset).filter(|b| *b == b'\n').count();
             let line = text
                 .trim_start_matches('\u{feff}')
@@ -120,7 +120,13 @@ pub(super) fn parse(path: &Path, bytes: &[u8], layer: &mut Layer) {
     }
 }
 
-fn read_table(root: &Table, name: &str, item: &Item, places: &Places<'_>, layer: &mut Layer) {
+fn read_table(
+    root: &Table,
+    name: &str,
+    item: &Item,
+    line_index: &LineIndex<'_>,
+    layer: &mut Layer,
+) {
     let family = family::find(name);
     let is_known = family.is_some() || schema::tables().contains(&name);
     let Some(table) = item.as_table_like().filter(|_| is_known) else {
@@ -146,7 +152,11 @@ fn read_table(root: &Table, name: &str, item: &Item, places: &Places<'_>, layer:
                 },
             )
         };
-        return layer.refuse(places.origin_of_key(root, name, item), Some(subject), fault);
+        return layer.refuse(
+            line_index.origin_of_key(root, name, item),
+            Some(subject),
+            fault,
+        );
     };
     if let Some(family) = family {
         if table.len() > family.tables_max {
@@ -154,16 +164,16 @@ fn read_table(root: &Table, name: &str, item: &Item, places: &Places<'_>, layer:
                 count: table.len(),
                 max: family.tables_max,
             };
-            let origin = places.origin_of_key(root, name, item);
+            let origin = line_index.origin_of_key(root, name, item);
             layer.refuse(origin, Some(format!("[{name}]")), fault.into());
         }
         for (name, item) in table.iter() {
-            read_named_table(family, table, name, item, places, layer);
+            read_named_table(family, table, name, item, line_index, layer);
         }
         return;
     }
     for (key, item) in table.iter() {
-        let origin = places.origin_of_value(table, key, item);
+        let origin = line_index.origin_of_value(table, key, item);
         // An item lacks a value only after being removed from its table, which the parser never
         // does.
         if let Ok(value) = item.clone().into_value() {
@@ -177,10 +187,10 @@ fn read_named_table(
     tables: &dyn TableLike,
     name: &str,
     item: &Item,
-    places: &Places<'_>,
+    line_index: &LineIndex<'_>,
     layer: &mut Layer,
 ) {
-    let origin = places.origin_of_key(tables, name, item);
+    let origin = line_index.origin_of_key(tables, name, item);
     let Some(table) = item.as_table_like() else {
         let (subject, fault) = if let Some(key) = family.key(name) {
             // A key directly in the family's table does not say which named table it belongs to.
@@ -200,7 +210,7 @@ fn read_named_table(
     }
     layer.add_table(family, name);
     for (key, item) in table.iter() {
-        let origin = places.origin_of_value(table, key, item);
+        let origin = line_index.origin_of_value(table, key, item);
         layer.assign_to_table((family, name), key, item, origin);
     }
 }
@@ -214,13 +224,13 @@ fn item_type_name(item: &Item) -> &'static str {
 }
 
 /// Converts byte offsets in a file to lines and columns.
-struct Places<'a> {
+struct LineIndex<'a> {
     path: PathBuf,
     bytes: &'a [u8],
     line_starts: Vec<usize>,
 }
 
-impl<'a> Places<'a> {
+impl<'a> LineIndex<'a> {
     fn new(path: &Path, bytes: &'a [u8]) -> Self {
         let after_breaks = bytes
             .iter()

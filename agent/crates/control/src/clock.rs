@@ -44,7 +44,7 @@ const LOOK: Duration = Duration::from_millis(250);
 /// announcements.
 const LOOKS: u8 = 4;
 /// The reported reason is updated when the offset changes by more than this.
-const NEWS_MS: u64 = 1_000;
+const REPORT_CHANGE_MS: u64 = 1_000;
 
 /// This node's clock is ahead, so it refuses writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl ClockGuard {
 
     /// Samples the clock offsets until the agent stops.
     pub async fn watch(self, cluster: Cluster, replica: Handle) {
-        let mut judge = Judge::default();
+        let mut detector = SkewDetector::default();
         let mut looks = interval(LOOK);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -95,20 +95,20 @@ impl ClockGuard {
                 wall_ms: millis(SystemTime::now()),
                 instant: Instant::now(),
             };
-            judge.look(Others::of(&cluster.members()), stalled, now);
-            announce(&cluster, judge.ahead_ms().is_some()).await;
-            self.tell(judge.refuses(), &replica);
+            detector.look(Others::of(&cluster.members()), stalled, now);
+            announce(&cluster, detector.ahead_ms().is_some()).await;
+            self.report(detector.refuses(), &replica);
         }
     }
 
     /// Blocks or unblocks writes, and logs each change once.
-    fn tell(&self, refuses: Option<u64>, replica: &Handle) {
-        let mut told = self.ahead.lock();
-        match (*told, refuses) {
+    fn report(&self, refuses: Option<u64>, replica: &Handle) {
+        let mut reported = self.ahead.lock();
+        match (*reported, refuses) {
             (None, None) => return,
-            (Some(known), Some(ms)) if known.ahead_ms.abs_diff(ms) <= NEWS_MS => return,
+            (Some(known), Some(ms)) if known.ahead_ms.abs_diff(ms) <= REPORT_CHANGE_MS => return,
             (Some(_), None) => {
-                *told = None;
+                *reported = None;
                 replica.allow_writes(HOLDER);
                 info!("this node's clock is synchronised again; it accepts writes");
                 return;
@@ -119,9 +119,9 @@ impl ClockGuard {
             ),
             (Some(_), Some(_)) => {}
         }
-        let since = told.map_or_else(SystemTime::now, |known| known.since);
-        *told = refuses.map(|ahead_ms| OwnClockAhead { ahead_ms, since });
-        if let Some(ahead) = *told {
+        let since = reported.map_or_else(SystemTime::now, |known| known.since);
+        *reported = refuses.map(|ahead_ms| OwnClockAhead { ahead_ms, since });
+        if let Some(ahead) = *reported {
             replica.refuse_writes(HOLDER, &ahead.to_string());
         }
     }
@@ -188,7 +188,7 @@ enum Verdict {
 
 /// The current verdict, and the recent samples that contradict it.
 #[derive(Debug, Default)]
-struct Judge {
+struct SkewDetector {
     /// If this clock is ahead: the last measured offset, and when it was measured.
     ahead: Option<(u64, Reading)>,
     /// Consecutive samples that contradict the verdict.
@@ -199,7 +199,7 @@ struct Judge {
     refuses: bool,
 }
 
-impl Judge {
+impl SkewDetector {
     fn ahead_ms(&self) -> Option<u64> {
         self.ahead.map(|(ahead_ms, _)| ahead_ms)
     }

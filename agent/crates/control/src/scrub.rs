@@ -93,7 +93,7 @@ fn after(last: Option<Scrubbed>, report: &Report) -> Option<Scrubbed> {
         differing: report.differing - report.mended.min(report.differing),
     };
     let known = last.as_ref().map_or(0, |last| last.differing);
-    if is_whole(report) || found.differing > known {
+    if is_conclusive(report) || found.differing > known {
         Some(found)
     } else {
         last
@@ -101,7 +101,7 @@ fn after(last: Option<Scrubbed>, report: &Report) -> Option<Scrubbed> {
 }
 
 /// Whether all nodes took part to the end, and every key was compared conclusively.
-fn is_whole(report: &Report) -> bool {
+fn is_conclusive(report: &Report) -> bool {
     let all = report.nodes.iter().all(|node| node.failed.is_none());
     all && report.complete && report.undecided == 0
 }
@@ -133,7 +133,7 @@ async fn compare(replica: &Handle) -> Option<Report> {
             took_ms,
             "nodes hold different data; see `basic-agent sync verify`"
         );
-    } else if is_whole(&report) {
+    } else if is_conclusive(&report) {
         info!(took_ms, "data verification found no differences");
     } else {
         let undecided = report.undecided;

@@ -151,8 +151,8 @@ impl<'a> Session<'a> {
         announced: VersionVector,
         questions: &mut mpsc::Receiver<Question>,
     ) -> Result<()> {
-        let greeting = self.remote.borrow().clone();
-        self.hear(greeting).await?;
+        let first_status = self.remote.borrow().clone();
+        self.receive_status(first_status).await?;
         let (arrived, arrivals) = mpsc::channel(BATCHES_MAX);
         // Each of these has one request in flight.
         let (delta, deltas) = mpsc::channel(1);
@@ -179,7 +179,7 @@ impl<'a> Session<'a> {
                         other => {
                             match other {
                                 Message::Status(status) => {
-                                    self.hear(status).await?;
+                                    self.receive_status(status).await?;
                                     self.local.lock().checked = true;
                                 }
                                 Message::Have(vector) => drop(self.learned.lock().merge(&vector)),
@@ -259,7 +259,7 @@ impl<'a> Session<'a> {
             .map_or(Ok(()), |fault| Err(unavailable(fault)))
     }
 
-    async fn hear(&self, mut status: Status) -> Result<()> {
+    async fn receive_status(&self, mut status: Status) -> Result<()> {
         if status.role > self.role() {
             if self.link.grant.no_promote {
                 return Err(unavailable(

@@ -135,8 +135,8 @@ impl Listener {
             protocols: routes.protocols(),
             routes,
             limits,
-            places: Arc::new(Semaphore::new(limits.connections_max)),
-            app_places: Arc::new(Semaphore::new(limits.app_connections_max)),
+            permits: Arc::new(Semaphore::new(limits.connections_max)),
+            app_permits: Arc::new(Semaphore::new(limits.app_connections_max)),
             statistics,
             notices: Notices::default(),
         });
@@ -176,8 +176,8 @@ struct Reception {
     protocols: Vec<Protocol>,
     routes: Routes,
     limits: Limits,
-    places: Arc<Semaphore>,
-    app_places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
+    app_permits: Arc<Semaphore>,
     statistics: Arc<Statistics>,
     notices: Notices,
 }
@@ -218,17 +218,17 @@ impl Reception {
             .routes
             .queue(protocol)
             .ok_or(Refusal::NoCommonProtocol)?;
-        let (places, places_max) = match protocol {
-            Protocol::App => (&self.app_places, self.limits.app_connections_max),
+        let (permits, permits_max) = match protocol {
+            Protocol::App => (&self.app_permits, self.limits.app_connections_max),
             Protocol::Sync
             | Protocol::Gossip
             | Protocol::Join
             | Protocol::Database
-            | Protocol::Control => (&self.places, self.limits.connections_max),
+            | Protocol::Control => (&self.permits, self.limits.connections_max),
         };
-        let place = places.clone().try_acquire_owned();
-        let place = place.map_err(|_| Refusal::Full(places_max))?;
-        let stream = PeerStream::new(tls, current.generation(), Some(place));
+        let permit = permits.clone().try_acquire_owned();
+        let permit = permit.map_err(|_| Refusal::Full(permits_max))?;
+        let stream = PeerStream::new(tls, current.generation(), Some(permit));
         queue
             .try_send(Incoming {
                 stream,

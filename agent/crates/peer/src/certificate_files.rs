@@ -181,7 +181,7 @@ pub enum CertificateFileError {
 }
 
 /// A certificate that has been checked as a peer would check it.
-pub(super) struct GivenCertificate {
+pub(super) struct FileCertificate {
     pub(super) certified: Arc<CertifiedKey>,
     pub(super) roots: RootCertStore,
 }
@@ -195,7 +195,7 @@ impl CertificateFiles {
     pub(super) fn load(
         &self,
         identity: &AgentUri,
-    ) -> Result<GivenCertificate, CertificateFileError> {
+    ) -> Result<FileCertificate, CertificateFileError> {
         let pair = Pair {
             certificate: (CERT, &self.certificate),
             key: (KEY, &self.key),
@@ -210,7 +210,7 @@ impl CertificateFiles {
         if let Some(leaf) = certified.cert.first() {
             self.check_name(leaf, identity)?;
         }
-        Ok(GivenCertificate {
+        Ok(FileCertificate {
             certified: Arc::new(certified),
             roots,
         })

@@ -183,12 +183,12 @@ impl Shared {
                 io::ErrorKind::ConnectionRefused => ConnectError::Refused { address },
                 _ => ConnectError::Unreachable { address, source },
             })?;
-        self.greet(tcp, protocol)
+        self.open_tls(tcp, protocol)
             .await
             .map_err(|refusal| self.explain(refusal, address, protocol))
     }
 
-    async fn greet(
+    async fn open_tls(
         &self,
         tcp: TcpStream,
         protocol: Protocol,

@@ -18,7 +18,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use rustls_pki_types::{CertificateDer, ServerName};
 use thiserror::Error;
 
-use super::certificate_files::{CertificateFileError, CertificateFiles, GivenCertificate};
+use super::certificate_files::{CertificateFileError, CertificateFiles, FileCertificate};
 use super::certificates::Derived;
 use super::generation::Generation;
 use super::handshake::NameRefusal;
@@ -238,7 +238,7 @@ impl Tls {
         Ok(Tls { keys: ids, ..tls })
     }
 
-    fn given(given: GivenCertificate) -> Result<Tls, CredentialsError> {
+    fn given(given: FileCertificate) -> Result<Tls, CredentialsError> {
         let candidate = Candidate {
             key: None,
             authorities: given.roots.subjects(),

@@ -24,7 +24,7 @@ use super::stream::{self, PeerStream};
 const ALPN: &[u8] = b"basic-link/1";
 /// Takes the place of the cluster's name in a link's certificates, which name a cluster instead of a node.
 const REALM: &str = "link";
-const UNHEARD_MAX: Duration = Duration::from_secs(60);
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(60);
 const WAITING_MAX: usize = 16;
 
 /// One secret of a link.
@@ -70,7 +70,7 @@ impl LinkKey {
     /// Connects without a timeout. `PermissionDenied` means that an agent responded and does not know the key.
     pub async fn connect(&self, address: SocketAddr) -> io::Result<LinkStream> {
         let tcp = TcpStream::connect(address).await?;
-        stream::configure(&tcp, UNHEARD_MAX)?;
+        stream::configure(&tcp, TCP_USER_TIMEOUT)?;
         let current = self.credentials.current();
         let mut config = Arc::unwrap_or_clone(current.client_config(super::Protocol::Sync));
         config.alpn_protocols = vec![ALPN.to_vec()];
@@ -124,7 +124,7 @@ impl LinkKeys {
         config.alpn_protocols = vec![ALPN.to_vec()];
         let tls = start.into_stream(Arc::new(config)).await;
         let tls = tls.map_err(Refusal::of)?;
-        stream::configure(tls.get_ref().0.get_ref(), UNHEARD_MAX).map_err(Refusal::of)?;
+        stream::configure(tls.get_ref().0.get_ref(), TCP_USER_TIMEOUT).map_err(Refusal::of)?;
         let queued = self.queue.try_send(key.opened(tls.into())?);
         queued.map_err(|_| Refusal::Full(WAITING_MAX))
     }

@@ -23,7 +23,7 @@ pub(super) struct Notices {
 
 #[derive(Debug)]
 struct Entry {
-    said: Instant,
+    logged: Instant,
     suppressed: u64,
 }
 
@@ -34,7 +34,7 @@ impl Notices {
         let addresses = &self.addresses;
         let mut key = Some(address);
         if !addresses.contains_key(&key) && addresses.len() >= ADDRESSES_MAX {
-            addresses.retain(|_, entry| now.duration_since(entry.said) < INTERVAL);
+            addresses.retain(|_, entry| now.duration_since(entry.logged) < INTERVAL);
             if addresses.len() >= ADDRESSES_MAX {
                 key = None;
             }
@@ -43,17 +43,17 @@ impl Notices {
             addresses.insert(
                 key,
                 Entry {
-                    said: now,
+                    logged: now,
                     suppressed: 0,
                 },
             );
             return Some(0);
         };
-        if now.duration_since(entry.said) < INTERVAL {
+        if now.duration_since(entry.logged) < INTERVAL {
             entry.suppressed += 1;
             return None;
         }
-        entry.said = now;
+        entry.logged = now;
         Some(std::mem::take(&mut entry.suppressed))
     }
 }
@@ -79,7 +79,7 @@ mod tests {
     fn the_table_is_bounded_and_old_entries_make_room() {
         let notices = Notices::default();
         let start = Instant::now();
-        let said = (0..4 * ADDRESSES_MAX)
+        let logged = (0..4 * ADDRESSES_MAX)
             .filter(|&n| {
                 let bits = u32::try_from(n).expect("small");
                 notices
@@ -88,7 +88,7 @@ mod tests {
             })
             .count();
         assert_eq!(
-            said,
+            logged,
             ADDRESSES_MAX + 1,
             "each up to the bound, then one for all others"
         );

@@ -37,20 +37,20 @@ pub struct PeerStream {
     ended_reading: Ended,
     ended_writing: Ended,
     /// An incoming connection's place; outgoing ones are bounded by who asks.
-    _place: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl PeerStream {
     pub(super) fn new(
         tls: impl Into<TlsStream<Socket>>,
         generation: &Generation,
-        place: Option<OwnedSemaphorePermit>,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> PeerStream {
         PeerStream {
             tls: tls.into(),
             ended_reading: generation.ended(),
             ended_writing: generation.ended(),
-            _place: place,
+            _permit: permit,
         }
     }
 

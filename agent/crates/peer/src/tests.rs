@@ -16,7 +16,7 @@ use super::*;
 pub(super) const SECRET: &str = "a peer secret of thirty-two characters";
 
 /// Longer than any machine needs, so that a test fails rather than hangs.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What a test may choose about an agent.
 pub(super) struct Setup<'a> {
@@ -35,7 +35,7 @@ impl Default for Setup<'_> {
             secret: SECRET,
             routes: Routes::new(),
             limits: Limits {
-                handshake_timeout: PATIENCE,
+                handshake_timeout: TIMEOUT,
                 ..Limits::default()
             },
         }
@@ -69,7 +69,7 @@ impl Setup<'_> {
             .into_parts();
         let address = listener.address();
         let credentials = credentials(secret, cluster, node);
-        let connector = Connector::new(&credentials, PATIENCE);
+        let connector = Connector::new(&credentials, TIMEOUT);
         let statistics = Arc::new(Statistics::default());
         let counters = statistics.clone();
         let served_with = credentials.clone();
@@ -102,13 +102,13 @@ impl Drop for Agent {
 }
 
 pub(super) async fn soon<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future)
+    tokio::time::timeout(TIMEOUT, future)
         .await
         .expect("it happens in time")
 }
 
 pub(super) async fn eventually(what: &str, condition: impl Fn() -> bool) {
-    let waited = tokio::time::timeout(PATIENCE, async {
+    let waited = tokio::time::timeout(TIMEOUT, async {
         while !condition() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
@@ -201,9 +201,9 @@ async fn two_agents_exchange_bytes_over_each_protocol_and_know_each_others_names
         let writer = tokio::spawn(async move {
             at_a.write_all(&sent).await.expect("the peer reads");
             at_a.shutdown().await.expect("the peer reads");
-            let mut answer = String::new();
-            at_a.read_to_string(&mut answer).await.expect("an answer");
-            (sent, answer)
+            let mut response = String::new();
+            at_a.read_to_string(&mut response).await.expect("an answer");
+            (sent, response)
         });
         let mut received = Vec::new();
         soon(incoming.stream.read_to_end(&mut received))
@@ -215,9 +215,9 @@ async fn two_agents_exchange_bytes_over_each_protocol_and_know_each_others_names
             .await
             .expect("the peer reads");
         incoming.stream.shutdown().await.expect("the peer reads");
-        let (sent, answer) = soon(writer).await.expect("no panic");
+        let (sent, response) = soon(writer).await.expect("no panic");
         assert!(received == sent, "{protocol}: the bytes differ");
-        assert_eq!(answer, "thanks");
+        assert_eq!(response, "thanks");
         assert_eq!(
             b.refused(),
             StatisticsSnapshot {
@@ -271,7 +271,7 @@ async fn assert_meet(ours: &[&str], theirs: &[&str], expected: bool) {
         };
         b.credentials.replace_keys(&keys(theirs)).expect("keys");
         let own = Credentials::from_keys(&keys(ours), "c1", "n1").expect("valid names");
-        let connected = Connector::new(&own, PATIENCE)
+        let connected = Connector::new(&own, TIMEOUT)
             .connect(b.address, Protocol::Sync)
             .await;
         match connected {
@@ -486,7 +486,7 @@ async fn handshakes_under_way_are_bounded_and_the_rest_waits_its_turn() {
     let mut queue = routes.serve(Protocol::Sync, 1);
     let limits = Limits {
         handshakes_max: 2,
-        handshake_timeout: PATIENCE,
+        handshake_timeout: TIMEOUT,
         ..Limits::default()
     };
     let b = Setup {
@@ -646,7 +646,7 @@ async fn connecting_to_nobody_or_to_another_service_says_which() {
         .expect_err("nobody");
     assert!(matches!(error, ConnectError::Refused { .. }), "{error:?}");
 
-    for (answer, expected) in [
+    for (response, expected) in [
         (&b"HTTP/1.1 400 Bad Request\r\n\r\n"[..], "NotAnAgent"),
         (b"", "Closed"),
     ] {
@@ -660,7 +660,7 @@ async fn connecting_to_nobody_or_to_another_service_says_which() {
             tcp.read_buf(&mut Vec::with_capacity(16 << 10))
                 .await
                 .expect("a hello");
-            tcp.write_all(answer).await.expect("it reads");
+            tcp.write_all(response).await.expect("it reads");
         });
         let error = a
             .connector

@@ -15,16 +15,16 @@ use tokio::time::timeout;
 use basic_agent_peer::{Connector, Incoming, PeerName, PeerStream, Protocol};
 
 /// Maximum size of a response, in bytes.
-const ANSWER_MAX: u64 = 256;
+const RESPONSE_BYTES_MAX: u64 = 256;
 /// The timeout for sending or reading a response.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Responds to each connection until the channel closes.
 pub async fn answer(mut incoming: mpsc::Receiver<Incoming>, cluster: Cluster) {
     while let Some(Incoming { stream, peer, .. }) = incoming.recv().await {
         // Serve sequentially, because a response fits in the kernel's buffer. A write error means
         // that the client has disconnected.
-        let _ = timeout(PATIENCE, tell(stream, living(&peer, &cluster))).await;
+        let _ = timeout(TIMEOUT, respond(stream, live_address(&peer, &cluster))).await;
     }
 }
 
@@ -36,20 +36,22 @@ pub async fn answer(mut incoming: mpsc::Receiver<Incoming>, cluster: Cluster) {
 pub async fn ask(connector: &Connector, address: SocketAddr) -> io::Result<Option<SocketAddr>> {
     let connected = connector.connect(address, Protocol::Join).await;
     let (stream, _) = connected.map_err(io::Error::other)?;
-    let mut answer = Vec::new();
-    let mut stream = stream.take(ANSWER_MAX);
-    timeout(PATIENCE, stream.read_to_end(&mut answer)).await??;
-    Ok(serde_json::from_slice(&answer)?)
+    let mut response = Vec::new();
+    let mut stream = stream.take(RESPONSE_BYTES_MAX);
+    timeout(TIMEOUT, stream.read_to_end(&mut response)).await??;
+    Ok(serde_json::from_slice(&response)?)
 }
 
-fn living(name: &PeerName, cluster: &Cluster) -> Option<SocketAddr> {
+fn live_address(name: &PeerName, cluster: &Cluster) -> Option<SocketAddr> {
     let id: NodeId = name.as_str().parse().ok()?;
     let members = cluster.members();
     let member = members.find(&id).filter(|member| member.is_present());
     member.map(|member| member.peer)
 }
 
-async fn tell(mut stream: PeerStream, living: Option<SocketAddr>) -> io::Result<()> {
-    stream.write_all(&serde_json::to_vec(&living)?).await?;
+async fn respond(mut stream: PeerStream, live_address: Option<SocketAddr>) -> io::Result<()> {
+    stream
+        .write_all(&serde_json::to_vec(&live_address)?)
+        .await?;
     stream.shutdown().await
 }

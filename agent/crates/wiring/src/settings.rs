@@ -302,11 +302,11 @@ mod tests {
                 Some(file) => AppUrl::Unix(file.into()),
                 None => AppUrl::Http(basic_agent_config::HttpUrl::parse(url).unwrap()),
             };
-            let told = announced_app(&config, &app, peer.parse().unwrap());
-            assert_eq!(told.as_deref(), announced, "{url} {peer}");
+            let found = announced_app(&config, &app, peer.parse().unwrap());
+            assert_eq!(found.as_deref(), announced, "{url} {peer}");
         }
         config.advertise = Some("10.0.0.1:80".parse().unwrap());
-        let told = announced_app(&config, &tcp("127.0.0.1:80"), "10.0.0.1:1".parse().unwrap());
-        assert_eq!(told.as_deref(), Some("10.0.0.1:80"));
+        let found = announced_app(&config, &tcp("127.0.0.1:80"), "10.0.0.1:1".parse().unwrap());
+        assert_eq!(found.as_deref(), Some("10.0.0.1:80"));
     }
 }

@@ -98,10 +98,10 @@ mod tests {
         let path = directory.path().join("b.backup");
         let list = || fs::read_dir(directory.path()).unwrap().count();
 
-        let mut given_up = Destination::create(path.clone(), false).unwrap();
-        given_up.write(b"half").unwrap();
+        let mut abandoned = Destination::create(path.clone(), false).unwrap();
+        abandoned.write(b"half").unwrap();
         assert!(!path.exists());
-        drop(given_up);
+        drop(abandoned);
         assert_eq!(list(), 0);
 
         let mut whole = Destination::create(path.clone(), false).unwrap();

@@ -15,13 +15,13 @@ const ELEMENTS_MAX: usize = 4096;
 /// alone. Then it is retried after a delete, because the current document may have another type
 /// (such as a counter instead of a list). Finally, a large set is written in parts.
 pub(super) fn attempts(operation: &Operation) -> Vec<Vec<Vec<Operation>>> {
-    let mut ways = vec![vec![vec![operation.clone()]]];
+    let mut fallbacks = vec![vec![vec![operation.clone()]]];
     let Some(value) = operation
         .value
         .as_deref()
         .filter(|_| operation.op == Op::Put)
     else {
-        return ways;
+        return fallbacks;
     };
     let change = |op, value| Operation {
         op,
@@ -29,7 +29,7 @@ pub(super) fn attempts(operation: &Operation) -> Vec<Vec<Vec<Operation>>> {
         ttl: None,
         ..operation.clone()
     };
-    ways.push(vec![vec![change(Op::Delete, None), operation.clone()]]);
+    fallbacks.push(vec![vec![change(Op::Delete, None), operation.clone()]]);
     let elements: Vec<&RawValue> = serde_json::from_str(value.get()).unwrap_or_default();
     if elements.len() > ELEMENTS_MAX {
         let (first, rest) = elements.split_at(ELEMENTS_MAX);
@@ -40,9 +40,9 @@ pub(super) fn attempts(operation: &Operation) -> Vec<Vec<Vec<Operation>>> {
         let rest = rest.chunks(ELEMENTS_MAX);
         let added = rest.map(|part| change(Op::Patch, raw(&BTreeMap::from([("add", part)]))));
         let parts = std::iter::once(first).chain(added);
-        ways.push(parts.map(|part| vec![part]).collect());
+        fallbacks.push(parts.map(|part| vec![part]).collect());
     }
-    ways
+    fallbacks
 }
 
 fn raw(value: &impl Serialize) -> Option<Box<RawValue>> {
@@ -75,25 +75,25 @@ mod tests {
         }
     }
 
-    fn text(way: &[Vec<Operation>]) -> String {
-        serde_json::to_string(way).unwrap()
+    fn text(fallback: &[Vec<Operation>]) -> String {
+        serde_json::to_string(fallback).unwrap()
     }
 
     #[test]
     fn a_put_that_was_refused_is_tried_over_nothing_and_a_large_set_in_parts() {
-        let ways = attempts(&put("1e400"));
-        assert_eq!(ways.len(), 2);
+        let fallbacks = attempts(&put("1e400"));
+        assert_eq!(fallbacks.len(), 2);
         let over = r#"{"op":"put","collection":"sets","key":"s","value":1e400,"ttl":"5000ms"}"#;
-        assert_eq!(text(&ways[0]), format!("[[{over}]]"));
+        assert_eq!(text(&fallbacks[0]), format!("[[{over}]]"));
         let delete = r#"{"op":"delete","collection":"sets","key":"s"}"#;
-        assert_eq!(text(&ways[1]), format!("[[{delete},{over}]]"));
+        assert_eq!(text(&fallbacks[1]), format!("[[{delete},{over}]]"));
 
         let elements: Vec<u128> = (10_u128.pow(20)..).take(ELEMENTS_MAX * 2 + 1).collect();
-        let ways = attempts(&put(&serde_json::to_string(&elements).unwrap()));
-        let parts: Vec<Op> = ways[2].iter().map(|batch| batch[0].op).collect();
+        let fallbacks = attempts(&put(&serde_json::to_string(&elements).unwrap()));
+        let parts: Vec<Op> = fallbacks[2].iter().map(|batch| batch[0].op).collect();
         assert_eq!(parts, [Op::Put, Op::Patch, Op::Patch]);
         let last = r#"[{"op":"patch","collection":"sets","key":"s","value":{"add":[100000000000000008192]}}]"#;
-        assert_eq!(serde_json::to_string(&ways[2][2]).unwrap(), last);
+        assert_eq!(serde_json::to_string(&fallbacks[2][2]).unwrap(), last);
     }
 
     #[test]

@@ -33,7 +33,7 @@ use basic_agent_api_types::BACKUP_TYPE;
 use basic_agent_config::Printable;
 
 /// The timeout for sending one frame, and for the response after the last.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reserved collections that no restore brings back.
 const NEVER_RESTORED: [(&str, &str); 5] = [
@@ -216,17 +216,17 @@ impl Restore {
         let target = Target::new("/v1/restore")
             .optional("by", by.as_deref())
             .optional("why", self.why.as_deref());
-        let mut answer = pin!(client.upload(target, BACKUP_TYPE, taken));
+        let mut response = pin!(client.upload(target, BACKUP_TYPE, taken));
         let mut next = Some(Bytes::copy_from_slice(&sealer.header()));
         while let Some(piece) = next {
             tokio::select! {
                 // The agent responded early, so stop sending.
-                answer = &mut answer => return Ok(answer?),
-                sent = timeout(PAUSE_MAX, bytes.send(piece)) => match sent {
+                response = &mut response => return Ok(response?),
+                sent = timeout(IDLE_TIMEOUT, bytes.send(piece)) => match sent {
                     Ok(Ok(())) => {}
                     // The connection has closed; the response explains why.
                     Ok(Err(_)) => break,
-                    Err(_) => return Err(client.gave_up(PAUSE_MAX).into()),
+                    Err(_) => return Err(client.gave_up(IDLE_TIMEOUT).into()),
                 },
             }
             output.progress("sent", source.position(), Some(source.length()));
@@ -239,21 +239,21 @@ impl Restore {
             };
         }
         drop(bytes);
-        let waited = timeout(PAUSE_MAX, answer).await;
-        let silent = |_| Err::<Response, ClientError>(client.gave_up(PAUSE_MAX));
+        let waited = timeout(IDLE_TIMEOUT, response).await;
+        let silent = |_| Err::<Response, ClientError>(client.gave_up(IDLE_TIMEOUT));
         Ok(waited.unwrap_or_else(silent)?)
     }
 
     fn print(
         &self,
-        answer: &Response,
+        response: &Response,
         survey: &Survey,
         report: &Report,
         output: &mut Output,
     ) -> Result<(), CliError> {
         if self.format.json {
             return report.print(
-                Summary::Json(serde_json::Value::Object(answer.json()?)),
+                Summary::Json(serde_json::Value::Object(response.json()?)),
                 output,
             );
         }
@@ -266,7 +266,7 @@ impl Restore {
             exported,
             left_out,
             ..
-        } = answer.json()?;
+        } = response.json()?;
         let text = format!(
             "{}: {writes} writes: {taken_in} restored, {known} already applied, {superseded} superseded by newer writes\n",
             Printable::plain(&self.file.to_string_lossy())

@@ -313,8 +313,8 @@ async fn write(client: &Client, operations: &[Operation]) -> Result<(), ClientEr
         operations: operations.to_vec(),
     };
     let body = serde_json::to_string(&batch).map_err(ClientError::Unintelligible)?;
-    let answer = client.post(Target::new("/v1/data:batch"), body.into());
-    answer.await.map(drop)
+    let response = client.post(Target::new("/v1/data:batch"), body.into());
+    response.await.map(drop)
 }
 
 fn is_gone(written: &Result<(), ClientError>) -> bool {
@@ -416,6 +416,6 @@ async fn record(
         why: words.why.clone()
     })
     .to_string();
-    let answer = client.post(Target::new("/v1/restore/as-new"), body.into());
-    answer.await.map(drop)
+    let response = client.post(Target::new("/v1/restore/as-new"), body.into());
+    response.await.map(drop)
 }

@@ -9,7 +9,7 @@ use crate::output::Output;
 
 /// A document's collection and key.
 #[derive(Debug, Args)]
-pub(super) struct Place {
+pub(super) struct DocumentArgs {
     /// The collection, such as users.
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     collection: String,
@@ -18,7 +18,7 @@ pub(super) struct Place {
     key: String,
 }
 
-impl Place {
+impl DocumentArgs {
     pub(super) fn target(&self) -> Target {
         Target::new("/v1/data")
             .segment(&self.collection)

@@ -34,8 +34,8 @@ impl Batch {
         output: &mut Output,
     ) -> Result<(), CliError> {
         let target = self.write.apply(Target::new("/v1/data:batch"));
-        let answer = client.post(target, self.read(io::stdin())?).await?;
-        print(&answer, self.format.json, output)
+        let response = client.post(target, self.read(io::stdin())?).await?;
+        print(&response, self.format.json, output)
     }
 
     fn read(&self, input: impl Read) -> Result<Bytes, DocumentError> {
@@ -47,17 +47,17 @@ impl Batch {
 }
 
 /// The versions, one a line, in the order of the operations.
-fn print(answer: &Response, json: bool, output: &mut Output) -> Result<(), CliError> {
-    let receipt: BatchReceipt = answer.json()?;
+fn print(response: &Response, json: bool, output: &mut Output) -> Result<(), CliError> {
+    let receipt: BatchReceipt = response.json()?;
     if json {
-        output.document(&answer.body)?;
-        return all_acks(answer.is_partial, receipt.acks);
+        output.document(&response.body)?;
+        return all_acks(response.is_partial, receipt.acks);
     }
     let versions = receipt.results.iter();
     let versions = versions.map(|one| one.version.as_str());
     let lines: String = versions.map(|version| format!("{version}\n")).collect();
     output.text(&lines)?;
-    all_acks(answer.is_partial, receipt.acks)?;
+    all_acks(response.is_partial, receipt.acks)?;
     print_acks(receipt.acks, output);
     Ok(())
 }

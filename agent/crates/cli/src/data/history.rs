@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 use basic_agent_api_types::data::{HistoryPage, HistoryVersion};
 use clap::Args;
 
-use super::args::Place;
+use super::args::DocumentArgs;
 use crate::CliError;
 use crate::client::Client;
 use crate::document::{excerpt, one_line};
@@ -20,7 +20,7 @@ const PAGE_SIZE: usize = 200;
 #[derive(Debug, Args)]
 pub(super) struct History {
     #[command(flatten)]
-    place: Place,
+    place: DocumentArgs,
     /// Print the document as it was in this version.
     #[arg(long, value_name = "VERSION")]
     version: Option<String>,
@@ -52,10 +52,10 @@ impl History {
             let target = target
                 .parameter("limit", &page_size.to_string())
                 .optional("before", before.as_deref());
-            let answer = client.get(target).await?;
-            let page: HistoryPage = answer.json()?;
+            let response = client.get(target).await?;
+            let page: HistoryPage = response.json()?;
             if self.format.json {
-                output.document(&answer.body)?;
+                output.document(&response.body)?;
             }
             page.versions
                 .iter()

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 
-use self::args::{Place, WriteArgs, all_acks, print_acks};
+use self::args::{DocumentArgs, WriteArgs, all_acks, print_acks};
 use self::batch::Batch;
 use self::history::History;
 use self::watch::Watch;
@@ -63,7 +63,7 @@ enum Action {
 #[derive(Debug, Args)]
 struct Get {
     #[command(flatten)]
-    place: Place,
+    place: DocumentArgs,
     #[command(flatten)]
     client: ClientArgs,
     // A document is already JSON. The flag is accepted because every command that prints data has
@@ -75,7 +75,7 @@ struct Get {
 #[derive(Debug, Args)]
 struct Put {
     #[command(flatten)]
-    place: Place,
+    place: DocumentArgs,
     /// The document or the change: JSON, or @FILE, or - for standard input.
     #[arg(value_name = "JSON", default_value = "-", allow_hyphen_values = true)]
     document: String,
@@ -93,7 +93,7 @@ struct Put {
 #[derive(Debug, Args)]
 struct Delete {
     #[command(flatten)]
-    place: Place,
+    place: DocumentArgs,
     #[command(flatten)]
     write: WriteArgs,
     #[command(flatten)]
@@ -146,8 +146,8 @@ impl Data {
     ) -> Result<(), CliError> {
         match self.action {
             Action::Get(get) => {
-                let answer = client.get(get.place.target()).await?;
-                output.document(&answer.body)
+                let response = client.get(get.place.target()).await?;
+                output.document(&response.body)
             }
             Action::Put(put) => {
                 let (target, document) = put.request(io::stdin())?;
@@ -155,13 +155,13 @@ impl Data {
             }
             Action::Patch(patch) => {
                 let (target, change) = patch.request(io::stdin())?;
-                let answer = client.patch(target, change).await?;
-                print_written(answer, patch.format.json, output)
+                let response = client.patch(target, change).await?;
+                print_written(response, patch.format.json, output)
             }
             Action::Delete(delete) => {
                 let target = delete.write.apply(delete.place.target());
-                let answer = client.delete(target).await?;
-                print_written(answer, delete.format.json, output)
+                let response = client.delete(target).await?;
+                print_written(response, delete.format.json, output)
             }
             Action::Batch(batch) => batch.execute(client, output).await,
             Action::List(list) => list.execute(client, output).await,
@@ -195,11 +195,11 @@ impl List {
                 .optional("prefix", self.prefix.as_deref())
                 .optional("after", after.as_deref())
                 .parameter("limit", &page_size.to_string());
-            let answer = client.get(target).await?;
-            let page: DataPage = answer.json()?;
+            let response = client.get(target).await?;
+            let page: DataPage = response.json()?;
             is_empty &= page.items.is_empty();
             if self.format.json {
-                output.document(&answer.body)?;
+                output.document(&response.body)?;
             } else if self.keys {
                 let keys: String = page
                     .items
@@ -237,11 +237,11 @@ impl List {
     }
 
     async fn name_collections(&self, client: &Client, output: &mut Output) -> Result<(), CliError> {
-        let answer = client.get(Target::new("/v1/data")).await?;
+        let response = client.get(Target::new("/v1/data")).await?;
         if self.format.json {
-            return output.document(&answer.body);
+            return output.document(&response.body);
         }
-        let collections: Collections = answer.json()?;
+        let collections: Collections = response.json()?;
         let names = collections.items.iter().filter(|one| one.documents);
         let names: String = names.map(|one| format!("{}\n", one.name)).collect();
         if names.is_empty() {
@@ -253,16 +253,16 @@ impl List {
 
 /// Prints the version on standard output, for scripts, and the number of acknowledgements on
 /// standard error.
-fn print_written(answer: Response, json: bool, output: &mut Output) -> Result<(), CliError> {
-    let is_partial = answer.is_partial;
-    let receipt: Written = answer.json()?;
+fn print_written(response: Response, json: bool, output: &mut Output) -> Result<(), CliError> {
+    let is_partial = response.is_partial;
+    let receipt: Written = response.json()?;
     if json {
-        output.document(&answer.body)?;
+        output.document(&response.body)?;
         return all_acks(is_partial, receipt.acks);
     }
     let version = Some(receipt.version)
         .filter(|version| !version.is_empty())
-        .or(answer.version)
+        .or(response.version)
         .unwrap_or_else(|| "-".to_owned());
     output.text(&format!("{version}\n"))?;
     all_acks(is_partial, receipt.acks)?;

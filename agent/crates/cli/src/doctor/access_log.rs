@@ -13,11 +13,11 @@ const NAME: &str = "access log";
 
 /// `None` if no access log is configured.
 pub(super) fn examine(subject: &Subject) -> Option<Check> {
-    subject.config.proxy.access_log.as_deref().map(judge)
+    subject.config.proxy.access_log.as_deref().map(evaluate)
 }
 
 /// Checks the path without creating the file.
-fn judge(path: &Path) -> Check {
+fn evaluate(path: &Path) -> Check {
     let written = match OpenOptions::new().append(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let directory = path
@@ -47,12 +47,12 @@ mod tests {
     fn a_log_needs_a_directory_and_is_not_made_here() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("access.log");
-        assert_eq!(judge(&file).verdict, Verdict::Ok);
+        assert_eq!(evaluate(&file).verdict, Verdict::Ok);
         assert!(!file.exists());
         std::fs::write(&file, "a line\n").unwrap();
-        assert_eq!(judge(&file).verdict, Verdict::Ok);
+        assert_eq!(evaluate(&file).verdict, Verdict::Ok);
         let lost = directory.path().join("nowhere/access.log");
-        assert_eq!(judge(&lost).verdict, Verdict::Failure);
-        assert_eq!(judge(directory.path()).verdict, Verdict::Failure);
+        assert_eq!(evaluate(&lost).verdict, Verdict::Failure);
+        assert_eq!(evaluate(directory.path()).verdict, Verdict::Failure);
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::report::Check;
 use super::running::Running;
-use super::seeds::{self, Answer};
+use super::seeds::{self, Probe};
 use super::{CONNECT_MAX, Subject};
 use basic_agent_peer::ConnectError;
 
@@ -34,11 +34,11 @@ pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
     let local = is_local(address);
     let check = match subject.own_agent() {
         Some(running) => {
-            let answer = seeds::ask(subject.connector.as_ref(), address).await;
-            judge_running(address, local, &answer, running)
+            let probed = seeds::probe(subject.connector.as_ref(), address).await;
+            evaluate_running(address, local, &probed, running)
         }
         None => match TcpListener::bind(listen).await {
-            Ok(listener) => judge_stopped(address, local, arrives(&listener, address).await),
+            Ok(listener) => evaluate_stopped(address, local, arrives(&listener, address).await),
             Err(error) => Check::unknown(
                 NAME,
                 format!("{address} cannot be tested: the peer port cannot be bound ({error})"),
@@ -94,7 +94,7 @@ async fn arrives(listener: &TcpListener, address: SocketAddr) -> Arrival {
     }
 }
 
-fn judge_stopped(address: SocketAddr, local: bool, arrival: Arrival) -> Check {
+fn evaluate_stopped(address: SocketAddr, local: bool, arrival: Arrival) -> Check {
     match arrival {
         Arrival::Here => Check::ok(NAME, format!("{address} leads to this node")),
         Arrival::Elsewhere => Check::failure(
@@ -117,15 +117,15 @@ fn judge_stopped(address: SocketAddr, local: bool, arrival: Arrival) -> Check {
     }
 }
 
-fn judge_running(address: SocketAddr, local: bool, answer: &Answer, running: &Running) -> Check {
+fn evaluate_running(address: SocketAddr, local: bool, probed: &Probe, running: &Running) -> Check {
     let inbound = running
         .status
         .gossip
         .last_inbound_ms
         .map(Duration::from_millis);
     let reached = inbound.is_some_and(|age| age < INBOUND_MAX);
-    match answer {
-        Answer::Agent(name) if *name == running.status.own_id => {
+    match probed {
+        Probe::Agent(name) if *name == running.status.own_id => {
             let fact = format!("{address} leads to this agent");
             match inbound {
                 Some(age) if reached => {
@@ -141,7 +141,7 @@ fn judge_running(address: SocketAddr, local: bool, answer: &Answer, running: &Ru
                 ),
             }
         }
-        Answer::Agent(name) => Check::failure(
+        Probe::Agent(name) => Check::failure(
             NAME,
             format!(
                 "{address} is the address of agent {name}, not of this one, {}",
@@ -149,12 +149,12 @@ fn judge_running(address: SocketAddr, local: bool, answer: &Answer, running: &Ru
             ),
             NEXT,
         ),
-        Answer::Something => Check::unknown(NAME, format!("something listens on {address}")),
-        Answer::Failed(_) if reached => Check::ok(
+        Probe::Something => Check::unknown(NAME, format!("something listens on {address}")),
+        Probe::Failed(_) if reached => Check::ok(
             NAME,
             format!("{address} cannot be reached from this host itself, but others reach it"),
         ),
-        Answer::Failed(error) => {
+        Probe::Failed(error) => {
             let check = match error {
                 ConnectError::OtherSecret { .. }
                 | ConnectError::OtherCluster { .. }
@@ -207,33 +207,33 @@ mod tests {
 
     #[test]
     fn the_address_of_another_agent_is_a_failure_that_names_it() {
-        let other = Answer::Agent("n2".to_owned());
-        let check = judge_running(address(), true, &other, &running(Some(100), true));
+        let other = Probe::Agent("n2".to_owned());
+        let check = evaluate_running(address(), true, &other, &running(Some(100), true));
         assert_eq!(check.verdict, Verdict::Failure);
         assert!(check.fact.contains("agent n2"), "{check:?}");
     }
 
     #[test]
     fn what_others_have_reached_is_fine_though_this_host_cannot() {
-        let refused = || Answer::Failed(ConnectError::Refused { address: address() });
-        let judge = |inbound, others| {
-            judge_running(address(), false, &refused(), &running(inbound, others)).verdict
+        let refused = || Probe::Failed(ConnectError::Refused { address: address() });
+        let evaluate = |inbound, others| {
+            evaluate_running(address(), false, &refused(), &running(inbound, others)).verdict
         };
-        assert_eq!(judge(Some(900), true), Verdict::Ok);
-        assert_eq!(judge(Some(60_000), true), Verdict::Failure);
-        assert_eq!(judge(None, true), Verdict::Failure);
-        assert_eq!(judge(None, false), Verdict::Warning);
+        assert_eq!(evaluate(Some(900), true), Verdict::Ok);
+        assert_eq!(evaluate(Some(60_000), true), Verdict::Failure);
+        assert_eq!(evaluate(None, true), Verdict::Failure);
+        assert_eq!(evaluate(None, false), Verdict::Warning);
     }
 
     #[test]
     fn an_agent_that_nobody_else_reaches_is_worth_a_look() {
-        let own = || Answer::Agent("n1".to_owned());
-        let judge = |inbound, others| {
-            judge_running(address(), true, &own(), &running(inbound, others)).verdict
+        let own = || Probe::Agent("n1".to_owned());
+        let evaluate = |inbound, others| {
+            evaluate_running(address(), true, &own(), &running(inbound, others)).verdict
         };
-        assert_eq!(judge(Some(900), true), Verdict::Ok);
-        assert_eq!(judge(None, false), Verdict::Ok, "there is nobody else");
-        assert_eq!(judge(None, true), Verdict::Warning);
+        assert_eq!(evaluate(Some(900), true), Verdict::Ok);
+        assert_eq!(evaluate(None, false), Verdict::Ok, "there is nobody else");
+        assert_eq!(evaluate(None, true), Verdict::Warning);
     }
 
     #[tokio::test]

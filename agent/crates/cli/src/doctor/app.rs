@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use basic_balancer::{HttpVersion, Target};
 use http::StatusCode;
 
-use super::fetch::{self, Answer, GetError};
+use super::fetch::{self, GetError, HttpResponse};
 use super::holder::{Half, Holder};
 use super::report::Check;
 use super::running;
@@ -16,7 +16,7 @@ use basic_agent_wiring::settings;
 const NAME: &str = "app";
 const ADVERTISED: &str = "app as advertised";
 /// The timeout of a health check.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The header in which an agent's proxy names the node that responded.
 const BASIC_NODE: &str = "basic-node";
 
@@ -36,12 +36,12 @@ pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
         )
         .seen_if(std::error::Error::source(&error).map(ToString::to_string)),
     };
-    let told = subject
+    let reported = subject
         .own_agent()
         .filter(|running| running.status.app.healthy == Some(false))
         .and_then(|running| running.status.app.reason.clone());
     let mut checks =
-        vec![own.seen_if(told.map(|reason| format!("the running agent reports: {reason}")))];
+        vec![own.seen_if(reported.map(|reason| format!("the running agent reports: {reason}")))];
     if let Some(advertised) = app.advertise.as_ref()
         && Some(advertised) != app.url.host_port()
         && let Some(address) = advertised.socket_address()
@@ -72,14 +72,23 @@ async fn examine_at(name: &str, target: Target, url: &AppUrl, app: &AppConfig) -
         .host_port()
         .map_or_else(|| target.host(), ToString::to_string);
     let began = Instant::now();
-    let asked = fetch::get_with(&target, &host, path, options.headers.clone(), ANSWER_MAX).await;
+    let asked = fetch::get_with(
+        &target,
+        &host,
+        path,
+        options.headers.clone(),
+        RESPONSE_TIMEOUT,
+    )
+    .await;
     let took = began.elapsed();
     let is_agent = match &asked {
         // An agent may not serve the configured health path, so request a path that only agents
         // have.
-        Ok(answer) if !answer.status.is_success() => {
-            let status = fetch::get(&target, &host, "/v1/status", ANSWER_MAX).await;
-            status.ok().and_then(|answer| running::understood(&answer))
+        Ok(response) if !response.status.is_success() => {
+            let status = fetch::get(&target, &host, "/v1/status", RESPONSE_TIMEOUT).await;
+            status
+                .ok()
+                .and_then(|response| running::understood(&response))
         }
         _ => None,
     };
@@ -93,16 +102,16 @@ async fn examine_at(name: &str, target: Target, url: &AppUrl, app: &AppConfig) -
             ),
             "set [app] url to this node's app",
         ),
-        (Ok(answer), None) => {
-            let fact = format!("{url} returns {}", answer.status);
-            match (options.accepts(answer.status), answer.status.as_u16()) {
-                (true, 400..) if answer.header(BASIC_NODE).is_none() => {
+        (Ok(response), None) => {
+            let fact = format!("{url} returns {}", response.status);
+            match (options.accepts(response.status), response.status.as_u16()) {
+                (true, 400..) if response.header(BASIC_NODE).is_none() => {
                     Check::ok(name, format!("{fact}, which [app] probe_statuses accepts"))
                 }
                 (false, ..400) => {
                     Check::failure(name, fact, "add that status to [app] probe_statuses")
                 }
-                _ => judge(name, &url, &answer, took),
+                _ => evaluate(name, &url, &response, took),
             }
         }
         (Err(error), None) => unanswered(name, &url, &error),
@@ -136,11 +145,11 @@ fn unanswered(name: &str, url: &str, error: &GetError) -> Check {
     Check::failure(name, fact, next).seen(error.to_string())
 }
 
-fn judge(name: &str, url: &str, answer: &Answer, took: Duration) -> Check {
-    let status = answer.status;
-    let kind = answer.header("content-type").unwrap_or("no content type");
+fn evaluate(name: &str, url: &str, response: &HttpResponse, took: Duration) -> Check {
+    let status = response.status;
+    let kind = response.header("content-type").unwrap_or("no content type");
     let is_page = kind.starts_with("text/html");
-    let check = if let Some(node) = answer.header(BASIC_NODE) {
+    let check = if let Some(node) = response.header(BASIC_NODE) {
         Check::failure(
             name,
             format!("{url} is an agent's proxy (node {node} responded): requests would loop"),
@@ -186,7 +195,7 @@ fn judge(name: &str, url: &str, answer: &Answer, took: Duration) -> Check {
             },
         )
     };
-    let server = answer
+    let server = response
         .header("server")
         .map(|server| format!(", server {server}"));
     check.seen(format!(
@@ -202,20 +211,20 @@ mod tests {
     use super::super::report::Verdict;
     use super::*;
 
-    fn judged(status: u16, headers: &[(&'static str, &'static str)]) -> Check {
+    fn evaluated(status: u16, headers: &[(&'static str, &'static str)]) -> Check {
         let mut map = HeaderMap::new();
         for (name, value) in headers {
             map.insert(*name, HeaderValue::from_static(value));
         }
-        let answer = Answer {
+        let response = HttpResponse {
             status: StatusCode::from_u16(status).unwrap(),
             headers: map,
             body: bytes::Bytes::new(),
         };
-        judge(
+        evaluate(
             NAME,
             "http://127.0.0.1:8080/health",
-            &answer,
+            &response,
             Duration::ZERO,
         )
     }
@@ -234,7 +243,7 @@ mod tests {
             (503, vec![json], Verdict::Failure),
             (200, vec![json, ("basic-node", "n2")], Verdict::Failure),
         ] {
-            let check = judged(status, &headers);
+            let check = evaluated(status, &headers);
             assert_eq!(check.verdict, verdict, "{check:?}");
             assert_eq!(
                 check.next.is_some(),
@@ -246,7 +255,7 @@ mod tests {
 
     #[test]
     fn an_agents_proxy_is_no_server() {
-        let check = judged(404, &[("basic-node", "n2"), ("server", "x")]);
+        let check = evaluated(404, &[("basic-node", "n2"), ("server", "x")]);
         assert!(check.fact.contains("node n2"), "{check:?}");
         assert!(check.evidence[0].contains("server x"), "{check:?}");
     }

@@ -14,12 +14,12 @@ pub(super) fn examine(subject: &Subject) -> impl Iterator<Item = Check> {
         subject.config.proxy.certificate(),
         subject.config.access.certificate(),
     );
-    let proxy = proxy.map(|files| judge(NAME, ClientCertificate::PROXY, &files));
-    let api = api.map(|files| judge("API certificate", ClientCertificate::API, &files));
+    let proxy = proxy.map(|files| evaluate(NAME, ClientCertificate::PROXY, &files));
+    let api = api.map(|files| evaluate("API certificate", ClientCertificate::API, &files));
     proxy.into_iter().chain(api)
 }
 
-fn judge(name: &str, settings: [&'static str; 2], files: &ClientCertificate) -> Check {
+fn evaluate(name: &str, settings: [&'static str; 2], files: &ClientCertificate) -> Check {
     match files.open_as(settings) {
         Ok(_) => Check::ok(
             name,
@@ -54,14 +54,14 @@ mod tests {
             certificate: directory.path().join("www.pem"),
             key: directory.path().join("www.key"),
         };
-        let judge = |files| judge(NAME, ClientCertificate::PROXY, files);
-        assert_eq!(judge(&files).verdict, Verdict::Failure);
+        let evaluate = |files| evaluate(NAME, ClientCertificate::PROXY, files);
+        assert_eq!(evaluate(&files).verdict, Verdict::Failure);
         let made = generate_simple_self_signed(["jobs.example".to_owned()]).unwrap();
         fs::write(&files.certificate, "no certificate").unwrap();
         fs::write(&files.key, made.signing_key.serialize_pem()).unwrap();
         fs::set_permissions(&files.key, Permissions::from_mode(0o600)).unwrap();
-        assert_eq!(judge(&files).verdict, Verdict::Failure);
+        assert_eq!(evaluate(&files).verdict, Verdict::Failure);
         fs::write(&files.certificate, made.cert.pem()).unwrap();
-        assert_eq!(judge(&files).verdict, Verdict::Ok);
+        assert_eq!(evaluate(&files).verdict, Verdict::Ok);
     }
 }

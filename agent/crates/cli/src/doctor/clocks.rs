@@ -15,12 +15,12 @@ const OFFSET_ERROR_MS: u64 = 60_000;
 /// Judges the largest offset.
 pub(super) fn examine(subject: &Subject) -> Check {
     match subject.own_agent() {
-        Some(running) => judge(&running.members, &running.status.own_id),
+        Some(running) => evaluate(&running.members, &running.status.own_id),
         None => Check::unknown(NAME, "unknown: only a running agent measures clock offsets"),
     }
 }
 
-fn judge(members: &[Member], own: &str) -> Check {
+fn evaluate(members: &[Member], own: &str) -> Check {
     let others = members
         .iter()
         .filter(|member| member.id != own && member.live != Some(false));
@@ -70,21 +70,21 @@ mod tests {
             clock_offset_ms,
             ..Member::default()
         };
-        let judge = |offset| {
+        let evaluate = |offset| {
             let members = [
                 member("n1", true, Some(9_000_000)),
                 member("n2", true, Some(3)),
                 member("n3", true, offset),
                 member("n4", false, Some(9_000_000)),
             ];
-            judge(&members, "n1")
+            evaluate(&members, "n1")
         };
-        assert_eq!(judge(Some(-20)).verdict, Verdict::Ok);
-        assert_eq!(judge(None).verdict, Verdict::Ok);
-        let warning = judge(Some(-501));
+        assert_eq!(evaluate(Some(-20)).verdict, Verdict::Ok);
+        assert_eq!(evaluate(None).verdict, Verdict::Ok);
+        let warning = evaluate(Some(-501));
         assert_eq!(warning.verdict, Verdict::Warning);
         assert!(warning.fact.contains("n3 is 501 ms behind"), "{warning:?}");
-        assert_eq!(judge(Some(3_600_000)).verdict, Verdict::Failure);
-        assert_eq!(judge(Some(i64::MIN)).verdict, Verdict::Failure);
+        assert_eq!(evaluate(Some(3_600_000)).verdict, Verdict::Failure);
+        assert_eq!(evaluate(Some(i64::MIN)).verdict, Verdict::Failure);
     }
 }

@@ -73,9 +73,9 @@ pub(super) async fn examine(
 ) -> Vec<Check> {
     let directory = subject.config.node.data_dir.clone();
     let access = blocking(move || Directory::look(&directory)).await;
-    let mut checks = vec![judge_directory(&access, &subject.config.node.data_dir)];
-    checks.extend(judge_identity(&subject.config, persisted));
-    checks.extend(judge_store(subject));
+    let mut checks = vec![evaluate_directory(&access, &subject.config.node.data_dir)];
+    checks.extend(evaluate_identity(&subject.config, persisted));
+    checks.extend(evaluate_store(subject));
     checks
 }
 
@@ -128,7 +128,7 @@ fn writable(directory: &Path) -> Result<(), io::Error> {
     rustix::fs::access(directory, wanted).map_err(io::Error::from)
 }
 
-fn judge_directory(directory: &Directory, path: &Path) -> Check {
+fn evaluate_directory(directory: &Directory, path: &Path) -> Check {
     let shown = path.display();
     match directory {
         Directory::Missing {
@@ -176,7 +176,7 @@ fn judge_directory(directory: &Directory, path: &Path) -> Check {
     }
 }
 
-fn judge_identity(
+fn evaluate_identity(
     config: &Config,
     persisted: &Result<Option<NodeId>, IdentityError>,
 ) -> Option<Check> {
@@ -201,7 +201,7 @@ fn judge_identity(
     })
 }
 
-fn judge_store(subject: &Subject) -> Option<Check> {
+fn evaluate_store(subject: &Subject) -> Option<Check> {
     const STORE: &str = "store";
     let own = subject.own_agent();
     Some(match (&subject.store, own) {
@@ -251,7 +251,7 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let path = parent.path().join("a/b/c");
         assert_eq!(existing(&path), parent.path());
-        let check = judge_directory(&Directory::look(&path), &path);
+        let check = evaluate_directory(&Directory::look(&path), &path);
         assert_eq!(check.verdict, Verdict::Ok, "{check:?}");
         assert!(!parent.path().join("a").exists(), "nothing was made");
         assert_eq!(existing(Path::new("surely-not-there")), Path::new("."));
@@ -263,14 +263,14 @@ mod tests {
         let open = parent.path().join("open");
         fs::create_dir(&open).unwrap();
         fs::set_permissions(&open, fs::Permissions::from_mode(0o777)).unwrap();
-        let check = judge_directory(&Directory::look(&open), &open);
+        let check = evaluate_directory(&Directory::look(&open), &open);
         assert_eq!(check.verdict, Verdict::Warning, "{check:?}");
         assert_eq!(check.evidence, ["mode 0777"]);
 
         let file = parent.path().join("file");
         fs::write(&file, "").unwrap();
         for path in [&file, &file.join("below")] {
-            let check = judge_directory(&Directory::look(path), path);
+            let check = evaluate_directory(&Directory::look(path), path);
             assert_eq!(check.verdict, Verdict::Failure, "{check:?}");
         }
     }
@@ -282,7 +282,7 @@ mod tests {
             mode: 0o500,
             writable: Err(io::ErrorKind::PermissionDenied.into()),
         };
-        let check = judge_directory(&denied, Path::new("data"));
+        let check = evaluate_directory(&denied, Path::new("data"));
         assert_eq!(check.verdict, Verdict::Failure);
         assert!(check.evidence[0].ends_with("mode 0500"), "{check:?}");
     }

@@ -30,10 +30,10 @@ pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
         (space, measure(&directory))
     })
     .await;
-    vec![judge_space(space), judge_latency(latency)]
+    vec![evaluate_space(space), evaluate_latency(latency)]
 }
 
-fn judge_space(space: Result<DiskSpace, String>) -> Check {
+fn evaluate_space(space: Result<DiskSpace, String>) -> Check {
     let space = match space {
         Ok(space) => space,
         Err(error) => return Check::unknown(SPACE, format!("cannot be determined: {error}")),
@@ -68,7 +68,7 @@ fn measure(directory: &Path) -> io::Result<Vec<Duration>> {
     Ok(took)
 }
 
-fn judge_latency(measured: io::Result<Vec<Duration>>) -> Check {
+fn evaluate_latency(measured: io::Result<Vec<Duration>>) -> Check {
     let mut took = match measured {
         Ok(took) => took,
         Err(error) => {
@@ -119,22 +119,22 @@ mod tests {
     #[test]
     fn a_slow_disk_is_a_warning_with_the_median() {
         let ms = |ms| Duration::from_millis(ms);
-        let slow = judge_latency(Ok(vec![ms(50), ms(1), ms(60)]));
+        let slow = evaluate_latency(Ok(vec![ms(50), ms(1), ms(60)]));
         assert_eq!(slow.verdict, Verdict::Warning);
         assert!(slow.fact.contains("50.0ms"), "{slow:?}");
-        let fast = judge_latency(Ok(vec![ms(1), ms(500), ms(1)]));
+        let fast = evaluate_latency(Ok(vec![ms(1), ms(500), ms(1)]));
         assert_eq!(fast.verdict, Verdict::Ok);
-        assert_eq!(judge_latency(Ok(Vec::new())).verdict, Verdict::Unknown);
-        let refused = judge_latency(Err(io::ErrorKind::Unsupported.into()));
+        assert_eq!(evaluate_latency(Ok(Vec::new())).verdict, Verdict::Unknown);
+        let refused = evaluate_latency(Err(io::ErrorKind::Unsupported.into()));
         assert_eq!(refused.verdict, Verdict::Unknown);
     }
 
     #[test]
     fn space_is_judged_by_what_is_left() {
-        let space = |free, total| judge_space(Ok(DiskSpace { free, total })).verdict;
+        let space = |free, total| evaluate_space(Ok(DiskSpace { free, total })).verdict;
         assert_eq!(space(50 << 30, 100 << 30), Verdict::Ok);
         assert_eq!(space(1 << 30, 100 << 30), Verdict::Warning);
         assert_eq!(space(1 << 20, 100 << 30), Verdict::Failure);
-        assert_eq!(judge_space(Err(String::new())).verdict, Verdict::Unknown);
+        assert_eq!(evaluate_space(Err(String::new())).verdict, Verdict::Unknown);
     }
 }

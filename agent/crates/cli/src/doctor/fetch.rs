@@ -15,7 +15,7 @@ const BODY_MAX: usize = 8 << 20;
 
 /// A response with any status.
 #[derive(Clone, Debug)]
-pub(super) struct Answer {
+pub(super) struct HttpResponse {
     pub(super) status: StatusCode,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
@@ -52,7 +52,7 @@ pub(super) enum GetError {
     Request(#[from] http::Error),
 }
 
-impl Answer {
+impl HttpResponse {
     /// A header's value, if it is text.
     pub(super) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
@@ -65,7 +65,7 @@ pub(super) async fn get(
     host: &str,
     path: &str,
     limit: Duration,
-) -> Result<Answer, GetError> {
+) -> Result<HttpResponse, GetError> {
     get_with(address, host, path, HeaderMap::new(), limit).await
 }
 
@@ -76,17 +76,17 @@ pub(super) async fn get_with(
     path: &str,
     headers: HeaderMap,
     limit: Duration,
-) -> Result<Answer, GetError> {
-    let asked = timeout(limit, ask(address, host, path, headers)).await;
-    asked.unwrap_or(Err(GetError::TimedOut(limit)))
+) -> Result<HttpResponse, GetError> {
+    let outcome = timeout(limit, exchange(address, host, path, headers)).await;
+    outcome.unwrap_or(Err(GetError::TimedOut(limit)))
 }
 
-async fn ask(
+async fn exchange(
     address: &Target,
     host: &str,
     path: &str,
     headers: HeaderMap,
-) -> Result<Answer, GetError> {
+) -> Result<HttpResponse, GetError> {
     let mut request = Request::get(path)
         .header(HOST, host)
         .header(CONNECTION, "close")
@@ -112,7 +112,7 @@ async fn ask(
         Ok(error) => GetError::NotHttp(*error),
         Err(_) => GetError::TooLarge,
     })?;
-    Ok(Answer {
+    Ok(HttpResponse {
         status: head.status,
         headers: head.headers,
         body: body.to_bytes(),

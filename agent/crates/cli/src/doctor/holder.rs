@@ -81,7 +81,7 @@ impl fmt::Display for Holder {
 
 /// The inodes of the sockets in one table that conflict with `address`.
 fn inodes(table: &str, address: SocketAddr, half: Half) -> Vec<u64> {
-    let in_the_way = |line: &str| {
+    let conflicting = |line: &str| {
         let mut fields = line.split_ascii_whitespace().skip(1);
         let local = parse_address(fields.next()?)?;
         let state = fields.nth(1)?;
@@ -92,7 +92,7 @@ fn inodes(table: &str, address: SocketAddr, half: Half) -> Vec<u64> {
         let counts = half == Half::Udp || state == LISTENING;
         (overlaps && counts && inode != 0).then_some(inode)
     };
-    table.lines().skip(1).filter_map(in_the_way).collect()
+    table.lines().skip(1).filter_map(conflicting).collect()
 }
 
 /// Parses an address as the kernel prints it: 32-bit words in native byte order, a colon, and the

@@ -16,10 +16,10 @@ const NAME: &str = "events command";
 pub(super) fn examine(subject: &Subject) -> Option<Check> {
     let program = subject.config.events.command.words().first()?;
     let path = std::env::var_os("PATH").unwrap_or_default();
-    Some(judge(program, &path))
+    Some(evaluate(program, &path))
 }
 
-fn judge(program: &str, path: &OsStr) -> Check {
+fn evaluate(program: &str, path: &OsStr) -> Check {
     let found = if program.contains('/') {
         is_program(Path::new(program))
     } else {
@@ -52,12 +52,12 @@ mod tests {
         fs::write(&file, "#!/bin/sh\n").unwrap();
         let by_path = file.to_str().unwrap();
         let path = directory.path().as_os_str();
-        let verdicts = || [by_path, "notify"].map(|program| judge(program, path).verdict);
+        let verdicts = || [by_path, "notify"].map(|program| evaluate(program, path).verdict);
         assert_eq!(verdicts(), [Verdict::Failure; 2], "not executable");
         fs::set_permissions(&file, fs::Permissions::from_mode(0o755)).unwrap();
         assert_eq!(verdicts(), [Verdict::Ok; 2]);
-        assert_eq!(judge("notify", OsStr::new("")).verdict, Verdict::Failure);
+        assert_eq!(evaluate("notify", OsStr::new("")).verdict, Verdict::Failure);
         let directory = directory.path().to_str().unwrap();
-        assert_eq!(judge(directory, path).verdict, Verdict::Failure);
+        assert_eq!(evaluate(directory, path).verdict, Verdict::Failure);
     }
 }

@@ -12,21 +12,21 @@ pub(super) fn examine(subject: &Subject) -> Check {
     let here = OpenFiles::of_this_process();
     match subject.own_agent().map(|running| &running.status.process) {
         Some(process) if process.open_files_soft.is_some() => {
-            let told = OpenFiles {
+            let reported = OpenFiles {
                 soft: process.open_files_soft,
                 hard: process.open_files_hard,
                 open: process.open_files,
             };
-            judge(told).seen("reported by the running agent")
+            evaluate(reported).seen("reported by the running agent")
         }
         _ => {
             let raised = OpenFiles { open: None, ..here }.raised();
-            judge(raised).seen("the limit that an agent started here would set")
+            evaluate(raised).seen("the limit that an agent started here would set")
         }
     }
 }
 
-fn judge(files: OpenFiles) -> Check {
+fn evaluate(files: OpenFiles) -> Check {
     let Some(soft) = files.soft else {
         return Check::ok(NAME, "unlimited");
     };
@@ -69,12 +69,15 @@ mod tests {
             hard: Some(1 << 20),
             open,
         };
-        assert_eq!(judge(files(None, None)).verdict, Verdict::Ok);
-        assert_eq!(judge(files(Some(65_536), Some(100))).verdict, Verdict::Ok);
-        assert_eq!(judge(files(Some(1024), None)).verdict, Verdict::Warning);
-        assert_eq!(judge(files(Some(256), None)).verdict, Verdict::Failure);
+        assert_eq!(evaluate(files(None, None)).verdict, Verdict::Ok);
         assert_eq!(
-            judge(files(Some(65_536), Some(65_000))).verdict,
+            evaluate(files(Some(65_536), Some(100))).verdict,
+            Verdict::Ok
+        );
+        assert_eq!(evaluate(files(Some(1024), None)).verdict, Verdict::Warning);
+        assert_eq!(evaluate(files(Some(256), None)).verdict, Verdict::Failure);
+        assert_eq!(
+            evaluate(files(Some(65_536), Some(65_000))).verdict,
             Verdict::Failure
         );
     }

@@ -77,10 +77,10 @@ impl Subject {
 
     /// The agent's pid, as it reports it or as the holder of the store's lock.
     fn own_pid(&self) -> Option<u32> {
-        let told = self
+        let reported = self
             .own_agent()
             .and_then(|running| running.status.process.pid);
-        told.or_else(|| self.store.holder().map(|holder| holder.pid))
+        reported.or_else(|| self.store.holder().map(|holder| holder.pid))
     }
 }
 
@@ -117,7 +117,7 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
     let (connector, keys) = trust::examine(&loaded.config, known.as_ref(), id.as_deref());
     checks.extend(keys);
     let subject = Subject {
-        at_api: running::ask(loaded.config.api.listen, credentials).await,
+        at_api: running::probe(loaded.config.api.listen, credentials).await,
         config: loaded.config,
         id,
         store,
@@ -152,7 +152,7 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
 /// The checks of a node that is about to be set up: its ports, its database and its app.
 pub(crate) async fn examine_setup(config: Config) -> Report {
     let subject = Subject {
-        at_api: running::ask(config.api.listen, &HeaderMap::new()).await,
+        at_api: running::probe(config.api.listen, &HeaderMap::new()).await,
         id: data_dir::id(&config, &data_dir::identity(&config.node.data_dir)),
         store: Store::look(&config.node.data_dir),
         connector: None,

@@ -61,7 +61,7 @@ pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
     let own = subject.own_agent().is_some() || matches!(subject.at_api, super::AtApi::Denied);
     let checks = tried
         .iter()
-        .map(|(found, port)| judge(found, port, own, subject.own_pid()));
+        .map(|(found, port)| evaluate(found, port, own, subject.own_pid()));
     checks.collect()
 }
 
@@ -81,7 +81,7 @@ fn try_port(port: &Port) -> Found {
 }
 
 /// `own_answers` is whether this agent responds at its API, and `own_pid` is its pid, if known.
-fn judge(found: &Found, port: &Port, own_answers: bool, own_pid: Option<u32>) -> Check {
+fn evaluate(found: &Found, port: &Port, own_responds: bool, own_pid: Option<u32>) -> Check {
     let Port {
         name, key, address, ..
     } = port;
@@ -93,7 +93,7 @@ fn judge(found: &Found, port: &Port, own_answers: bool, own_pid: Option<u32>) ->
         Found::Taken(Some(holder)) if Some(holder.pid) == own_pid => {
             Check::ok(*name, format!("{address} is held by this agent, {holder}"))
         }
-        Found::Taken(None) if own_answers => Check::ok(
+        Found::Taken(None) if own_responds => Check::ok(
             *name,
             format!("{address} is in use, and this agent is running"),
         ),
@@ -149,7 +149,7 @@ mod tests {
         let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
         let port = port(taken.local_addr().unwrap(), Half::Udp);
         let found = try_port(&port);
-        let foreign = judge(&found, &port, false, None);
+        let foreign = evaluate(&found, &port, false, None);
         assert_eq!(foreign.verdict, Verdict::Failure, "{foreign:?}");
         let pid = std::process::id();
         assert!(
@@ -157,9 +157,9 @@ mod tests {
             "{foreign:?}"
         );
         assert!(foreign.next.unwrap().contains("[peer] listen"));
-        let own = judge(&found, &port, true, Some(pid));
+        let own = evaluate(&found, &port, true, Some(pid));
         assert_eq!(own.verdict, Verdict::Ok, "{own:?}");
-        let other = judge(&found, &port, true, Some(pid + 1));
+        let other = evaluate(&found, &port, true, Some(pid + 1));
         assert_eq!(
             other.verdict,
             Verdict::Failure,
@@ -167,7 +167,7 @@ mod tests {
         );
         drop(taken);
         assert_eq!(
-            judge(&try_port(&port), &port, false, None).verdict,
+            evaluate(&try_port(&port), &port, false, None).verdict,
             Verdict::Ok
         );
     }
@@ -176,8 +176,8 @@ mod tests {
     fn a_holder_that_cannot_be_seen_is_the_agent_if_it_answers() {
         let port = port("127.0.0.1:9400".parse().unwrap(), Half::Tcp);
         let unseen = Found::Taken(None);
-        assert_eq!(judge(&unseen, &port, true, None).verdict, Verdict::Ok);
-        let foreign = judge(&unseen, &port, false, None);
+        assert_eq!(evaluate(&unseen, &port, true, None).verdict, Verdict::Ok);
+        let foreign = evaluate(&unseen, &port, false, None);
         assert_eq!(foreign.verdict, Verdict::Failure);
         assert!(foreign.next.unwrap().contains("sport = :9400"));
     }
@@ -186,7 +186,7 @@ mod tests {
     fn an_address_of_another_host_is_told() {
         // Set aside for documentation (RFC 5737).
         let port = port("192.0.2.1:9400".parse().unwrap(), Half::Tcp);
-        let check = judge(&try_port(&port), &port, false, None);
+        let check = evaluate(&try_port(&port), &port, false, None);
         assert_eq!(check.verdict, Verdict::Failure);
         assert!(
             check.fact.contains("not an address of this host"),

@@ -19,10 +19,10 @@ pub(super) fn examine(directory: &Path) -> Option<Check> {
     let (id, joined) = Identity::persisted(directory).ok()??;
     let removal = events::removal(directory, &id)?;
     let joined = SystemTime::UNIX_EPOCH + Duration::from_millis(joined.0);
-    (joined <= removal.learned).then(|| judge(id.as_str(), &removal))
+    (joined <= removal.learned).then(|| evaluate(id.as_str(), &removal))
 }
 
-fn judge(node: &str, removal: &Removal) -> Check {
+fn evaluate(node: &str, removal: &Removal) -> Check {
     let evidence = match &removal.decided {
         Some((at, Decision { by, on, why, .. })) => {
             let why = why.as_ref();

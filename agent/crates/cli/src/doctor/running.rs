@@ -10,13 +10,13 @@ use basic_agent_api_types::status::Status;
 use basic_balancer::Target;
 use http::HeaderMap;
 
-use super::fetch::{self, Answer, GetError};
+use super::fetch::{self, GetError, HttpResponse};
 use super::report::Check;
 use basic_agent_config::{Config, HttpUrl};
 
 const NAME: &str = "agent";
 /// The response timeout. It is short because the API is on this host.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What responds at the API's address.
 #[derive(Clone, Debug)]
@@ -33,9 +33,9 @@ pub(super) enum AtApi {
         reason: String,
     },
     /// A server that is not an agent.
-    Stranger {
+    Foreign {
         /// Its response.
-        answer: String,
+        response: String,
     },
 }
 
@@ -64,28 +64,28 @@ impl Running {
 }
 
 /// Asks whatever listens where the API should be.
-pub(super) async fn ask(listen: SocketAddr, credentials: &HeaderMap) -> AtApi {
+pub(super) async fn probe(listen: SocketAddr, credentials: &HeaderMap) -> AtApi {
     let url = HttpUrl::of_listener(listen);
     let Some(address) = url.host_port().socket_address() else {
         return AtApi::Nobody;
     };
     let (address, host) = (Target::Tcp(address), url.host_port().to_string());
-    let get = |path| fetch::get_with(&address, &host, path, credentials.clone(), ANSWER_MAX);
+    let get = |path| fetch::get_with(&address, &host, path, credentials.clone(), RESPONSE_TIMEOUT);
     let mut running = match get("/v1/status").await {
-        Ok(answer)
-            if matches!(answer.status.as_u16(), 401 | 403)
-                && answer.header("content-type") == Some(MEDIA_TYPE) =>
+        Ok(response)
+            if matches!(response.status.as_u16(), 401 | 403)
+                && response.header("content-type") == Some(MEDIA_TYPE) =>
         {
             return AtApi::Denied;
         }
-        Ok(answer) => match understood(&answer) {
+        Ok(response) => match understood(&response) {
             Some(status) => Running {
                 status,
                 members: Vec::new(),
             },
             None => {
-                let answer = format!("it returned {} for GET /v1/status", answer.status);
-                return AtApi::Stranger { answer };
+                let response = format!("it returned {} for GET /v1/status", response.status);
+                return AtApi::Foreign { response };
             }
         },
         Err(GetError::Refused { .. } | GetError::Connect { .. }) => return AtApi::Nobody,
@@ -94,12 +94,12 @@ pub(super) async fn ask(listen: SocketAddr, credentials: &HeaderMap) -> AtApi {
             return AtApi::Silent { reason };
         }
         Err(error) => {
-            let answer = error.to_string();
-            return AtApi::Stranger { answer };
+            let response = error.to_string();
+            return AtApi::Foreign { response };
         }
     };
-    if let Ok(answer) = get("/v1/members").await
-        && let Ok(Members { members, .. }) = serde_json::from_slice(&answer.body)
+    if let Ok(response) = get("/v1/members").await
+        && let Ok(Members { members, .. }) = serde_json::from_slice(&response.body)
     {
         running.members = members;
     }
@@ -107,9 +107,9 @@ pub(super) async fn ask(listen: SocketAddr, credentials: &HeaderMap) -> AtApi {
 }
 
 /// Parses the response as an agent's status, if it is one.
-pub(super) fn understood(answer: &Answer) -> Option<Status> {
-    let status: Status = serde_json::from_slice(&answer.body).ok()?;
-    let is_agent = answer.status.is_success() && !status.own_id.is_empty();
+pub(super) fn understood(response: &HttpResponse) -> Option<Status> {
+    let status: Status = serde_json::from_slice(&response.body).ok()?;
+    let is_agent = response.status.is_success() && !status.own_id.is_empty();
     (is_agent && !status.cluster.is_empty()).then_some(status)
 }
 
@@ -132,12 +132,12 @@ pub(super) fn examine(at_api: &AtApi, config: &Config, id: Option<&str>) -> Chec
             "if it is the agent, it is stopped or overloaded: check its process and its log",
         )
         .seen(reason.clone()),
-        AtApi::Stranger { answer } => Check::failure(
+        AtApi::Foreign { response } => Check::failure(
             NAME,
             format!("the process on {listen} ([api] listen) is not an agent"),
             "stop it, or change [api] listen",
         )
-        .seen(answer.clone()),
+        .seen(response.clone()),
         AtApi::Agent(running) if running.is_of(config, id) => own(running, listen),
         AtApi::Agent(running) => Check::failure(
             NAME,
@@ -191,8 +191,8 @@ mod tests {
 
     use http::{HeaderMap, StatusCode};
 
-    fn answer(status: StatusCode, body: &'static str) -> Answer {
-        Answer {
+    fn response(status: StatusCode, body: &'static str) -> HttpResponse {
+        HttpResponse {
             status,
             headers: HeaderMap::new(),
             body: body.into(),
@@ -203,13 +203,13 @@ mod tests {
     fn an_agent_is_known_by_its_words_and_nothing_else() {
         let body = r#"{"cluster":"c1","self":"n1","new":[1]}"#;
         assert_eq!(
-            understood(&answer(StatusCode::OK, body)).unwrap().own_id,
+            understood(&response(StatusCode::OK, body)).unwrap().own_id,
             "n1"
         );
-        assert!(understood(&answer(StatusCode::NOT_FOUND, body)).is_none());
+        assert!(understood(&response(StatusCode::NOT_FOUND, body)).is_none());
         for body in ["", "{}", "<html>", r#"{"self":"n1"}"#, "[]"] {
             assert!(
-                understood(&answer(StatusCode::OK, body)).is_none(),
+                understood(&response(StatusCode::OK, body)).is_none(),
                 "{body}"
             );
         }

@@ -22,7 +22,7 @@ const SEEDS_MAX: usize = 32;
 
 /// What responds at a seed's address, or at another peer port address.
 #[derive(Debug)]
-pub(super) enum Answer {
+pub(super) enum Probe {
     /// An agent of this cluster, by this name.
     Agent(String),
     /// Something that accepts connections; there was no secret to find out more.
@@ -67,20 +67,20 @@ async fn examine_one(subject: &Subject, seed: &HostPort) -> Check {
         return Check::ok(name, "this node itself");
     }
     let others = addresses.iter().filter(|address| **address != own);
-    let answers = others.take(ADDRESSES_MAX).map(async |address| {
-        let answer = ask(subject.connector.as_ref(), *address).await;
-        (*address, answer)
+    let probes = others.take(ADDRESSES_MAX).map(async |address| {
+        let probed = probe(subject.connector.as_ref(), *address).await;
+        (*address, probed)
     });
-    judge(name, &join_all(answers).await)
+    evaluate(name, &join_all(probes).await)
 }
 
 /// Identifies what responds at a peer port.
-pub(super) async fn ask(connector: Option<&Connector>, address: SocketAddr) -> Answer {
+pub(super) async fn probe(connector: Option<&Connector>, address: SocketAddr) -> Probe {
     let Some(connector) = connector else {
         return match timeout(CONNECT_MAX, TcpStream::connect(address)).await {
-            Ok(Ok(_)) => Answer::Something,
-            Ok(Err(source)) => Answer::Failed(ConnectError::Unreachable { address, source }),
-            Err(_) => Answer::Failed(ConnectError::Timeout {
+            Ok(Ok(_)) => Probe::Something,
+            Ok(Err(source)) => Probe::Failed(ConnectError::Unreachable { address, source }),
+            Err(_) => Probe::Failed(ConnectError::Timeout {
                 address,
                 after: CONNECT_MAX,
             }),
@@ -88,8 +88,8 @@ pub(super) async fn ask(connector: Option<&Connector>, address: SocketAddr) -> A
     };
     // Use the gossip protocol: every agent serves it, and an unused stream has no effect.
     match connector.connect(address, Protocol::Gossip).await {
-        Ok((_stream, name)) => Answer::Agent(name.into_string()),
-        Err(error) => Answer::Failed(error),
+        Ok((_stream, name)) => Probe::Agent(name.into_string()),
+        Err(error) => Probe::Failed(error),
     }
 }
 
@@ -102,22 +102,22 @@ fn unresolved(name: String, seed: &HostPort, error: &str) -> Check {
     .seen(error)
 }
 
-fn judge(name: String, answers: &[(SocketAddr, Answer)]) -> Check {
-    let agents: Vec<String> = answers
+fn evaluate(name: String, probes: &[(SocketAddr, Probe)]) -> Check {
+    let agents: Vec<String> = probes
         .iter()
-        .filter_map(|(address, answer)| match answer {
-            Answer::Agent(id) => Some(format!("{id} at {address}")),
-            Answer::Something | Answer::Failed(_) => None,
+        .filter_map(|(address, probed)| match probed {
+            Probe::Agent(id) => Some(format!("{id} at {address}")),
+            Probe::Something | Probe::Failed(_) => None,
         })
         .collect();
-    let stranger = answers.iter().find_map(|(_, answer)| match answer {
-        Answer::Failed(error) => next_for_stranger(error),
-        Answer::Agent(_) | Answer::Something => None,
+    let foreign = probes.iter().find_map(|(_, probed)| match probed {
+        Probe::Failed(error) => advice_for_foreign(error),
+        Probe::Agent(_) | Probe::Something => None,
     });
-    let unproven = answers
+    let unproven = probes
         .iter()
-        .any(|(_, answer)| matches!(answer, Answer::Something));
-    let check = match (stranger, agents.as_slice()) {
+        .any(|(_, probed)| matches!(probed, Probe::Something));
+    let check = match (foreign, agents.as_slice()) {
         (Some((fact, next)), _) => Check::failure(name, fact, next),
         (None, []) if unproven => Check::unknown(
             name,
@@ -136,9 +136,9 @@ fn judge(name: String, answers: &[(SocketAddr, Answer)]) -> Check {
             ),
         ),
     };
-    let errors = answers.iter().filter_map(|(_, answer)| match answer {
-        Answer::Failed(error) => Some(described(error)),
-        Answer::Agent(_) | Answer::Something => None,
+    let errors = probes.iter().filter_map(|(_, probed)| match probed {
+        Probe::Failed(error) => Some(described(error)),
+        Probe::Agent(_) | Probe::Something => None,
     });
     let check = errors.fold(check, |check, error| check.seen(error));
     debug_assert!(check.next.is_some() || check.verdict < Verdict::Warning);
@@ -146,7 +146,7 @@ fn judge(name: String, answers: &[(SocketAddr, Answer)]) -> Check {
 }
 
 /// The diagnosis and next step for a listener that is not an agent of this cluster.
-fn next_for_stranger(error: &ConnectError) -> Option<(&'static str, &'static str)> {
+fn advice_for_foreign(error: &ConnectError) -> Option<(&'static str, &'static str)> {
     match error {
         ConnectError::OtherSecret { .. } => Some((
             "the agent there has a different peer secret",
@@ -183,25 +183,22 @@ pub(super) fn described(error: &ConnectError) -> String {
 mod tests {
     use super::*;
 
-    fn verdict(answers: Vec<Answer>) -> Verdict {
+    fn verdict(probes: Vec<Probe>) -> Verdict {
         let address: SocketAddr = "10.0.0.2:9400".parse().unwrap();
-        let answers: Vec<_> = answers
-            .into_iter()
-            .map(|answer| (address, answer))
-            .collect();
-        judge("seed".to_owned(), &answers).verdict
+        let probes: Vec<_> = probes.into_iter().map(|probed| (address, probed)).collect();
+        evaluate("seed".to_owned(), &probes).verdict
     }
 
     #[test]
     fn one_agent_is_enough_and_a_stranger_is_always_a_failure() {
         let address = "10.0.0.2:9400".parse().unwrap();
-        let agent = || Answer::Agent("n2".to_owned());
-        let refused = || Answer::Failed(ConnectError::Refused { address });
-        let stranger = || Answer::Failed(ConnectError::OtherSecret { address });
+        let agent = || Probe::Agent("n2".to_owned());
+        let refused = || Probe::Failed(ConnectError::Refused { address });
+        let foreign = || Probe::Failed(ConnectError::OtherSecret { address });
         assert_eq!(verdict(vec![refused(), agent()]), Verdict::Ok);
         assert_eq!(verdict(vec![refused()]), Verdict::Warning);
         assert_eq!(verdict(vec![]), Verdict::Warning);
-        assert_eq!(verdict(vec![agent(), stranger()]), Verdict::Failure);
-        assert_eq!(verdict(vec![Answer::Something]), Verdict::Unknown);
+        assert_eq!(verdict(vec![agent(), foreign()]), Verdict::Failure);
+        assert_eq!(verdict(vec![Probe::Something]), Verdict::Unknown);
     }
 }

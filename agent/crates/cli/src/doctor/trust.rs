@@ -33,7 +33,7 @@ pub(super) fn examine(
         return (None, None);
     };
     match connector(config, secret, id) {
-        Ok((connector, ring, adoption)) => (Some(connector), Some(judge(&ring, adoption))),
+        Ok((connector, ring, adoption)) => (Some(connector), Some(evaluate(&ring, adoption))),
         Err(error) => {
             let cause = error.source().map(ToString::to_string);
             let check = Check::failure(
@@ -66,7 +66,7 @@ fn connector(
     Ok((connector, ring, adoption))
 }
 
-fn judge(ring: &KeyRing, adoption: Adoption) -> Check {
+fn evaluate(ring: &KeyRing, adoption: Adoption) -> Check {
     let in_use = ring.in_use().id;
     let installed = ring.ids().len();
     let fact = format!("{in_use} is in use, {installed} installed");

@@ -270,12 +270,12 @@ impl Review {
             output.remark("the content is unchanged");
         } else if !self.yes && !file.format.json && io::stdin().is_terminal() {
             output.remark("publish this change? [y/N]");
-            let answer = io::stdin()
+            let reply = io::stdin()
                 .lines()
                 .next()
                 .and_then(Result::ok)
                 .unwrap_or_default();
-            if !matches!(answer.trim(), "y" | "Y" | "yes") {
+            if !matches!(reply.trim(), "y" | "Y" | "yes") {
                 return fail(output, "not confirmed; nothing was changed".to_owned());
             }
         }

@@ -13,8 +13,8 @@ fn file(text: &str) -> tempfile::NamedTempFile {
 
 #[test]
 fn a_batch_is_sent_as_it_is_and_the_versions_are_printed_in_its_order() {
-    let answer = r#"{"results":[{"version":"v7"},{"version":"v8"}],"acks":2}"#;
-    let server = Server::answering(json("200 OK", answer));
+    let response = r#"{"results":[{"version":"v7"},{"version":"v8"}],"acks":2}"#;
+    let server = Server::answering(json("200 OK", response));
     let file = file(BATCH);
     let path = file.path().to_str().unwrap();
     let api = server.url();
@@ -25,7 +25,7 @@ fn a_batch_is_sent_as_it_is_and_the_versions_are_printed_in_its_order() {
     assert_eq!(request.line, "POST /v1/data:batch?acks=2");
     assert_eq!(request.body, BATCH);
     let as_json = run(&["data", "batch", path, "--json", "--api", &api]);
-    assert_eq!(as_json.stdout, format!("{answer}\n"));
+    assert_eq!(as_json.stdout, format!("{response}\n"));
 }
 
 #[test]

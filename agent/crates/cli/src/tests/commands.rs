@@ -234,11 +234,11 @@ fn leave_asks_the_agent_and_waits_until_it_is_gone() {
         "GET /v1/members" => Reply::Bytes(json("200 OK", r#"{"self":"node 1"}"#)),
         "GET /v1/status" => {
             looks += 1;
-            let answer = json("200 OK", r#"{"state":"draining"}"#);
+            let response = json("200 OK", r#"{"state":"draining"}"#);
             if looks == 3 {
-                Reply::Last(answer)
+                Reply::Last(response)
             } else {
-                Reply::Bytes(answer)
+                Reply::Bytes(response)
             }
         }
         _ => Reply::Bytes(json("202 Accepted", "{}")),

@@ -40,8 +40,8 @@ fn writes_that_were_kept_aside_are_a_table_and_what_to_do() {
 
 #[test]
 fn a_decision_names_documents_or_means_all_and_a_refusal_ends_with_1() {
-    let answer = r#"{"written":1,"dropped":0,"refused":1,"refusals":[{"collection":"users","key":"u2","reason":"no list"}],"left":1}"#;
-    let server = Server::answering(json("200 OK", answer));
+    let response = r#"{"written":1,"dropped":0,"refused":1,"refusals":[{"collection":"users","key":"u2","reason":"no list"}],"left":1}"#;
+    let server = Server::answering(json("200 OK", response));
     let url = server.url();
     let shown = run(&[
         "sync",

@@ -11,8 +11,8 @@ const SHOWN: &str = r#"{"task_id":"a/b","status":"retrying","collection":"users"
 
 #[test]
 fn a_task_is_sent_as_it_is_and_its_id_is_printed() {
-    let answer = r#"{"task_id":"t1","status":"queued"}"#;
-    let server = Server::answering(json("202 Accepted", answer));
+    let response = r#"{"task_id":"t1","status":"queued"}"#;
+    let server = Server::answering(json("202 Accepted", response));
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), TASK).unwrap();
     let path = file.path().to_str().unwrap();
@@ -26,14 +26,14 @@ fn a_task_is_sent_as_it_is_and_its_id_is_printed() {
     assert_eq!(request.line, "POST /v1/sync/tasks");
     assert_eq!(request.body, TASK);
     let as_json = run(&["sync", "task", "put", path, "--json", "--api", &api]);
-    assert_eq!(as_json.stdout, format!("{answer}\n"));
+    assert_eq!(as_json.stdout, format!("{response}\n"));
 }
 
 #[test]
 fn a_full_queue_is_told_with_what_to_do() {
-    let answer =
+    let response =
         r#"{"status":429,"detail":"the queue of this node is full","next":"send it again later"}"#;
-    let server = Server::answering(json("429 Too Many Requests", answer));
+    let server = Server::answering(json("429 Too Many Requests", response));
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), TASK).unwrap();
     let path = file.path().to_str().unwrap();

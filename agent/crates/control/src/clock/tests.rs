@@ -4,7 +4,7 @@ const HOUR_MS: i64 = 3_600_000;
 
 /// A judge with simulated clocks.
 struct Watch {
-    judge: Judge,
+    detector: SkewDetector,
     wall_ms: i64,
     began: Instant,
     passed: Duration,
@@ -13,7 +13,7 @@ struct Watch {
 impl Watch {
     fn new() -> Self {
         Self {
-            judge: Judge::default(),
+            detector: SkewDetector::default(),
             wall_ms: 1_700_000_000_000,
             began: Instant::now(),
             passed: Duration::ZERO,
@@ -31,7 +31,7 @@ impl Watch {
             offsets: offsets.to_vec(),
             ahead,
         };
-        self.judge.look(others, stalled, now);
+        self.detector.look(others, stalled, now);
     }
 
     /// Takes enough samples to reach a verdict. Returns the offset if writes are refused.
@@ -39,7 +39,7 @@ impl Watch {
         for _ in 0..2 * LOOKS {
             self.look_once(offsets, 0, false);
         }
-        self.judge.refuses()
+        self.detector.refuses()
     }
 }
 
@@ -74,10 +74,10 @@ fn a_verdict_counts_after_several_looks_and_not_those_of_a_stalled_process() {
         for _ in 1..LOOKS {
             watch.look_once(&ahead, 0, false);
         }
-        assert_eq!(watch.judge.ahead_ms(), None);
+        assert_eq!(watch.detector.ahead_ms(), None);
         watch.look_once(&ahead, 0, stalled);
     }
-    assert_eq!(watch.judge.ahead_ms(), Some(700));
+    assert_eq!(watch.detector.ahead_ms(), Some(700));
 }
 
 #[test]
@@ -86,11 +86,11 @@ fn it_is_announced_before_writes_are_refused() {
     let mut watch = Watch::new();
     for look in 1..2 * LOOKS {
         watch.look_once(&ahead, 0, false);
-        assert_eq!(watch.judge.ahead_ms().is_some(), look >= LOOKS);
-        assert_eq!(watch.judge.refuses(), None);
+        assert_eq!(watch.detector.ahead_ms().is_some(), look >= LOOKS);
+        assert_eq!(watch.detector.refuses(), None);
     }
     watch.look_once(&ahead, 0, false);
-    assert_eq!(watch.judge.refuses(), Some(700));
+    assert_eq!(watch.detector.refuses(), Some(700));
 }
 
 /// If every frame is delayed, every node sees all other clocks as behind.
@@ -102,7 +102,7 @@ fn where_more_than_half_find_themselves_ahead_nobody_refuses() {
         for _ in 0..2 * LOOKS {
             watch.look_once(&late, others, false);
         }
-        assert_eq!(watch.judge.refuses(), refuses, "{others} others");
+        assert_eq!(watch.detector.refuses(), refuses, "{others} others");
     }
 }
 

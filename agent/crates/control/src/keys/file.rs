@@ -176,15 +176,15 @@ impl KeyFile {
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<KeyRing, KeyFileError> {
-        let damaged = |reason| KeyFileError::Damaged {
+        let corrupt = |reason| KeyFileError::Damaged {
             path: self.path.clone(),
             reason,
         };
         if bytes.len() as u64 > FILE_MAX {
-            return Err(damaged("it is too large"));
+            return Err(corrupt("it is too large"));
         }
         let FormatOnly { format } =
-            serde_json::from_slice(bytes).map_err(|_| damaged("it is not the expected JSON"))?;
+            serde_json::from_slice(bytes).map_err(|_| corrupt("it is not the expected JSON"))?;
         if format > FORMAT {
             return Err(KeyFileError::Newer {
                 path: self.path.clone(),
@@ -192,17 +192,17 @@ impl KeyFile {
             });
         }
         if format < FORMAT {
-            return Err(damaged("its format version is unknown"));
+            return Err(corrupt("its format version is unknown"));
         }
         let envelope: Envelope =
-            serde_json::from_slice(bytes).map_err(|_| damaged("a part of it is missing"))?;
+            serde_json::from_slice(bytes).map_err(|_| corrupt("a part of it is missing"))?;
         let text = envelope.ring.get();
         if blake3::hash(text.as_bytes()).to_hex().as_str() != envelope.checksum {
-            return Err(damaged("its checksum is wrong"));
+            return Err(corrupt("its checksum is wrong"));
         }
         let stored: StoredRing =
-            serde_json::from_str(text).map_err(|_| damaged("a part of it is missing"))?;
-        restore(stored).ok_or_else(|| damaged("its keys are inconsistent"))
+            serde_json::from_str(text).map_err(|_| corrupt("a part of it is missing"))?;
+        restore(stored).ok_or_else(|| corrupt("its keys are inconsistent"))
     }
 }
 

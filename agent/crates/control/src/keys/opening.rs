@@ -55,7 +55,7 @@ impl OpenedKeys {
     ) -> Result<Self, OpenKeysError> {
         let file = KeyFile::in_directory(&config.node.data_dir);
         let (ring, adoption) = file.open(configured)?;
-        tell(&ring, configured, adoption);
+        log_adoption(&ring, configured, adoption);
         let keys: Vec<PeerKeys> = ring.installed().map(InstalledKey::peer_keys).collect();
         let keyring = Keyring::new(ring.in_use().peer_keys().gossip_key());
         for others in keys.iter().skip(1) {
@@ -94,7 +94,7 @@ impl OpenedKeys {
     }
 }
 
-fn tell(ring: &KeyRing, configured: &PeerSecret, adoption: Adoption) {
+fn log_adoption(ring: &KeyRing, configured: &PeerSecret, adoption: Adoption) {
     let id = InstalledKey::new(configured.clone(), 0).id;
     let in_use = ring.in_use().id;
     match adoption {

@@ -29,9 +29,9 @@ use super::ring::{InstalledKey, KeyRing};
 use super::sealed::SealedSecret;
 
 /// The polling interval when nothing changes.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum time between two checks, because membership changes come in bursts.
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// The keys of a running node. Clones share them.
 #[derive(Clone)]
@@ -283,35 +283,35 @@ impl Keys {
     pub async fn follow(self) {
         let mut records = self.parts.records.changes(System::Keys);
         let mut members = self.parts.cluster.watch();
-        let mut told = Told::default();
+        let mut logged = Logged::default();
         loop {
-            if let Err(error) = self.apply(&mut told).await {
+            if let Err(error) = self.apply(&mut logged).await {
                 let cause = std::error::Error::source(&error).map(ToString::to_string);
                 error!(%error, cause, "cannot update the keys; the previous ones stay in use");
             }
             if let Err(error) = self.sweep().await {
                 warn!(%error, "cannot remove secrets encrypted under a retired key from the records; will retry");
             }
-            sleep(LOOK_PAUSE).await;
+            sleep(CHECK_INTERVAL_MIN).await;
             tokio::select! {
                 () = records.changed() => {}
                 Ok(()) = members.changed() => {}
-                () = sleep(LOOK_INTERVAL) => {}
+                () = sleep(CHECK_INTERVAL) => {}
             }
         }
     }
 
-    async fn apply(&self, told: &mut Told) -> Result<(), ApplyError> {
+    async fn apply(&self, logged: &mut Logged) -> Result<(), ApplyError> {
         let recorded = KeyRecords::read(&self.parts.records)?;
         let before = self.ring();
         let mut next = before.clone();
         let changes = recorded.apply(&mut next, &self.parts.cluster_name, |id| {
             self.lacking(|keys| keys.contains(&id)).is_empty()
         });
-        for key in told.lacks_room(&changes) {
+        for key in logged.over_capacity(&changes) {
             warn!(%key, "key limit reached, so this node blocks the rotation; retire an old key with `basic-agent keys retire`");
         }
-        for key in told.not_understood(&recorded) {
+        for key in logged.not_understood(&recorded) {
             warn!(
                 key,
                 "cannot parse a key record; did a newer agent write it?"
@@ -419,20 +419,20 @@ enum ApplyError {
 
 /// Problems that have been logged. Each is logged once for as long as it lasts.
 #[derive(Debug, Default)]
-struct Told {
-    no_room: BTreeSet<KeyId>,
+struct Logged {
+    rejected: BTreeSet<KeyId>,
     unknown: BTreeSet<String>,
 }
 
-impl Told {
+impl Logged {
     /// The keys that do not fit in the ring and have not been logged yet.
-    fn lacks_room(&mut self, changes: &[Change]) -> Vec<KeyId> {
+    fn over_capacity(&mut self, changes: &[Change]) -> Vec<KeyId> {
         let now = changes.iter().filter_map(|change| match change {
             Change::NoRoom(id) => Some(*id),
             _ => None,
         });
-        let before = std::mem::replace(&mut self.no_room, now.collect());
-        self.no_room.difference(&before).copied().collect()
+        let before = std::mem::replace(&mut self.rejected, now.collect());
+        self.rejected.difference(&before).copied().collect()
     }
 
     /// The unrecognized records that have not been logged yet.
@@ -470,7 +470,7 @@ fn log(change: &Change) {
         Change::Installed(id) => {
             info!(key = %id, "a new key is installed; it will be used once every live member has it");
         }
-        // Logged through `Told`, because it changes nothing and recurs at every check.
+        // Logged through `Logged`, because it changes nothing and recurs at every check.
         Change::NoRoom(_) => {}
         Change::Used { id, instead_of } => info!(key = %id, %instead_of, "the active key changed"),
         Change::Retired(id) => {
@@ -516,15 +516,19 @@ mod tests {
         recorded.made.insert(new.id, made);
         recorded.unknown.insert("hello".to_owned());
 
-        let mut told = Told::default();
+        let mut logged = Logged::default();
         let changes = recorded.apply(&mut ring, "c1", |_| false);
-        assert_eq!(told.lacks_room(&changes), [new.id]);
+        assert_eq!(logged.over_capacity(&changes), [new.id]);
         let changes = recorded.apply(&mut ring, "c1", |_| false);
-        assert_eq!(told.lacks_room(&changes), [], "at every look, said once");
-        assert_eq!(told.lacks_room(&[]), []);
-        assert_eq!(told.lacks_room(&changes), [new.id], "it came back");
-        assert_eq!(told.not_understood(&recorded), ["hello"]);
-        assert!(told.not_understood(&recorded).is_empty());
+        assert_eq!(
+            logged.over_capacity(&changes),
+            [],
+            "at every look, said once"
+        );
+        assert_eq!(logged.over_capacity(&[]), []);
+        assert_eq!(logged.over_capacity(&changes), [new.id], "it came back");
+        assert_eq!(logged.not_understood(&recorded), ["hello"]);
+        assert!(logged.not_understood(&recorded).is_empty());
     }
 
     #[test]

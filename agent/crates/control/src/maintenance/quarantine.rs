@@ -205,7 +205,7 @@ fn describe(one: &Exported, names: &BTreeMap<ReplicaId, PeerId>) -> ExportedWrit
     let version = delta.write.version;
     let replica = version.dot.origin.replica;
 
-    let says_something = delta.write.parts.iter().any(|part| part.value.is_some());
+    let has_value = delta.write.parts.iter().any(|part| part.value.is_some());
     let document = Document::from_writes(vec![delta.write.clone()]).unwrap_or_default();
     let value = document
         .value(0)
@@ -218,7 +218,7 @@ fn describe(one: &Exported, names: &BTreeMap<ReplicaId, PeerId>) -> ExportedWrit
         collection: delta.key.collection().to_string(),
         key: delta.key.name().to_owned(),
         date: rfc3339_of_ms(version.clock.millis()),
-        op: if says_something { "write" } else { "delete" }.into(),
+        op: if has_value { "write" } else { "delete" }.into(),
         value: value.and_then(|text| RawValue::from_string(text).ok()),
     }
 }

@@ -16,7 +16,7 @@ use crate::records::{RecordError, Records, System};
 /// Maximum number of unparsable documents remembered as already logged.
 const MENTIONED_MAX: usize = 1024;
 /// How long to wait before checking again whether a removed node has an unfenced replica.
-const GIVE_UP_PAUSE: Duration = Duration::from_secs(5);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// This node was removed from its cluster.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -82,7 +82,7 @@ pub async fn keep_giving_up(cluster: Cluster, records: Records, replica: Handle)
         }
         tokio::select! {
             () = decisions.changed() => {}
-            () = sleep(GIVE_UP_PAUSE) => {}
+            () = sleep(RECHECK_INTERVAL) => {}
         }
     }
 }

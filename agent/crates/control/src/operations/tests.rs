@@ -21,7 +21,7 @@ use crate::records::{Batch, Records, System};
 use crate::testing::{cluster, replica, replica_of};
 
 /// Long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The parts of the agent on `n1` that handle decisions.
 struct Node {
@@ -191,7 +191,7 @@ async fn a_removed_node_can_only_be_removed_and_learns_of_it() {
     let learning = apply::removed_meanwhile(node.cluster.clone(), node.records.clone());
     let removed = node.decide("n1", Action::Remove).await.unwrap();
     assert_eq!(removed.state, Some(MemberState::Removed));
-    let learned = timeout(PATIENCE, learning).await.unwrap();
+    let learned = timeout(TIMEOUT, learning).await.unwrap();
     for words in ["n1", "liang", "a new disk", "basic-agent join"] {
         assert!(learned.to_string().contains(words), "{learned}");
     }
@@ -246,7 +246,7 @@ async fn a_node_of_which_only_its_copy_of_the_data_is_known_can_be_removed() {
         let mut lines = status.roster.iter();
         lines.any(|line| line.name.as_str() == "n3" && line.fenced)
     });
-    timeout(PATIENCE, given_up).await.unwrap().unwrap();
+    timeout(TIMEOUT, given_up).await.unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -383,7 +383,7 @@ async fn decisions_that_are_stored_hold_from_the_first_moment() {
         let own = members.find(&own).unwrap();
         own.state == MemberState::Failed && !own.directive.drain
     };
-    timeout(PATIENCE, node.cluster.watch().wait_for(failed))
+    timeout(TIMEOUT, node.cluster.watch().wait_for(failed))
         .await
         .unwrap()
         .unwrap();
@@ -417,7 +417,7 @@ impl Node {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        let applied = timeout(PATIENCE, applied).await;
+        let applied = timeout(TIMEOUT, applied).await;
         assert!(applied.is_ok(), "{key}: {document}");
     }
 }

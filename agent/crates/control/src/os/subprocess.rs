@@ -47,13 +47,13 @@ pub enum CommandError {
         setting: &'static str,
         source: io::Error,
     },
-    #[error("{program} ended with {status}{}", said(.last_line))]
+    #[error("{program} ended with {status}{}", stderr_suffix(.last_line))]
     Failed {
         program: String,
         status: ExitStatus,
         last_line: String,
     },
-    #[error("{program} did not exit within {} and was killed{}", humantime::format_duration(*.limit), said(.last_line))]
+    #[error("{program} did not exit within {} and was killed{}", humantime::format_duration(*.limit), stderr_suffix(.last_line))]
     TimedOut {
         program: String,
         limit: Duration,
@@ -217,8 +217,8 @@ impl LastLine {
     }
 
     fn text(&self, count: usize) -> String {
-        let said = String::from_utf8_lossy(&self.tail);
-        let lines: Vec<_> = said
+        let stderr = String::from_utf8_lossy(&self.tail);
+        let lines: Vec<_> = stderr
             .lines()
             .map(str::trim)
             .filter(|line| !line.is_empty())
@@ -231,7 +231,7 @@ impl LastLine {
     }
 }
 
-fn said(last_line: &str) -> String {
+fn stderr_suffix(last_line: &str) -> String {
     if last_line.is_empty() {
         String::new()
     } else {

@@ -19,7 +19,7 @@ use tracing::warn;
 use super::{RecordError, Records, System, Table};
 
 /// Backoff before the feed is read again after a store error.
-const FAILED_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Wakes whenever a collection has changed.
 #[derive(Debug)]
@@ -69,7 +69,7 @@ impl Updates {
             self.watch = None;
         }
         if self.has_failed {
-            sleep(FAILED_PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
         }
         let collection = Collection::new(self.table.name())?;
         let watch = self.records.replica.watch(Some(collection), "", None);
@@ -143,7 +143,7 @@ async fn follow_always(replica: &Handle, table: Table, signals: &Signals) {
             WatchError::Gone => {}
             WatchError::Store(error) => {
                 warn!(%error, "changes of the agents' records cannot be read");
-                sleep(FAILED_PAUSE).await;
+                sleep(RETRY_BACKOFF).await;
             }
             WatchError::Stopped => std::future::pending::<()>().await,
         }

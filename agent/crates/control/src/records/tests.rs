@@ -10,7 +10,7 @@ use super::*;
 use crate::testing::*;
 
 /// Long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::test]
 async fn a_record_is_read_as_it_was_written_until_it_is_deleted() {
@@ -94,13 +94,13 @@ async fn a_change_wakes_those_who_wait_for_its_collection() {
     let mut members = records.changes(System::Members);
     let mut audit = records.changes(System::Audit);
     // The first signal says that watching has begun.
-    timeout(PATIENCE, members.changed()).await.unwrap();
-    timeout(PATIENCE, audit.changed()).await.unwrap();
+    timeout(TIMEOUT, members.changed()).await.unwrap();
+    timeout(TIMEOUT, audit.changed()).await.unwrap();
     records.put(System::Members, "n1/drain", &1).await.unwrap();
-    timeout(PATIENCE, members.changed()).await.unwrap();
+    timeout(TIMEOUT, members.changed()).await.unwrap();
     assert!(audit.changed().now_or_never().is_none());
     records.delete(System::Members, "n1/drain").await.unwrap();
-    timeout(PATIENCE, members.changed()).await.unwrap();
+    timeout(TIMEOUT, members.changed()).await.unwrap();
 }
 
 #[test]

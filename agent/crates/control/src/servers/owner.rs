@@ -22,8 +22,10 @@ pub fn of<'m>(
 /// The agents that may own servers.
 pub fn agents(members: &Members) -> impl Iterator<Item = &NodeId> {
     // A suspect agent keeps its servers, so that ownership does not flap.
-    let attends = |state| matches!(state, MemberState::Active | MemberState::Suspect);
-    let agents = members.iter().filter(move |member| attends(member.state));
+    let is_serving = |state| matches!(state, MemberState::Active | MemberState::Suspect);
+    let agents = members
+        .iter()
+        .filter(move |member| is_serving(member.state));
     agents.map(|member| &member.id)
 }
 

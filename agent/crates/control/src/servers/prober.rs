@@ -78,7 +78,7 @@ async fn probe(registry: Registry, cluster: Cluster, own: NodeId, pace: Pace) {
         pace,
         names: Names::default(),
         attendance: Attendance::default(),
-        attending: HashMap::new(),
+        probing: HashMap::new(),
         tasks: JoinSet::new(),
     };
     let mut look = interval(ATTENDANCE_INTERVAL);
@@ -87,7 +87,7 @@ async fn probe(registry: Registry, cluster: Cluster, own: NodeId, pace: Pace) {
         let known = servers.borrow_and_update().clone();
         let seen = members.borrow_and_update().clone();
         prober.look_for_signs(&known, &seen);
-        prober.attend_to_own(&known, &seen);
+        prober.reconcile_probes(&known, &seen);
         tokio::select! {
             Ok(()) = servers.changed() => prober.forget_unregistered(&seen).await,
             Ok(()) = members.changed() => {}
@@ -105,13 +105,13 @@ struct Prober {
     pace: Pace,
     names: Names,
     attendance: Attendance,
-    attending: HashMap<NodeId, (Duty, AbortHandle)>,
+    probing: HashMap<NodeId, (ProbeTarget, AbortHandle)>,
     tasks: JoinSet<()>,
 }
 
 /// A server that this agent must probe. If any field changes, the probe is restarted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Duty {
+struct ProbeTarget {
     server: NodeId,
     /// As registered.
     address: String,
@@ -144,13 +144,13 @@ impl Prober {
     }
 
     /// Starts probes for newly owned servers, and stops those of servers that it no longer owns.
-    fn attend_to_own(&mut self, servers: &Servers, members: &Members) {
+    fn reconcile_probes(&mut self, servers: &Servers, members: &Members) {
         let own = servers.iter().filter(|server| {
             // A node with an agent that has taken the name meanwhile keeps it.
             members.find(&server.id).is_none() && self.owns(&server.id, members)
         });
         let own: Vec<&Server> = own.collect();
-        let mut duties: HashMap<NodeId, Duty> = HashMap::new();
+        let mut duties: HashMap<NodeId, ProbeTarget> = HashMap::new();
         for server in &own {
             if let Some(duty) = duty(server, &mut self.names, |target| {
                 self.registry.judge(target, members)
@@ -162,7 +162,7 @@ impl Prober {
             own.iter()
                 .any(|server| server.registration.address.to_string() == name)
         });
-        self.attending.retain(|id, (duty, task)| {
+        self.probing.retain(|id, (duty, task)| {
             let stays = duties.get(id) == Some(duty) && !task.is_finished();
             if !stays {
                 task.abort();
@@ -170,17 +170,17 @@ impl Prober {
             stays
         });
         for (id, duty) in duties {
-            if self.attending.contains_key(&id) {
+            if self.probing.contains_key(&id) {
                 continue;
             }
-            let attention = attend(
+            let attention = probe_server(
                 self.records.clone(),
                 self.own.clone(),
                 duty.clone(),
                 self.pace,
             );
             let task = self.tasks.spawn(attention);
-            self.attending.insert(id, (duty, task));
+            self.probing.insert(id, (duty, task));
         }
     }
 
@@ -210,7 +210,7 @@ fn duty(
     server: &Server,
     names: &mut Names,
     judge: impl Fn(SocketAddr) -> Result<(), AddressFault>,
-) -> Option<Duty> {
+) -> Option<ProbeTarget> {
     let registration = &server.registration;
     let address = registration.address.to_string();
     let target = match names.look_up(&address) {
@@ -222,7 +222,7 @@ fn duty(
             Err(fault) => Err(fault.to_string()),
         },
     };
-    Some(Duty {
+    Some(ProbeTarget {
         server: server.id.clone(),
         address,
         health: registration.health.as_str().to_owned(),
@@ -231,7 +231,7 @@ fn duty(
 }
 
 /// Probes a server and publishes each new verdict, until the task is aborted.
-async fn attend(records: Records, own: NodeId, duty: Duty, pace: Pace) {
+async fn probe_server(records: Records, own: NodeId, duty: ProbeTarget, pace: Pace) {
     let mut compare = interval(COMPARE_INTERVAL);
     compare.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut publisher = Publisher {
@@ -243,7 +243,7 @@ async fn attend(records: Records, own: NodeId, duty: Duty, pace: Pace) {
     let target = match &publisher.duty.target {
         Ok(target) => *target,
         Err(reason) => {
-            let found = not_askable(reason);
+            let found = unprobeable(reason);
             loop {
                 compare.tick().await;
                 publisher.publish(&found).await;
@@ -266,7 +266,7 @@ async fn attend(records: Records, own: NodeId, duty: Duty, pace: Pace) {
 }
 
 /// The health of a server that cannot be probed at all. Further checks would not change it.
-fn not_askable(reason: &str) -> AppHealth {
+fn unprobeable(reason: &str) -> AppHealth {
     AppHealth {
         state: AppState::Unhealthy,
         since: SystemTime::now(),
@@ -279,7 +279,7 @@ fn not_askable(reason: &str) -> AppHealth {
 struct Publisher {
     records: Records,
     own: NodeId,
-    duty: Duty,
+    duty: ProbeTarget,
     /// Whether the last write was refused, so that the failure is logged only once.
     was_refused: bool,
 }
@@ -298,7 +298,7 @@ impl Publisher {
     }
 
     async fn try_publish(&self, found: &AppHealth) -> Result<(), RecordError> {
-        let Duty {
+        let ProbeTarget {
             server, address, ..
         } = &self.duty;
         if !self.is_registered()? {

@@ -14,7 +14,7 @@ use basic_agent_http::{Client, Error, Url};
 use ring::hmac;
 use serde_json::{Value, json};
 
-use super::rules::word;
+use super::rules::json_name;
 
 pub(super) const ALERTMANAGER_REPEAT: Duration = Duration::from_secs(30);
 /// When Alertmanager resolves an alert that is not sent again. It covers a change of notifier.
@@ -113,7 +113,10 @@ fn paragraph(alert: &Alert) -> String {
         since,
         ..
     } = alert;
-    let (state, severity) = (word(alert.state).to_uppercase(), word(alert.severity));
+    let (state, severity) = (
+        json_name(alert.state).to_uppercase(),
+        json_name(alert.severity),
+    );
     let node = alert.node.as_deref().unwrap_or("cluster");
     let mut text = format!("\n\n[{state}] {name} ({severity}, {node})\n{summary}\nSince: {since}");
     if alert.state == AlertState::Firing {

@@ -107,7 +107,7 @@ impl Alerts {
                     .monitor
                     .findings()
                     .into_iter()
-                    .map(|finding| (rules::word(finding.code), finding));
+                    .map(|finding| (rules::json_name(finding.code), finding));
                 let exceeded =
                     rates.exceeded(&config.rules, &self.exposition(&config), self.node(), now);
                 let alerts =
@@ -274,7 +274,7 @@ impl Monitored for Alerts {
         let report = self.local.lock();
         let counts = [AlertState::Pending, AlertState::Firing].map(|state| {
             (
-                [("state", rules::word(state))],
+                [("state", rules::json_name(state))],
                 report
                     .alerts
                     .iter()

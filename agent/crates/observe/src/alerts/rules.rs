@@ -112,7 +112,7 @@ pub(super) fn locate(mut finding: Finding, reporter: &str) -> Finding {
 }
 
 /// The name of an enum's value in JSON.
-pub(super) fn word(value: impl Serialize) -> String {
+pub(super) fn json_name(value: impl Serialize) -> String {
     serde_json::json!(value)
         .as_str()
         .unwrap_or_default()

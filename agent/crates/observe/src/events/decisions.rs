@@ -14,12 +14,12 @@ use super::record::{Cause, CauseCode, Decision, Fact, Record, text};
 use basic_agent_control::operations::AuditEntry;
 
 /// Maximum number of decisions remembered as already reported. More than the audit log retains.
-const TOLD_MAX: usize = 20_000;
+const REPORTED_MAX: usize = 20_000;
 
 /// Which decisions have become events.
 #[derive(Debug)]
 pub(super) struct Decisions {
-    told: BTreeSet<String>,
+    reported: BTreeSet<String>,
     /// Earlier decisions produce no events.
     since: SystemTime,
 }
@@ -31,13 +31,13 @@ impl Decisions {
         now: SystemTime,
     ) -> Decisions {
         let mut since = now;
-        let mut told = BTreeSet::new();
+        let mut reported = BTreeSet::new();
         for record in kept {
             since = since.min(record.fact.at);
             let decision = record.fact.evidence.decision.as_ref();
-            told.extend(decision.map(|decision| decision.audit.clone()));
+            reported.extend(decision.map(|decision| decision.audit.clone()));
         }
-        Decisions { told, since }
+        Decisions { reported, since }
     }
 
     /// Returns events for the new audit entries, which must be in key order. Skips entries whose
@@ -48,14 +48,14 @@ impl Decisions {
             let Ok(at) = humantime::parse_rfc3339_weak(&entry.order.at) else {
                 continue;
             };
-            if at < self.since || self.told.contains(&key) {
+            if at < self.since || self.reported.contains(&key) {
                 continue;
             }
-            if self.told.len() >= TOLD_MAX {
+            if self.reported.len() >= REPORTED_MAX {
                 // Keys begin with their time, so the first is the oldest.
-                self.told.pop_first();
+                self.reported.pop_first();
             }
-            self.told.insert(key.clone());
+            self.reported.insert(key.clone());
             facts.extend(fact(key, &entry, at));
         }
         facts
@@ -83,9 +83,9 @@ fn fact(audit: String, entry: &AuditEntry, at: SystemTime) -> Option<Fact> {
     let weight = weight
         .map(|weight| format!(" {weight}"))
         .unwrap_or_default();
-    let said = format!("{} decided \"{}{weight}\"", decision.by, decision.action);
-    let message = format!("{said} for {node}{why}");
-    let cause = Cause::new(CauseCode::Operator, format!("{said}{why}"));
+    let summary = format!("{} decided \"{}{weight}\"", decision.by, decision.action);
+    let message = format!("{summary} for {node}{why}");
+    let cause = Cause::new(CauseCode::Operator, format!("{summary}{why}"));
     let mut fact = Fact::new(at, Kind::Operator, node, cause, message);
     fact.evidence.decision = Some(decision);
     Some(fact)
@@ -117,15 +117,19 @@ mod tests {
     #[test]
     fn a_decision_is_told_once_also_after_a_restart() {
         let mut decisions = Decisions::after([], at(100));
-        let told = decisions.observe(vec![audit("k1", 99), audit("k2", 101)]);
-        assert_eq!(told.len(), 1, "what is older than the journal is history");
-        assert_eq!(told[0].message, "liang decided \"drain\" for n2: disk");
-        assert_eq!(told[0].cause.text, "liang decided \"drain\": disk");
+        let reported = decisions.observe(vec![audit("k1", 99), audit("k2", 101)]);
+        assert_eq!(
+            reported.len(),
+            1,
+            "what is older than the journal is history"
+        );
+        assert_eq!(reported[0].message, "liang decided \"drain\" for n2: disk");
+        assert_eq!(reported[0].cause.text, "liang decided \"drain\": disk");
         let again = vec![audit("k1", 99), audit("k2", 101), audit("k3", 102)];
         let new = decisions.observe(again.clone());
         assert_eq!(new.len(), 1);
 
-        let records: Vec<_> = [told[0].clone(), new[0].clone()]
+        let records: Vec<_> = [reported[0].clone(), new[0].clone()]
             .into_iter()
             .zip(1..)
             .map(|(fact, id)| Record {

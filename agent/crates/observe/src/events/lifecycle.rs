@@ -72,8 +72,8 @@ pub(super) fn removal(records: &[Arc<Record>], own: &NodeId) -> Option<Removal> 
     let last_run = runs.next()?.iter().map(|record| &record.fact);
     let about_own: Vec<&Fact> = last_run.filter(|fact| fact.node == *own).collect();
     let learned = about_own.iter().rfind(|fact| {
-        let tells = matches!(fact.kind, Kind::Removed | Kind::NodeStopped);
-        tells && fact.cause.code == CauseCode::Operator
+        let is_stop = matches!(fact.kind, Kind::Removed | Kind::NodeStopped);
+        is_stop && fact.cause.code == CauseCode::Operator
     });
     let decided = about_own.iter().rev().find_map(|fact| {
         let decision = fact.evidence.decision.as_ref()?;

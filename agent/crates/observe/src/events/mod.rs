@@ -150,7 +150,7 @@ impl<W> Background<W> {
         impl Future<Output = ()> + Send + 'static + use<W>,
     ) {
         let recording = self.recorder.run(events.clone(), cluster.clone(), records);
-        let telling = events.hooks.clone().run(cluster.clone());
-        (self.writing, recording, telling)
+        let delivering = events.hooks.clone().run(cluster.clone());
+        (self.writing, recording, delivering)
     }
 }

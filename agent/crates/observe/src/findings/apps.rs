@@ -6,7 +6,7 @@ use basic_balancer::probe::AppState;
 use basic_balancer::{Admission, EndpointSnapshot, Target};
 use basic_membership::{Member, MemberState};
 
-use super::{Code, Facts, Finding, ask_its_agent, heard};
+use super::{Code, Facts, Finding, heard, status_command};
 
 /// The text in a probe's error that indicates a 4xx response.
 const CLIENT_ERROR: &str = "answered with status 4";
@@ -102,7 +102,7 @@ fn unhealthy_elsewhere(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
     )
     .cause(reason.unwrap_or_else(|| "its agent reports it as unhealthy".into()))
     .evidence("announced by its agent")
-    .next(ask_its_agent(member));
+    .next(status_command(member));
     let since = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(app.since_ms));
     Some(match since {
         Some(since) => finding.since(since),
@@ -198,15 +198,15 @@ fn endpoint<'a>(facts: &'a Facts<'_>, member: &Member) -> Option<&'a EndpointSna
 mod tests {
     use std::sync::Arc;
 
-    use super::super::scene::Scene;
+    use super::super::fixture::Fixture;
     use super::*;
 
-    fn own_app(error: &str) -> Scene {
-        let mut scene = Scene::healthy();
-        scene.health.state = AppState::Unhealthy;
-        scene.health.consecutive_failures = 4;
-        scene.health.last_error = Some(error.to_owned());
-        scene
+    fn own_app(error: &str) -> Fixture {
+        let mut fixture = Fixture::healthy();
+        fixture.health.state = AppState::Unhealthy;
+        fixture.health.consecutive_failures = 4;
+        fixture.health.last_error = Some(error.to_owned());
+        fixture
     }
 
     #[test]
@@ -224,54 +224,61 @@ mod tests {
 
     #[test]
     fn an_unhealthy_app_elsewhere_is_a_warning_unless_its_member_is_out_anyway() {
-        let mut scene = Scene::healthy();
-        Arc::make_mut(&mut scene.member("n2").metadata).app.healthy = false;
-        let found = scene.only(Code::AppUnhealthy);
+        let mut fixture = Fixture::healthy();
+        Arc::make_mut(&mut fixture.member("n2").metadata)
+            .app
+            .healthy = false;
+        let found = fixture.only(Code::AppUnhealthy);
         assert!(
             !found.is_error() && found.node.as_deref() == Some("n2"),
             "{found:?}"
         );
-        scene.member("n2").state = MemberState::CatchingUp;
-        assert_eq!(scene.findings(), []);
+        fixture.member("n2").state = MemberState::CatchingUp;
+        assert_eq!(fixture.findings(), []);
     }
 
     #[test]
     fn an_active_member_without_an_endpoint_is_an_error() {
-        let mut scene = Scene::healthy();
-        scene
+        let mut fixture = Fixture::healthy();
+        fixture
             .endpoints
             .retain(|known| known.endpoint.id.as_str() != "n3");
-        let found = scene.only(Code::NoEndpoint);
+        let found = fixture.only(Code::NoEndpoint);
         assert!(found.evidence.contains("10.0.0.3:8080"), "{found:?}");
     }
 
     #[test]
     fn the_proxys_own_evidence_counts_against_what_gossip_says() {
-        let mut scene = Scene::healthy();
-        let known = scene.endpoint("n2");
+        let mut fixture = Fixture::healthy();
+        let known = fixture.endpoint("n2");
         known.failing = UNREACHABLE_AFTER;
         known.failing_for = Some(Duration::from_secs(9));
         known.last_error = Some("connection refused".to_owned());
-        let found = scene.only(Code::AppUnreachable);
+        let found = fixture.only(Code::AppUnreachable);
         assert_eq!(found.cause, "connection refused");
         assert!(found.since.is_some() && found.next.contains("curl -i http://10.0.0.2:8080"));
-        scene.endpoint("n2").failing = 1;
-        assert_eq!(scene.findings(), [], "one failure is no evidence");
-        let known = scene.endpoint("n2");
+        fixture.endpoint("n2").failing = 1;
+        assert_eq!(fixture.findings(), [], "one failure is no evidence");
+        let known = fixture.endpoint("n2");
         known.failing = 100;
         known.endpoint.admission = Admission::Draining;
-        assert_eq!(scene.findings(), [], "it is not offered requests anyway");
+        assert_eq!(fixture.findings(), [], "it is not offered requests anyway");
     }
 
     #[test]
     fn unhealthy_apps_are_said_to_serve_when_no_other_can() {
-        let mut scene = own_app("cannot connect");
-        assert!(scene.only(Code::AppUnhealthy).fact.ends_with("other nodes"));
-        for known in &mut scene.endpoints {
+        let mut fixture = own_app("cannot connect");
+        assert!(
+            fixture
+                .only(Code::AppUnhealthy)
+                .fact
+                .ends_with("other nodes")
+        );
+        for known in &mut fixture.endpoints {
             known.endpoint.admission = Admission::Draining;
         }
         assert!(
-            scene
+            fixture
                 .only(Code::AppUnhealthy)
                 .fact
                 .ends_with("still get requests")

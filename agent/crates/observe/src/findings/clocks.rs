@@ -62,7 +62,7 @@ fn own_off(facts: &Facts<'_>) -> Option<Finding> {
     };
     let fact = format!("this node's clock is {ms} ms {direction} the other nodes");
     Some(
-        judged(ms, fact)
+        skew_finding(ms, fact)
             .about(facts.own_id)
             .cause(cause)
             .evidence(compared(facts))
@@ -90,7 +90,7 @@ fn other(member: &Member) -> Option<Finding> {
                 member.id
             ))
     } else {
-        judged(ms, fact)
+        skew_finding(ms, fact)
             .cause("one of the two clocks is not synchronised; the node that is ahead wins concurrent writes")
             .next(NEXT)
     };
@@ -116,7 +116,7 @@ fn compared(facts: &Facts<'_>) -> String {
     format!("clock offsets from this node: {}", each.join(", "))
 }
 
-fn judged(ms: u64, fact: String) -> Finding {
+fn skew_finding(ms: u64, fact: String) -> Finding {
     if ms > OFFSET_ERROR_MS {
         Finding::error(Code::ClockOff, fact)
     } else {
@@ -167,18 +167,18 @@ mod tests {
 
     use basic_sync::model::{Collection, Epoch, Key, Origin, ReplicaId, Timestamp};
 
-    use super::super::scene::{Scene, now};
+    use super::super::fixture::{Fixture, now};
     use super::*;
 
-    fn offsets(n2: i64, n3: i64) -> Scene {
-        let mut scene = Scene::healthy();
-        scene.member("n2").clock_offset = Some(ClockOffset(n2));
-        scene.member("n3").clock_offset = Some(ClockOffset(n3));
+    fn offsets(n2: i64, n3: i64) -> Fixture {
+        let mut fixture = Fixture::healthy();
+        fixture.member("n2").clock_offset = Some(ClockOffset(n2));
+        fixture.member("n3").clock_offset = Some(ClockOffset(n3));
         // Compute the median as gossip does, including this node's own clock.
         let mut clocks = [n2, n3, 0];
         clocks.sort_unstable();
-        scene.gossip.clock_offset_median = Some(ClockOffset(clocks[1]));
-        scene
+        fixture.gossip.clock_offset_median = Some(ClockOffset(clocks[1]));
+        fixture
     }
 
     #[test]
@@ -198,11 +198,11 @@ mod tests {
 
     #[test]
     fn a_clock_that_is_ahead_of_most_is_an_error_since_its_node_takes_no_writes() {
-        let mut scene = offsets(5, 700);
-        let mut metadata = (*scene.member("n3").metadata).clone();
+        let mut fixture = offsets(5, 700);
+        let mut metadata = (*fixture.member("n3").metadata).clone();
         metadata.clock_ahead = true;
-        scene.member("n3").metadata = Arc::new(metadata);
-        let off = scene.only(Code::ClockOff);
+        fixture.member("n3").metadata = Arc::new(metadata);
+        let off = fixture.only(Code::ClockOff);
         assert!(
             off.is_error() && off.node.as_deref() == Some("n3"),
             "{off:?}"
@@ -229,37 +229,37 @@ mod tests {
 
     #[test]
     fn a_node_that_takes_no_writes_for_its_clock_says_so_and_what_to_do() {
-        let mut scene = offsets(-3_600_000, -3_600_010);
-        scene.clock_ahead = Some(OwnClockAhead {
+        let mut fixture = offsets(-3_600_000, -3_600_010);
+        fixture.clock_ahead = Some(OwnClockAhead {
             ahead_ms: 3_600_000,
             since: now(),
         });
-        let own = scene.only(Code::ClockOff);
+        let own = fixture.only(Code::ClockOff);
         assert!(own.is_error() && own.fact.contains("refuses writes"));
         assert!(own.evidence.contains("n3: -3600010 ms"), "{own:?}");
         for id in ["n2", "n3"] {
-            scene.member(id).clock_offset = None;
+            fixture.member(id).clock_offset = None;
         }
-        let alone = scene.only(Code::ClockOff);
+        let alone = fixture.only(Code::ClockOff);
         assert!(alone.evidence.contains("no other node"), "{alone:?}");
     }
 
     #[test]
     fn offsets_beyond_all_sense_are_told_like_any_other() {
         for extreme in [i64::MIN, i64::MAX] {
-            let scene = offsets(extreme, extreme);
-            assert!(scene.only(Code::ClockOff).is_error());
+            let fixture = offsets(extreme, extreme);
+            assert!(fixture.only(Code::ClockOff).is_error());
         }
     }
 
     #[test]
     fn who_wrote_ahead_is_named_with_the_document_and_until_when() {
         let replica = ReplicaId([7; 16]);
-        let mut scene = Scene::healthy();
-        let mut metadata = (*scene.member("n3").metadata).clone();
+        let mut fixture = Fixture::healthy();
+        let mut metadata = (*fixture.member("n3").metadata).clone();
         metadata.replica = Some(format!("{replica}.1f"));
-        scene.member("n3").metadata = Arc::new(metadata);
-        scene.dated_ahead = vec![DatedAhead {
+        fixture.member("n3").metadata = Arc::new(metadata);
+        fixture.dated_ahead = vec![DatedAhead {
             origin: Origin {
                 replica,
                 epoch: Epoch(9),
@@ -268,14 +268,14 @@ mod tests {
             latest: Timestamp::from_millis(1_800_003_600_000),
             key: Key::new(Collection::new("users").unwrap(), "u1").unwrap(),
         }];
-        let found = scene.only(Code::DatedAhead);
+        let found = fixture.only(Code::DatedAhead);
         assert!(!found.is_error());
         assert_eq!(found.node.as_deref(), Some("n3"));
         assert!(found.fact.contains("4 writes from n3"), "{found:?}");
         assert!(found.fact.contains("2027-01-15T09:00:00"), "{found:?}");
         assert!(found.evidence.contains("users/u1"), "{found:?}");
-        scene.dated_ahead[0].origin.replica = ReplicaId([8; 16]);
-        scene.dated_ahead[0].latest = Timestamp::LAST;
-        assert_eq!(scene.only(Code::DatedAhead).node, None);
+        fixture.dated_ahead[0].origin.replica = ReplicaId([8; 16]);
+        fixture.dated_ahead[0].latest = Timestamp::LAST;
+        assert_eq!(fixture.only(Code::DatedAhead).node, None);
     }
 }

@@ -11,7 +11,7 @@ use basic_agent_control::os::resources::bytes;
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     let found = stuck(facts)
         .or_else(|| failed(facts))
-        .or_else(|| room(facts));
+        .or_else(|| free_space(facts));
     found.into_iter().chain(corrupt(facts))
 }
 
@@ -62,7 +62,7 @@ fn failed(facts: &Facts<'_>) -> Option<Finding> {
     } = facts.store.failure.as_ref()?;
     let place = facts.config.node.data_dir.display();
     let ago = facts.now.duration_since(*last).unwrap_or_default();
-    let room = facts.disk.map_or_else(String::new, |space| {
+    let free_space = facts.disk.map_or_else(String::new, |space| {
         let (free, total) = (bytes(space.free), bytes(space.total));
         format!("; {free} of {total} are free")
     });
@@ -83,11 +83,11 @@ fn failed(facts: &Facts<'_>) -> Option<Finding> {
         .cause("the drive or its controller is failing; acknowledged writes are safe, and each new write tries the disk again")
         .next("check the disk (`dmesg`); if this recurs, move the data directory to another disk")
     };
-    let evidence = format!("the last write that failed was {ago:.1?} ago: {reason}{room}");
+    let evidence = format!("the last write that failed was {ago:.1?} ago: {reason}{free_space}");
     Some(finding.since(*since).evidence(evidence))
 }
 
-fn room(facts: &Facts<'_>) -> Option<Finding> {
+fn free_space(facts: &Facts<'_>) -> Option<Finding> {
     let space = facts.disk.filter(|space| space.is_nearly_full())?;
     let (free, total) = (bytes(space.free), bytes(space.total));
     let finding = if space.is_critical() {
@@ -113,67 +113,72 @@ fn room(facts: &Facts<'_>) -> Option<Finding> {
 mod tests {
     use std::time::Duration;
 
-    use super::super::scene::{Scene, now};
+    use super::super::fixture::{Fixture, now};
     use super::*;
     use basic_agent_control::os::resources::DiskSpace;
 
     #[test]
     fn a_disk_is_a_warning_before_it_is_an_error() {
-        let scene = |free| Scene {
+        let fixture = |free| Fixture {
             disk: Some(DiskSpace {
                 free,
                 total: 100 << 30,
             }),
-            ..Scene::healthy()
+            ..Fixture::healthy()
         };
-        let warning = scene(200 << 20).only(Code::DiskNearlyFull);
+        let warning = fixture(200 << 20).only(Code::DiskNearlyFull);
         assert!(
             !warning.is_error() && warning.fact.contains("200.0 MiB"),
             "{warning:?}"
         );
-        assert!(scene(1 << 20).only(Code::DiskNearlyFull).is_error());
-        let unknown = Scene {
+        assert!(fixture(1 << 20).only(Code::DiskNearlyFull).is_error());
+        let unknown = Fixture {
             disk: None,
-            ..Scene::healthy()
+            ..Fixture::healthy()
         };
         assert_eq!(unknown.findings(), []);
     }
 
     #[test]
     fn corruption_that_no_peer_can_repair_has_another_next_step() {
-        let mut scene = Scene::healthy();
-        scene.corruption.documents = 2;
-        assert!(scene.only(Code::StoreCorrupt).next.contains("start a peer"));
-        scene.corruption.table = Some(basic_sync::storage::Table::Meta);
-        assert!(scene.only(Code::StoreCorrupt).next.contains("bootstrap"));
+        let mut fixture = Fixture::healthy();
+        fixture.corruption.documents = 2;
+        assert!(
+            fixture
+                .only(Code::StoreCorrupt)
+                .next
+                .contains("start a peer")
+        );
+        fixture.corruption.table = Some(basic_sync::storage::Table::Meta);
+        assert!(fixture.only(Code::StoreCorrupt).next.contains("bootstrap"));
     }
 
     /// A store whose last write failed two seconds ago.
-    fn failing(full: bool) -> Scene {
-        let mut scene = Scene::healthy();
-        scene.store.failure = Some(DiskFailure {
+    fn failing(full: bool) -> Fixture {
+        let mut fixture = Fixture::healthy();
+        fixture.store.failure = Some(DiskFailure {
             full,
             reason: "as the system said".to_owned(),
             since: now() - Duration::from_secs(60),
             last: now() - Duration::from_secs(2),
         });
-        scene
+        fixture
     }
 
     #[test]
     fn a_write_that_was_refused_for_want_of_room_is_told_with_the_room_there_is() {
-        let mut scene = failing(true);
+        let mut fixture = failing(true);
         // The file system reports free space, as when a quota is exhausted.
-        let full = scene.only(Code::DiskFull);
+        let full = fixture.only(Code::DiskFull);
         assert!(full.is_error() && full.since.is_some(), "{full:?}");
         for part in ["2.0s ago", "as the system said", "50.0 GiB of 100.0 GiB"] {
             assert!(full.evidence.contains(part), "{part}: {full:?}");
         }
-        scene.disk = Some(DiskSpace {
+        fixture.disk = Some(DiskSpace {
             free: 0,
             total: 100 << 30,
         });
-        scene.only(Code::DiskFull);
+        fixture.only(Code::DiskFull);
     }
 
     #[test]
@@ -184,9 +189,9 @@ mod tests {
 
     #[test]
     fn a_disk_that_does_not_answer_is_told_before_all_that_it_said_earlier() {
-        let mut scene = failing(true);
-        scene.store.stuck = Some(Duration::from_millis(6200));
-        let stuck = scene.only(Code::DiskStuck);
+        let mut fixture = failing(true);
+        fixture.store.stuck = Some(Duration::from_millis(6200));
+        let stuck = fixture.only(Code::DiskStuck);
         assert!(
             stuck.is_error() && stuck.evidence.contains("6.2s"),
             "{stuck:?}"

@@ -88,20 +88,20 @@ mod tests {
     use basic_membership::Incarnation;
     use basic_membership::diagnostics::Claimant;
 
-    use super::super::scene::{Scene, now};
+    use super::super::fixture::{Fixture, now};
     use super::*;
     use basic_agent_control::operations::TwoNodes;
 
     #[test]
     fn both_addresses_and_the_way_out_are_told_while_the_latch_is_closed() {
-        let mut scene = Scene::healthy();
-        scene.conflict = Some(TwoNodes {
+        let mut fixture = Fixture::healthy();
+        fixture.conflict = Some(TwoNodes {
             id: "n1".parse().unwrap(),
             own: "10.0.0.1:9400".parse().unwrap(),
             rival: "10.0.0.9:9400".parse().unwrap(),
             since: now() - Duration::from_secs(60),
         });
-        let silent = scene.only(Code::IdentityConflict);
+        let silent = fixture.only(Code::IdentityConflict);
         assert!(silent.is_error() && silent.since.is_some());
         for part in ["10.0.0.1:9400", "10.0.0.9:9400", "neither accepts writes"] {
             assert!(silent.fact.contains(part), "{silent:?}");
@@ -109,12 +109,12 @@ mod tests {
         assert!(silent.next.ends_with("basic-agent revive n1"), "{silent:?}");
         assert!(silent.evidence.contains("has been silent"), "{silent:?}");
 
-        scene.gossip.identity_conflict = Some(IdentityConflict {
+        fixture.gossip.identity_conflict = Some(IdentityConflict {
             incarnation: Incarnation(7),
             address: "10.0.0.9:9400".parse().unwrap(),
             last: now(),
         });
-        let heard = scene.only(Code::IdentityConflict);
+        let heard = fixture.only(Code::IdentityConflict);
         assert!(heard.evidence.contains("incarnation 7"), "{heard:?}");
     }
 
@@ -124,13 +124,13 @@ mod tests {
             incarnation: Incarnation(n),
             address: address.parse().unwrap(),
         };
-        let mut scene = Scene::healthy();
-        scene.gossip.contested = vec![ContestedId {
+        let mut fixture = Fixture::healthy();
+        fixture.gossip.contested = vec![ContestedId {
             id: "n2".parse().unwrap(),
             claimants: vec![claimant(1, "10.0.0.2:9400"), claimant(2, "10.0.0.8:9400")],
             since: now(),
         }];
-        let found = scene.only(Code::IdentityConflict);
+        let found = fixture.only(Code::IdentityConflict);
         assert_eq!(found.node.as_deref(), Some("n2"));
         assert!(found.fact.contains("10.0.0.2:9400") && found.fact.contains("10.0.0.8:9400"));
     }

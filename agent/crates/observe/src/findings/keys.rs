@@ -104,44 +104,44 @@ fn ring(member: &Member) -> (Option<KeyId>, BTreeSet<KeyId>) {
 mod tests {
     use std::sync::Arc;
 
-    use super::super::scene::Scene;
+    use super::super::fixture::Fixture;
     use super::*;
 
     const OLD: &str = "00000001";
     const NEW: &str = "00000002";
 
-    fn scene(rings: [&[&str]; 3]) -> Scene {
-        let mut scene = Scene::healthy();
-        for (member, keys) in scene.members.iter_mut().zip(rings) {
+    fn fixture(rings: [&[&str]; 3]) -> Fixture {
+        let mut fixture = Fixture::healthy();
+        for (member, keys) in fixture.members.iter_mut().zip(rings) {
             let keys = keys.iter().map(|key| key.parse().unwrap());
             Arc::make_mut(&mut member.metadata).keys = keys.collect();
         }
-        scene
+        fixture
     }
 
     #[test]
     fn a_rotation_is_unfinished_until_all_have_and_use_the_same_keys() {
-        assert_eq!(scene([&[OLD], &[OLD], &[OLD]]).findings(), []);
+        assert_eq!(fixture([&[OLD], &[OLD], &[OLD]]).findings(), []);
         assert_eq!(
-            scene([&[NEW, OLD], &[NEW, OLD], &[NEW, OLD]]).findings(),
+            fixture([&[NEW, OLD], &[NEW, OLD], &[NEW, OLD]]).findings(),
             []
         );
-        let found = scene([&[NEW, OLD], &[NEW, OLD], &[OLD, NEW]]).only(Code::KeysDiffer);
+        let found = fixture([&[NEW, OLD], &[NEW, OLD], &[OLD, NEW]]).only(Code::KeysDiffer);
         assert!(
             found.evidence.contains("n3: 00000001, 00000002"),
             "{found:?}"
         );
-        scene([&[NEW, OLD], &[OLD], &[OLD]]).only(Code::KeysDiffer);
-        let joined = scene([&[NEW, OLD], &[NEW, OLD], &[NEW]]).only(Code::KeysDiffer);
+        fixture([&[NEW, OLD], &[OLD], &[OLD]]).only(Code::KeysDiffer);
+        let joined = fixture([&[NEW, OLD], &[NEW, OLD], &[NEW]]).only(Code::KeysDiffer);
         assert!(joined.next.ends_with("keys retire 00000001"), "{joined:?}");
         assert_eq!(
-            scene([&[NEW], &[], &[NEW]]).findings(),
+            fixture([&[NEW], &[], &[NEW]]).findings(),
             [],
             "nothing waits for it"
         );
-        let found = scene([&[OLD, NEW], &[OLD, NEW], &[]]).only(Code::KeysDiffer);
+        let found = fixture([&[OLD, NEW], &[OLD, NEW], &[]]).only(Code::KeysDiffer);
         assert!(found.cause.contains("n3 announces no key"), "{found:?}");
-        let mut away = scene([&[NEW], &[NEW], &[OLD]]);
+        let mut away = fixture([&[NEW], &[NEW], &[OLD]]);
         away.member("n3").live = false;
         away.member("n3").state = basic_membership::MemberState::Left;
         assert_eq!(away.findings(), []);
@@ -150,7 +150,7 @@ mod tests {
     fn a_member_without_room_for_the_new_key_is_named_with_the_way_out() {
         let full: Vec<String> = (1..=KEYS_MAX).map(|n| format!("{n:08x}")).collect();
         let full: Vec<&str> = full.iter().map(String::as_str).collect();
-        let found = scene([&[OLD, "000000ff"], &[OLD, "000000ff"], &full]).only(Code::KeysDiffer);
+        let found = fixture([&[OLD, "000000ff"], &[OLD, "000000ff"], &full]).only(Code::KeysDiffer);
         assert!(found.cause.contains("n3 cannot install"), "{found:?}");
         assert!(found.next.contains("keys retire"), "{found:?}");
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use basic_membership::{Member, MemberState, NodeId};
 
-use super::{Code, Facts, Finding, ask_its_agent, heard};
+use super::{Code, Facts, Finding, heard, status_command};
 
 /// How long a removed node may take to notice, leave gracefully and stop.
 const REMOVAL_MAX: Duration = Duration::from_secs(30);
@@ -74,7 +74,7 @@ fn suspect(facts: &Facts<'_>, member: &Member) -> Finding {
     .next(if held {
         "check this machine's load; the suspicion resolves automatically within seconds".to_owned()
     } else {
-        format!("if this persists: {}", ask_its_agent(member))
+        format!("if this persists: {}", status_command(member))
     })
 }
 
@@ -111,8 +111,8 @@ fn weightless(facts: &Facts<'_>, member: &Member) -> Finding {
         "an operator set the weight of {} to 0; it receives no requests",
         facts.named(member)
     );
-    let way_back = format!("weight {} default", member.id);
-    decided(facts, member, fact, "weight", way_back)
+    let undo_command = format!("weight {} default", member.id);
+    decided(facts, member, fact, "weight", undo_command)
 }
 
 /// A reminder of an operator's decision, with the command that reverts it.
@@ -121,12 +121,14 @@ fn decided(
     member: &Member,
     fact: String,
     decision: &str,
-    way_back: String,
+    undo_command: String,
 ) -> Finding {
     Finding::warning(Code::OperatorDecision, fact)
         .cause(order(facts, &member.id, decision))
-        .evidence(heard_or_own(facts, member))
-        .next(format!("to return it to service: basic-agent {way_back}"))
+        .evidence(liveness_evidence(facts, member))
+        .next(format!(
+            "to return it to service: basic-agent {undo_command}"
+        ))
 }
 
 fn removed(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
@@ -140,7 +142,7 @@ fn removed(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
             ),
         )
         .cause(order(facts, &member.id, "removed"))
-        .evidence(heard_or_own(facts, member))
+        .evidence(liveness_evidence(facts, member))
         .next(format!(
             "stop the agent on {}: it has not been notified of its removal, or cannot stop",
             member.peer.ip()
@@ -148,7 +150,7 @@ fn removed(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
     })
 }
 
-fn heard_or_own(facts: &Facts<'_>, member: &Member) -> String {
+fn liveness_evidence(facts: &Facts<'_>, member: &Member) -> String {
     if member.is_self {
         "it is this node".to_owned()
     } else {
@@ -172,14 +174,14 @@ pub(super) fn order(facts: &Facts<'_>, id: &NodeId, decision: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::scene::{Scene, now};
+    use super::super::fixture::{Fixture, now};
     use super::*;
     use basic_agent_control::operations::decision::Order;
 
-    /// A scene in which n2 has had this state and decision for `age`.
-    fn scene(state: MemberState, decision: &str, live: bool, age: Duration) -> Scene {
-        let mut scene = Scene::healthy();
-        let member = scene.member("n2");
+    /// A fixture in which n2 has had this state and decision for `age`.
+    fn fixture(state: MemberState, decision: &str, live: bool, age: Duration) -> Fixture {
+        let mut fixture = Fixture::healthy();
+        let member = fixture.member("n2");
         member.state = state;
         member.live = live;
         member.since = now() - age;
@@ -194,15 +196,15 @@ mod tests {
             why: Some("new disk".to_owned()),
             ..Order::default()
         };
-        scene.orders.insert(format!("n2/{decision}"), order);
-        scene
+        fixture.orders.insert(format!("n2/{decision}"), order);
+        fixture
     }
 
     const MINUTE: Duration = Duration::from_secs(60);
 
     #[test]
     fn a_failure_is_told_with_silence_and_phi() {
-        let found = scene(MemberState::Failed, "", false, MINUTE).only(Code::MemberFailed);
+        let found = fixture(MemberState::Failed, "", false, MINUTE).only(Code::MemberFailed);
         assert!(found.is_error());
         assert_eq!(found.evidence, "no heartbeat for 4.0s, phi 19.5 (limit 8)");
         assert!(
@@ -213,7 +215,7 @@ mod tests {
 
     #[test]
     fn what_an_operator_decided_is_no_error_and_names_the_way_back() {
-        for (state, decision, live, way_back) in [
+        for (state, decision, live, undo_command) in [
             (MemberState::Failed, "fail", true, "basic-agent revive n2"),
             (
                 MemberState::Maintenance,
@@ -228,18 +230,18 @@ mod tests {
                 "basic-agent undrain n2",
             ),
         ] {
-            let found = scene(state, decision, live, MINUTE).only(Code::OperatorDecision);
+            let found = fixture(state, decision, live, MINUTE).only(Code::OperatorDecision);
             assert!(!found.is_error(), "{found:?}");
-            assert!(found.next.ends_with(way_back), "{found:?}");
+            assert!(found.next.ends_with(undo_command), "{found:?}");
             assert!(found.cause.contains("ann") && found.cause.ends_with("new disk"));
         }
     }
 
     #[test]
     fn a_node_that_drains_by_itself_is_not_worth_a_word_and_one_without_weight_is() {
-        let leaving = scene(MemberState::Draining, "", true, MINUTE);
+        let leaving = fixture(MemberState::Draining, "", true, MINUTE);
         assert_eq!(leaving.findings(), []);
-        let mut weightless = scene(MemberState::Active, "weight", true, MINUTE);
+        let mut weightless = fixture(MemberState::Active, "weight", true, MINUTE);
         weightless.member("n2").directive.weight = Some(0);
         let found = weightless.only(Code::OperatorDecision);
         assert!(
@@ -252,27 +254,27 @@ mod tests {
 
     #[test]
     fn a_removed_node_has_time_to_leave() {
-        let fresh = scene(
+        let fresh = fixture(
             MemberState::Removed,
             "removed",
             true,
             Duration::from_secs(5),
         );
         assert_eq!(fresh.findings(), []);
-        let late = scene(MemberState::Removed, "removed", true, MINUTE);
+        let late = fixture(MemberState::Removed, "removed", true, MINUTE);
         let found = late.only(Code::RemovedStillRuns);
         assert!(found.cause.contains("ann"), "{found:?}");
-        let gone = scene(MemberState::Removed, "removed", false, MINUTE);
+        let gone = fixture(MemberState::Removed, "removed", false, MINUTE);
         assert_eq!(gone.findings(), []);
     }
 
     #[test]
     fn a_doubt_tells_whether_it_may_be_our_own_stall() {
-        let mut scene = scene(MemberState::Suspect, "", true, MINUTE);
-        let doubt = scene.only(Code::MemberSuspect);
+        let mut fixture = fixture(MemberState::Suspect, "", true, MINUTE);
+        let doubt = fixture.only(Code::MemberSuspect);
         assert!(doubt.next.contains("basic-agent status --api"), "{doubt:?}");
-        scene.gossip.removals_held = true;
-        let findings = scene.findings();
+        fixture.gossip.removals_held = true;
+        let findings = fixture.findings();
         let held = findings
             .iter()
             .find(|found| found.code == Code::MemberSuspect);

@@ -18,7 +18,7 @@ mod servers;
 mod writes;
 
 #[cfg(test)]
-mod scene;
+mod fixture;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -148,7 +148,7 @@ fn heard(member: &Member, facts: &Facts<'_>) -> String {
 }
 
 /// The command that asks a member's own agent.
-fn ask_its_agent(member: &Member) -> String {
+fn status_command(member: &Member) -> String {
     match member.metadata.api {
         Some(api) => format!("on its host: basic-agent status --api http://{api}"),
         None => format!("check the agent on {}", member.peer.ip()),
@@ -157,26 +157,26 @@ fn ask_its_agent(member: &Member) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::scene::Scene;
+    use super::fixture::Fixture;
     use super::*;
     use basic_membership::MemberState;
 
     #[test]
     fn nothing_is_found_where_nothing_is_wrong() {
-        assert_eq!(Scene::healthy().findings(), []);
+        assert_eq!(Fixture::healthy().findings(), []);
     }
 
     #[test]
     fn errors_come_first_and_then_what_is_more_urgent() {
-        let mut scene = Scene::healthy();
-        scene.member("n2").state = MemberState::Suspect;
-        scene.member("n3").state = MemberState::Failed;
-        scene.member("n3").live = false;
-        scene.disk = Some(DiskSpace {
+        let mut fixture = Fixture::healthy();
+        fixture.member("n2").state = MemberState::Suspect;
+        fixture.member("n3").state = MemberState::Failed;
+        fixture.member("n3").live = false;
+        fixture.disk = Some(DiskSpace {
             free: 0,
             total: 1 << 40,
         });
-        let codes: Vec<Code> = scene.findings().iter().map(|found| found.code).collect();
+        let codes: Vec<Code> = fixture.findings().iter().map(|found| found.code).collect();
         assert_eq!(
             codes,
             [
@@ -189,10 +189,10 @@ mod tests {
 
     #[test]
     fn a_finding_is_told_with_everything_a_person_needs() {
-        let mut scene = Scene::healthy();
-        scene.member("n3").state = MemberState::Failed;
-        scene.member("n3").live = false;
-        let json = serde_json::to_value(scene.findings()).unwrap();
+        let mut fixture = Fixture::healthy();
+        fixture.member("n3").state = MemberState::Failed;
+        fixture.member("n3").live = false;
+        let json = serde_json::to_value(fixture.findings()).unwrap();
         let found = &json[0];
         assert_eq!(found["severity"], "error");
         assert_eq!(found["code"], "member-failed");

@@ -20,9 +20,9 @@ const LINK_DOWN_MIN: Duration = Duration::from_secs(5);
 
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     let rejections = facts.gossip.rejections.iter();
-    let strangers = rejections.filter_map(|rejection| stranger(facts, rejection));
+    let foreign_peers = rejections.filter_map(|rejection| foreign_peer(facts, rejection));
     let links = facts.links.iter().filter_map(|link| broken(facts, link));
-    strangers
+    foreign_peers
         .chain(not_reached(facts))
         .chain(alone(facts))
         .chain(own_seed(facts))
@@ -31,7 +31,7 @@ pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
         .chain(links)
 }
 
-fn stranger(facts: &Facts<'_>, rejection: &Rejection) -> Option<Finding> {
+fn foreign_peer(facts: &Facts<'_>, rejection: &Rejection) -> Option<Finding> {
     // A time in the future counts as now.
     let age = facts.now.duration_since(rejection.last).unwrap_or_default();
     if age >= REJECTION_RECENT {
@@ -244,10 +244,10 @@ mod tests {
     use basic_sync::model::PeerId;
     use basic_sync::net::Peer;
 
-    use super::super::scene::{Scene, now};
+    use super::super::fixture::{Fixture, now};
     use super::*;
 
-    fn seeds(scene: &mut Scene, seeds: &str) {
+    fn seeds(fixture: &mut Fixture, seeds: &str) {
         use basic_agent_config::{Config, FlagValue, Sources};
         let flag = FlagValue {
             flag: "--set".to_owned(),
@@ -260,13 +260,13 @@ mod tests {
                 .collect(),
             ..Sources::default()
         };
-        scene.config.peer = Config::load(&sources).unwrap().config.peer;
+        fixture.config.peer = Config::load(&sources).unwrap().config.peer;
     }
 
     #[test]
     fn an_agent_with_another_secret_is_told_while_it_is_recent() {
-        let mut scene = Scene::healthy();
-        scene.gossip.rejections = vec![Rejection {
+        let mut fixture = Fixture::healthy();
+        fixture.gossip.rejections = vec![Rejection {
             source: "10.0.0.9:9400".parse().unwrap(),
             reason: RejectReason::OtherSecret,
             sender: None,
@@ -276,21 +276,21 @@ mod tests {
             first: now() - Duration::from_secs(600),
             last: now() - Duration::from_secs(1),
         }];
-        let found = scene.only(Code::StrangeAgent);
+        let found = fixture.only(Code::StrangeAgent);
         assert!(
             found.is_error() && found.fact.contains("10.0.0.9:9400"),
             "{found:?}"
         );
-        scene.gossip.rejections[0].last = now() - Duration::from_secs(600);
-        assert_eq!(scene.findings(), []);
-        scene.gossip.rejections[0].last = now();
-        scene.gossip.rejections[0].reason = RejectReason::NotGossip;
-        assert_eq!(scene.findings(), [], "anybody may send anything");
+        fixture.gossip.rejections[0].last = now() - Duration::from_secs(600);
+        assert_eq!(fixture.findings(), []);
+        fixture.gossip.rejections[0].last = now();
+        fixture.gossip.rejections[0].reason = RejectReason::NotGossip;
+        assert_eq!(fixture.findings(), [], "anybody may send anything");
     }
 
     #[test]
     fn an_agent_that_is_not_let_in_is_told_with_what_ends_it() {
-        let mut scene = Scene::healthy();
+        let mut fixture = Fixture::healthy();
         let refused = |reason, detail: Option<&str>| Rejection {
             source: "10.0.0.9:9400".parse().unwrap(),
             reason,
@@ -302,12 +302,12 @@ mod tests {
             last: now(),
         };
         let taken = refused(RejectReason::AddressTaken, Some("10.0.0.2:9400"));
-        scene.gossip.rejections = vec![taken];
-        let found = scene.only(Code::StrangeAgent);
+        fixture.gossip.rejections = vec![taken];
+        let found = fixture.only(Code::StrangeAgent);
         assert!(found.fact.contains("10.0.0.2:9400"), "{found:?}");
         assert!(found.next.contains("within 10 s"), "{found:?}");
-        scene.gossip.rejections = vec![refused(RejectReason::FormerLife, None)];
-        let found = scene.only(Code::StrangeAgent);
+        fixture.gossip.rejections = vec![refused(RejectReason::FormerLife, None)];
+        let found = fixture.only(Code::StrangeAgent);
         assert!(found.fact.contains("n9"), "{found:?}");
         assert!(found.next.contains("clock"), "{found:?}");
     }
@@ -315,81 +315,81 @@ mod tests {
     #[test]
     fn a_node_that_nobody_speaks_to_is_told_unless_nobody_is_there() {
         for silence in [None, Some(Duration::from_secs(6))] {
-            let mut scene = Scene::healthy();
-            scene.gossip.last_inbound = silence;
-            let found = scene.only(Code::NotReached);
+            let mut fixture = Fixture::healthy();
+            fixture.gossip.last_inbound = silence;
+            let found = fixture.only(Code::NotReached);
             assert!(found.fact.contains("10.0.0.1:9400"), "{found:?}");
             assert!(found.evidence.starts_with("2 other members"), "{found:?}");
-            scene.uptime = Duration::from_secs(3);
-            assert_eq!(scene.findings(), [], "it has just started");
-            scene.uptime = Duration::from_secs(3600);
+            fixture.uptime = Duration::from_secs(3);
+            assert_eq!(fixture.findings(), [], "it has just started");
+            fixture.uptime = Duration::from_secs(3600);
             for id in ["n2", "n3"] {
-                scene.member(id).live = false;
-                scene.member(id).state = MemberState::Left;
+                fixture.member(id).live = false;
+                fixture.member(id).state = MemberState::Left;
             }
-            assert_eq!(scene.findings(), []);
+            assert_eq!(fixture.findings(), []);
         }
     }
 
     #[test]
     fn a_node_that_finds_nobody_tells_the_seeds_it_asked_and_the_names_it_cannot_resolve() {
-        let mut scene = Scene::healthy();
-        scene.members.truncate(1);
-        scene.endpoints.truncate(1);
+        let mut fixture = Fixture::healthy();
+        fixture.members.truncate(1);
+        fixture.endpoints.truncate(1);
         assert_eq!(
-            scene.findings(),
+            fixture.findings(),
             [],
             "without seeds it is meant to be alone"
         );
-        seeds(&mut scene, "127.0.0.1:9410,peer.example.org:9400");
-        let found = scene.only(Code::Alone);
+        seeds(&mut fixture, "127.0.0.1:9410,peer.example.org:9400");
+        let found = fixture.only(Code::Alone);
         assert!(
             found.is_error() && found.evidence.contains("127.0.0.1:9410"),
             "{found:?}"
         );
         let name = "peer.example.org:9400".to_owned();
-        let unresolved = &mut scene.gossip.unresolved_seeds;
+        let unresolved = &mut fixture.gossip.unresolved_seeds;
         unresolved.insert(name, "no such host".to_owned());
-        let found = scene.only(Code::Alone);
+        let found = fixture.only(Code::Alone);
         assert!(
             found.cause.contains("does not resolve: no such host"),
             "{found:?}"
         );
-        scene.uptime = Duration::ZERO;
-        assert_eq!(scene.findings(), []);
+        fixture.uptime = Duration::ZERO;
+        assert_eq!(fixture.findings(), []);
     }
 
     #[test]
     fn a_node_whose_seeds_are_all_itself_says_so_at_once() {
-        let mut scene = Scene::healthy();
-        scene.config.peer.seeds = vec!["10.0.0.1:9400".parse().unwrap()];
-        assert_eq!(scene.findings(), [], "it was found by the others");
-        scene.members.truncate(1);
-        scene.endpoints.truncate(1);
-        scene.uptime = Duration::ZERO;
-        let found = scene.only(Code::Alone);
+        let mut fixture = Fixture::healthy();
+        fixture.config.peer.seeds = vec!["10.0.0.1:9400".parse().unwrap()];
+        assert_eq!(fixture.findings(), [], "it was found by the others");
+        fixture.members.truncate(1);
+        fixture.endpoints.truncate(1);
+        fixture.uptime = Duration::ZERO;
+        let found = fixture.only(Code::Alone);
         assert!(found.evidence.contains("10.0.0.1:9400"), "{found:?}");
     }
 
     #[test]
     fn seeds_that_never_answered_or_do_not_resolve_are_a_warning_among_others() {
-        let mut scene = Scene::healthy();
+        let mut fixture = Fixture::healthy();
         let own = "10.0.0.1:9400".parse().unwrap();
-        scene.gossip.silent_seeds = vec![own];
-        assert_eq!(scene.findings(), [], "its own address");
-        scene.gossip.silent_seeds = vec![own, "10.0.0.7:9400".parse().unwrap()];
-        let silent = scene.only(Code::SeedSilent);
+        fixture.gossip.silent_seeds = vec![own];
+        assert_eq!(fixture.findings(), [], "its own address");
+        fixture.gossip.silent_seeds = vec![own, "10.0.0.7:9400".parse().unwrap()];
+        let silent = fixture.only(Code::SeedSilent);
         assert!(
             !silent.is_error() && silent.fact.contains("10.0.0.7:9400"),
             "{silent:?}"
         );
-        scene.gossip.silent_seeds.clear();
+        fixture.gossip.silent_seeds.clear();
         let name = "peer.example.org:9400".to_owned();
-        scene
+        fixture
             .gossip
             .unresolved_seeds
             .insert(name, "no such host".to_owned());
-        let unresolved = scene.only(Code::SeedSilent);
+        let unresolved = fixture.only(Code::SeedSilent);
         assert!(
             unresolved.evidence.contains("peer.example.org"),
             "{unresolved:?}"
@@ -398,8 +398,8 @@ mod tests {
 
     #[test]
     fn a_link_that_fails_to_a_member_that_is_alive_is_an_error() {
-        let mut scene = Scene::healthy();
-        scene.links = vec![LinkStatus {
+        let mut fixture = Fixture::healthy();
+        fixture.links = vec![LinkStatus {
             peer: Peer {
                 id: PeerId::new("n2"),
                 address: "10.0.0.2:9400".parse().unwrap(),
@@ -410,16 +410,16 @@ mod tests {
             frames_lost: 0,
             queued: Default::default(),
         }];
-        let found = scene.only(Code::ReplicationBroken);
+        let found = fixture.only(Code::ReplicationBroken);
         assert_eq!(found.cause, "no answer");
-        scene.links[0].since = now();
-        assert_eq!(scene.findings(), [], "it may have died");
-        scene.links[0].since = now() - Duration::from_secs(6);
-        scene.member("n2").state = MemberState::Removed;
-        scene.member("n2").since = now();
-        assert_eq!(scene.findings(), [], "nobody wants to send it data");
-        scene.member("n2").live = false;
-        scene.member("n2").state = MemberState::Left;
-        assert_eq!(scene.findings(), []);
+        fixture.links[0].since = now();
+        assert_eq!(fixture.findings(), [], "it may have died");
+        fixture.links[0].since = now() - Duration::from_secs(6);
+        fixture.member("n2").state = MemberState::Removed;
+        fixture.member("n2").since = now();
+        assert_eq!(fixture.findings(), [], "nobody wants to send it data");
+        fixture.member("n2").live = false;
+        fixture.member("n2").state = MemberState::Left;
+        assert_eq!(fixture.findings(), []);
     }
 }

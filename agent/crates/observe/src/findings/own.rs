@@ -187,20 +187,20 @@ fn hook(facts: &Facts<'_>, status: &HookStatus) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::scene::{Scene, now};
+    use super::super::fixture::{Fixture, now};
     use super::*;
 
     #[test]
     fn a_late_tick_is_told_and_that_verdicts_are_held() {
-        let mut scene = Scene::healthy();
-        scene.gossip.tick_delay = Duration::from_millis(499);
-        assert_eq!(scene.findings(), []);
-        scene.gossip.tick_delay = Duration::from_millis(1300);
-        assert!(scene.only(Code::Stalled).evidence.contains("1.3s"));
-        scene.gossip.tick_delay = Duration::ZERO;
-        scene.gossip.tick_delay_max = Duration::from_secs(10);
-        scene.gossip.removals_held = true;
-        let held = scene.only(Code::Stalled);
+        let mut fixture = Fixture::healthy();
+        fixture.gossip.tick_delay = Duration::from_millis(499);
+        assert_eq!(fixture.findings(), []);
+        fixture.gossip.tick_delay = Duration::from_millis(1300);
+        assert!(fixture.only(Code::Stalled).evidence.contains("1.3s"));
+        fixture.gossip.tick_delay = Duration::ZERO;
+        fixture.gossip.tick_delay_max = Duration::from_secs(10);
+        fixture.gossip.removals_held = true;
+        let held = fixture.only(Code::Stalled);
         assert!(
             held.fact.contains("failure detection is suspended"),
             "{held:?}"
@@ -210,12 +210,12 @@ mod tests {
 
     #[test]
     fn files_are_an_error_when_they_run_out() {
-        let mut scene = Scene::healthy();
-        scene.files.open = Some(60_000);
-        assert!(scene.only(Code::FileLimit).is_error());
-        scene.files.open = Some(10);
-        scene.files.soft = Some(256);
-        let low = scene.only(Code::FileLimit);
+        let mut fixture = Fixture::healthy();
+        fixture.files.open = Some(60_000);
+        assert!(fixture.only(Code::FileLimit).is_error());
+        fixture.files.open = Some(10);
+        fixture.files.soft = Some(256);
+        let low = fixture.only(Code::FileLimit);
         assert!(
             !low.is_error() && low.evidence == "10 of 256 are in use",
             "{low:?}"
@@ -224,12 +224,12 @@ mod tests {
 
     #[test]
     fn a_start_that_takes_long_tells_what_it_waits_for() {
-        let mut scene = Scene::healthy();
-        scene.announced = AnnouncedState::CatchingUp;
-        let found = scene.only(Code::CatchingUp);
+        let mut fixture = Fixture::healthy();
+        fixture.announced = AnnouncedState::CatchingUp;
+        let found = fixture.only(Code::CatchingUp);
         assert!(found.evidence.contains("no peer has reported"), "{found:?}");
-        scene.uptime = Duration::from_secs(2);
-        assert_eq!(scene.findings(), []);
+        fixture.uptime = Duration::from_secs(2);
+        assert_eq!(fixture.findings(), []);
     }
 
     /// A hook whose last delivery was a minute ago.
@@ -251,45 +251,45 @@ mod tests {
 
     #[test]
     fn a_hook_that_fails_is_told_until_it_is_reached_again() {
-        let mut scene = Scene::healthy();
-        scene.hooks = vec![HookStatus {
+        let mut fixture = Fixture::healthy();
+        fixture.hooks = vec![HookStatus {
             failed: 1,
             last_failed: Some(now() - Duration::from_secs(61)),
             last_error: Some("connection refused".to_owned()),
             ..hook()
         }];
-        assert_eq!(scene.findings(), []);
-        scene.hooks[0].last_failed = Some(now());
-        let found = scene.only(Code::HookFails);
+        assert_eq!(fixture.findings(), []);
+        fixture.hooks[0].last_failed = Some(now());
+        let found = fixture.only(Code::HookFails);
         assert_eq!(found.cause, "connection refused");
         assert!(found.evidence.contains("1 failed"), "{found:?}");
     }
 
     #[test]
     fn a_hook_that_has_dropped_events_is_told_for_a_while() {
-        let mut scene = Scene::healthy();
-        scene.hooks = vec![HookStatus {
+        let mut fixture = Fixture::healthy();
+        fixture.hooks = vec![HookStatus {
             dropped: 4,
             last_dropped: Some(now() - Duration::from_secs(1)),
             ..hook()
         }];
-        let found = scene.only(Code::HookFails);
+        let found = fixture.only(Code::HookFails);
         assert!(found.fact.contains("is missing events"), "{found:?}");
-        scene.hooks[0].last_dropped = Some(now() - DROPPED_RECENTLY);
-        assert_eq!(scene.findings(), []);
+        fixture.hooks[0].last_dropped = Some(now() - DROPPED_RECENTLY);
+        assert_eq!(fixture.findings(), []);
     }
 
     #[test]
     fn a_journal_that_is_not_kept_is_told() {
-        let mut scene = Scene::healthy();
-        scene.journal.failure = Some("disk full".to_owned());
-        assert_eq!(scene.only(Code::JournalLost).cause, "disk full");
+        let mut fixture = Fixture::healthy();
+        fixture.journal.failure = Some("disk full".to_owned());
+        assert_eq!(fixture.only(Code::JournalLost).cause, "disk full");
     }
 
     #[test]
     fn a_roster_that_is_not_kept_is_told() {
-        let mut scene = Scene::healthy();
-        scene.gossip.roster_problem = Some("disk full".to_owned());
-        assert_eq!(scene.only(Code::RosterLost).cause, "disk full");
+        let mut fixture = Fixture::healthy();
+        fixture.gossip.roster_problem = Some("disk full".to_owned());
+        assert_eq!(fixture.only(Code::RosterLost).cause, "disk full");
     }
 }

@@ -109,11 +109,11 @@ fn given_up(facts: &Facts<'_>) -> Vec<Finding> {
     let (gone, there) = (names(true), names(false));
     let gone = gone.difference(&there).filter(|id| !is_meant(facts, id));
     // A connected peer has a more detailed finding.
-    let told = |id: &str| {
+    let reported = |id: &str| {
         let mut peers = facts.peers.iter();
         peers.any(|peer| peer.peer.as_str() == id && peer.trust == Trust::Fenced)
     };
-    let gone = gone.filter(|id| !told(id));
+    let gone = gone.filter(|id| !reported(id));
     gone.filter_map(|id| Some(away_too_long(facts, &id.parse().ok()?)))
         .collect()
 }
@@ -227,13 +227,13 @@ fn exported(facts: &Facts<'_>) -> Option<Finding> {
 /// large for a message is not sent at all, because a partial one would be wrong. The warning starts
 /// at half the limit, which leaves time to rebuild the cluster.
 fn starts(facts: &Facts<'_>) -> Option<Finding> {
-    let told = vector_bytes(facts.vector);
-    if told < VECTORS_BYTES_MAX / 2 {
+    let reported = vector_bytes(facts.vector);
+    if reported < VECTORS_BYTES_MAX / 2 {
         return None;
     }
     let count = facts.vector.iter().count();
-    let finding = if told < VECTORS_BYTES_MAX {
-        let share = told * 100 / VECTORS_BYTES_MAX;
+    let finding = if reported < VECTORS_BYTES_MAX {
+        let share = reported * 100 / VECTORS_BYTES_MAX;
         let fact = format!(
             "the nodes have restarted so often that the version vector uses {share} % of its size limit"
         );
@@ -247,7 +247,7 @@ fn starts(facts: &Facts<'_>) -> Option<Finding> {
             .cause("each run with writes adds a permanent entry, and something keeps restarting the agents")
             .evidence(format!(
                 "{count} runs with writes; their entries use {} of {}",
-                bytes(told as u64),
+                bytes(reported as u64),
                 bytes(VECTORS_BYTES_MAX as u64)
             ))
             .next(format!(
@@ -297,7 +297,7 @@ mod tests {
     use basic_sync::protocol::Progress;
     use basic_sync::storage::RosterLine;
 
-    use super::super::scene::{Scene, now};
+    use super::super::fixture::{Fixture, now};
     use super::*;
     use basic_agent_control::operations::decision::Order;
 
@@ -333,38 +333,38 @@ mod tests {
             (Trust::Stale, Code::ReplicaStale, "the replica to keep"),
             (Trust::Foreign, Code::ReplicaForeign, "the side to keep"),
         ] {
-            let mut scene = Scene::healthy();
-            scene.peers = vec![peer(trust)];
-            let found = scene.only(code);
+            let mut fixture = Fixture::healthy();
+            fixture.peers = vec![peer(trust)];
+            let found = fixture.only(code);
             assert!(found.next.contains(word), "{found:?}");
             assert_eq!(found.node.as_deref(), Some("n2"));
             assert_eq!(found.is_error(), trust == Trust::Foreign);
         }
-        let mut scene = Scene::healthy();
-        scene.peers = vec![peer(Trust::Full)];
-        assert_eq!(scene.findings(), []);
+        let mut fixture = Fixture::healthy();
+        fixture.peers = vec![peer(Trust::Full)];
+        assert_eq!(fixture.findings(), []);
     }
 
     #[test]
     fn a_member_that_was_given_up_is_told_until_it_is_back_or_gone_for_good() {
-        let mut scene = Scene::healthy();
-        scene.roster = vec![line(1, "n1", false), line(2, "n2", true)];
-        let found = scene.only(Code::ReplicaFenced);
+        let mut fixture = Fixture::healthy();
+        fixture.roster = vec![line(1, "n1", false), line(2, "n2", true)];
+        let found = fixture.only(Code::ReplicaFenced);
         assert!(found.evidence.contains("8.0s"), "{found:?}");
         // The node returns as a new replica.
-        scene.roster.push(line(3, "n2", false));
-        assert_eq!(scene.findings(), []);
-        scene.roster.pop();
+        fixture.roster.push(line(3, "n2", false));
+        assert_eq!(fixture.findings(), []);
+        fixture.roster.pop();
         // This node has restarted since, and has not seen n2.
-        scene.members.retain(|member| member.id.as_str() != "n2");
-        scene
+        fixture.members.retain(|member| member.id.as_str() != "n2");
+        fixture
             .endpoints
             .retain(|known| known.endpoint.id.as_str() != "n2");
-        scene.only(Code::ReplicaFenced);
-        scene
+        fixture.only(Code::ReplicaFenced);
+        fixture
             .orders
             .insert("n2/removed".to_owned(), Order::default());
-        assert_eq!(scene.findings(), []);
+        assert_eq!(fixture.findings(), []);
     }
 
     #[test]
@@ -379,47 +379,47 @@ mod tests {
             last_seen: Some(now() - days * day),
             last_state: MemberState::Left,
         };
-        let mut scene = Scene::healthy();
+        let mut fixture = Fixture::healthy();
         let names = ["n1", "n2", "n3", "n6", "n5", "n4"];
-        scene.roster = (1..)
+        fixture.roster = (1..)
             .zip(names)
             .map(|(replica, name)| line(replica, name, false))
             .collect();
-        scene.known = vec![left("n4", 3), left("n5", 2), left("n6", 1)];
-        assert_eq!(scene.findings(), [], "the third may be back soon");
-        scene.known[2] = left("n6", 2);
-        let found = scene.only(Code::DeletionsKept);
+        fixture.known = vec![left("n4", 3), left("n5", 2), left("n6", 1)];
+        assert_eq!(fixture.findings(), [], "the third may be back soon");
+        fixture.known[2] = left("n6", 2);
+        let found = fixture.only(Code::DeletionsKept);
         assert!(
             found.fact.contains("until n4, n5, n6 are back"),
             "{found:?}"
         );
         assert!(found.next.contains("`basic-agent remove n6`"), "{found:?}");
-        scene.uptime = Duration::from_secs(60);
-        assert_eq!(scene.findings(), [], "they may only start later");
+        fixture.uptime = Duration::from_secs(60);
+        assert_eq!(fixture.findings(), [], "they may only start later");
 
         // This node joined after the third was gone, and has not been running for long.
-        scene.known.pop();
-        scene.uptime = day;
-        assert_eq!(scene.findings(), []);
-        scene.uptime = 2 * day;
-        scene.only(Code::DeletionsKept);
+        fixture.known.pop();
+        fixture.uptime = day;
+        assert_eq!(fixture.findings(), []);
+        fixture.uptime = 2 * day;
+        fixture.only(Code::DeletionsKept);
         // A majority of the unfenced replicas is now present, and fences the others automatically.
-        scene.roster[3].fenced = true;
-        scene
+        fixture.roster[3].fenced = true;
+        fixture
             .orders
             .insert("n6/removed".to_owned(), Order::default());
-        assert_eq!(scene.findings(), []);
+        assert_eq!(fixture.findings(), []);
     }
 
     #[test]
     fn a_snapshot_and_writes_that_were_kept_aside_are_told() {
-        let mut scene = Scene::healthy();
-        scene.filling = true;
-        assert!(!scene.only(Code::Filling).is_error());
-        scene.filling = false;
-        scene.exported = 7;
+        let mut fixture = Fixture::healthy();
+        fixture.filling = true;
+        assert!(!fixture.only(Code::Filling).is_error());
+        fixture.filling = false;
+        fixture.exported = 7;
         assert!(
-            scene
+            fixture
                 .only(Code::WritesExported)
                 .fact
                 .starts_with("7 writes")
@@ -428,24 +428,24 @@ mod tests {
 
     #[test]
     fn copies_that_differ_are_told_until_the_next_comparison() {
-        let mut scene = Scene::healthy();
+        let mut fixture = Fixture::healthy();
         let scrubbed = |differing| Scrubbed {
             at: now(),
             differing,
         };
-        scene.scrubbed = Some(scrubbed(2));
-        let found = scene.only(Code::DataDiffers);
+        fixture.scrubbed = Some(scrubbed(2));
+        let found = fixture.only(Code::DataDiffers);
         assert!(found.is_error() && found.next.contains("sync repair"));
-        scene.scrubbed = Some(scrubbed(0));
-        assert_eq!(scene.findings(), []);
+        fixture.scrubbed = Some(scrubbed(0));
+        assert_eq!(fixture.findings(), []);
     }
 
     #[test]
     fn too_many_starts_are_told_while_there_is_room_for_as_many_again() {
-        let mut scene = Scene::healthy();
+        let mut fixture = Fixture::healthy();
         let mut start = 0_u64;
-        let mut start_until = |scene: &mut Scene, share: usize| {
-            while vector_bytes(&scene.vector) * 100 < VECTORS_BYTES_MAX * share {
+        let mut start_until = |fixture: &mut Fixture, share: usize| {
+            while vector_bytes(&fixture.vector) * 100 < VECTORS_BYTES_MAX * share {
                 for _ in 0..20_000 {
                     start += 1;
                     let origin = Origin {
@@ -453,43 +453,43 @@ mod tests {
                         epoch: Epoch(start << 40),
                     };
                     let range = SeqRange { first: 1, last: 9 };
-                    scene.vector.insert_range(origin, range);
+                    fixture.vector.insert_range(origin, range);
                 }
             }
         };
-        start_until(&mut scene, 40);
-        assert_eq!(scene.findings(), []);
-        start_until(&mut scene, 50);
-        let many = scene.only(Code::StartsTooMany);
+        start_until(&mut fixture, 40);
+        assert_eq!(fixture.findings(), []);
+        start_until(&mut fixture, 50);
+        let many = fixture.only(Code::StartsTooMany);
         assert!(
             !many.is_error() && many.next.contains("--as-new"),
             "{many:?}"
         );
-        start_until(&mut scene, 100);
-        assert!(scene.only(Code::StartsTooMany).is_error());
+        start_until(&mut fixture, 100);
+        assert!(fixture.only(Code::StartsTooMany).is_error());
     }
 
     #[test]
     fn too_many_copies_are_told_while_there_is_room_for_as_many_again() {
-        let mut scene = Scene::healthy();
+        let mut fixture = Fixture::healthy();
         let copies = |count: usize| {
             let mut roster = vec![line(2, "n2", true); count];
             roster[0].fenced = false;
             roster
         };
-        scene.roster = copies(ROSTER_MAX / 2 - 1);
-        assert_eq!(scene.findings(), []);
-        scene.roster = copies(ROSTER_MAX / 2);
-        let many = scene.only(Code::CopiesTooMany);
+        fixture.roster = copies(ROSTER_MAX / 2 - 1);
+        assert_eq!(fixture.findings(), []);
+        fixture.roster = copies(ROSTER_MAX / 2);
+        let many = fixture.only(Code::CopiesTooMany);
         assert!(
             !many.is_error() && many.evidence.ends_with("to n2"),
             "{many:?}"
         );
-        scene.roster = copies(ROSTER_MAX);
-        assert!(scene.only(Code::CopiesTooMany).is_error());
+        fixture.roster = copies(ROSTER_MAX);
+        assert!(fixture.only(Code::CopiesTooMany).is_error());
         // A peer that connects now is most likely new, rather than from another cluster.
-        scene.peers = vec![peer(Trust::Foreign)];
-        let all = scene.findings();
+        fixture.peers = vec![peer(Trust::Foreign)];
+        let all = fixture.findings();
         let foreign = all.iter().find(|found| found.code == Code::ReplicaForeign);
         assert!(
             foreign.is_some_and(|found| found.fact.contains("replica limit is reached")),

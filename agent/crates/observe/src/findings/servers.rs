@@ -36,7 +36,7 @@ fn decided(
     server: &Server,
     done: &str,
     decision: &str,
-    way_back: &str,
+    undo_command: &str,
 ) -> Finding {
     let id = &server.id;
     let evidence = match server.verdict() {
@@ -53,7 +53,7 @@ fn decided(
     .cause(order(facts, id, decision))
     .evidence(evidence)
     .next(format!(
-        "to return it to service: basic-agent {way_back} {id}"
+        "to return it to service: basic-agent {undo_command} {id}"
     ))
     .since(server.since)
 }
@@ -121,22 +121,22 @@ mod tests {
 
     use basic_membership::Directive;
 
-    use super::super::scene::{Scene, now};
+    use super::super::fixture::{Fixture, now};
     use super::*;
     use basic_agent_control::testing::server;
 
-    fn scene(healthy: Option<bool>, age: Duration) -> Scene {
-        let mut scene = Scene::healthy();
+    fn fixture(healthy: Option<bool>, age: Duration) -> Fixture {
+        let mut fixture = Fixture::healthy();
         let mut server = server("s1", healthy);
         server.since = now() - age;
-        scene.servers = vec![server];
-        scene
+        fixture.servers = vec![server];
+        fixture
     }
 
     #[test]
     fn a_server_that_is_not_healthy_is_named_with_who_says_so() {
-        let scene = scene(Some(false), Duration::ZERO);
-        let finding = serde_json::to_value(scene.only(Code::AppUnhealthy)).unwrap();
+        let fixture = fixture(Some(false), Duration::ZERO);
+        let finding = serde_json::to_value(fixture.only(Code::AppUnhealthy)).unwrap();
         assert_eq!(finding["node"], "s1");
         assert_eq!(
             finding["evidence"],
@@ -146,32 +146,32 @@ mod tests {
 
     #[test]
     fn what_an_operator_decided_names_the_way_back_and_no_fault_of_the_server() {
-        let mut scene = scene(Some(false), Duration::ZERO);
-        scene.servers[0].directive.failed = true;
-        let found = scene.only(Code::OperatorDecision);
+        let mut fixture = fixture(Some(false), Duration::ZERO);
+        fixture.servers[0].directive.failed = true;
+        let found = fixture.only(Code::OperatorDecision);
         assert!(!found.is_error(), "{found:?}");
         assert!(found.next.ends_with("basic-agent revive s1"), "{found:?}");
-        scene.servers[0].directive = Directive {
+        fixture.servers[0].directive = Directive {
             drain: true,
             ..Directive::default()
         };
-        let found = scene.only(Code::OperatorDecision);
+        let found = fixture.only(Code::OperatorDecision);
         assert!(found.next.ends_with("basic-agent undrain s1"), "{found:?}");
     }
 
     #[test]
     fn a_server_may_take_a_moment_to_be_probed() {
-        assert_eq!(scene(None, Duration::from_secs(1)).findings(), []);
-        scene(None, START_MAX).only(Code::AppUnhealthy);
+        assert_eq!(fixture(None, Duration::from_secs(1)).findings(), []);
+        fixture(None, START_MAX).only(Code::AppUnhealthy);
     }
 
     #[test]
     fn a_healthy_server_without_an_endpoint_is_an_error() {
-        let mut scene = scene(Some(true), Duration::ZERO);
-        assert!(scene.only(Code::NoEndpoint).is_error());
-        let mut endpoint = scene.endpoint("n2").clone();
+        let mut fixture = fixture(Some(true), Duration::ZERO);
+        assert!(fixture.only(Code::NoEndpoint).is_error());
+        let mut endpoint = fixture.endpoint("n2").clone();
         endpoint.endpoint.id = "s1".into();
-        scene.endpoints.push(endpoint);
-        assert_eq!(scene.findings(), []);
+        fixture.endpoints.push(endpoint);
+        assert_eq!(fixture.findings(), []);
     }
 }

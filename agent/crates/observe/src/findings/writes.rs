@@ -1,6 +1,6 @@
 //! Other members that refuse writes. A clock that is ahead has its own finding.
 
-use super::{Code, Facts, Finding, ask_its_agent};
+use super::{Code, Facts, Finding, status_command};
 
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     facts
@@ -11,7 +11,7 @@ pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
                 .about(&member.id)
                 .cause("its disk is full or failing, or another process has its node id")
                 .evidence("announced by its agent")
-                .next(ask_its_agent(member))
+                .next(status_command(member))
         })
 }
 
@@ -19,13 +19,13 @@ pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
 mod tests {
     use std::sync::Arc;
 
-    use super::super::scene::Scene;
+    use super::super::fixture::Fixture;
     use super::*;
 
     #[test]
     fn a_member_that_refuses_writes_is_reported() {
-        let mut scene = Scene::healthy();
-        Arc::make_mut(&mut scene.member("n2").metadata).writes_refused = true;
-        assert_eq!(scene.only(Code::WritesRefused).fact, "n2 refuses writes");
+        let mut fixture = Fixture::healthy();
+        Arc::make_mut(&mut fixture.member("n2").metadata).writes_refused = true;
+        assert_eq!(fixture.only(Code::WritesRefused).fact, "n2 refuses writes");
     }
 }

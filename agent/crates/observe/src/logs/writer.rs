@@ -21,7 +21,7 @@ use crate::micros;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Without files, how often the thread checks whether it is still needed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
-const PAUSE_MIN: Duration = Duration::from_millis(10);
+const SLEEP_MIN: Duration = Duration::from_millis(10);
 
 struct Writer {
     shared: Arc<Shared>,
@@ -78,7 +78,7 @@ impl Writer {
             self.publish(&tail);
             tail.save();
             // Sleeping as long as the work took limits a flood to half a core.
-            thread::sleep(began.elapsed().clamp(PAUSE_MIN, IDLE_INTERVAL));
+            thread::sleep(began.elapsed().clamp(SLEEP_MIN, IDLE_INTERVAL));
         }
     }
 

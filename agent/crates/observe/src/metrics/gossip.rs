@@ -29,13 +29,13 @@ impl Gossip {
 impl Collector for Gossip {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut encoder = Encoder::new(encoder);
-        standing(&mut encoder, &self.gossip)?;
+        gauges(&mut encoder, &self.gossip)?;
         counters(&mut encoder, &self.gossip.counters)?;
         peer_port(&mut encoder, self.peer_port)
     }
 }
 
-fn standing(encoder: &mut Encoder<'_>, gossip: &Diagnostics) -> fmt::Result {
+fn gauges(encoder: &mut Encoder<'_>, gossip: &Diagnostics) -> fmt::Result {
     encoder.gauge(
         "gossip_tick_delay_seconds",
         "Delay of this node's last gossip tick; a delay means that the process stalled.",

@@ -178,17 +178,17 @@ mod tests {
     #[test]
     fn every_state_is_one_of_the_authors_or_none() {
         use MemberState as S;
-        let told = |state| status_of(state, true);
+        let reported = |state| status_of(state, true);
         for state in [S::Active, S::Suspect] {
-            assert_eq!(told(state), Some(Status::Active));
+            assert_eq!(reported(state), Some(Status::Active));
             assert_eq!(status_of(state, false), Some(Status::Inactive));
         }
         for state in [S::Joining, S::CatchingUp, S::Draining, S::Leaving] {
-            assert_eq!(told(state), Some(Status::Inactive));
+            assert_eq!(reported(state), Some(Status::Inactive));
         }
-        assert_eq!(told(S::Failed), Some(Status::Failed));
-        assert_eq!(told(S::Maintenance), Some(Status::Maintenance));
-        assert_eq!((told(S::Left), told(S::Removed)), (None, None));
+        assert_eq!(reported(S::Failed), Some(Status::Failed));
+        assert_eq!(reported(S::Maintenance), Some(Status::Maintenance));
+        assert_eq!((reported(S::Left), reported(S::Removed)), (None, None));
     }
 
     #[test]

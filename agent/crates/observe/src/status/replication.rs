@@ -340,10 +340,13 @@ mod tests {
             lacking_for: Duration::from_millis(4_200),
         };
         let (views, _) = origins(&status, &BTreeMap::from([(n2, lag)]), "n1");
-        let told = views.iter();
-        let told = told.map(|view| (view.node.as_deref(), view.lacking, view.lacking_ms));
-        let told: Vec<_> = told.collect();
-        assert_eq!(told, [(Some("n2"), 7, Some(4_200)), (Some("n1"), 0, None)]);
+        let reported = views.iter();
+        let reported = reported.map(|view| (view.node.as_deref(), view.lacking, view.lacking_ms));
+        let reported: Vec<_> = reported.collect();
+        assert_eq!(
+            reported,
+            [(Some("n2"), 7, Some(4_200)), (Some("n1"), 0, None)]
+        );
     }
 
     #[test]
@@ -368,12 +371,12 @@ mod tests {
             line(3, "n1", false),
         ];
         let views = replicas(&status);
-        let told: Vec<_> = views
+        let reported: Vec<_> = views
             .iter()
             .map(|view| (view.node.as_str(), view.own, view.fenced, view.absent_ms))
             .collect();
         assert_eq!(
-            told,
+            reported,
             [
                 ("n1", false, false, 3),
                 ("n2", true, false, 2),

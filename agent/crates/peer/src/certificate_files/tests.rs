@@ -68,7 +68,7 @@ impl Given {
         }
     }
 
-    fn load(&self) -> Result<GivenCertificate, CertificateFileError> {
+    fn load(&self) -> Result<FileCertificate, CertificateFileError> {
         let identity = AgentUri::new("c1", "n1").expect("valid names");
         self.files.load(&identity)
     }

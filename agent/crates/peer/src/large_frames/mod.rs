@@ -44,11 +44,11 @@ use super::stream::PeerStream;
 const WAITING_MAX: usize = 16;
 /// Maximum number of outgoing connections, including those being opened. Frames for further peers
 /// are dropped until a connection becomes idle.
-const LINKS_MAX: usize = 256;
+const WRITERS_MAX: usize = 256;
 /// Maximum number of incoming connections; further ones are closed.
 const READERS_MAX: usize = 256;
 /// The idle timeout of an outgoing connection.
-const LINK_IDLE_MAX: Duration = Duration::from_secs(60);
+const WRITER_IDLE_MAX: Duration = Duration::from_secs(60);
 /// The idle timeout of an incoming connection. It is longer, so that the sender closes first.
 const READER_IDLE_MAX: Duration = Duration::from_secs(300);
 /// The timeout for the hello, for the rest of a partly received frame, and for writing a frame.
@@ -66,8 +66,8 @@ impl LargeFrames {
     /// Returns the sender and its [`Driver`], which the caller must run. `advertised` is this
     /// agent's advertised address.
     pub fn new(connector: Connector, advertised: SocketAddr) -> (LargeFrames, Driver) {
-        // The channel has capacity for every possible link, so announcing one never fails.
-        let (opened, to_open) = mpsc::channel(LINKS_MAX);
+        // The channel has capacity for every possible connection, so announcing one never fails.
+        let (opened, to_open) = mpsc::channel(WRITERS_MAX);
         let shared = Arc::new(Shared {
             connector,
             advertised,
@@ -106,7 +106,7 @@ impl LargeFrames {
         if let Some(queue) = queues.get(&to) {
             return Ok(queue.push(frame));
         }
-        if queues.len() >= LINKS_MAX {
+        if queues.len() >= WRITERS_MAX {
             return Err(LargeFrameError::TooManyPeers);
         }
         self.shared
@@ -167,12 +167,12 @@ impl Driver {
         mut incoming: mpsc::Receiver<Incoming>,
         received: mpsc::Sender<(SocketAddr, Bytes)>,
     ) {
-        let mut links = JoinSet::new();
+        let mut writers = JoinSet::new();
         let mut readers = JoinSet::new();
         loop {
             tokio::select! {
                 Some(to) = self.to_open.recv() => {
-                    links.spawn(self.shared.clone().link(to));
+                    writers.spawn(self.shared.clone().write_to(to));
                 }
                 connection = incoming.recv() => {
                     let Some(connection) = connection else { return };
@@ -182,7 +182,7 @@ impl Driver {
                         self.shared.counters.refused();
                     }
                 }
-                Some(_) = links.join_next() => {}
+                Some(_) = writers.join_next() => {}
                 Some(_) = readers.join_next() => {}
             }
         }
@@ -208,18 +208,18 @@ impl fmt::Debug for Shared {
 
 impl Shared {
     /// Runs one outgoing connection, from its first frame until it is idle.
-    async fn link(self: Arc<Self>, to: SocketAddr) {
+    async fn write_to(self: Arc<Self>, to: SocketAddr) {
         let Some(queue) = self.queues.lock().get(&to).cloned() else {
             return;
         };
         loop {
-            if let Err(error) = self.carry(to, &queue).await {
+            if let Err(error) = self.write_frames(to, &queue).await {
                 self.counters.dropped(queue.clear());
                 tracing::debug!(%to, %error, "lost the connection for large gossip frames");
                 sleep(RECONNECT_DELAY).await;
             }
             // A sender holds this lock while it pushes: either it finds no
-            // queue and opens a new link, or the frame is seen here.
+            // queue and opens a new connection, or the frame is seen here.
             let mut queues = self.queues.lock();
             if queue.is_empty() {
                 queues.remove(&to);
@@ -229,11 +229,11 @@ impl Shared {
     }
 
     /// Connects and writes frames until the idle timeout.
-    async fn carry(&self, to: SocketAddr, queue: &FrameQueue) -> io::Result<()> {
+    async fn write_frames(&self, to: SocketAddr, queue: &FrameQueue) -> io::Result<()> {
         let connection = self.connector.connect(to, Protocol::Gossip).await;
         let (mut stream, _) = connection.map_err(io::Error::other)?;
         timeout(PROGRESS_MAX, write_hello(&mut stream, self.advertised)).await??;
-        while let Ok(frame) = timeout(LINK_IDLE_MAX, queue.pop()).await {
+        while let Ok(frame) = timeout(WRITER_IDLE_MAX, queue.pop()).await {
             let written = timeout(PROGRESS_MAX, write_frame(&mut stream, &frame)).await;
             written
                 .map_err(io::Error::from)

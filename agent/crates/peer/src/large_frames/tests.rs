@@ -147,7 +147,7 @@ async fn a_peer_too_many_is_dropped_and_counted() {
     let a = Gossiper::start("n1", SECRET);
     let queue = Arc::new(FrameQueue::new(1));
     let mut queues = a.frames.shared.queues.lock();
-    for port in 1..=LINKS_MAX {
+    for port in 1..=WRITERS_MAX {
         let port = u16::try_from(port).expect("a port");
         queues.insert(SocketAddr::from(([127, 0, 0, 2], port)), queue.clone());
     }

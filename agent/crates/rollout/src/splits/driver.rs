@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::Splits;
-use super::judge::{Judge, Pair, Round, Sample, Verdict};
+use super::judge::{CanaryAnalysis, Pair, Round, Sample, Verdict};
 use super::record::{Criteria, Current};
 
 pub(super) const REPORT: &str = "splits.report";
@@ -67,7 +67,7 @@ impl Splits {
 
     async fn drive_step(&self, current: &Current, criteria: &Criteria) {
         let (began, stage) = (Instant::now(), current.stage());
-        let (mut judge, mut counters) = (Judge::default(), HashMap::new());
+        let (mut judge, mut counters) = (CanaryAnalysis::default(), HashMap::new());
         while self
             .applied()
             .is_some_and(|now| now.drives && now.current.stage() == stage)

@@ -125,13 +125,13 @@ pub(super) enum Verdict {
 
 /// The evidence of one step.
 #[derive(Debug, Default)]
-pub(super) struct Judge {
+pub(super) struct CanaryAnalysis {
     pub(super) total: Pair,
     recent: VecDeque<(Duration, Pair)>,
     last_available: Duration,
 }
 
-impl Judge {
+impl CanaryAnalysis {
     pub(super) fn judge(
         &mut self,
         criteria: &Criteria,

@@ -7,7 +7,7 @@ use basic_agent_api_types::migration::MigrationStart;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::judge::{Judge, Round, Sample, Verdict};
+use super::judge::{CanaryAnalysis, Round, Sample, Verdict};
 use super::record::Criteria;
 use super::selector::Selector;
 
@@ -19,7 +19,7 @@ const GOOD: App = (0.0, 0.02, 0.0);
 fn step(seed: u64, old: App, new: impl Fn(u64) -> App) -> (Verdict, u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let criteria = Criteria::of(&MigrationStart::default()).unwrap();
-    let mut judge = Judge::default();
+    let mut judge = CanaryAnalysis::default();
     for elapsed in (1..2_000).map(|round| Duration::from_millis(500) * round) {
         let mut round = Round::default();
         for _ in 0..100 {

@@ -50,7 +50,7 @@ pub(super) trait Data {
     /// Whether a peer has every write in `goal`.
     fn has(&self, id: &NodeId, goal: &VersionVector) -> Option<bool>;
     /// Whether this node has caught up with the others.
-    fn is_whole(&self, members: &[Member]) -> Option<bool>;
+    fn has_caught_up(&self, members: &[Member]) -> Option<bool>;
 }
 
 impl Data for Status {
@@ -71,7 +71,7 @@ impl Data for Status {
         (has || peer.linked && peer.heard && takes).then_some(has)
     }
 
-    fn is_whole(&self, members: &[Member]) -> Option<bool> {
+    fn has_caught_up(&self, members: &[Member]) -> Option<bool> {
         readiness::has_all(members, self)
     }
 }
@@ -102,7 +102,7 @@ impl Returns {
         self.away.retain(is_known);
         self.behind.retain(|id, wait| {
             let has = match &wait.goal {
-                None => data.is_whole(members),
+                None => data.has_caught_up(members),
                 Some(goal) => data.has(id, goal),
             };
             if has.is_some() {
@@ -162,7 +162,7 @@ mod tests {
             self.others.get()
         }
 
-        fn is_whole(&self, _: &[Member]) -> Option<bool> {
+        fn has_caught_up(&self, _: &[Member]) -> Option<bool> {
             self.own.get()
         }
     }

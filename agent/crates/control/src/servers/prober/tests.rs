@@ -13,7 +13,7 @@ use crate::servers::registration::{Record, Registration};
 use crate::testing::records;
 
 /// Long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const PACE: Pace = Pace {
     interval: Duration::from_millis(20),
     timeout: Duration::from_secs(5),
@@ -34,9 +34,9 @@ async fn server(well: Arc<AtomicBool>) -> SocketAddr {
             } else {
                 "503 Ill"
             };
-            let answer =
+            let response =
                 format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
-            let _ = stream.write_all(answer.as_bytes()).await;
+            let _ = stream.write_all(response.as_bytes()).await;
         }
     });
     address
@@ -56,8 +56,8 @@ async fn register(records: &Records, address: SocketAddr) {
         .unwrap();
 }
 
-fn duty_at(address: SocketAddr) -> Duty {
-    Duty {
+fn duty_at(address: SocketAddr) -> ProbeTarget {
+    ProbeTarget {
         server: "s1".parse().unwrap(),
         address: address.to_string(),
         health: "/health".to_owned(),
@@ -77,7 +77,7 @@ async fn verdict(records: &Records, fits: impl Fn(&Verdict) -> bool) -> Verdict 
             changes.changed().await;
         }
     };
-    timeout(PATIENCE, waiting).await.unwrap()
+    timeout(TIMEOUT, waiting).await.unwrap()
 }
 
 #[tokio::test]
@@ -87,7 +87,7 @@ async fn the_verdict_follows_the_server_and_survives_a_change_of_owner() {
     register(&records, address).await;
     let attention = |own: &str| {
         let own = own.parse().unwrap();
-        tokio::spawn(attend(records.clone(), own, duty_at(address), PACE))
+        tokio::spawn(probe_server(records.clone(), own, duty_at(address), PACE))
     };
 
     let first = attention("n1");
@@ -114,11 +114,11 @@ async fn a_server_that_cannot_be_asked_is_not_well_for_that_reason() {
     let records = records();
     let address = "127.0.0.1:1".parse().unwrap();
     register(&records, address).await;
-    let duty = Duty {
+    let duty = ProbeTarget {
         target: Err("its host does not resolve".to_owned()),
         ..duty_at(address)
     };
-    let attention = attend(records.clone(), "n1".parse().unwrap(), duty, PACE);
+    let attention = probe_server(records.clone(), "n1".parse().unwrap(), duty, PACE);
     let attention = tokio::spawn(attention);
     let bad = verdict(&records, |_| true).await;
     assert!(!bad.healthy);
@@ -137,7 +137,7 @@ async fn nothing_is_written_about_a_server_that_is_not_registered_there() {
         was_refused: false,
     };
     publisher
-        .try_publish(&not_askable("it is elsewhere"))
+        .try_publish(&unprobeable("it is elsewhere"))
         .await
         .unwrap();
     assert_eq!(records.get::<Verdict>(System::Probes, "s1").unwrap(), None);

@@ -151,8 +151,8 @@ async fn an_address_that_leads_nowhere_or_to_a_proxy_is_refused_and_nothing_is_s
     tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.unwrap();
         let _ = stream.read(&mut [0; 1024]).await.unwrap();
-        let answer = b"HTTP/1.1 200 OK\r\nbasic-node: n2\r\ncontent-length: 0\r\n\r\n";
-        stream.write_all(answer).await.unwrap();
+        let response = b"HTTP/1.1 200 OK\r\nbasic-node: n2\r\ncontent-length: 0\r\n\r\n";
+        stream.write_all(response).await.unwrap();
         let _ = stream.read(&mut [0; 1024]).await;
     });
     for (address, expected) in [

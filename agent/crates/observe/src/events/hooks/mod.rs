@@ -9,12 +9,12 @@
 //! delivering. Receivers can deduplicate by node, kind and incarnation. A killed agent loses its hook queues, but
 //! the events stay in its journal.
 
-mod lane;
 mod owner;
 mod payload;
 mod queue;
 mod statistics;
 mod webhook;
+mod worker;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -31,9 +31,9 @@ use super::record::Record;
 use basic_agent_config::{EventsConfig, HooksOn};
 
 use basic_agent_control::os::subprocess::CommandHook;
-use lane::{Hook, Lane};
 use queue::Queue;
 use webhook::Webhook;
+use worker::{Hook, Worker};
 
 pub use statistics::HookStatus;
 pub use webhook::TlsError;
@@ -54,7 +54,7 @@ struct Shared {
     kinds: Vec<Kind>,
     /// Events whose owner has not been determined yet.
     arriving: Queue<Job>,
-    lanes: Vec<Lane>,
+    workers: Vec<Worker>,
     /// Closed once no job holds a receiver.
     open: watch::Sender<()>,
 }
@@ -93,26 +93,26 @@ impl Hooks {
     /// # Errors
     /// A webhook needs TLS and the system has no root certificates.
     pub(super) fn new(config: &EventsConfig, own: NodeId) -> Result<Hooks, TlsError> {
-        let mut lanes = Vec::new();
+        let mut workers = Vec::new();
         if let Some(command) = CommandHook::new(&config.command, "[events] command") {
-            lanes.push(Lane::new(Hook::Command(command)));
+            workers.push(Worker::new(Hook::Command(command)));
         }
         if let Some(url) = &config.webhook {
-            lanes.push(Lane::new(Hook::Webhook(Webhook::new(url)?)));
+            workers.push(Worker::new(Hook::Webhook(Webhook::new(url)?)));
         }
         Ok(Hooks(Arc::new(Shared {
             own,
             on: config.hooks_on,
             kinds: config.on.kinds().to_vec(),
             arriving: Queue::new(QUEUE_MAX),
-            lanes,
+            workers,
             open: watch::Sender::new(()),
         })))
     }
 
     /// Queues an event if a hook subscribes to its kind. Never blocks.
     pub(super) fn offer(&self, record: &Arc<Record>) {
-        if self.0.lanes.is_empty() || !self.0.kinds.contains(&record.fact.kind) {
+        if self.0.workers.is_empty() || !self.0.kinds.contains(&record.fact.kind) {
             return;
         }
         let job = Job {
@@ -120,16 +120,16 @@ impl Hooks {
             _open: self.0.open.subscribe(),
         };
         if self.0.arriving.push(job).is_some() {
-            self.0.lanes.iter().for_each(Lane::count_dropped);
+            self.0.workers.iter().for_each(Worker::count_dropped);
         }
     }
 
     /// Delivers events until the future is dropped.
     pub(super) async fn run(self, cluster: Cluster) {
-        let lanes = self.0.lanes.iter().map(Lane::run);
+        let workers = self.0.workers.iter().map(Worker::run);
         tokio::join!(
             self.dispatch(cluster),
-            futures_util::future::join_all(lanes)
+            futures_util::future::join_all(workers)
         );
     }
 
@@ -142,7 +142,7 @@ impl Hooks {
 
     /// The delivery statistics of each configured hook.
     pub fn status(&self) -> Vec<HookStatus> {
-        self.0.lanes.iter().map(Lane::status).collect()
+        self.0.workers.iter().map(Worker::status).collect()
     }
 
     async fn dispatch(&self, cluster: Cluster) {
@@ -178,8 +178,8 @@ impl Hooks {
     }
 
     fn deliver(&self, job: &Job) {
-        for lane in &self.0.lanes {
-            lane.push(job.clone());
+        for worker in &self.0.workers {
+            worker.push(job.clone());
         }
     }
 

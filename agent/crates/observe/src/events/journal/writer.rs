@@ -17,7 +17,7 @@ use super::{EventId, Shared};
 /// Delay between a write and its fsync, unless a flush is requested earlier.
 const SYNC_DELAY: Duration = Duration::from_secs(1);
 /// Backoff before retrying after a disk error.
-const FAILED_PAUSE: Duration = Duration::from_secs(10);
+const RETRY_BACKOFF: Duration = Duration::from_secs(10);
 
 /// Writes records until the future is dropped. Does nothing without files.
 pub(super) async fn run(shared: Arc<Shared>, store: Option<Store>, last: EventId) {
@@ -132,7 +132,7 @@ impl Writer {
     }
 
     fn fail(&mut self, error: &io::Error, low_watermark: Option<EventId>) {
-        self.retry_at = Some(Instant::now() + FAILED_PAUSE);
+        self.retry_at = Some(Instant::now() + RETRY_BACKOFF);
         let mut disk = self.shared.disk.lock();
         disk.low_watermark = low_watermark.or(disk.low_watermark);
         let first = disk.failure.replace(error.to_string()).is_none();

@@ -8,10 +8,10 @@ use tokio::task::JoinHandle;
 use super::super::client::open_stream;
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) async fn soon<T>(future: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, future).await.expect("it happens in time")
+    timeout(TIMEOUT, future).await.expect("it happens in time")
 }
 
 /// A listener that acts as the app, its relay, and the sender that stops the relay.
@@ -19,7 +19,7 @@ pub(crate) async fn app() -> (TcpListener, Arc<Relay>, watch::Sender<bool>) {
     let app = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let (stop, stopping) = watch::channel(false);
     let target = app.local_addr().unwrap().into();
-    let relay = Arc::new(Relay::new(target, PATIENCE, stopping));
+    let relay = Arc::new(Relay::new(target, TIMEOUT, stopping));
     (app, relay, stop)
 }
 
@@ -67,9 +67,9 @@ async fn an_end_in_one_direction_leaves_the_other_open() {
     assert_eq!(question, "question");
     app.write_all(b"answer").await.unwrap();
     drop(app);
-    let mut answer = String::new();
-    soon(peer.read_to_string(&mut answer)).await.unwrap();
-    assert_eq!(answer, "answer");
+    let mut response = String::new();
+    soon(peer.read_to_string(&mut response)).await.unwrap();
+    assert_eq!(response, "answer");
     drop(peer);
     soon(task).await.unwrap();
 }
@@ -85,9 +85,9 @@ async fn an_app_that_answers_early_is_heard_though_the_request_goes_on() {
     drop(app);
     peer.write_all(&[b'x'; 100_000]).await.unwrap();
     peer.shutdown().await.unwrap();
-    let mut answer = String::new();
-    soon(peer.read_to_string(&mut answer)).await.unwrap();
-    assert_eq!(answer, "too large");
+    let mut response = String::new();
+    soon(peer.read_to_string(&mut response)).await.unwrap();
+    assert_eq!(response, "too large");
 }
 
 #[tokio::test]

@@ -22,11 +22,11 @@ async fn echo(request: Request<Incoming>) -> Result<Response<Full<bytes::Bytes>>
         head.version,
         body.len()
     );
-    let mut answer = Response::new(Full::from(said));
-    answer
+    let mut response = Response::new(Full::from(said));
+    response
         .headers_mut()
         .insert("x-app", "here".parse().unwrap());
-    Ok(answer)
+    Ok(response)
 }
 
 /// An HTTP/2-only app that serves `connections` connections in sequence.
@@ -63,9 +63,9 @@ async fn requests_of_http_1_are_answered_by_an_app_that_speaks_http_2_alone() {
     let plain = "GET /a?b=c HTTP/1.1\r\nhost: jobs.example\r\n\r\n";
     stream.write_all(plain.as_bytes()).await.unwrap();
     let said = "GET http://jobs.example/a?b=c HTTP/2.0 0";
-    let answer = read_until(&mut stream, said).await;
-    assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
-    assert!(answer.contains("x-app: here\r\n"), "{answer}");
+    let response = read_until(&mut stream, said).await;
+    assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
+    assert!(response.contains("x-app: here\r\n"), "{response}");
     let in_chunks = "POST / HTTP/1.1\r\nhost: jobs.example\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n";
     stream.write_all(in_chunks.as_bytes()).await.unwrap();
     read_until(&mut stream, "POST http://jobs.example/ HTTP/2.0 3").await;

@@ -28,10 +28,10 @@ async fn listener(
             let status = statuses[number.min(statuses.len() - 1)];
             let request = match &tls {
                 Some(tls) => match tls.accept(stream).await {
-                    Ok(stream) => answer(stream, status).await,
+                    Ok(stream) => respond(stream, status).await,
                     Err(_) => continue,
                 },
-                None => answer(stream, status).await,
+                None => respond(stream, status).await,
             };
             seen.lock().push(request);
         }
@@ -39,7 +39,7 @@ async fn listener(
     (port, requests)
 }
 
-async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, status: u16) -> String {
+async fn respond(mut stream: impl AsyncRead + AsyncWrite + Unpin, status: u16) -> String {
     let mut request = Vec::new();
     let mut buffer = [0; 1024];
     while !request.ends_with(b"}") {

@@ -22,7 +22,7 @@ pub(super) enum Hook {
 }
 
 /// A hook, its queue and its counters.
-pub(super) struct Lane {
+pub(super) struct Worker {
     hook: Hook,
     queue: Queue<Job>,
     counters: Mutex<Counters>,
@@ -55,7 +55,7 @@ impl Hook {
     }
 }
 
-impl Lane {
+impl Worker {
     pub(super) fn new(hook: Hook) -> Self {
         Self {
             hook,

@@ -27,7 +27,7 @@ use basic_agent_control::servers::Server;
 use basic_agent_peer::StatisticsSnapshot;
 
 /// What n1 sees.
-pub(super) struct Scene {
+pub(super) struct Fixture {
     pub(super) config: Config,
     pub(super) announced: AnnouncedState,
     pub(super) members: Vec<Member>,
@@ -56,7 +56,7 @@ pub(super) struct Scene {
     pub(super) uptime: Duration,
 }
 
-impl Scene {
+impl Fixture {
     /// Three members, up for an hour.
     pub(super) fn healthy() -> Self {
         let names = ["n1", "n2", "n3"];
