@@ -197,6 +197,9 @@ enum Command {
     Completions(completions::Completions),
 }
 
+/// Runs the agent.
+type Start<'a> = Box<dyn FnOnce(run::Run, Environment) -> Result<(), CliError> + 'a>;
+
 impl Cli {
     /// Runs the command. `agent` is what `run` starts.
     ///
@@ -222,8 +225,22 @@ impl Cli {
         F: Future<Output = Result<(), E>>,
         E: Error + Send + Sync + 'static,
     {
+        self.dispatch(
+            environment,
+            output,
+            Box::new(|run, environment| run.execute(environment, agent)),
+        )
+    }
+
+    /// Not generic, so that the commands are compiled once, in this crate.
+    fn dispatch(
+        self,
+        environment: Environment,
+        output: &mut Output,
+        start: Start<'_>,
+    ) -> Result<(), CliError> {
         match self.command {
-            Command::Run(run) => run.execute(environment, agent),
+            Command::Run(run) => start(run, environment),
             Command::Dev(dev) => block_on(dev.execute(output)),
             Command::Reap(reap) => reap.execute(),
             Command::Manpages(manpages) => manpages.execute(),
