@@ -152,6 +152,9 @@ impl Watcher {
             let _ = inotify::remove_watch(&self.inotify, watch);
         }
         state.is_root_gone = false;
+        // A request from before a wipe must not hurry or explain the deletions that follow it.
+        state.awaited = 0;
+        state.writes.clear();
     }
 
     /// Whether nothing has changed since `time`. Takes no lock.
