@@ -69,7 +69,7 @@ pub enum Code {
     /// No node accepts writes.
     NoWriter,
     /// A write may have been committed, but no in-sync standby has confirmed it.
-    Unacknowledged,
+    Unacknowledged = 23,
     /// Changes from before a failover collide with later ones, and wait for the writer's decision.
     Collision,
     /// The loss of one host could lose acknowledged writes, or need an operator.
@@ -82,8 +82,9 @@ pub enum Code {
     Advice,
     /// A risk of the chosen settings. It is shown, but does not count against the cluster's health.
     Hint,
+    // The last three keep their released numbers, and serde needs `Other` at the end.
     /// The request or setting is wrong.
-    Invalid,
+    Invalid = 20,
     /// There is no such node or conflict.
     NotFound,
     /// Anything else, including the codes of newer versions.
