@@ -8,7 +8,7 @@
 //! ([`memtables`]) until a background thread flushes them in batches of a few megabytes
 //! ([`checkpoint`]), which writes hot rows and shared pages only once. PostgreSQL, SQLite (in WAL
 //! mode) and LSM trees work the same way. redb remains the sorted base, with its checksums and
-//! atomic commits. Snapshot data is written directly to the file ([`bypasses_log`]).
+//! atomic commits. Snapshot data is written directly to the file ([`bypass`]).
 //!
 //! Opening replays the records that the file lacks: a few megabytes at most.
 //!
