@@ -4,7 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use basic_tests::harness::process::{ProcessId, Signal};
+use basic_tests::harness::process::{Activity, ProcessId, Signal};
+use basic_tests::harness::wait::wait_until;
 
 use crate::arguments::Target;
 use crate::failure::Failure;
@@ -27,9 +28,18 @@ pub(crate) async fn kill(directory: &Path, target: &Target) -> Result<(), Failur
     Ok(())
 }
 
-/// `stop N`: SIGSTOP.
+/// `stop N`: SIGSTOP, and wait until it takes effect. Until its main thread is scheduled, a process's other threads go on.
 pub(crate) async fn stop(directory: &Path, target: &Target) -> Result<(), Failure> {
-    signal(directory, target, Signal::STOP, "paused").map(drop)
+    let paused = signal(directory, target, Signal::STOP, "paused")?;
+    let is_running = |process: &ProcessId| process.activity() == Some(Activity::Running);
+    let stopped = || async {
+        match paused.iter().any(is_running) {
+            true => Err("a process is still running"),
+            false => Ok(()),
+        }
+    };
+    let waited = wait_until("the pause", KILL_LIMIT, stopped).await;
+    waited.map_err(|error| Failure::Failed(error.into()))
 }
 
 /// `cont N`: SIGCONT.
