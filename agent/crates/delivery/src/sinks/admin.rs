@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::event::{Entry, Event, Kind, project};
 use super::service_task::{self, Ending};
-use super::store::{JOBS, Job, Store, TABLES, Work};
+use super::store::{JOBS, Job, Store, TABLES};
 use super::{Result, Sink, SinkError, Sinks, now, rfc3339, unknown};
 
 impl Sinks {
@@ -85,7 +85,7 @@ impl Sinks {
             .audit
             .note("sink-backfill", actor, json!({ "target": name }))
             .await?;
-        store.put(JOBS, "backfill", &Job::new(Work::Backfill(now())));
+        store.request_backfill();
         Ok(store.flush().await?)
     }
 

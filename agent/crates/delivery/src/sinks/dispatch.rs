@@ -91,6 +91,15 @@ impl<'a> Dispatcher<'a> {
         }
     }
 
+    /// The ids of the backfill jobs.
+    pub(super) fn backfills(&self) -> Vec<String> {
+        self.jobs
+            .iter()
+            .filter(|(_, job)| matches!(job.work, Work::Backfill(_)))
+            .map(|(id, _)| id.clone())
+            .collect()
+    }
+
     pub(super) fn remove(&mut self, id: &str) {
         if self.jobs.remove(id).is_some() {
             self.sink.store.delete(JOBS, id);

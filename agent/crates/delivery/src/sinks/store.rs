@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;
 
-use super::digest;
+use super::{digest, now};
 
 type Result<T> = std::result::Result<T, RecordError>;
 
@@ -203,6 +203,16 @@ impl Store {
             jobs.extend(parse(write).map(|job| (id.clone(), job)));
         }
         Ok(jobs)
+    }
+
+    /// Queues a backfill under an id of its own, so that the end of a running one does not remove it.
+    pub(super) fn request_backfill(&self) {
+        let nonce = now();
+        self.put(
+            JOBS,
+            &format!("backfill-{nonce}"),
+            &Job::new(Work::Backfill(nonce)),
+        );
     }
 
     /// The last owner's progress, with the counts of `node`.

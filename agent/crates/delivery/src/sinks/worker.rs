@@ -363,9 +363,14 @@ impl Worker<'_> {
                 _ => None,
             });
         if let Some((id, cursor, purpose)) = scan {
+            // One backfill serves all that were requested before it began.
+            let mut served = vec![id];
+            if matches!(purpose, Purpose::Backfill(_)) {
+                served = self.dispatcher.backfills();
+            }
             let mut pass = self.sink.source.pass(&cursor).await?;
             self.scan(&mut pass, purpose).await?;
-            self.dispatcher.remove(&id);
+            served.iter().for_each(|id| self.dispatcher.remove(id));
         }
         Ok(())
     }

@@ -142,6 +142,12 @@ impl World {
         store.flush().await.unwrap();
     }
 
+    async fn backfill(&self) {
+        let store = self.store();
+        store.request_backfill();
+        store.flush().await.unwrap();
+    }
+
     /// The next request, which must be of this kind and for this key.
     async fn expect(&mut self, kind: &str, key: &str) -> Call {
         let call = timeout(TIMEOUT, self.calls.recv()).await;

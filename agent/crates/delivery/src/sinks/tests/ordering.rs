@@ -20,6 +20,23 @@ async fn later_changes_wait_for_a_retried_request_and_only_the_latest_is_sent() 
 }
 
 #[tokio::test]
+async fn backfills_requested_during_another_run_once_after_it() {
+    let mut world = World::new().await;
+    let _owner = world.start("n1", "");
+    world.put("a", json!({ "n": 1 })).await;
+    world.accept("created", "a").await;
+    world.backfill().await;
+    let in_flight = world.expect("created", "a").await;
+    world.backfill().await;
+    world.backfill().await;
+    let first = in_flight.respond(200);
+
+    assert_ne!(world.accept("created", "a").await["id"], first["id"]);
+    world.wait_no_jobs().await;
+    world.assert_idle().await;
+}
+
+#[tokio::test]
 async fn a_deletion_follows_the_creation_that_was_in_flight() {
     let mut world = World::new().await;
     let _owner = world.start("n1", "");
