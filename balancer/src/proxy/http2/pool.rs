@@ -28,10 +28,11 @@ use crate::target::{HttpVersion, Stream, Target};
 /// Maximum concurrent requests per connection. Servers should allow this many (RFC 9113, 6.5.2).
 const STREAMS_MAX: u32 = 100;
 
-/// The flow-control windows per response and per connection. The connection window covers all
-/// streams, so that clients that stop reading do not block others.
+/// The flow-control window per response, which bounds what is buffered for a client that stops reading.
 const STREAM_WINDOW: u32 = 64 * 1024;
-const CONNECTION_WINDOW: u32 = STREAM_WINDOW * STREAMS_MAX;
+/// The largest possible. h2 closes a connection that has too many small frames unread, and derives that limit from
+/// this window: with a smaller one, a few stalled streams of small messages would end all other calls.
+const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 
 /// The connections of one worker.
 pub(in crate::proxy) struct Http2Pool {

@@ -13,9 +13,10 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
 
 use crate::harness::http2::{
-    Body, DATA, Frames, GOAWAY, Http2Client, Http2Server, PREFACE, RST_STREAM, SETTINGS, whole,
+    Body, DATA, END_HEADERS, END_STREAM, Frames, GOAWAY, HEADERS, Http2Client, Http2Server,
+    PREFACE, RST_STREAM, SETTINGS, block, whole,
 };
-use crate::harness::{Backend, TIMEOUT, TestProxy, dead_address, eventually, soon};
+use crate::harness::{Backend, Connection, TIMEOUT, TestProxy, dead_address, eventually, soon};
 
 /// A call with this body.
 fn call(path: &str, body: Body) -> Request<Body> {
@@ -202,6 +203,45 @@ async fn a_client_that_does_not_read_blocks_no_other() {
 }
 
 #[tokio::test]
+async fn a_stalled_stream_of_small_frames_ends_no_other_call() {
+    let backend = Backend::start(|connection| async move {
+        let mut frames = accept(connection).await;
+        let head = block(&[(":status", "200"), ("grpc-status", "0")]);
+        let stalled = frames.next_of(&[HEADERS]).await.unwrap().stream;
+        frames.send(HEADERS, END_HEADERS, stalled, &head).await;
+        let other = frames.next_of(&[HEADERS]).await.unwrap().stream;
+        for _ in 0..30_000 {
+            frames.send(DATA, 0, stalled, b"x").await;
+        }
+        frames
+            .send(HEADERS, END_HEADERS | END_STREAM, other, &head)
+            .await;
+        while frames.next().await.is_some() {}
+    })
+    .await;
+    let proxy = TestProxy::with(&[backend.addr], |config| config.workers = 1.try_into().ok());
+    let mut stalled = Frames::connect(proxy.addr()).await;
+    // SETTINGS_INITIAL_WINDOW_SIZE = 0
+    stalled.send(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]).await;
+    let head = block(&[
+        (":method", "POST"),
+        (":scheme", "http"),
+        (":authority", "a"),
+        (":path", "/"),
+        ("content-type", "application/grpc"),
+    ]);
+    stalled
+        .send(HEADERS, END_HEADERS | END_STREAM, 1, &head)
+        .await;
+    stalled.next_of(&[HEADERS]).await.unwrap();
+
+    let mut client = Http2Client::connect(proxy.addr()).await;
+    let response = client.ask(call("/", whole(""))).await;
+    assert_eq!(response.header("grpc-status"), Some("0"), "{response:?}");
+    assert_eq!(backend.connections(), 1);
+}
+
+#[tokio::test]
 async fn a_call_that_nobody_can_take_gets_a_status_of_grpc() {
     let resetting = Backend::start(|mut connection| async move {
         connection.closed().await;
@@ -258,17 +298,19 @@ async fn a_server_that_is_gone_costs_no_call_that_had_not_reached_it() {
     }
 }
 
+/// The server's side of the HTTP/2 handshake.
+async fn accept(connection: Connection) -> Frames {
+    let mut stream = connection.stream.into_inner();
+    stream.read_exact(&mut [0; PREFACE.len()]).await.unwrap();
+    let mut frames = Frames { stream };
+    frames.send(SETTINGS, 0, 0, b"").await;
+    frames
+}
+
 /// A server that reads a call and its message, and sends this frame instead of a response.
 async fn refusing(kind: u8, payload: &'static [u8]) -> Backend {
     Backend::start(move |connection| async move {
-        let stream = connection.stream.into_inner();
-        let mut frames = Frames { stream };
-        frames
-            .stream
-            .read_exact(&mut [0; PREFACE.len()])
-            .await
-            .unwrap();
-        frames.send(SETTINGS, 0, 0, b"").await;
+        let mut frames = accept(connection).await;
         while let Some(data) = frames.next_of(&[DATA]).await {
             let stream = if kind == GOAWAY { 0 } else { data.stream };
             frames.send(kind, 0, stream, payload).await;

@@ -32,6 +32,10 @@ use replay::Replay;
 
 /// The buffer size between the proxy and the translator, in each direction.
 const BUFFER_BYTES: usize = 16 * 1024;
+/// Bounds what is buffered for a client that stops reading.
+const STREAM_WINDOW: u32 = 256 * 1024;
+/// The largest possible, because h2 derives from it how many small frames may be unread before it closes the connection.
+const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 /// How long replacing a connection may take.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often an unprocessed request is sent again.
@@ -98,7 +102,10 @@ struct Connection {
 
 impl Connection {
     async fn open(stream: Box<dyn Stream>, ended: Arc<Notify>) -> io::Result<Self> {
-        let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
+        let handshake = http2::Builder::new(TokioExecutor::new())
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .handshake(TokioIo::new(stream));
         let (sender, connection) = handshake.await.map_err(io::Error::other)?;
         tokio::spawn(async move {
             // Its requests get the error.

@@ -75,6 +75,32 @@ async fn requests_of_http_1_are_answered_by_an_app_that_speaks_http_2_alone() {
 }
 
 #[tokio::test]
+async fn a_client_that_stalls_loses_none_of_many_small_frames() {
+    const FRAMES: usize = 30_000;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let target = target(listener.local_addr().unwrap().into());
+    let mut stream = target.connect(HttpVersion::Http1).await.unwrap();
+    stream
+        .write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
+        .await
+        .unwrap();
+    let (accepted, _) = listener.accept().await.unwrap();
+    let mut connection = h2::server::handshake(accepted).await.unwrap();
+    let (_, mut respond) = connection.accept().await.unwrap().unwrap();
+    let mut body = respond.send_response(Response::new(()), false).unwrap();
+    for left in (0..FRAMES).rev() {
+        body.send_data("!".into(), left == 0).unwrap();
+    }
+    // The connection ends when all frames are sent.
+    connection.graceful_shutdown();
+    let end = timeout(Duration::from_secs(20), connection.accept()).await;
+    assert!(end.unwrap().is_none());
+
+    let response = read_until(&mut stream, "\r\n0\r\n\r\n").await;
+    assert_eq!(response.matches('!').count(), FRAMES);
+}
+
+#[tokio::test]
 async fn an_app_that_does_not_accept_is_not_connected_to() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
