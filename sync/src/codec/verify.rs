@@ -59,7 +59,7 @@ enum WireRequest<'f> {
         stage: WireStage,
         row: &'f [u8],
     },
-    Mend {
+    Repair {
         work: Vec<WireRepair<'f>>,
     },
 }
@@ -104,7 +104,7 @@ enum WireResponse<'f> {
         faults: Vec<WireFault<'f>>,
         next: Option<(WireStage, &'f [u8])>,
     },
-    Mended(Vec<WireRepairOutcome>),
+    Repaired(Vec<WireRepairOutcome>),
     Busy,
     Failed(&'f str),
 }
@@ -329,7 +329,7 @@ impl<'f> From<&'f Request> for WireRequest<'f> {
                 stage: from.stage.into(),
                 row: &from.row,
             },
-            Request::Mend { work } => Self::Mend {
+            Request::Mend { work } => Self::Repair {
                 work: work.iter().map(WireRepair::from).collect(),
             },
         }
@@ -374,7 +374,7 @@ impl TryFrom<WireRequest<'_>> for Request {
                     row: copy(row),
                 },
             },
-            WireRequest::Mend { work } => {
+            WireRequest::Repair { work } => {
                 bounded(work.len(), KEYS_MAX)?;
                 let work = work.into_iter().map(Mend::try_from);
                 Self::Mend {
@@ -386,8 +386,8 @@ impl TryFrom<WireRequest<'_>> for Request {
 }
 
 impl<'f> From<&'f Mend> for WireRepair<'f> {
-    fn from(mend: &'f Mend) -> Self {
-        match mend {
+    fn from(step: &'f Mend) -> Self {
+        match step {
             Mend::Replace {
                 key,
                 expected,
@@ -485,7 +485,7 @@ impl<'f> From<&'f Answer> for WireResponse<'f> {
                 }
             }
             Answer::Mended(outcomes) => {
-                Self::Mended(outcomes.iter().map(|one| (*one).into()).collect())
+                Self::Repaired(outcomes.iter().map(|one| (*one).into()).collect())
             }
             Answer::Busy => Self::Busy,
             Answer::Failed(reason) => Self::Failed(reason),
@@ -540,7 +540,7 @@ impl TryFrom<WireResponse<'_>> for Answer {
                     next: next.map(place),
                 }
             }
-            WireResponse::Mended(outcomes) => {
+            WireResponse::Repaired(outcomes) => {
                 Self::Mended(outcomes.into_iter().map(Mended::from).collect())
             }
             WireResponse::Busy => Self::Busy,

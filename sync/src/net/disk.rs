@@ -195,8 +195,8 @@ mod tests {
         disk.entered.store(0, Ordering::SeqCst);
         disk.within(|| ());
         assert_eq!(disk.stuck(), None);
-        let patient = Disk::new(Duration::from_secs(3_600));
-        assert!(patient.within(|| patient.status()).stuck.is_none());
+        let lenient = Disk::new(Duration::from_secs(3_600));
+        assert!(lenient.within(|| lenient.status()).stuck.is_none());
     }
 
     #[tokio::test]

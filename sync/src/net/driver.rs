@@ -101,7 +101,7 @@ pub(super) enum Command {
         message: Message,
         permit: OwnedSemaphorePermit,
     },
-    Mend {
+    Repair {
         work: Vec<Mend>,
         reply: RepairReply,
     },
@@ -563,7 +563,7 @@ impl LoopState {
                 batch.permits.push(permit);
                 Input::Message(peer, message)
             }
-            Command::Mend { work, reply } => {
+            Command::Repair { work, reply } => {
                 self.next_request += 1;
                 let id = RequestId(self.next_request);
                 self.repair_replies.insert(id, reply);

@@ -371,7 +371,7 @@ mod tests {
         // Another peer's status shows that the replica is behind the horizon.
         let mut hello = greeting("n3", ReplicaId([3; 16]), NOW);
         let Some(Input::Message(_, Message::Standing(last_status))) = hello.last_mut() else {
-            panic!("a greeting tells how the peer stands");
+            panic!("a greeting ends with the peer's replica status");
         };
         last_status.horizon = ranges(&[(1, 9)]);
         last_status.vector = ranges(&[(1, 9)]);

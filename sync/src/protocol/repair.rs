@@ -96,9 +96,9 @@ impl Replica {
                 Ok(Mended::Done)
             }
             Mend::Feed { position } => {
-                let mended = repair::mend_feed(writer, &mut self.header, position)?;
+                let outcome = repair::mend_feed(writer, &mut self.header, position)?;
                 self.changed = true;
-                Ok(mended)
+                Ok(outcome)
             }
             Mend::Sum { id, begin, settle } => self.sum_on(id, begin, settle, writer),
         }
@@ -115,7 +115,7 @@ impl Replica {
         let header = &mut self.header;
         let replaced = repair::replace(writer, header, key, expected, document, now.wall_ms)?;
         match replaced {
-            Err(mended) => Ok(mended),
+            Err(outcome) => Ok(outcome),
             Ok((before, record)) => {
                 if let Some(sum) = &mut self.sum {
                     sum.record(key, before.as_ref(), document);

@@ -156,11 +156,11 @@ impl World {
     fn apply_repair(&mut self, node: usize, work: Mend) -> Mended {
         let input = Input::Mend(RequestId(2), vec![work]);
         let outputs = self.handle(node, input);
-        let mended = outputs.into_iter().find_map(|output| match output {
+        let outcome = outputs.into_iter().find_map(|output| match output {
             Output::Mended(RequestId(2), outcomes) => Some(outcomes[0]),
             _ => None,
         });
-        mended.unwrap()
+        outcome.unwrap()
     }
 
     /// Repairs documents as planned, and returns the plans' reasons.
@@ -171,7 +171,7 @@ impl World {
             let plan = plan::plan(&key, &held, Timestamp::default()).unwrap();
             reasons.push(plan.reason);
             for node in plan.nodes {
-                let mended = self.apply_repair(
+                let outcome = self.apply_repair(
                     node,
                     Mend::Replace {
                         key: key.clone(),
@@ -179,7 +179,7 @@ impl World {
                         document: plan.document.clone(),
                     },
                 );
-                assert_eq!(mended, Mended::Done);
+                assert_eq!(outcome, Mended::Done);
             }
         }
         reasons
@@ -506,7 +506,7 @@ fn what_has_changed_since_the_plan_is_left_alone() {
     let (held, _) = world.fetch(&row);
     let document = held[0].document().unwrap().clone();
     world.write(0, &user, Action::Put("2".into()), &[]);
-    let mended = world.apply_repair(
+    let outcome = world.apply_repair(
         1,
         Mend::Replace {
             key: row,
@@ -514,7 +514,7 @@ fn what_has_changed_since_the_plan_is_left_alone() {
             document,
         },
     );
-    assert_eq!(mended, Mended::Changed);
+    assert_eq!(outcome, Mended::Changed);
     world.assert_sound();
 }
 

@@ -29,7 +29,7 @@ fn document(clock: u64, value: &'static [u8]) -> Document {
 }
 
 fn replace(document: Document) -> Request {
-    let mend = Mend::Replace {
+    let step = Mend::Replace {
         key: Bytes::from_static(b"users\0u1"),
         expected: Digest::from_bytes(&[5; 32]),
         document,
@@ -50,7 +50,7 @@ fn replace(document: Document) -> Request {
         },
     ];
     Request::Mend {
-        work: [mend].into_iter().chain(others).collect(),
+        work: [step].into_iter().chain(others).collect(),
     }
 }
 
@@ -153,11 +153,11 @@ fn the_encoding_matches_its_golden_bytes() {
     });
     assert_eq!(items[..], [0, 0, 0, 6, 1, 1, 0, 1, 1, b'z']);
     let feed = Mend::Feed { position: 7 };
-    let mend = encode_request(&Request::Mend { work: vec![feed] });
-    assert_eq!(mend[..], [0, 0, 0, 5, 1, 4, 1, 3, 7]);
+    let repair = encode_request(&Request::Mend { work: vec![feed] });
+    assert_eq!(repair[..], [0, 0, 0, 5, 1, 4, 1, 3, 7]);
     assert_eq!(encode_answer(&Answer::Busy)[..], [0, 0, 0, 2, 1, 5]);
-    let mended = Answer::Mended(vec![Mended::Done, Mended::Lost]);
-    assert_eq!(encode_answer(&mended)[..], [0, 0, 0, 5, 1, 4, 2, 0, 4]);
+    let repaired = Answer::Mended(vec![Mended::Done, Mended::Lost]);
+    assert_eq!(encode_answer(&repaired)[..], [0, 0, 0, 5, 1, 4, 2, 0, 4]);
 }
 
 #[test]

@@ -75,10 +75,10 @@ impl Storage for FaultyDisk {
 }
 
 /// A single replica on a faulty disk.
-fn alone(disk_patience: Duration) -> (Arc<FaultyDisk>, Node) {
+fn alone(disk_timeout: Duration) -> (Arc<FaultyDisk>, Node) {
     let disk = Arc::new(FaultyDisk::default());
     let mut options = Options::new("c", "n1");
-    options.disk_patience = disk_patience;
+    options.disk_patience = disk_timeout;
     let open = Arc::new(AtomicBool::new(false));
     let connector = NodeConnector {
         network: Network::default(),

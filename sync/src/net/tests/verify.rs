@@ -128,8 +128,12 @@ async fn differences_are_found_planned_and_repaired_from_any_node() {
     assert_eq!(value(&nodes[1], "k0007").unwrap(), "{\"a\":7}");
 
     let mut watch = nodes[1].handle.watch(None, "k0007", None).unwrap();
-    let mended = verify(&nodes[0], Repair::Apply).await;
-    assert_eq!((mended.differing, mended.mended), (2, 2), "{mended:?}");
+    let repaired = verify(&nodes[0], Repair::Apply).await;
+    assert_eq!(
+        (repaired.differing, repaired.mended),
+        (2, 2),
+        "{repaired:?}"
+    );
     assert_eq!(value(&nodes[1], "k0007").unwrap(), "{\"a\":1}");
     assert_eq!(value(&nodes[2], "k1100").unwrap(), "{\"a\":1}");
     let seen = timeout(TIMEOUT, watch.next()).await.unwrap().unwrap();
@@ -177,8 +181,12 @@ async fn concurrent_writes_neither_cause_nor_hide_a_difference() {
             "{report:?}"
         );
     }
-    let mended = verify(&nodes[0], Repair::Apply).await;
-    assert_eq!((mended.differing, mended.mended), (1, 1), "{mended:?}");
+    let repaired = verify(&nodes[0], Repair::Apply).await;
+    assert_eq!(
+        (repaired.differing, repaired.mended),
+        (1, 1),
+        "{repaired:?}"
+    );
     writing.store(false, Ordering::SeqCst);
     for writer in writers {
         assert!(writer.await.unwrap() > 10);
@@ -240,8 +248,8 @@ async fn an_unreachable_node_is_reported_and_prevents_repairs() {
         "{refused}"
     );
     assert_eq!(value(&nodes[1], "u1").unwrap(), "{\"a\":7}");
-    let mended = verify(&nodes[0], Repair::ApplyPartly).await;
-    assert_eq!(mended.mended, 1);
+    let repaired = verify(&nodes[0], Repair::ApplyPartly).await;
+    assert_eq!(repaired.mended, 1);
     assert_eq!(value(&nodes[0], "u1"), value(&nodes[1], "u1"));
 }
 
@@ -324,10 +332,10 @@ async fn inconsistent_tables_are_reported_and_repaired() {
         faulty[0] == 0 && faulty[1] > 31 && report.differing == 0,
         "{report:?}"
     );
-    let mended = verify(&nodes[0], Repair::Apply).await;
+    let repaired = verify(&nodes[0], Repair::Apply).await;
     assert!(
-        mended.nodes[1].mended > 31 && mended.is_clean(),
-        "{mended:?}"
+        repaired.nodes[1].mended > 31 && repaired.is_clean(),
+        "{repaired:?}"
     );
     assert!(verify(&nodes[1], Repair::No).await.is_clean());
 }

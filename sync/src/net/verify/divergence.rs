@@ -284,8 +284,8 @@ impl Run {
     pub(super) async fn send_repairs(&mut self, work: Vec<(usize, Mend)>) -> Vec<Bytes> {
         let mut open = Vec::new();
         let mut by_node: Vec<Vec<Mend>> = vec![Vec::new(); self.clients.len()];
-        for (node, mend) in work {
-            by_node[node].push(mend);
+        for (node, step) in work {
+            by_node[node].push(step);
         }
         for (node, work) in by_node.into_iter().enumerate() {
             let keys: Vec<Bytes> = work.iter().filter_map(key_of).collect();
@@ -293,7 +293,7 @@ impl Run {
             for work in batches(work) {
                 for (node, response) in self.request(vec![(node, Request::Mend { work })]).await {
                     match response {
-                        Answer::Mended(mended) => outcomes.extend(mended),
+                        Answer::Mended(received) => outcomes.extend(received),
                         _ => self.drop_for_bad_response(node),
                     }
                 }
@@ -319,18 +319,18 @@ fn is_certain(plan: &&Plan) -> bool {
 /// The repair step for each node in a plan.
 fn pieces(key: &Bytes, plan: &Plan, held: &[Held], nodes: &[usize]) -> Vec<(usize, Mend)> {
     let piece = |at: &usize| {
-        let mend = Mend::Replace {
+        let step = Mend::Replace {
             key: key.clone(),
             expected: held[*at].digest,
             document: plan.document.clone(),
         };
-        (nodes[*at], mend)
+        (nodes[*at], step)
     };
     plan.nodes.iter().map(piece).collect()
 }
 
-fn key_of(mend: &Mend) -> Option<Bytes> {
-    match mend {
+fn key_of(step: &Mend) -> Option<Bytes> {
+    match step {
         Mend::Replace { key, .. } | Mend::Entry { key } | Mend::Dot { key, .. } => {
             Some(key.clone())
         }
@@ -342,8 +342,8 @@ fn key_of(mend: &Mend) -> Option<Bytes> {
 fn batches(work: Vec<Mend>) -> Vec<Vec<Mend>> {
     let mut batches: Vec<Vec<Mend>> = Vec::new();
     let mut bytes = usize::MAX;
-    for mend in work {
-        let weight = match &mend {
+    for step in work {
+        let weight = match &step {
             Mend::Replace { document, .. } => document.weight(),
             _ => 0,
         };
@@ -354,7 +354,7 @@ fn batches(work: Vec<Mend>) -> Vec<Vec<Mend>> {
         }
         bytes += weight;
         if let Some(last) = batches.last_mut() {
-            last.push(mend);
+            last.push(step);
         }
     }
     batches

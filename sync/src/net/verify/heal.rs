@@ -117,14 +117,14 @@ impl Run {
         let current = held.into_iter().zip(&fetched.vectors);
         let current = current.filter_map(|(held, vector)| vector.covers(own).then_some(held));
         let plan = plan::plan(key, &current.collect::<Vec<_>>(), self.floor);
-        let mend = Mend::Replace {
+        let step = Mend::Replace {
             key: key.clone(),
             expected,
             document: plan
                 .filter(|plan| plan.reason <= Reason::Majority)?
                 .document,
         };
-        self.send_repairs(vec![(0, mend)]).await.is_empty().then(|| {
+        self.send_repairs(vec![(0, step)]).await.is_empty().then(|| {
             self.report.mended += 1;
             info!(key = ?String::from_utf8_lossy(key), "replaced a corrupt document with a peer's copy");
         })

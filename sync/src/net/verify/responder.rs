@@ -103,7 +103,7 @@ impl Responder {
     async fn repair(&self, work: Vec<Mend>) -> Answer {
         let (reply, replied) = oneshot::channel();
         let stopping = || Answer::Failed("the node is stopping".to_owned());
-        let command = Command::Mend { work, reply };
+        let command = Command::Repair { work, reply };
         if self.commands.send(command).await.is_err() {
             return stopping();
         }

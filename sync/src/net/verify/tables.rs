@@ -40,7 +40,7 @@ impl Run {
             (report.faulty, report.rows) = (0, 0);
             places[node] = Some(Place::default());
         }
-        let mut mended = Vec::new();
+        let mut repaired = Vec::new();
         loop {
             let next = places.iter_mut().enumerate();
             let requests = next.filter_map(|(node, place)| {
@@ -49,11 +49,11 @@ impl Run {
             });
             let requests: Vec<_> = requests.collect();
             if requests.is_empty() {
-                return mended;
+                return repaired;
             }
             if self.is_over() {
                 self.report.complete = false;
-                return mended;
+                return repaired;
             }
             for (node, response) in self.request(requests).await {
                 let Answer::Checked { rows, faults, next } = response else {
@@ -63,8 +63,8 @@ impl Run {
                 let report = &mut self.report.nodes[node];
                 report.rows = report.rows.saturating_add(rows);
                 report.record(&faults);
-                if apply && self.repair_faults(node, &faults).await && !mended.contains(&node) {
-                    mended.push(node);
+                if apply && self.repair_faults(node, &faults).await && !repaired.contains(&node) {
+                    repaired.push(node);
                 }
                 places[node] = next;
             }
@@ -81,7 +81,7 @@ impl Run {
                 let mut outcomes = Vec::new();
                 for (node, response) in self.request(vec![(node, request)]).await {
                     match response {
-                        Answer::Mended(mended) => outcomes = mended,
+                        Answer::Mended(received) => outcomes = received,
                         _ => self.drop_for_bad_response(node),
                     }
                 }
@@ -90,7 +90,7 @@ impl Run {
                 self.report.nodes[node].mended += done;
                 let left = work.into_iter().zip(outcomes);
                 let left = left.filter(|(_, outcome)| *outcome == Mended::More);
-                work = left.map(|(mend, _)| mend).collect();
+                work = left.map(|(step, _)| step).collect();
             }
         }
         !work.is_empty()

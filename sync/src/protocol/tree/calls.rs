@@ -208,16 +208,16 @@ impl Replica {
         for (origin, call) in open.filter(|(_, call)| call.back != *own) {
             let here = self.vector.of(*origin).map_or(0, |set| set.contiguous());
             let new = std::mem::take(&mut call.new);
-            let tells = here > call.answered && (here >= call.upto || new);
-            if tells {
+            let reports = here > call.answered && (here >= call.upto || new);
+            if reports {
                 call.answered = here;
             }
-            if !tells && call.gathered.is_empty() {
+            if !reports && call.gathered.is_empty() {
                 continue;
             }
             let answer = TreeMessage::Present {
                 origin: *origin,
-                own: tells.then_some(here),
+                own: reports.then_some(here),
                 others: std::mem::take(&mut call.gathered).into_iter().collect(),
             };
             answers.push((call.back.clone(), answer));

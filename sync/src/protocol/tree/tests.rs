@@ -328,7 +328,7 @@ fn an_unacknowledged_announcement_is_repeated() {
             Message::Tree(TreeMessage::Have(have)) if to == peer(1) => Some(have),
             _ => None,
         });
-        announced.expect("everyone is told every second")
+        announced.expect("every peer gets an announcement every second")
     };
     let first = announced(&mut rig);
     rig.tree(2, forward(&[delta(5, 1)]));
@@ -364,7 +364,11 @@ fn a_lost_announcement_is_detected_and_later_ones_still_apply() {
     let mut other_life = have(3, 4, upto(7, 2));
     other_life.life = 78;
     rig.tree(1, TreeMessage::Have(other_life));
-    assert_eq!(heard(&mut rig), Some(0), "it is to tell all");
+    assert_eq!(
+        heard(&mut rig),
+        Some(0),
+        "the peer must announce everything again"
+    );
 }
 
 #[test]
@@ -563,7 +567,11 @@ fn a_census_is_sent_until_all_neighbours_have_it() {
         assert_eq!(hear(&mut rig, number, second[0].1.clone()), []);
     }
     let again = hear(&mut rig, 2, first[0].1.clone());
-    assert_eq!(names(&again), ["n2"], "who says less is told what it lacks");
+    assert_eq!(
+        names(&again),
+        ["n2"],
+        "a peer that reports less is sent what it lacks"
+    );
     assert_eq!(again[0].1, second[0].1);
 }
 
