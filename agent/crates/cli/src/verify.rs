@@ -352,7 +352,9 @@ fn describe(report: &Verification, repair: bool) -> String {
     let outcome = match (report.differing, report.mended) {
         (0, _) => "no key differs".to_owned(),
         (differing, 0) => format!("{differing} keys differ"),
-        (differing, mended) => format!("{differing} keys differed, {mended} of them were repaired"),
+        (differing, repaired) => {
+            format!("{differing} keys differed, {repaired} of them were repaired")
+        }
     };
     let _ = writeln!(
         text,

@@ -158,7 +158,7 @@ fn is_first(members: &Members) -> bool {
 mod tests {
     use super::*;
 
-    fn report(differing: u64, mended: u64, complete: bool) -> Report {
+    fn report(differing: u64, repaired: u64, complete: bool) -> Report {
         Report {
             nodes: Vec::new(),
             complete,
@@ -167,7 +167,7 @@ mod tests {
             undecided: 0,
             undecided_keys: Vec::new(),
             in_flight: 0,
-            mended,
+            mended: repaired,
             took: Duration::ZERO,
         }
     }
@@ -177,7 +177,7 @@ mod tests {
         let scrub = Scrub::default();
         let differing = || scrub.last().map(|last| last.differing);
         scrub.learn(&report(2, 0, true));
-        assert_eq!(differing(), None, "another node tells of it");
+        assert_eq!(differing(), None, "another node reports it");
         scrub.keep(after(None, &report(0, 0, false)));
         assert_eq!(differing(), None, "nothing is known yet");
         scrub.keep(after(None, &report(2, 0, true)));

@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_all_may_write_or_that_is_a_file_is_told() {
+    fn a_directory_that_all_may_write_or_that_is_a_file_is_reported() {
         let parent = tempfile::tempdir().unwrap();
         let open = parent.path().join("open");
         fs::create_dir(&open).unwrap();

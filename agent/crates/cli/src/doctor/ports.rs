@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_of_another_host_is_told() {
+    fn an_address_of_another_host_is_reported() {
         // Set aside for documentation (RFC 5737).
         let port = port("192.0.2.1:9400".parse().unwrap(), Half::Tcp);
         let check = evaluate(&try_port(&port), &port, false, None);

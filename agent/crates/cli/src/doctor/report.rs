@@ -131,7 +131,7 @@ mod tests {
     fn a_report_is_as_bad_as_its_worst_check() {
         let checks = vec![
             Check::ok("a", "fine"),
-            Check::failure("b", "broken", "mend it"),
+            Check::failure("b", "broken", "repair it"),
             Check::unknown("c", "who knows"),
         ];
         let report = Report::of(checks);

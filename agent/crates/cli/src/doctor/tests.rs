@@ -121,7 +121,7 @@ async fn a_store_that_another_process_has_open_is_named() {
 }
 
 #[tokio::test]
-async fn a_configuration_that_would_be_refused_is_all_that_is_told() {
+async fn a_configuration_that_would_be_refused_is_all_that_is_reported() {
     let directory = tempfile::tempdir().unwrap();
     let same = [
         ("api.listen", "127.0.0.1:9477"),
@@ -158,7 +158,7 @@ async fn the_data_directory_of_another_node_is_refused() {
 }
 
 #[tokio::test]
-async fn a_seed_is_told_by_what_answers_there() {
+async fn a_seed_is_reported_by_what_responds_there() {
     let directory = tempfile::tempdir().unwrap();
     let plain = TcpListener::bind("127.0.0.1:0").unwrap();
     let stranger: SocketAddr = plain.local_addr().unwrap();
@@ -189,7 +189,7 @@ async fn a_seed_is_told_by_what_answers_there() {
 }
 
 #[tokio::test]
-async fn a_removed_node_is_told_first_who_did_it_until_it_joins_again() {
+async fn who_removed_a_node_is_reported_first_until_it_joins_again() {
     let directory = tempfile::tempdir().unwrap();
     let id = "n2".parse().unwrap();
     Identity::load_or_create(directory.path(), Some(id), SystemTime::UNIX_EPOCH).unwrap();

@@ -29,7 +29,7 @@ fn a_batch_is_sent_as_it_is_and_the_versions_are_printed_in_its_order() {
 }
 
 #[test]
-fn a_batch_that_is_refused_is_told_in_the_agents_words() {
+fn a_batch_that_is_refused_is_reported_in_the_agents_words() {
     let server = Server::answering(json(
         "412 Precondition Failed",
         r#"{"status":412,"detail":"operations[3] (users/u1): there is no such document on this node","operation":3}"#,

@@ -121,7 +121,7 @@ fn an_agent_that_says_nothing_is_given_up() {
 }
 
 #[test]
-fn a_server_that_does_not_speak_http_is_told_as_such() {
+fn a_server_that_does_not_speak_http_is_reported_as_such() {
     let server = Server::answering(b"SSH-2.0-OpenSSH_9.2\r\n".to_vec());
     let outcome = run(&["members", "--api", &server.url()]);
     assert_eq!(outcome.code, 3);
@@ -141,8 +141,8 @@ fn a_server_that_does_not_speak_http_is_told_as_such() {
 }
 
 #[test]
-fn a_refusal_without_words_is_told_by_its_status() {
-    for (status, told) in [
+fn a_refusal_without_words_is_reported_by_its_status() {
+    for (status, expected) in [
         (
             "500 Internal Server Error",
             "error: the agent returned 500 Internal Server Error\n  next: see `basic-agent status` and the agent's log",
@@ -154,7 +154,7 @@ fn a_refusal_without_words_is_told_by_its_status() {
     ] {
         let server = Server::answering(json(status, "<html>"));
         let outcome = run(&["members", "--api", &server.url()]);
-        assert_eq!((outcome.code, outcome.stderr.as_str()), (1, told));
+        assert_eq!((outcome.code, outcome.stderr.as_str()), (1, expected));
     }
 }
 
@@ -163,8 +163,8 @@ fn who_does_not_know_what_every_agent_knows_is_none() {
     let server = Server::answering(json("404 Not Found", "<html>"));
     let outcome = run(&["members", "--api", &server.url()]);
     assert_eq!(outcome.code, 3);
-    let told = format!("error: the server at {} is not an agent API", server.url());
-    assert!(outcome.stderr.starts_with(&told), "{}", outcome.stderr);
+    let expected = format!("error: the server at {} is not an agent API", server.url());
+    assert!(outcome.stderr.starts_with(&expected), "{}", outcome.stderr);
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn what_the_agent_finds_wrong_with_a_command_is_wrong_usage() {
 }
 
 #[test]
-fn a_refusal_of_any_size_is_told() {
+fn a_refusal_of_any_size_is_reported() {
     let server = Server::answering(json("503 Service Unavailable", &"x".repeat(1 << 20)));
     let outcome = run(&["members", "--api", &server.url()]);
     assert!(

@@ -91,9 +91,9 @@ fn status_does_not_call_a_peer_connected_that_is_not_heard() {
             {"id":"n3","connected":false,"silent_ms":12340}]}}"#,
     ));
     let status = run(&["status", "--api", &server.url()]).stdout;
-    let told =
+    let expected =
         "n2: no contact for 12.3s, 2 local changes not yet acknowledged (the oldest 11.0s old)\n";
-    assert!(status.contains(told), "{status}");
+    assert!(status.contains(expected), "{status}");
     assert!(status.contains("n3: not connected\n"), "{status}");
 }
 
@@ -134,7 +134,7 @@ fn status_ends_with_1_if_something_does_not_work_and_with_0_if_there_are_warning
 }
 
 #[test]
-fn members_tell_a_doubt_and_an_app_that_is_not_reached_from_here() {
+fn members_report_a_doubt_and_an_app_that_is_not_reached_from_here() {
     let server = Server::answering(json(
         "200 OK",
         r#"{"self":"n1","members":[{"id":"n2","state":"suspect","phi":6.43,"app":{"healthy":true},"reachable":{"ok":false}}]}"#,
@@ -191,7 +191,7 @@ fn doctor_needs_no_agent_and_ends_with_1_if_a_check_fails() {
 }
 
 #[test]
-fn status_tells_each_finding_with_cause_evidence_and_next_command() {
+fn status_reports_each_finding_with_cause_evidence_and_next_command() {
     let server = Server::answering(json(
         "200 OK",
         r#"{"cluster":"c1","self":"n1","ready":true,"members":{"total":2},"findings":[

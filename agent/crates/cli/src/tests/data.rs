@@ -74,7 +74,7 @@ fn get_prints_the_document_as_it_is() {
 }
 
 #[test]
-fn a_document_that_does_not_exist_is_told_in_the_agents_words() {
+fn a_document_that_does_not_exist_is_reported_in_the_agents_words() {
     let server = Server::answering(json(
         "404 Not Found",
         r#"{"type":"about:blank","title":"Not Found","status":404,"detail":"there is no users/u1"}"#,
@@ -202,7 +202,7 @@ fn a_page_that_leads_to_itself_ends_the_list() {
 }
 
 #[test]
-fn an_answer_that_is_not_the_apis_is_told_as_such() {
+fn an_answer_that_is_not_the_apis_is_reported_as_such() {
     let server = Server::answering(json("200 OK", "<html>"));
     let listed = run(&["data", "list", "users", "--api", &server.url()]);
     assert_eq!(listed.code, 1);

@@ -138,7 +138,7 @@ fn a_node_that_failed_is_removed_without_a_question_and_the_own_node_never() {
 }
 
 #[test]
-fn a_refusal_is_told_with_the_agents_own_next_step() {
+fn a_refusal_is_reported_with_the_agents_own_next_step() {
     let server = Server::answering(json(
         "409 Conflict",
         r#"{"title":"Conflict","detail":"n2 is the only node that takes requests now","next":"`basic-agent status` says why"}"#,

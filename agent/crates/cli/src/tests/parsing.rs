@@ -39,9 +39,9 @@ fn doctor_says_what_it_goes_by_instead_of_an_api() {
     let args = ["basic-agent", "doctor", "--api", "http://127.0.0.1:9499"];
     let error = Cli::try_parse_from(args).unwrap_err();
     assert_eq!(error.exit_code(), 2);
-    let told = error.to_string();
-    assert!(told.contains("--config"), "{told}");
-    assert!(!told.contains("--api-listen"), "{told}");
+    let message = error.to_string();
+    assert!(message.contains("--config"), "{message}");
+    assert!(!message.contains("--api-listen"), "{message}");
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn repeated_flags_of_a_list_add_up_and_a_switch_needs_no_value() {
 }
 
 #[test]
-fn show_with_origin_tells_where_each_value_came_from() {
+fn show_with_origin_reports_where_each_value_came_from() {
     let shown = run_in(
         &[("BASIC_AGENT_LOG_FORMAT", "json")],
         &["config", "show", "--origin", "--id", "n1"],
@@ -134,7 +134,7 @@ fn check_says_ok_with_a_summary_and_makes_nothing() {
 }
 
 #[test]
-fn check_tells_all_problems_and_ends_with_code_2() {
+fn check_reports_all_problems_and_ends_with_code_2() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("agent.toml");
     fs::write(&file, "[peer]\nadvertize = \"x\"\n[gossip]\nphi = \"x\"\n").unwrap();
@@ -177,8 +177,8 @@ fn check_refuses_a_certificate_that_run_would_refuse() {
     fs::write(&file, settings).unwrap();
     let checked = run(&["config", "check", "--config", file.to_str().unwrap()]);
     assert_eq!(checked.code, 2, "{}", checked.stderr);
-    let told = format!("error: [proxy] tls_cert {} ", missing.display());
-    assert!(checked.stderr.starts_with(&told), "{}", checked.stderr);
+    let expected = format!("error: [proxy] tls_cert {} ", missing.display());
+    assert!(checked.stderr.starts_with(&expected), "{}", checked.stderr);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use super::run;
 use super::server::{Server, json as response};
 
 #[test]
-fn register_sends_what_was_said_and_tells_what_comes_next() {
+fn register_sends_what_was_said_and_reports_what_comes_next() {
     let server = Server::answering(response("201 Created", r#"{"id":"s1","state":"joining"}"#));
     let registered = run(&[
         "register",

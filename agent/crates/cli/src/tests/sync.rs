@@ -37,7 +37,7 @@ fn peers_that_are_level_are_a_table_and_one_sentence() {
 }
 
 #[test]
-fn what_is_late_is_told_in_words() {
+fn what_is_late_is_reported_in_words() {
     let shown = status(
         r#"{"self":"n1","peers":[
             {"id":"n2","linked":true,"silent_ms":9000,"unacknowledged":12,"unacknowledged_ms":8400},
@@ -113,7 +113,7 @@ fn a_node_without_peers_says_so_and_json_is_the_agents_own() {
 }
 
 #[test]
-fn replicas_trust_snapshots_and_what_was_kept_aside_are_told() {
+fn replicas_trust_snapshots_and_what_was_kept_aside_are_reported() {
     let shown = status(
         r#"{"self":"n1","peers":[
             {"id":"n2","linked":true,"silent_ms":10,"trust":"full"},

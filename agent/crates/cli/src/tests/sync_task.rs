@@ -30,7 +30,7 @@ fn a_task_is_sent_as_it_is_and_its_id_is_printed() {
 }
 
 #[test]
-fn a_full_queue_is_told_with_what_to_do() {
+fn a_full_queue_is_reported_with_what_to_do() {
     let response =
         r#"{"status":429,"detail":"the queue of this node is full","next":"send it again later"}"#;
     let server = Server::answering(json("429 Too Many Requests", response));

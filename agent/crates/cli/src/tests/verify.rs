@@ -64,10 +64,10 @@ fn a_plan_says_what_would_change_where_and_why() {
 }
 
 #[test]
-fn what_is_applied_is_asked_for_in_so_many_words_and_ends_with_0_when_all_is_mended() {
-    let mended = r#"{"equal":true,"complete":true,"nodes":[{"id":"n1","compared":true,"documents":7}],
+fn what_is_applied_is_asked_for_in_so_many_words_and_ends_with_0_when_all_is_repaired() {
+    let repaired = r#"{"equal":true,"complete":true,"nodes":[{"id":"n1","compared":true,"documents":7}],
         "differing":2,"mended":2}"#;
-    let server = Server::answering(json("200 OK", mended));
+    let server = Server::answering(json("200 OK", repaired));
     let shown = run(&[
         "sync",
         "repair",

@@ -158,7 +158,7 @@ fn a_value_that_a_key_cannot_have_is_refused() {
 }
 
 #[test]
-fn everything_that_is_wrong_is_told_at_once() {
+fn everything_that_is_wrong_is_reported_at_once() {
     file_is_refused(
         "[collections.\"agent.x\"]\nmerge = 1\n[collections.b]\nttl = 1\n[gossip]\nphi = 0\n",
         &[

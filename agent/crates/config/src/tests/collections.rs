@@ -110,7 +110,7 @@ fn what_show_prints_loads_to_the_same_settings() {
 }
 
 #[test]
-fn show_tells_where_each_value_came_from() {
+fn show_reports_where_each_value_came_from() {
     let given = Given::nothing().file(COLLECTIONS);
     let loaded = given.load().unwrap();
     let file = given.sources.file.as_ref().unwrap().display().to_string();

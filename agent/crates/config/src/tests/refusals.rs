@@ -470,7 +470,7 @@ fn an_app_that_is_the_agent_itself_is_refused() {
 }
 
 #[test]
-fn listening_everywhere_without_an_address_to_tell_is_refused() {
+fn listening_everywhere_without_an_address_to_advertise_is_refused() {
     let given = Given::nothing()
         .file("[peer]\nlisten = \"0.0.0.0:9400\"\n")
         .environment(&[("BASIC_AGENT_PEER_SECRET", SECRET)]);
@@ -595,7 +595,7 @@ fn a_wrong_value_is_refused_even_if_a_later_source_overrides_it() {
 }
 
 #[test]
-fn all_problems_of_all_sources_are_told_at_once_in_their_order() {
+fn all_problems_of_all_sources_are_reported_at_once_in_their_order() {
     let given = Given::nothing()
         .file("[log]\nformat = \"xml\"\n[peer]\nseed = []\n[gossip]\nphi = 0\n")
         .environment(&[("BASIC_AGENT_APP_WEIGHT", "heavy")])
@@ -615,24 +615,24 @@ fn all_problems_of_all_sources_are_told_at_once_in_their_order() {
             "{problem} does not start with {start}"
         );
     }
-    let told = given.load().unwrap_err().to_string();
+    let message = given.load().unwrap_err().to_string();
     assert!(
-        told.starts_with("the configuration has 5 problems:\n  "),
-        "{told}"
+        message.starts_with("the configuration has 5 problems:\n  "),
+        "{message}"
     );
-    assert_eq!(told.lines().count(), 6);
+    assert_eq!(message.lines().count(), 6);
 }
 
 #[test]
-fn of_very_many_problems_only_the_first_are_told() {
+fn of_very_many_problems_only_the_first_are_reported() {
     let file: String = (0..1000).map(|i| format!("k{i} = 1\n")).collect();
-    let told = Given::nothing()
+    let message = Given::nothing()
         .file(format!("[node]\n{file}"))
         .load()
         .unwrap_err()
         .to_string();
-    assert_eq!(told.lines().count(), 52);
-    assert!(told.ends_with("\n  and 950 more"), "{told}");
+    assert_eq!(message.lines().count(), 52);
+    assert!(message.ends_with("\n  and 950 more"), "{message}");
 }
 
 #[test]

@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_token_is_told() {
+    fn what_is_wrong_with_a_token_is_reported() {
         let good = token().expose();
         let cases: [(&str, String, &str); 12] = [
             ("nothing", String::new(), "empty"),

@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_by_the_name_of_its_field() {
+    fn what_is_wrong_is_reported_by_the_name_of_its_field() {
         let good = json!({"id": "s1", "address": "10.0.0.9:8080"});
         for (field, value, expected) in [
             ("id", json!("a b"), "\"id\": the name contains ' '"),

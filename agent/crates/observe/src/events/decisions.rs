@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_decision_is_told_once_also_after_a_restart() {
+    fn a_decision_is_reported_once_also_after_a_restart() {
         let mut decisions = Decisions::after([], at(100));
         let reported = decisions.observe(vec![audit("k1", 99), audit("k2", 101)]);
         assert_eq!(

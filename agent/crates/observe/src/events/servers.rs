@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_verdict_that_changes_is_told_once_whoever_gives_it() {
+    fn a_verdict_that_changes_is_reported_once_whoever_gives_it() {
         let seen = |healthy, by| Some(verdict(healthy, by, "10.0.0.9:80"));
         let (ill, well) = (Some(Kind::AppUnhealthy), Some(Kind::AppHealthy));
         assert_eq!(
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fact_tells_who_found_it_and_why_in_one_line() {
+    fn a_fact_reports_who_found_it_and_why_in_one_line() {
         let bad = verdict(false, "n2", "10.0.0.9:80");
         let odd = ("no id!".to_owned(), bad.1.clone());
         let facts = Verdicts::default().observe(vec![bad, odd], SystemTime::UNIX_EPOCH);

@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn offsets_beyond_all_sense_are_told_like_any_other() {
+    fn offsets_beyond_all_sense_are_reported_like_any_other() {
         for extreme in [i64::MIN, i64::MAX] {
             let fixture = offsets(extreme, extreme);
             assert!(fixture.only(Code::ClockOff).is_error());

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_was_refused_for_want_of_room_is_told_with_the_room_there_is() {
+    fn a_write_that_was_refused_for_want_of_room_is_reported_with_the_room_there_is() {
         let mut fixture = failing(true);
         // The file system reports free space, as when a quota is exhausted.
         let full = fixture.only(Code::DiskFull);
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_does_not_answer_is_told_before_all_that_it_said_earlier() {
+    fn a_disk_that_does_not_answer_is_reported_before_all_that_it_said_earlier() {
         let mut fixture = failing(true);
         fixture.store.stuck = Some(Duration::from_millis(6200));
         let stuck = fixture.only(Code::DiskStuck);

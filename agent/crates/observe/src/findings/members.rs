@@ -203,7 +203,7 @@ mod tests {
     const MINUTE: Duration = Duration::from_secs(60);
 
     #[test]
-    fn a_failure_is_told_with_silence_and_phi() {
+    fn a_failure_is_reported_with_silence_and_phi() {
         let found = fixture(MemberState::Failed, "", false, MINUTE).only(Code::MemberFailed);
         assert!(found.is_error());
         assert_eq!(found.evidence, "no heartbeat for 4.0s, phi 19.5 (limit 8)");
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_doubt_tells_whether_it_may_be_our_own_stall() {
+    fn a_doubt_reports_whether_it_may_be_our_own_stall() {
         let mut fixture = fixture(MemberState::Suspect, "", true, MINUTE);
         let doubt = fixture.only(Code::MemberSuspect);
         assert!(doubt.next.contains("basic-agent status --api"), "{doubt:?}");

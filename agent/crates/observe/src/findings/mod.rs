@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_finding_is_told_with_everything_a_person_needs() {
+    fn a_finding_is_reported_with_everything_a_person_needs() {
         let mut fixture = Fixture::healthy();
         fixture.member("n3").state = MemberState::Failed;
         fixture.member("n3").live = false;

@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_with_another_secret_is_told_while_it_is_recent() {
+    fn an_agent_with_another_secret_is_reported_while_it_is_recent() {
         let mut fixture = Fixture::healthy();
         fixture.gossip.rejections = vec![Rejection {
             source: "10.0.0.9:9400".parse().unwrap(),
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_is_not_let_in_is_told_with_what_ends_it() {
+    fn an_agent_that_is_not_let_in_is_reported_with_what_ends_it() {
         let mut fixture = Fixture::healthy();
         let refused = |reason, detail: Option<&str>| Rejection {
             source: "10.0.0.9:9400".parse().unwrap(),
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_nobody_speaks_to_is_told_unless_nobody_is_there() {
+    fn a_node_that_nobody_speaks_to_is_reported_unless_nobody_is_there() {
         for silence in [None, Some(Duration::from_secs(6))] {
             let mut fixture = Fixture::healthy();
             fixture.gossip.last_inbound = silence;
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_finds_nobody_tells_the_seeds_it_asked_and_the_names_it_cannot_resolve() {
+    fn a_node_that_finds_nobody_reports_the_seeds_it_asked_and_the_names_it_cannot_resolve() {
         let mut fixture = Fixture::healthy();
         fixture.members.truncate(1);
         fixture.endpoints.truncate(1);

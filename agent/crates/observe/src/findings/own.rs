@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_tick_is_told_and_that_verdicts_are_held() {
+    fn a_late_tick_is_reported_and_that_verdicts_are_held() {
         let mut fixture = Fixture::healthy();
         fixture.gossip.tick_delay = Duration::from_millis(499);
         assert_eq!(fixture.findings(), []);
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_that_takes_long_tells_what_it_waits_for() {
+    fn a_start_that_takes_long_reports_what_it_waits_for() {
         let mut fixture = Fixture::healthy();
         fixture.announced = AnnouncedState::CatchingUp;
         let found = fixture.only(Code::CatchingUp);
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hook_that_fails_is_told_until_it_is_reached_again() {
+    fn a_hook_that_fails_is_reported_until_it_is_reached_again() {
         let mut fixture = Fixture::healthy();
         fixture.hooks = vec![HookStatus {
             failed: 1,
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hook_that_has_dropped_events_is_told_for_a_while() {
+    fn a_hook_that_has_dropped_events_is_reported_for_a_while() {
         let mut fixture = Fixture::healthy();
         fixture.hooks = vec![HookStatus {
             dropped: 4,
@@ -280,14 +280,14 @@ mod tests {
     }
 
     #[test]
-    fn a_journal_that_is_not_kept_is_told() {
+    fn a_journal_that_is_not_kept_is_reported() {
         let mut fixture = Fixture::healthy();
         fixture.journal.failure = Some("disk full".to_owned());
         assert_eq!(fixture.only(Code::JournalLost).cause, "disk full");
     }
 
     #[test]
-    fn a_roster_that_is_not_kept_is_told() {
+    fn a_roster_that_is_not_kept_is_reported() {
         let mut fixture = Fixture::healthy();
         fixture.gossip.roster_problem = Some("disk full".to_owned());
         assert_eq!(fixture.only(Code::RosterLost).cause, "disk full");

@@ -151,25 +151,25 @@ fn what_is_not_known_of_a_peer_is_left_out() {
     });
     let peers = vec![never_linked, never_heard];
     let lines = written(peers::Peers::new(peers), Format::OpenMetrics);
-    let told = |family: &str| series(&lines, family);
-    assert_eq!(told("peer_behind_writes"), [""; 0]);
-    assert_eq!(told("peer_behind_seconds"), [""; 0]);
+    let reported = |family: &str| series(&lines, family);
+    assert_eq!(reported("peer_behind_writes"), [""; 0]);
+    assert_eq!(reported("peer_behind_seconds"), [""; 0]);
     assert_eq!(
-        told("peer_unacknowledged_writes"),
+        reported("peer_unacknowledged_writes"),
         ["peer_unacknowledged_writes{peer=\"n3\"} 4"]
     );
     // The writes are from an earlier run, so their age is unknown.
-    assert_eq!(told("peer_unacknowledged_seconds"), [""; 0]);
-    assert_eq!(told("peer_error"), ["peer_error{peer=\"n2\"} 1"]);
+    assert_eq!(reported("peer_unacknowledged_seconds"), [""; 0]);
+    assert_eq!(reported("peer_error"), ["peer_error{peer=\"n2\"} 1"]);
     assert_eq!(
-        told("peer_frames_lost_total"),
+        reported("peer_frames_lost_total"),
         ["peer_frames_lost_total{peer=\"n2\"} 3"]
     );
     assert_eq!(
-        told("peer_linked"),
+        reported("peer_linked"),
         ["peer_linked{peer=\"n2\"} 0", "peer_linked{peer=\"n3\"} 1"]
     );
-    let trust = told("peer_trust");
+    let trust = reported("peer_trust");
     assert_eq!(trust.len(), 10);
     assert!(trust.contains(&"peer_trust{peer=\"n2\",trust=\"unknown\"} 1".to_owned()));
     assert!(trust.contains(&"peer_trust{peer=\"n3\",trust=\"unknown\"} 0".to_owned()));
@@ -201,7 +201,7 @@ fn a_peer_that_is_level_is_behind_by_nothing_for_no_time() {
 }
 
 #[test]
-fn the_origins_of_which_most_is_lacking_are_told_of_with_the_age_of_the_lack() {
+fn the_origins_of_which_most_is_lacking_are_reported_with_the_age_of_the_lack() {
     let lag = |lacking, seconds| OriginLag {
         lacking,
         lacking_for: Duration::from_secs(seconds),
@@ -237,7 +237,7 @@ fn the_origins_of_which_most_is_lacking_are_told_of_with_the_age_of_the_lack() {
 
 /// Adding a counter breaks this test's build until it is listed here.
 #[test]
-fn every_counter_of_the_replica_is_told_under_its_name_in_the_api() {
+fn every_counter_of_the_replica_is_reported_under_its_name_in_the_api() {
     let counters = Counters {
         written: 1,
         taken_in: 2,
@@ -271,7 +271,7 @@ fn every_counter_of_the_replica_is_told_under_its_name_in_the_api() {
     };
     let replica = replica::Replica::new(Arc::new(status), 0, None);
     let lines = written(replica, Format::OpenMetrics);
-    let told: BTreeMap<String, u64> = lines
+    let reported: BTreeMap<String, u64> = lines
         .iter()
         .filter_map(|line| {
             let (name, value) = line.strip_prefix("replica_")?.split_once(' ')?;
@@ -280,7 +280,7 @@ fn every_counter_of_the_replica_is_told_under_its_name_in_the_api() {
         })
         .collect();
     assert_eq!(
-        json!(told),
+        json!(reported),
         json!(crate::status::replication::counters(counters))
     );
     // Nothing has been garbage-collected yet.
@@ -336,7 +336,7 @@ fn a_disk_that_does_not_answer_is_asked_for_nothing() {
 }
 
 #[test]
-fn tasks_are_told_of_under_our_names_and_the_authors() {
+fn tasks_are_reported_under_our_names_and_the_authors() {
     let mut statistics = Statistics {
         total_sync_tasks: 9,
         completed_sync_tasks: 4,

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_cut_off_or_absurd_tells_nothing() {
+    fn a_line_that_is_cut_off_or_absurd_yields_nothing() {
         for line in [
             "",
             "7 (a",

@@ -46,7 +46,7 @@ fn kinds(views: &[Member]) -> Vec<Option<Kind>> {
 }
 
 #[test]
-fn a_server_that_falls_ill_and_recovers_is_told_once_each() {
+fn a_server_that_falls_ill_and_recovers_is_reported_once_each() {
     let ill = || app(false, Some("connection refused"));
     assert_eq!(
         kinds(&[app(true, None), ill(), ill(), app(true, None)]),
@@ -90,7 +90,7 @@ fn an_app_is_not_reported_unhealthy_until_its_node_has_started() {
 }
 
 #[test]
-fn a_rotation_of_keys_is_told_step_by_step() {
+fn a_rotation_of_keys_is_reported_step_by_step() {
     let rotated = Some(Kind::KeysChanged);
     assert_eq!(
         kinds(&[

@@ -91,7 +91,7 @@ async fn an_app_that_answers_early_is_heard_though_the_request_goes_on() {
 }
 
 #[tokio::test]
-async fn an_app_that_does_not_accept_is_told_with_its_reason() {
+async fn an_app_that_does_not_accept_is_reported_with_its_reason() {
     let (app, relay, _stop) = app().await;
     drop(app);
     let error = opened(relay).await.0.err().unwrap();
@@ -133,9 +133,12 @@ async fn beyond_the_bound_a_connection_is_refused_and_the_others_go_on() {
 fn a_reason_too_long_or_with_control_characters_is_made_fit() {
     let reason = format!("a\u{1b}[2J\n{}", "é".repeat(200));
     let refusal = refusal(StatusCode::BAD_GATEWAY, &reason);
-    let told = refusal.headers()[REASON].as_bytes();
-    let told = std::str::from_utf8(told).unwrap();
-    assert!(told.starts_with("a [2J é") && told.len() <= 255, "{told}");
+    let reported = refusal.headers()[REASON].as_bytes();
+    let reported = std::str::from_utf8(reported).unwrap();
+    assert!(
+        reported.starts_with("a [2J é") && reported.len() <= 255,
+        "{reported}"
+    );
 }
 
 #[tokio::test]

@@ -100,7 +100,7 @@ async fn an_event_is_posted_with_its_headers() {
 }
 
 #[tokio::test]
-async fn a_receiver_that_is_busy_twice_is_told_at_the_third_try() {
+async fn a_receiver_that_is_busy_twice_is_notified_at_the_third_try() {
     let (port, requests) = listener(&[500, 429, 200], None).await;
     let webhook = quick(Webhook::new(&url(&format!("http://127.0.0.1:{port}"))).unwrap());
     let retries = Mutex::new(Vec::new());
