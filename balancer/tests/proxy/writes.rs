@@ -197,7 +197,7 @@ async fn a_refused_write_gets_503_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_503_tells_whether_the_write_may_have_taken_effect() {
+async fn a_503_reports_whether_the_write_may_have_taken_effect() {
     let (answering, broken) = (
         Backend::answering("a").await,
         Backend::sending("junk\r\n\r\n").await,

@@ -324,9 +324,9 @@ fn an_upgrade_is_asked_for_only_where_it_may_be() {
 
 #[test]
 fn a_response_is_framed_once_and_names_its_server() {
-    for (said, told) in [("5", "5"), ("005", "5"), ("0", "0")] {
+    for (said, expected) in [("5", "5"), ("005", "5"), ("0", "0")] {
         let sent = format!("HTTP/1.1 200 OK\r\nContent-Length: {said}\r\n\r\n");
-        assert_eq!(answered(&sent, |_| {}).get("content-length"), told);
+        assert_eq!(answered(&sent, |_| {}).get("content-length"), expected);
     }
     let both = answered(
         "HTTP/1.1 200 Fine\r\nTransfer-Encoding: chunked\r\nContent-Length: 5\r\nBasic-Node: x\r\n\r\n",

@@ -14,7 +14,7 @@ async fn a_removed_node_stays_removed_across_restarts_until_it_joins_again() {
     let itself = three.member("n3").unwrap();
     assert!(
         itself.is_self && itself.live,
-        "it is told, and goes on gossiping"
+        "the removed node is notified and keeps gossiping"
     );
     let mark = itself.metadata.joined;
 

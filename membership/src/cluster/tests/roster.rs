@@ -82,7 +82,7 @@ async fn a_corrupt_roster_is_reported_and_does_not_prevent_a_start() {
     let path = plan.data_dir.path().join("roster.json");
     fs::write(&path, "{\"format\": 1, ").unwrap();
     let node = plan.join().await;
-    wait("the damage is told", || {
+    wait("the corruption is reported", || {
         let problem = node.cluster.diagnostics().roster_problem;
         problem.is_some_and(|problem| problem.contains("roster.json.damaged"))
     })

@@ -178,7 +178,7 @@ fn an_agent_of_another_cluster_is_notified_periodically_and_without_a_loop() {
     assert!(notify(1, FrameKind::Gossip));
     assert!(
         !notify(60, FrameKind::OtherCluster),
-        "what we are told is not told back"
+        "a notification does not trigger another one"
     );
 }
 
