@@ -1,4 +1,4 @@
-//! A data directory that is copied to a second machine: two nodes with one id.
+//! A data directory is copied to a second machine, so that two nodes have the same id.
 
 use std::fs;
 use std::time::Instant;
@@ -26,7 +26,7 @@ async fn a_node_and_its_copy_on_another_host_both_stop_writing_and_lose_nothing(
     world.start(ORIGINAL);
     world.wait_all_active(&[1, 2, 3]).await;
 
-    // While the copy meets nobody, it cannot know; what it acknowledges counts.
+    // An isolated copy cannot detect the conflict, so the writes it acknowledges must survive.
     world.network.isolate(COPY).unwrap();
     world.start(COPY);
     wait_until("the copy to accept a write", LIMIT, || async {
@@ -61,7 +61,7 @@ async fn a_node_and_its_copy_on_another_host_both_stop_writing_and_lose_nothing(
     }
     world.write(1, "meanwhile").await;
 
-    // An operator ends the copy in good order, and says that the original is to go on.
+    // An operator stops the copy gracefully and revives the original.
     world.signal(COPY, Signal::TERM);
     let revive = format!("{}/v1/members/n{ORIGINAL}/revive", world.api(ORIGINAL));
     wait_until("the original to be revived", LIMIT, || async {
@@ -86,7 +86,7 @@ async fn a_node_and_its_copy_on_another_host_both_stop_writing_and_lose_nothing(
     let written = written.map(str::to_owned);
     world.wait_converged(&[1, 2, 3], &written).await;
 
-    // That the copy has left in good order says nothing about the original.
+    // The copy's graceful leave must not make a crash of the original look like a leave.
     let watcher = Watcher::start(&world, &[1, 2]);
     world.kill(ORIGINAL);
     for observer in [1, 2] {
@@ -97,7 +97,7 @@ async fn a_node_and_its_copy_on_another_host_both_stop_writing_and_lose_nothing(
     world.kill(COPY);
 }
 
-/// Gives the copy's host the data and the id of the original, and its own addresses.
+/// Gives the copy's host the original's data and id. It keeps its own addresses.
 fn copy_data(world: &World) {
     let [original, copy] = [ORIGINAL, COPY].map(|number| world.layout(number));
     fs::create_dir_all(copy.data_directory()).unwrap();

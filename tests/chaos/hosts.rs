@@ -7,9 +7,9 @@ use basic_tests::harness::network::{Network, PREFIX};
 
 use crate::world::network;
 
-/// Where the names of hosts are kept.
+/// The per-namespace configuration directories, which hold the hosts files.
 const NAMES: &str = "/etc/netns";
-/// No process has a pid as large as this.
+/// A pid above the kernel's maximum, so no live process has it.
 const DEAD: &str = "9999999";
 
 #[test]
@@ -31,7 +31,8 @@ fn hosts_are_gone_after_a_panic_and_those_of_a_dead_run_before_the_next() {
     let failed = std::panic::catch_unwind(|| {
         let network = Network::create(2).unwrap();
         assert_eq!(names_with(&dead), [""; 0]);
-        // A table, a bridge, and for each host a namespace, its names and a port.
+        // A table, a bridge, and for each host a namespace and a bridge port. The configuration
+        // directory has the same name as its namespace.
         let made = names_with(&own);
         assert_eq!(made.len(), 6, "{made:?}");
         network.isolate(1).unwrap();
@@ -42,7 +43,7 @@ fn hosts_are_gone_after_a_panic_and_those_of_a_dead_run_before_the_next() {
     assert_eq!(names_with(&own), [""; 0]);
 }
 
-/// The namespaces, with or without names, links and tables of the filter whose names begin so.
+/// The namespaces, configuration directories, links and nftables tables with this prefix.
 fn names_with(prefix: &str) -> Vec<String> {
     let lists = [
         succeed("ip", &["netns", "list"]),
@@ -62,7 +63,7 @@ fn names_with(prefix: &str) -> Vec<String> {
     found
 }
 
-/// What a command prints, which must succeed.
+/// Runs a command, asserts that it succeeds, and returns its stdout.
 fn succeed(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output().unwrap();
     assert!(

@@ -11,9 +11,9 @@ use tokio::task::JoinSet;
 use crate::world::{LIMIT, World};
 
 const REQUESTS: usize = 50;
-/// How long each server takes for each of them.
+/// How long a server takes to respond to each request.
 const DELAY: &str = "1500ms";
-/// Longer than the detection and two delays take, and shorter than the cut.
+/// The client timeout: longer than failure detection plus two delays. The partition outlasts it.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 #[tokio::test]
@@ -31,7 +31,7 @@ async fn gets_that_wait_for_a_node_that_is_cut_off_are_answered_by_others() {
         let client = Client::with_timeout(PATIENCE);
         requests.spawn(async move { client.send(request).await });
     }
-    // A fifth of them is at node 3 before it is cut.
+    // Node 3 gets about a fifth of the requests. Partition it once some have arrived.
     let at_node = format!("http://{}/counts", world.layout(3).app());
     wait_until("requests to be at node 3", LIMIT, || async {
         let counts = world.client.get(&at_node).await;

@@ -8,11 +8,11 @@ use basic_tests::harness::wait::wait_until;
 use crate::watcher::{Watcher, sightings};
 use crate::world::{LIMIT, World, assert_none_lost};
 
-/// By when all others have declared it failed: twice what is promised and more,
-/// since a busy machine may run this.
+/// The deadline for all peers to declare the node failed. It is more than twice the documented
+/// time, to allow for a busy machine.
 const DETECTION_MAX: Duration = Duration::from_secs(6);
-/// How long it stays cut off: longer than a client's patience (10 s), so that a
-/// request which waits for the way to come back is lost.
+/// The duration of the partition. It exceeds the client timeout (10 s), so a request that waits for
+/// the partition to heal fails.
 const CUT: Duration = Duration::from_secs(13);
 const OTHERS: [u16; 4] = [1, 2, 4, 5];
 
@@ -48,7 +48,7 @@ async fn an_isolated_node_is_declared_failed_serves_its_own_clients_and_catches_
     let worst = seen.iter().map(|(_, after)| *after).max().unwrap();
     assert!(worst <= DETECTION_MAX, "declared failed after {worst:?}");
 
-    // Seen from the isolated node, it is the others that are gone.
+    // From the isolated node's point of view, the others have failed.
     for other in OTHERS {
         world.wait_for_state(3, other, "failed").await;
     }

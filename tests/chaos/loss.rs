@@ -7,14 +7,14 @@ use basic_tests::harness::network::Family;
 use crate::watcher::{Watcher, counted};
 use crate::world::{World, assert_none_lost};
 
-/// Frames lost of a thousand.
+/// Frames dropped per thousand.
 const LOST: u16 = 200;
-/// How long, unless [`SECONDS_VARIABLE`] says otherwise.
+/// The default duration. [`SECONDS_VARIABLE`] overrides it.
 const LASTING: Duration = Duration::from_secs(20);
-/// How long a client waits: TCP repeats a packet that is lost five times in a row,
-/// as one of some thousands is, only after six seconds, and then after twelve.
+/// The client timeout. One packet in a few thousand is lost five times in a row. TCP's backoff then
+/// delays the retransmission by six seconds, and the next one by twelve.
 const PATIENCE: Duration = Duration::from_secs(40);
-/// Says how many seconds it is to last.
+/// The environment variable that sets the duration in seconds.
 const SECONDS_VARIABLE: &str = "CHAOS_LOSS_SECONDS";
 
 #[tokio::test]

@@ -1,13 +1,11 @@
-//! Faults between hosts: real binaries in network namespaces on a bridge.
+//! Network faults between hosts: real binaries in network namespaces on a bridge.
 //!
-//! Each test has a cluster of its own, one node per host ([`world`]), injects one kind of fault,
-//! and observes it from outside as a user does: members, documents, requests through the proxies
-//! ([`watcher`] records every state that any node sees of any other). Several run side by side,
-//! each on a bridge of its own.
+//! Each test has its own cluster with one node per host ([`world`]). It injects one kind of fault
+//! and observes members, documents and proxied requests from outside, as a user would. [`watcher`]
+//! records each node's view of the others. Tests run in parallel, each on its own bridge.
 //!
-//! Where network namespaces cannot be made, a test says `skipped` with the reason;
-//! where the variable `CI` is set it fails instead. `CHAOS_LOSS_SECONDS` makes the
-//! test of packet loss longer.
+//! If network namespaces cannot be created, a test prints `skipped` with the reason, or fails if
+//! `CI` is set. `CHAOS_LOSS_SECONDS` sets the duration of the packet loss test.
 
 mod copied;
 mod hosts;

@@ -25,7 +25,7 @@ async fn one_name_leads_to_all_hosts_and_is_asked_again_until_it_leads_to_one() 
     }
     world.wait_all_active(&first).await;
 
-    // The name is not there yet: the node says so, and works alone meanwhile.
+    // The name does not resolve yet. The node reports that and runs standalone.
     world.start(4);
     wait_until("node 4 to name the seed", LIMIT, || async {
         let status = world.status(4).await?;
@@ -39,13 +39,14 @@ async fn one_name_leads_to_all_hosts_and_is_asked_again_until_it_leads_to_one() 
     world.write(4, "alone").await;
     assert!(world.state(1, 4).await.is_err(), "nobody led it here");
 
-    // Now it stands for a host where nobody is and for one that lives.
+    // The name now resolves to one host without an agent and one live node.
     point_name(&world, 4, &[5, 2]);
     let found = world.wait_all_active(&[1, 2, 3, 4]).await;
     eprintln!("active {found:.2?} after the name was there");
     world.wait_for_document(1, "alone").await;
 
-    // One that comes when the first are dead is led by what the name stands for then.
+    // A node that starts after the first three have died joins through the name's current
+    // addresses.
     for number in first {
         world.kill(number);
     }

@@ -10,10 +10,10 @@ use basic_tests::harness::network::Family;
 use crate::watcher::{Watcher, counted};
 use crate::world::{World, assert_none_lost};
 
-/// How long the cut stays: longer than a client's patience (10 s).
+/// The duration of the partition. It exceeds the client timeout (10 s).
 const CUT: Duration = Duration::from_secs(13);
-/// State changes that all nodes together may see: doubt and trust once for each
-/// observer of either node, and that again at the heal.
+/// The limit on state changes across all nodes. Each observer may suspect and clear either node
+/// once, and once more when the partition heals.
 const CHANGES_MAX: usize = 20;
 
 #[tokio::test]

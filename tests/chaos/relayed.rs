@@ -1,4 +1,4 @@
-//! A server that listens on its own host's loopback only: requests reach it through the agent beside it.
+//! A server that listens only on its host's loopback. Its agent relays requests to it.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use tokio::task::JoinSet;
 
 use crate::world::{LIMIT, World, assert_none_lost};
 
-/// How long requests go on before and after what happens.
+/// How long the load runs before and after the fault.
 const BEFORE: Duration = Duration::from_secs(2);
 const AFTER: Duration = Duration::from_secs(5);
 
-/// Three nodes, the server of the second hidden, and all of them in use by the first.
+/// Starts three nodes, with node 2's server on loopback, and waits until node 1 routes to all.
 async fn world() -> Option<World> {
     let mut world = World::up(Family::V4, 0, 3).await?;
     world.hide_app(2);
@@ -38,7 +38,7 @@ async fn world() -> Option<World> {
     Some(world)
 }
 
-/// GETs and POSTs through node 1, while something happens.
+/// Sends GETs and POSTs through node 1 before, during and after `happens`.
 async fn requests_around(world: &World, happens: impl FnOnce()) -> [Report; 2] {
     let posts = format!("http://{}/count", world.layout(1).proxy());
     let gets = world.gets(1, 100);
@@ -76,7 +76,7 @@ async fn a_server_that_only_its_own_host_reaches_takes_requests_until_it_dies() 
         }
         let has_answered =
             |node| matches!(&outcome.reply, Ok(reply) if reply.node.as_deref() == Some(node));
-        // What the dead server had carried out and not answered, nobody can count any more.
+        // The dead server cannot be queried, so only its successful responses can be counted.
         let count = count + u64::from(outcome.is_success() && has_answered("n2"));
         assert!(count <= 1, "{outcome:?} came {count} times");
     }

@@ -19,7 +19,7 @@ async fn a_sixth_node_joins_by_a_living_member_and_again_by_its_roster_while_bot
     };
     kill_seeds(&mut world).await;
 
-    // New to the cluster: it is told of the dead seeds and of one that lives.
+    // A new node, configured with the two dead seeds and one live member.
     let seeds = [1, 2, 4].map(|number| world.layout(number).peer());
     world.configure(6, &seeds);
     let start = Instant::now();
@@ -29,7 +29,7 @@ async fn a_sixth_node_joins_by_a_living_member_and_again_by_its_roster_while_bot
     world.write(3, "before").await;
     world.wait_for_document(6, "before").await;
 
-    // Known by now, it goes, and comes back with nothing but the dead seeds.
+    // It has a roster now, and restarts with only the dead seeds.
     world.kill(6);
     for observer in LIVING {
         world.wait_for_state(observer, 6, "failed").await;
@@ -56,7 +56,7 @@ async fn a_cluster_that_was_off_finds_together_though_no_seed_is_where_it_was() 
     for number in &all {
         wait_for_roster(&world, *number, &all).await;
     }
-    // Nobody is, or ever was, at the sixth host.
+    // No node has ever run on the sixth host.
     let gone: [SocketAddr; 1] = [world.layout(6).peer()];
     for number in &all {
         world.kill(*number);
@@ -73,7 +73,8 @@ async fn a_cluster_that_was_off_finds_together_though_no_seed_is_where_it_was() 
     world.wait_converged(&all, &keys).await;
 }
 
-/// Waits until the file of a node names all of these: that it sees them says nothing of it.
+/// Waits until a node's roster file lists all these members. A member can be visible in the API
+/// before it is persisted.
 async fn wait_for_roster(world: &World, number: u16, members: &[u16]) {
     let file = world.layout(number).data_directory().join("roster.json");
     let written = || async {

@@ -6,9 +6,9 @@ use basic_tests::harness::network::Family;
 
 use crate::world::World;
 
-/// How long writes go on after each side has declared the other failed.
+/// How long writes continue after each side has declared the other failed.
 const APART: Duration = Duration::from_secs(3);
-/// A pause between writes, so that there are hundreds and not thousands to check.
+/// The delay between rounds of writes, which keeps the keys to check in the hundreds.
 const WRITE_PAUSE: Duration = Duration::from_millis(20);
 
 #[tokio::test]
@@ -40,7 +40,7 @@ async fn writes_on_both_sides_of_a_split_are_on_all_nodes_after_the_heal() {
         }
         tokio::time::sleep(WRITE_PAUSE).await;
     }
-    // The split is one for documents too: nothing of one side is on the other.
+    // The partition also blocks replication: neither side has the other's writes.
     for (key, number) in [(&keys[0], 3), (&keys[2], 1)] {
         let url = format!("{}/v1/data/chaos/{key}", world.api(number));
         assert_eq!(world.client.get(&url).await.unwrap().status, 404, "{url}");

@@ -8,11 +8,11 @@ use basic_tests::harness::process::Signal;
 use crate::watcher::{Watcher, counted, sightings};
 use crate::world::{World, assert_none_lost};
 
-/// A stall that nobody may take for a failure, how often, and the time between.
+/// A stall that must not count as a failure, the number of stalls, and the time between them.
 const SHORT_STALL: Duration = Duration::from_millis(700);
 const SHORT_STALLS: u32 = 20;
 const BETWEEN: Duration = Duration::from_millis(500);
-/// A stall that is as good as a failure.
+/// A stall that must count as a failure.
 const LONG_STALL: Duration = Duration::from_secs(10);
 
 #[tokio::test]
@@ -24,7 +24,7 @@ async fn short_stalls_of_a_node_are_not_taken_for_its_failure() {
     let watcher = Watcher::start(&world, &all);
     let load = world.gets(1, 50);
     for stall in 0..SHORT_STALLS {
-        // Each in turn, the seeds too.
+        // Stall each node in turn, including the seeds.
         let number = all[usize::try_from(stall).unwrap() % all.len()];
         world.signal(number, Signal::STOP);
         tokio::time::sleep(SHORT_STALL).await;
@@ -69,7 +69,7 @@ async fn a_long_stall_is_declared_a_failure_and_ends_without_a_lost_request() {
         assert!(report.answers_by_node().contains_key("n3"), "{report}");
         assert_none_lost(&format!("through node {number}"), &report);
     }
-    // It has judged nobody by the time that it missed itself.
+    // The stalled node must not have caused any other node to be declared failed.
     let about_others = watcher.changes_to("failed");
     assert!(
         about_others.iter().all(|change| change.member == "n3"),

@@ -12,16 +12,16 @@ use tokio::task::JoinSet;
 
 use crate::world::World;
 
-/// How often each node is asked.
+/// The polling interval for each node.
 const INTERVAL: Duration = Duration::from_millis(50);
 
-/// Watches until it is dropped.
+/// Polls until it is dropped.
 pub(crate) struct Watcher {
     changes: Arc<Mutex<Vec<Change>>>,
     _tasks: JoinSet<()>,
 }
 
-/// One node has come to see another in another state.
+/// A change in a member's state, as one node observed it.
 #[derive(Clone, Debug)]
 pub(crate) struct Change {
     pub(crate) at: Instant,
@@ -32,7 +32,7 @@ pub(crate) struct Change {
 }
 
 impl Watcher {
-    /// Begins to watch what these nodes see.
+    /// Starts polling these nodes.
     pub(crate) fn start(world: &World, observers: &[u16]) -> Self {
         let changes = Arc::default();
         let mut tasks = JoinSet::new();
@@ -46,27 +46,26 @@ impl Watcher {
         }
     }
 
-    /// All changes so far, in the order in which they were seen.
+    /// All changes so far, in the order observed.
     pub(crate) fn changes(&self) -> Vec<Change> {
         let changes = self.changes.lock();
         changes.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The changes to this state so far.
     pub(crate) fn changes_to(&self, state: &str) -> Vec<Change> {
         let mut changes = self.changes();
         changes.retain(|change| change.to == state);
         changes
     }
 
-    /// Fails if any node has seen any other `failed`.
+    /// Asserts that no node has seen any member as `failed`.
     pub(crate) fn assert_nobody_failed(&self) {
         let failed = self.changes_to("failed");
         assert!(failed.is_empty(), "falsely declared failed: {failed:?}");
     }
 }
 
-/// How often which state followed which, over all observers and members.
+/// Counts each kind of state transition, over all observers and members.
 pub(crate) fn counted(changes: &[Change]) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
     for change in changes {
@@ -76,7 +75,7 @@ pub(crate) fn counted(changes: &[Change]) -> BTreeMap<String, usize> {
     counts
 }
 
-/// When each observer first saw `member` in this state, counted from `since`.
+/// The time from `since` to each observer's first change for `member`.
 pub(crate) fn sightings(changes: &[Change], member: &str, since: Instant) -> Vec<(u16, Duration)> {
     let mut first = BTreeMap::new();
     let of_member = changes.iter().filter(|change| change.member == member);

@@ -1,8 +1,7 @@
 //! A cluster with a host for each node, and helpers to query it.
 //!
-//! Node `i` of the cluster is on host `i` of the network. Nodes 1 and 2 are the
-//! seeds of all, as in any cluster of the harness. Hosts without a node are kept
-//! for nodes that come later.
+//! Node `i` runs on host `i`. Nodes 1 and 2 are the seeds, as in every cluster of the harness.
+//! Spare hosts are for nodes that join later.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,14 +18,14 @@ use basic_tests::harness::wait::wait_until;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// How long any condition may take. A limit against hanging and no measure.
+/// The timeout for any wait. It guards against hangs and is not a performance bound.
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
-/// Nobody else is on these hosts, so any will do.
+/// The hosts are private to the test, so any port is free.
 const BASE_PORT: u16 = 9400;
-/// What tests write goes here.
+/// The collection that tests write to.
 const COLLECTION: &str = "chaos";
 
-/// The cluster. Dropping it ends the processes, then removes the hosts.
+/// The cluster. Dropping it kills the processes, then removes the hosts.
 pub(crate) struct World {
     pub(crate) network: Network,
     pub(crate) client: Client,
@@ -36,10 +35,10 @@ pub(crate) struct World {
     directory: Option<TempDir>,
 }
 
-/// Hosts of our own; `None`, said with its reason, where there can be none.
+/// Creates the hosts. If that is not possible, prints the reason and returns `None`.
 ///
 /// # Panics
-/// Where there can be none and the variable `CI` is set: there a skip is a failure.
+/// If the hosts cannot be created and `CI` is set, because CI must not skip tests.
 pub(crate) fn network(hosts: u16) -> Option<Network> {
     match Network::create(hosts) {
         Ok(network) => Some(network),
@@ -52,11 +51,11 @@ pub(crate) fn network(hosts: u16) -> Option<Network> {
 }
 
 impl World {
-    /// Hosts for `hosts` nodes, on which the first `nodes` run and are ready, if any;
-    /// `None` as with [`network`].
+    /// Creates `hosts` hosts, starts nodes on the first `nodes` of them, and waits until all are
+    /// active. Returns `None` if [`network`] does.
     ///
     /// # Panics
-    /// When the cluster does not come up.
+    /// If the cluster does not start.
     pub(crate) async fn up(family: Family, nodes: u16, hosts: u16) -> Option<Self> {
         let network = network(hosts)?;
         let directory = tempfile::tempdir().unwrap();
@@ -80,7 +79,7 @@ impl World {
         Some(world)
     }
 
-    /// Starts agent and server of a node; it need not be ready yet.
+    /// Starts a node's agent and server, without waiting for readiness.
     pub(crate) fn start(&mut self, number: u16) {
         let node = Node::start_by(&self.binaries, self.layout(number), |command| {
             self.network.on_host(number, &command)
@@ -88,7 +87,7 @@ impl World {
         self.nodes.insert(number, node.unwrap());
     }
 
-    /// Writes the settings of a node that is to begin at these seeds.
+    /// Writes a node's configuration file with these seeds.
     pub(crate) fn configure<S: ToString>(&self, number: u16, seeds: &[S]) {
         let node = self.layout(number);
         let seeds: Vec<String> = seeds.iter().map(S::to_string).collect();
@@ -96,23 +95,22 @@ impl World {
         fs::write(node.config_file(), settings).unwrap();
     }
 
-    /// Has the server of a node listen where only its own host reaches it, from its next start.
+    /// Makes a node's server listen only on loopback, from its next start.
     pub(crate) fn hide_app(&mut self, number: u16) {
         self.layout = self.layout.clone().with_hidden_app(number);
         self.configure(number, &self.layout.seeds());
     }
 
-    /// Sends a signal to the agent of a node alone.
     pub(crate) fn signal_agent(&self, number: u16, signal: Signal) {
         assert!(self.nodes[&number].agent.signal(signal).unwrap());
     }
 
-    /// Kills the server of a node alone.
+    /// Kills a node's server and leaves its agent running.
     pub(crate) fn kill_app(&self, number: u16) {
         assert!(self.nodes[&number].app.signal(Signal::KILL).unwrap());
     }
 
-    /// Kills agent and server of a node.
+    /// Kills a node's agent and server.
     pub(crate) fn kill(&mut self, number: u16) {
         drop(self.nodes.remove(&number));
     }
@@ -130,7 +128,7 @@ impl World {
         self.nodes.keys().copied().collect()
     }
 
-    /// Where ports and files of a node are.
+    /// A node's ports and files.
     pub(crate) fn layout(&self, number: u16) -> NodeLayout {
         self.layout.node(number).unwrap()
     }
@@ -140,18 +138,18 @@ impl World {
         format!("http://{}", self.layout(number).api())
     }
 
-    /// A constant load of GETs through the proxy of a node, begun now.
+    /// Starts a constant load of GETs through a node's proxy.
     pub(crate) fn gets(&self, number: u16, per_second: u32) -> RunningLoad {
         self.get_load(number).per_second(per_second).start()
     }
 
-    /// A load of GETs through the proxy of a node.
+    /// Builds a load of GETs through a node's proxy, without starting it.
     pub(crate) fn get_load(&self, number: u16) -> Load {
         let url = format!("http://{}/whoami", self.layout(number).proxy());
         Load::get(&url).unwrap()
     }
 
-    /// Waits until each of these nodes sees all of them `active`, and is ready.
+    /// Waits until each of these nodes sees all of them `active`. Returns the time taken.
     pub(crate) async fn wait_all_active(&self, numbers: &[u16]) -> Duration {
         let start = Instant::now();
         for observer in numbers {
@@ -191,7 +189,7 @@ impl World {
         }
     }
 
-    /// Writes a document on a node, which must be acknowledged.
+    /// Writes a document on a node and asserts that it is acknowledged.
     pub(crate) async fn write(&self, number: u16, key: &str) {
         let (status, said) = self.try_write(number, key).await.unwrap();
         assert!(
@@ -200,7 +198,7 @@ impl World {
         );
     }
 
-    /// Writes a document on a node, and returns the status and the text of the answer.
+    /// Writes a document on a node, and returns the response's status and body.
     pub(crate) async fn try_write(&self, number: u16, key: &str) -> Result<(u16, String), String> {
         let url = self.document(number, key);
         let document = json!({ "written_on": number });
@@ -209,8 +207,7 @@ impl World {
         Ok((answer.status.as_u16(), answer.text()))
     }
 
-    /// Waits until all documents are on all of these nodes, and the nodes' stores
-    /// are the same to the last byte. Returns how long that took.
+    /// Waits until these nodes have all the documents and equal digests. Returns the time taken.
     pub(crate) async fn wait_converged(&self, numbers: &[u16], keys: &[String]) -> Duration {
         let start = Instant::now();
         for number in numbers {
@@ -237,7 +234,6 @@ impl World {
         start.elapsed()
     }
 
-    /// Waits until a node has a document.
     pub(crate) async fn wait_for_document(&self, number: u16, key: &str) {
         let url = self.document(number, key);
         let there = || async {
@@ -252,7 +248,7 @@ impl World {
         }
     }
 
-    /// What a node says of itself.
+    /// A node's `/v1/status`.
     pub(crate) async fn status(&self, number: u16) -> Result<Value, String> {
         let url = format!("{}/v1/status", self.api(number));
         let answer = self.client.get(&url).await;
@@ -263,7 +259,7 @@ impl World {
         format!("{}/v1/data/{COLLECTION}/{key}", self.api(number))
     }
 
-    /// Fails the test with what the agent of a node said last.
+    /// Fails the test with the last lines of a node's agent log.
     fn fail(&self, error: &str, number: u16) -> ! {
         let output = self
             .nodes
@@ -287,7 +283,7 @@ impl Drop for World {
     }
 }
 
-/// Fails unless every request had a good answer.
+/// Asserts that requests were sent and that all succeeded.
 pub(crate) fn assert_none_lost(name: &str, report: &Report) {
     eprintln!("{name}: {report}");
     let failures = report.failures();
