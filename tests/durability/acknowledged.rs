@@ -14,9 +14,9 @@ use serde_json::json;
 use crate::world::{World, sync_faults};
 
 const WRITES: usize = 50;
-/// Where they go; the name is looked for in the bytes that are traced.
+/// The collection to write to. The test searches the traced buffers for its name.
 const COLLECTION: &str = "traced";
-/// Bytes of a buffer that are shown: the key stands within.
+/// How many bytes of each buffer strace prints. It must be enough to include the key.
 const SHOWN: &str = "2048";
 
 #[tokio::test]
@@ -45,7 +45,7 @@ async fn every_answer_to_a_write_goes_out_after_the_journal_was_synced() {
     }
 }
 
-/// The command, with its calls that matter written to a file.
+/// Wraps a command in strace, which logs the relevant system calls to `file`.
 fn traced(command: &Command, file: &Path) -> Command {
     let mut strace = Command::new("strace");
     strace.args([
@@ -66,18 +66,18 @@ fn traced(command: &Command, file: &Path) -> Command {
     around(strace, command)
 }
 
-/// A call of a thread as it begins, or as it ends.
+/// One line of a trace: the entry of a system call, its exit, or both.
 struct Event<'t> {
     thread: &'t str,
     name: &'t str,
-    /// What is told at this moment: arguments, or the rest of them and the result.
+    /// The text after the call's name: arguments, the result, or both.
     text: &'t str,
     begins: bool,
     ends: bool,
     line: &'t str,
 }
 
-/// The lines of a trace: `THREAD TIME call(arguments) = result`, or in two halves,
+/// Parses a trace. A call is one line, `THREAD TIME call(arguments) = result`, or two:
 /// `call(arguments <unfinished ...>` and `<... call resumed>) = result`.
 fn events(trace: &str) -> Vec<Event<'_>> {
     trace.lines().filter_map(parse).collect()
@@ -111,7 +111,7 @@ impl Event<'_> {
     }
 }
 
-/// The calls of one write, request to answer, if they are in the order that they must be.
+/// Checks the order of one write's system calls, and returns them from request to response.
 fn in_order(events: &[Event<'_>], number: usize) -> Result<String, String> {
     let missing = |what: &str| format!("write {number}: no {what} before its answer");
     let request = format!("PUT /v1/data/{COLLECTION}/{number:09} ");
@@ -128,7 +128,7 @@ fn in_order(events: &[Event<'_>], number: usize) -> Result<String, String> {
         })
         .ok_or_else(|| format!("write {number} was not answered"))?;
     let between = &after[..answered];
-    // A NUL ends the collection's name, and is shown in three digits before a digit.
+    // A NUL terminates the collection name. Before a digit, strace prints it as `\000`.
     let key = format!("{COLLECTION}\\000{number:09}");
     let written = between
         .iter()

@@ -1,4 +1,4 @@
-//! A disk whose syncs fail now and then.
+//! A disk whose syncs fail intermittently.
 
 use basic_tests::harness::disk::{Calls, Fault, SyncFault, When};
 
@@ -6,7 +6,7 @@ use crate::readers::{READERS, Readers};
 use crate::world::{World, sync_faults};
 use crate::writers::{Ledger, Sizes, WRITERS, Writers};
 
-/// Syncs of a thread that succeed before the first that fails, and from one to the next.
+/// The number of a thread's first failing sync, and the interval between failures, in syncs.
 const FIRST: u32 = 20;
 const STEP: u32 = 15;
 
@@ -56,7 +56,7 @@ async fn a_sync_that_fails_is_told_and_the_agent_goes_on_as_its_peers_do() {
 
     let before = ledger.reckon(&world, 1).await;
     eprintln!("with failing syncs, answers {others:?}: {before}");
-    // Its peer had those writes before their sync failed.
+    // The peer received those writes before their sync failed.
     world.wait_converged(&[1, 2]).await;
     world.kill(1).await;
     world.start(1);
@@ -80,8 +80,8 @@ async fn checkpoints_that_fail_are_made_later_and_nothing_is_lost() {
     let fault = SyncFault {
         calls: Calls::All,
         fault: Fault::Fail,
-        // After a failure the file is opened anew, with two syncs, and a checkpoint has
-        // two or three: so each that fails is followed by one that does not.
+        // Reopening the file after a failure takes two syncs, and a checkpoint two or three. So
+        // every failed checkpoint is followed by a successful one.
         when: When::Every { first: 3, step: 7 },
         file: Some(world.layout(1).data_directory().join("store.redb")),
     };
@@ -89,7 +89,7 @@ async fn checkpoints_that_fail_are_made_later_and_nothing_is_lost() {
     world.wait_answering(1).await;
     let readers = Readers::start(&world, 1, READERS).await;
     let writers = Writers::start(&world, &[1], WRITERS, Sizes::All(200_000), &ledger);
-    // More than memory keeps: it must get to the file for all that.
+    // This exceeds the memtables' capacity, so checkpoints must succeed despite the failures.
     ledger.wait_for_more(&world, 1, 500).await;
     writers.stop().await;
     let reads = readers.stop().await;

@@ -9,11 +9,11 @@ use crate::readers::{READERS, Readers};
 use crate::world::{World, small_disk};
 use crate::writers::{Ledger, Sizes, WRITERS, Writers};
 
-/// The whole disk. The journal reserves some megabytes of it ahead of what it writes.
+/// The size of the disk. The journal preallocates a few megabytes of it.
 const DISK_BYTES: u64 = 48 << 20;
-/// Documents that soon fill what is reserved.
+/// Documents large enough to use up the preallocated space quickly.
 const LARGE: Sizes = Sizes::All(50_000);
-/// How long a node whose disk has room again may refuse writes.
+/// How long a node may keep refusing writes after space is freed.
 const BACK_MAX: Duration = Duration::from_secs(5);
 
 #[tokio::test]
@@ -51,7 +51,7 @@ async fn a_full_disk_refuses_writes_with_advice_until_there_is_room() {
         let back = back.elapsed();
         eprintln!("20 writes were accepted {back:.1?} after room was made");
         assert!(back < BACK_MAX, "{back:?}");
-        // Before they fill the disk themselves, for which nobody could make room.
+        // Stop the writers before they fill the disk themselves: that space could not be freed.
         writers.stop().await;
         world.wait_for_finding(1, "disk-full", false).await;
     }
@@ -61,13 +61,13 @@ async fn a_full_disk_refuses_writes_with_advice_until_there_is_room() {
     assert_eq!(answers.keys().collect::<Vec<_>>(), [&507], "{answers:?}");
     ledger.reckon(&world, 1).await;
 
-    // Where it cannot write who it is, it does not begin, and says why.
-    // Filled when it has ended, since files that are gone but open keep their room until then.
+    // An agent that cannot write its identity fails to start and reports why. Fill the disk only
+    // after the agent has exited, because deleted files keep their space while they are open.
     world.kill(1).await;
     disk.fill().unwrap();
     world.start(1);
     if world.answers_before_it_ends(1).await {
-        // It was killed when it was about to remove something, and made room by doing so.
+        // It was killed just before removing a file, and freed space by removing it at startup.
         world.kill(1).await;
         disk.fill().unwrap();
         world.start(1);
@@ -137,7 +137,7 @@ async fn a_node_whose_disk_is_full_holds_up_no_other_and_catches_up() {
     ledger.reckon(&world, 3).await;
 }
 
-/// Waits until so many writes were refused for want of room; returns the last answer.
+/// Waits until `count` writes have been refused with 507, and returns the last response.
 async fn wait_for_refusal(world: &World, ledger: &Ledger, count: usize) -> Answer {
     world
         .wait(1, "refusals", || {
@@ -149,7 +149,7 @@ async fn wait_for_refusal(world: &World, ledger: &Ledger, count: usize) -> Answe
         .await
 }
 
-/// RFC 9457, with something to do about it.
+/// Asserts that the response is a problem document (RFC 9457) with actionable advice.
 fn assert_advice(refused: &Answer) {
     let text = refused.text();
     let kind = refused.header("content-type").unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Agents that are killed at random moments, again and again, under load.
+//! Agents are killed repeatedly at random times, under load.
 
 use std::time::{Duration, Instant};
 
@@ -9,13 +9,13 @@ use rand::{RngExt, SeedableRng};
 use crate::world::World;
 use crate::writers::{Ledger, Sizes, WRITERS, Writers};
 
-/// How long an agent lives at most after it has answered.
+/// The longest time from an agent's first response to the next kill.
 const LIFE_MAX: Duration = Duration::from_millis(600);
-/// One in so many is killed while it starts.
+/// One restart in this many is killed during startup.
 const STILLBORN: u32 = 5;
-/// How long one of those lives at most.
+/// The longest delay before a kill during startup.
 const BIRTH_MAX: Duration = Duration::from_millis(150);
-/// Kills unless asked otherwise; of a cluster there are fewer, for it starts more slowly.
+/// The default number of kills. A cluster gets fewer, because it starts more slowly.
 const KILLS: u32 = 20;
 const KILLS_OF_CLUSTER: u32 = 4;
 
@@ -62,8 +62,8 @@ async fn what_was_acknowledged_survives_kills_of_any_node_on_all_of_them() {
     report(starts);
 }
 
-/// Kills one of these agents at a random moment and starts it again, so many times.
-/// Returns how long it took each to answer.
+/// Kills a random one of these agents at a random time and restarts it, `kills` times. Returns the
+/// time from each restart to its first response.
 async fn kill_at_random(
     world: &mut World,
     numbers: &[u16],
@@ -86,7 +86,7 @@ async fn kill_at_random(
         world.wait_answering(number).await;
         starts.push(start.elapsed());
         if let [alone] = numbers {
-            // Of several, another may have acknowledged it a moment ago.
+            // Single node only: in a cluster, the last write may not have been replicated here yet.
             ledger.read_last(world, *alone).await;
         }
     }
@@ -102,7 +102,7 @@ fn report(mut starts: Vec<Duration>) {
     );
 }
 
-/// How many kills are asked for by `CRASH_KILLS`, of which this test has its part.
+/// Scales a test's default number of kills by `CRASH_KILLS` / [`KILLS`].
 fn kills(default: u32) -> u32 {
     let asked = std::env::var("CRASH_KILLS").ok();
     let asked: u32 = asked.map_or(KILLS, |asked| {
@@ -111,7 +111,7 @@ fn kills(default: u32) -> u32 {
     (asked * default / KILLS).max(1)
 }
 
-/// The moments of this run, which are printed, and which `CRASH_SEED` repeats.
+/// The random source for the kill times. Its seed is printed, and `CRASH_SEED` sets it.
 fn random() -> StdRng {
     let seed = match std::env::var("CRASH_SEED") {
         Ok(seed) => seed.parse().expect("CRASH_SEED is a number"),

@@ -8,9 +8,9 @@
 //! simulate power loss. A system call trace shows that the journal is synced before the response
 //! ([`acknowledged`]).
 //!
-//! Needs root for small disks, and strace for faults at syncs. Where one is missing a test says
-//! `skipped` with the reason; where the variable `CI` is set it fails instead. `CRASH_KILLS` sets
-//! how often agents are killed, `CRASH_SEED` reproduces the timing.
+//! Small disks need root, and sync faults need strace. If either is missing, a test prints
+//! `skipped` with the reason, or fails if `CI` is set. `CRASH_KILLS` sets the number of kills, and
+//! `CRASH_SEED` reproduces their timing.
 
 mod acknowledged;
 mod failing_disk;

@@ -10,20 +10,20 @@ use tokio::task::JoinHandle;
 
 use crate::world::World;
 
-/// Readers beside the writers of a test.
+/// The number of readers that run alongside a test's writers.
 pub(crate) const READERS: usize = 4;
-/// How long a reader pauses between two reads.
+/// The delay between a reader's requests.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// Readers at work. They end when they are told to, or with the test.
+/// Running reader tasks. They end on [`Readers::stop`], or with the test.
 pub(crate) struct Readers {
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<u64>>,
 }
 
 impl Readers {
-    /// Writes a document to a node and lets `count` readers read it, each one time after
-    /// the other. Any answer but the document is a panic, when they are stopped.
+    /// Writes a document to a node and starts `count` tasks that read it in a loop. If any read
+    /// returns something else, [`Readers::stop`] panics.
     pub(crate) async fn start(world: &World, number: u16, count: usize) -> Self {
         let url = format!("{}/v1/data/read/all-the-time", world.api(number));
         let document = json!({"read": "all the time"});
@@ -37,7 +37,7 @@ impl Readers {
         }
     }
 
-    /// Lets each end; how often they have read.
+    /// Stops the readers and returns the total number of reads.
     pub(crate) async fn stop(self) -> u64 {
         self.stop.store(true, Ordering::SeqCst);
         let mut reads = 0;

@@ -1,4 +1,4 @@
-//! A node that is killed, or whose disk gets full, while it installs a snapshot.
+//! A node is killed, or its disk fills up, while it installs a snapshot.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::syncs::kill_at;
 use crate::world::{World, small_disk, sync_faults};
 
-/// So many that who lacks them takes over a snapshot, in a dozen transactions or more.
+/// Enough documents that an empty node installs a snapshot, in a dozen transactions or more.
 const DOCUMENTS: u64 = 200 * BATCH;
 const BATCH: u64 = 256;
 const VALUE_BYTES: usize = 800;
@@ -48,7 +48,7 @@ async fn a_snapshot_that_has_no_room_says_so_and_ends_once_there_is() {
     world.wait_for_finding(2, "disk-full", false).await;
 }
 
-/// Starts the first node, and writes the documents there.
+/// Starts node 1 and writes the documents to it.
 async fn with_documents(mut world: World) -> World {
     world.start(1);
     world.wait_answering(1).await;
@@ -64,8 +64,8 @@ async fn with_documents(mut world: World) -> World {
     world
 }
 
-/// Waits until the second node has ended a snapshot, and has all documents and sound indexes.
-/// Returns how many it has taken in since it was started.
+/// Waits until node 2 has installed a snapshot, and checks its documents and indexes. Returns the
+/// number of documents that it has received since it started.
 async fn has_it_all(world: &World) -> u64 {
     let url = format!("{}/v1/sync/stats", world.api(2));
     let ended = world.wait(2, "the end of the snapshot", || async {

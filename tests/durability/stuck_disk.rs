@@ -7,13 +7,12 @@ use basic_tests::harness::disk::{Calls, Fault, SyncFault, When};
 use crate::world::{World, sync_faults};
 use crate::writers::{Ledger, Sizes, WRITERS, Writers};
 
-/// Which sync of the writing thread hangs, and how long.
+/// Which sync of the writer thread hangs, and for how long.
 const NTH: u32 = 30;
 const STUCK: Duration = Duration::from_secs(8);
-/// How long any write may wait, at most: what the agent allows the disk, and some more
-/// for a busy machine.
+/// The latency limit for any write: the agent's disk timeout, plus a margin for a busy machine.
 const ANSWER_MAX: Duration = Duration::from_secs(7);
-/// An answer that waits for no disk.
+/// The latency limit for a response that does not wait for the disk.
 const AT_ONCE: Duration = Duration::from_secs(1);
 
 #[tokio::test]

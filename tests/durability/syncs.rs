@@ -1,7 +1,7 @@
-//! Agents that are killed at each of their syncs in turn.
+//! Agents are killed at each of their syncs in turn.
 //!
-//! A random moment is seldom the one between a write and its sync, or in the middle of
-//! a checkpoint. Here strace kills the agent as it enters its N-th sync.
+//! A random kill rarely lands between a write and its sync, or inside a checkpoint. Here strace
+//! kills the agent as it enters its N-th sync.
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
@@ -11,15 +11,15 @@ use basic_tests::harness::disk::{Calls, Fault, SyncFault, When};
 use crate::world::{World, sync_faults};
 use crate::writers::{Ledger, Sizes, WRITERS, Writers};
 
-/// The N of a directory that is new: from the making of its first file to writes in the
-/// steady state.
+/// The syncs to kill at in a new data directory, from creating the first file to steady-state
+/// writes.
 const OF_NEW: std::ops::RangeInclusive<u32> = 1..=40;
 const OF_NEW_LATER: [u32; 3] = [75, 150, 300];
-/// The N of syncs of the store's file: from its making to the fifth checkpoint.
+/// The syncs of the store file to kill at, from its creation to the fifth checkpoint.
 const OF_FILE: std::ops::RangeInclusive<u32> = 1..=10;
-/// The N of syncs of the store's file when it is opened again after a crash.
+/// The syncs of the store file to kill at while it is reopened after a crash.
 const OF_OPENING: [u32; 2] = [1, 2];
-/// Documents that soon fill what is kept in memory, so that it goes to the file.
+/// Documents large enough to fill the memtables quickly and force checkpoints.
 const LARGE: Sizes = Sizes::All(200_000);
 
 #[tokio::test]
@@ -71,7 +71,7 @@ async fn a_kill_at_any_sync_of_a_checkpoint_loses_nothing() {
     assert!(last.is_some_and(|(_, count)| *count > 0));
 }
 
-/// Runs an agent with this fault, under load, until it is dead of it.
+/// Runs an agent under load until this fault kills it.
 async fn live_until_killed(world: &mut World, fault: &SyncFault, sizes: Sizes, ledger: &Ledger) {
     world.start_by(1, |command| fault.around(&command));
     let writers = Writers::start(world, &[1], WRITERS, sizes, ledger);
@@ -84,7 +84,7 @@ async fn live_until_killed(world: &mut World, fault: &SyncFault, sizes: Sizes, l
     );
 }
 
-/// Starts the agent anew, which must have everything and take more.
+/// Restarts the agent, and checks that it has lost nothing and accepts writes.
 async fn comes_back(world: &mut World, ledger: &Ledger) {
     world.start(1);
     world.wait_answering(1).await;
@@ -94,7 +94,7 @@ async fn comes_back(world: &mut World, ledger: &Ledger) {
     assert!(taken, "it takes no writes: {:?}", ledger.answers());
 }
 
-/// A kill at the N-th sync of a thread, of this file or of any.
+/// A kill at a thread's N-th sync of `file`, or of any file if that is `None`.
 pub(crate) fn kill_at(nth: u32, file: Option<PathBuf>) -> SyncFault {
     SyncFault {
         calls: Calls::All,

@@ -1,7 +1,7 @@
 //! Agents with process and disk fault injection.
 //!
-//! Only agents run, no servers beside them: data needs none, and half as many processes
-//! start twice as fast. Their files are beside the executables, on a disk that syncs.
+//! Agents run without servers: the data API needs none, and half as many processes start twice as
+//! fast. Their files are next to the executables, on a disk that supports syncs.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,10 +19,10 @@ use basic_tests::harness::wait::wait_until;
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// How long any condition may take. A limit against hanging and no measure.
+/// The timeout for any wait. It guards against hangs and is not a performance bound.
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
-/// The agents. Dropping it ends them.
+/// The agents. Dropping it kills them.
 pub(crate) struct World {
     pub(crate) client: Client,
     agents: BTreeMap<u16, Service>,
@@ -31,15 +31,15 @@ pub(crate) struct World {
     directory: Option<TempDir>,
 }
 
-/// Whether faults at syncs can be made here; if not, it is said why.
+/// Whether sync faults can be injected on this machine. If not, prints the reason.
 ///
 /// # Panics
-/// Where they cannot and the variable `CI` is set: there a skip is a failure.
+/// If they cannot and `CI` is set, because CI must not skip tests.
 pub(crate) fn sync_faults() -> bool {
     or_skipped("faults at syncs", SyncFault::check()).is_some()
 }
 
-/// A small disk in the place of a node's data directory; `None` as above.
+/// Mounts a small disk at a node's data directory. Skips or panics like [`sync_faults`].
 pub(crate) fn small_disk(world: &World, number: u16, bytes: u64) -> Option<SmallDisk> {
     let place = world.layout(number).data_directory();
     or_skipped("a small disk", SmallDisk::mount(&place, bytes))
@@ -57,7 +57,7 @@ fn or_skipped<T, E: std::fmt::Display>(what: &str, outcome: Result<T, E>) -> Opt
 }
 
 impl World {
-    /// The files of so many agents, none of which runs yet.
+    /// Writes the files for this many agents, without starting any.
     pub(crate) fn new(name: &str, agents: u16) -> Self {
         let binaries = Binaries::locate().unwrap();
         let beside = binaries.directory().join("../test-clusters");
@@ -77,12 +77,12 @@ impl World {
         }
     }
 
-    /// Starts an agent; it need not answer yet.
+    /// Starts an agent, without waiting for it to respond.
     pub(crate) fn start(&mut self, number: u16) {
         self.start_by(number, |command| command);
     }
 
-    /// The same, with the command as `run_as` makes it of the plain one.
+    /// Starts an agent with its command wrapped by `run_as`.
     pub(crate) fn start_by(&mut self, number: u16, run_as: impl FnOnce(Command) -> Command) {
         let layout = self.layout(number);
         let mut command = run_as(agent_command(&self.binaries, &layout));
@@ -90,12 +90,12 @@ impl World {
         self.agents.insert(number, agent);
     }
 
-    /// Kills an agent that runs, and waits until it is gone.
+    /// Sends SIGKILL to a running agent and waits until it has exited.
     pub(crate) async fn kill(&mut self, number: u16) {
         self.end(number, Signal::KILL).await;
     }
 
-    /// Tells an agent to stop, and waits until it has.
+    /// Sends SIGTERM to an agent and waits until it has exited successfully.
     pub(crate) async fn stop(&mut self, number: u16) {
         let status = self.end(number, Signal::TERM).await;
         assert!(status.success(), "it stopped with {status}");
@@ -107,7 +107,7 @@ impl World {
         agent.exit(LIMIT).await.unwrap()
     }
 
-    /// Waits until an agent has ended by itself.
+    /// Waits until an agent exits without being signalled by the test.
     pub(crate) async fn ended(&mut self, number: u16) -> ExitStatus {
         let mut agent = self.agents.remove(&number).unwrap();
         match agent.exit(LIMIT).await {
@@ -119,7 +119,7 @@ impl World {
         }
     }
 
-    /// Waits until an agent has answered or has ended by itself, and says whether it answered.
+    /// Waits until an agent responds or exits, and returns whether it responded.
     pub(crate) async fn answers_before_it_ends(&self, number: u16) -> bool {
         self.wait(number, "an answer or the end", || async {
             match (self.status(number).await, self.runs(number)) {
@@ -131,13 +131,12 @@ impl World {
         .await
     }
 
-    /// Whether an agent runs.
     pub(crate) fn runs(&self, number: u16) -> bool {
         let agent = self.agents.get(&number);
         agent.is_some_and(|agent| agent.id().is_alive())
     }
 
-    /// Forgets all that an agent, which does not run, has kept.
+    /// Deletes a stopped agent's data directory.
     pub(crate) fn erase(&self, number: u16) {
         let data = self.layout(number).data_directory();
         if data.exists() {
@@ -145,7 +144,7 @@ impl World {
         }
     }
 
-    /// Waits until an agent has answered a read, and returns how long that took.
+    /// Waits until an agent serves a read, and returns the time taken.
     pub(crate) async fn wait_answering(&self, number: u16) -> Duration {
         let start = Instant::now();
         let url = format!("{}/v1/data/any?limit=1", self.api(number));
@@ -160,7 +159,7 @@ impl World {
         start.elapsed()
     }
 
-    /// Waits until all of these agents hold the same, to the last byte.
+    /// Waits until these agents have equal digests, and returns the time taken.
     pub(crate) async fn wait_converged(&self, numbers: &[u16]) -> Duration {
         let start = Instant::now();
         let first = numbers.first().copied().unwrap_or(1);
@@ -180,8 +179,8 @@ impl World {
         start.elapsed()
     }
 
-    /// Waits until an agent has, or no longer has, a finding with this code; returns the
-    /// finding, if it is there.
+    /// Waits until a finding with this code is present or absent, as `wanted` says. Returns the
+    /// finding, or null.
     pub(crate) async fn wait_for_finding(&self, number: u16, code: &str, wanted: bool) -> Value {
         let awaited = format!("the finding {code} (there: {wanted})");
         self.wait(number, &awaited, || async {
@@ -197,14 +196,14 @@ impl World {
         .await
     }
 
-    /// What an agent says of itself.
+    /// An agent's `/v1/status`.
     pub(crate) async fn status(&self, number: u16) -> Result<Value, String> {
         let url = format!("{}/v1/status", self.api(number));
         let answer = self.client.get(&url).await;
         Ok(answer.map_err(|error| error.to_string())?.json())
     }
 
-    /// Waits for something of an agent, and fails with what it said last.
+    /// Waits for a condition. On timeout, fails with the last lines of the agent's log.
     pub(crate) async fn wait<T, F: Future<Output = Result<T, String>>>(
         &self,
         number: u16,
@@ -217,7 +216,7 @@ impl World {
         }
     }
 
-    /// Where ports and files of an agent are.
+    /// An agent's ports and files.
     pub(crate) fn layout(&self, number: u16) -> NodeLayout {
         self.layout.node(number).unwrap()
     }

@@ -16,18 +16,17 @@ use tokio::task::JoinHandle;
 
 use crate::world::World;
 
-/// Writers of a node under load.
+/// The number of writers for a node under load.
 pub(crate) const WRITERS: u16 = 8;
-/// How long a disk that fails may keep a node from reading.
+/// How long reads may fail on a node with a failing disk.
 const READ_MAX: Duration = Duration::from_secs(20);
-/// What they write goes here.
 const COLLECTION: &str = "durability";
-/// How long a writer pauses whose write was not taken.
+/// A writer's backoff after a write that was not acknowledged.
 const PAUSE: Duration = Duration::from_millis(10);
-/// An answer with these words leaves open whether the write was done.
+/// An error response with this text means that the write's outcome is unknown.
 const OPEN: &str = "may or may not";
 
-/// What became of all writes. Clones share it.
+/// The outcome of every write. Clones share the same state.
 #[derive(Clone, Default)]
 pub(crate) struct Ledger {
     entries: Arc<Mutex<Entries>>,
@@ -39,24 +38,24 @@ struct Entries {
     acknowledged: BTreeSet<u64>,
     refused: BTreeSet<u64>,
     unknown: BTreeSet<u64>,
-    /// For each status that was no acknowledgement, how many answers, and the last.
+    /// The count and the last response for each error status.
     answers: BTreeMap<u16, (usize, Answer)>,
-    /// The longest that an answer of any kind took.
+    /// The highest latency of any write, successful or not.
     slowest: Duration,
 }
 
-/// Writers at work. They end when they are told to, or with the test.
+/// Running writer tasks. They end on [`Writers::stop`], or with the test.
 pub(crate) struct Writers {
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<()>>,
 }
 
-/// How large documents are.
+/// Document sizes.
 #[derive(Clone, Copy)]
 pub(crate) enum Sizes {
-    /// Some hundred bytes, and one in ten some ten thousand.
+    /// About 300 bytes, and 30 kB for every tenth document.
     Mixed,
-    /// So many bytes and a few more.
+    /// Slightly more than this many bytes.
     All(usize),
 }
 
@@ -71,7 +70,7 @@ impl Sizes {
 }
 
 impl Writers {
-    /// Writers on each of these agents.
+    /// Starts `each` writers for each of these agents.
     pub(crate) fn start(
         world: &World,
         numbers: &[u16],
@@ -93,7 +92,7 @@ impl Writers {
         }
     }
 
-    /// Lets each end with what it is at.
+    /// Stops the writers after their current writes.
     pub(crate) async fn stop(self) {
         self.stop.store(true, Ordering::SeqCst);
         for task in self.tasks {
@@ -112,7 +111,7 @@ async fn write(api: String, sizes: Sizes, ledger: Ledger, stop: Arc<AtomicBool>)
 }
 
 impl Ledger {
-    /// Writes one document and notes what became of it; whether it was acknowledged.
+    /// Writes one document and records the outcome. Returns whether it was acknowledged.
     pub(crate) async fn write(&self, client: &Client, api: &str, sizes: Sizes) -> bool {
         let number = self.numbers.fetch_add(1, Ordering::SeqCst);
         let start = Instant::now();
@@ -149,17 +148,16 @@ impl Ledger {
         false
     }
 
-    /// How many writes were acknowledged.
     pub(crate) fn acknowledged(&self) -> usize {
         self.entries.lock().unwrap().acknowledged.len()
     }
 
-    /// The last answer with this status, and how many there were.
+    /// The number of responses with this status, and the last of them.
     pub(crate) fn answer(&self, status: u16) -> Option<(usize, Answer)> {
         self.entries.lock().unwrap().answers.get(&status).cloned()
     }
 
-    /// All that was answered but acknowledgements: status and how often.
+    /// The number of responses for each error status.
     pub(crate) fn answers(&self) -> BTreeMap<u16, usize> {
         let entries = self.entries.lock().unwrap();
         let answers = entries.answers.iter();
@@ -168,12 +166,12 @@ impl Ledger {
             .collect()
     }
 
-    /// The longest that any write waited.
+    /// The highest latency of any write.
     pub(crate) fn slowest(&self) -> Duration {
         self.entries.lock().unwrap().slowest
     }
 
-    /// Waits until so many more writes are acknowledged than are now.
+    /// Waits until `more` further writes are acknowledged.
     pub(crate) async fn wait_for_more(&self, world: &World, number: u16, more: usize) {
         let goal = self.acknowledged() + more;
         let awaited = format!("{goal} acknowledged writes");
@@ -188,7 +186,7 @@ impl Ledger {
             .await;
     }
 
-    /// Reads what was acknowledged last, which must be there.
+    /// Asserts that the last acknowledged document is readable.
     pub(crate) async fn read_last(&self, world: &World, number: u16) {
         let last = self.entries.lock().unwrap().acknowledged.last().copied();
         let Some(last) = last else { return };
@@ -202,9 +200,8 @@ impl Ledger {
         );
     }
 
-    /// Reads everything on an agent, and fails unless it is what it must be: all that
-    /// was acknowledged, nothing that was refused, of the unknown any, and no other.
-    /// Writers may be at work meanwhile.
+    /// Checks all of an agent's documents against the ledger. Acknowledged writes must be present,
+    /// unknown ones may be, and refused or unsent ones must not be. Writers may still be running.
     pub(crate) async fn reckon(&self, world: &World, number: u16) -> String {
         let acknowledged = self.entries.lock().unwrap().acknowledged.clone();
         let found = everything(world, number).await;
@@ -241,7 +238,7 @@ impl Ledger {
     }
 }
 
-/// The numbers of all documents on an agent, each of which must be what it should.
+/// Lists and verifies all of an agent's documents, and returns their numbers.
 async fn everything(world: &World, number: u16) -> BTreeSet<u64> {
     let mut found = BTreeSet::new();
     let mut after = String::new();
@@ -250,7 +247,7 @@ async fn everything(world: &World, number: u16) -> BTreeSet<u64> {
             "{}/v1/data/{COLLECTION}?limit=1000&after={after}",
             world.api(number)
         );
-        // While the store's file is opened anew after a failure, reads are answered so.
+        // Retry, because reads fail while the store file is reopened after a failure.
         let read = || async {
             let answer = world.client.get(&url).await;
             let answer = answer.map_err(|error| error.to_string())?;
@@ -285,7 +282,7 @@ fn document(number: u64, sizes: Sizes) -> Value {
     json!({ "number": number, "text": text })
 }
 
-/// Whether this is a document of this number, of whatever size.
+/// Whether `value` is an intact document with this number, of any size.
 fn is_document(number: u64, value: &Value) -> bool {
     let seal = seal(number);
     let text = value["text"].as_str().unwrap_or_default();
