@@ -1,9 +1,8 @@
 //! The proxy between third-party clients and servers.
 //!
-//! Most tests are a script in Python with a server and its clients in it; this suite starts a proxy
-//! in front of the server. Packages come from `scripts/test`, which installs them below the target
-//! directory. Where they are missing a test says `skipped` with the reason; where the variable `CI`
-//! is set it fails instead.
+//! Most tests are a Python script that contains a server and its clients; this suite starts a proxy
+//! in front of the server. `scripts/test` installs the packages under the target directory. If they
+//! are missing, a test prints `skipped` with the reason, or fails if `CI` is set.
 
 #![forbid(unsafe_code)]
 
@@ -19,7 +18,7 @@ use basic_tests::harness::binaries::{directory_of_this_build, repository};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
 
-/// How long a script may take.
+/// The timeout for one script.
 const PATIENCE: Duration = Duration::from_secs(240);
 
 #[tokio::test]
@@ -44,7 +43,7 @@ async fn h2load_is_answered_and_slowhttptest_keeps_nobody_from_being_served() {
 
 /// The directory of the Python packages, if they are installed.
 fn packages() -> Option<PathBuf> {
-    // Beside `debug` or `release`, where `scripts/test` puts it.
+    // `scripts/test` installs them next to `debug` or `release`.
     let build = directory_of_this_build().unwrap();
     let packages = build.with_file_name("tools").join("python");
     if !packages.exists() {
@@ -56,7 +55,7 @@ fn packages() -> Option<PathBuf> {
     Some(packages)
 }
 
-/// Runs a script with a proxy before its server. It must end with 0.
+/// Runs a script with a proxy in front of its server, and asserts that it exits with 0.
 async fn run(script: &str) {
     let Some(packages) = packages() else { return };
     let mut python = Command::new("python3")

@@ -1,4 +1,4 @@
-//! Whole agents beside gunicorn and uvicorn with their default settings.
+//! Complete agents in front of gunicorn and uvicorn with their default settings.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -109,7 +109,7 @@ async fn a_rolling_restart_loses_and_repeats_no_request() {
     let url = scene.cluster.proxy(1, "/count");
     let loads =
         [Load::get(&url), Load::post(&url)].map(|load| load.unwrap().per_second(40).start());
-    // Node 1 has the clients' proxy.
+    // Node 1 is not restarted, because the clients use its proxy.
     for (number, app, agent) in &mut nodes[1..] {
         let id = format!("n{number}");
         wait_until(&id, LIMIT, || async {

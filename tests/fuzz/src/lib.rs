@@ -1,17 +1,17 @@
-//! What the fuzz targets have in common.
+//! Code shared by the fuzz targets.
 //!
-//! Each target calls a property that is defined beside the decoders (`sync/src/fuzzing.rs`,
-//! `agent/crates/control/src/sessions.rs`), where ordinary tests call it too, with the inputs in `corpus/` and
-//! with random ones. Run a target by `scripts/soak fuzz`, or by
+//! Each target calls a property that is defined next to the decoders (`sync/src/fuzzing.rs`,
+//! `agent/crates/control/src/sessions.rs`). Ordinary tests call it too, with the inputs in
+//! `corpus/` and with random ones. Run a target with `scripts/soak fuzz`, or with
 //! `cargo +nightly fuzz run --fuzz-dir tests/fuzz -s none NAME`.
 #![forbid(unsafe_code)]
 
-/// Holds a property to an input, and to its bound on memory.
+/// Checks a property on one input, and checks that its peak memory is within the limit.
 ///
 /// # Panics
-/// Where either is broken; libFuzzer keeps the input.
+/// If either check fails. libFuzzer then saves the input.
 pub fn check(property: fn(&[u8]), bytes: &[u8]) {
-    // A panic ends the process, so what is measured is never left half-way.
+    // A panic aborts the process, so a measurement is never left unfinished.
     let used = allocation_counter::measure(|| property(bytes));
     let most = basic_sync::fuzzing::bytes_max(bytes.len());
     assert!(

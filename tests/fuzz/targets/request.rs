@@ -1,4 +1,4 @@
-//! What clients send to a proxy.
+//! Client requests to a proxy.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| basic_fuzz::check(
