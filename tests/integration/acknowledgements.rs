@@ -11,27 +11,27 @@ use serde_json::{Value, json};
 
 use crate::support::{LIMIT, assert_problem, put, wait_for_document, wait_for_state};
 
-/// How long a write waits unless it says otherwise.
+/// The default timeout for a write's acknowledgements.
 const WAIT_DEFAULT: Duration = Duration::from_secs(5);
 
 fn document(key: &str) -> String {
     format!("/v1/data/acked/{key}")
 }
 
-/// Writes by node 1, for as many peers as the query says.
+/// Writes through node 1. The query sets the required acknowledgements.
 async fn write(client: &Client, cluster: &Cluster, key: &str, query: &str) -> Answer {
     let url = cluster.api(1, &format!("{}?{query}", document(key)));
     client.put_json(&url, &json!({ "key": key })).await.unwrap()
 }
 
-/// Asserts that it was answered so, when so many peers had it.
+/// Asserts the response's status and its number of peer acknowledgements.
 fn assert_acked(answer: &Answer, status: u16, acks: u64) {
     let text = answer.text();
     assert_eq!(answer.status, status, "{text}");
     assert_eq!(answer.json()["acks"], acks, "{text}");
 }
 
-/// Whether a node has, at this moment, what was written.
+/// Whether a node has the written version right now, without waiting.
 async fn has(client: &Client, cluster: &Cluster, node: u16, key: &str, written: &Answer) -> bool {
     let read = client.get(&cluster.api(node, &document(key))).await;
     let read = read.unwrap();
@@ -49,7 +49,7 @@ async fn a_write_is_on_as_many_peers_as_it_asked_for_when_it_is_answered() {
             let key = format!("k{round}-{asked}");
             let query = format!("acks={asked}&timeout=30s");
             let written = write(&client, &cluster, &key, &query).await;
-            // Read before anything else is done: it may not be on its way any more.
+            // Read immediately: an acknowledged write must not still be in flight.
             let mut seen = 0;
             for node in 2..=3 {
                 seen += u64::from(has(&client, &cluster, node, &key, &written).await);
@@ -86,7 +86,7 @@ async fn a_write_is_on_as_many_peers_as_it_asked_for_when_it_is_answered() {
         assert_problem(&read.unwrap(), 404);
     }
 
-    // On their disks, and not in their memory only: nobody is left who could send it again.
+    // Acknowledged writes must be on disk. Each peer restarts alone, so no node can resend them.
     for node in ["1", "2", "3"] {
         cluster.command(&["kill", node, "--agent"]).await.unwrap();
     }
@@ -117,7 +117,7 @@ async fn a_write_that_a_stopped_peer_lacks_is_kept_and_arrives_when_it_is_back()
     );
     cluster.command(&["stop", "3", "--agent"]).await.unwrap();
 
-    // One can be reached, and is.
+    // One peer is reachable, which is enough.
     let one = write(&client, &cluster, "one", "acks=1&timeout=30s").await;
     assert_acked(&one, 200, 1);
     assert!(has(&client, &cluster, 2, "one", &one).await);
@@ -148,7 +148,7 @@ async fn a_write_that_a_stopped_peer_lacks_is_kept_and_arrives_when_it_is_back()
     let batched = client.post_json(&url, &batch).await.unwrap();
     assert_acked(&batched, 202, 1);
 
-    // One that waits is answered when the peer is back, and not before.
+    // A waiting write completes when the peer is back, and not before.
     let released = async {
         wait_for_document(&client, &cluster.api(2, &document("waits"))).await;
         cluster.command(&["cont", "3", "--agent"]).await.unwrap();
@@ -157,7 +157,7 @@ async fn a_write_that_a_stopped_peer_lacks_is_kept_and_arrives_when_it_is_back()
     let (waits, ()) = tokio::join!(waits, released);
     assert_acked(&waits, 200, 2);
     late.push(("waits".to_owned(), waits));
-    // Those before it are there with it.
+    // The earlier writes have arrived with it.
     for (key, written) in &late {
         assert!(
             has(&client, &cluster, 3, key, written).await,
@@ -172,7 +172,7 @@ async fn a_write_that_a_stopped_peer_lacks_is_kept_and_arrives_when_it_is_back()
     }
 }
 
-/// All are those that belong to the cluster: one that failed has to come back, one that has left has not.
+/// `acks=all` counts the cluster's members: it waits for a failed peer, but not for one that left.
 #[tokio::test]
 async fn a_failed_peer_counts_among_all_and_one_that_has_left_does_not() {
     let cluster = Cluster::up("acks-failed", 3).await.unwrap();
@@ -246,7 +246,7 @@ async fn a_number_of_peers_or_a_time_that_makes_no_sense_is_refused_and_nothing_
     let list = client.get(&cluster.api(1, "/v1/data/acked")).await.unwrap();
     assert_eq!(list.json()["items"], Value::Array(Vec::new()));
 
-    // Who is alone is all there is; one more is one too many, for however short a time.
+    // A single node satisfies `acks=all`. Any required peer makes the write time out with 202.
     let alone = write(&client, &cluster, "k", "acks=all").await;
     assert_acked(&alone, 200, 0);
     for query in ["acks=1&timeout=0s", "acks=99&timeout=10ms"] {

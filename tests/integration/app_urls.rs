@@ -23,8 +23,8 @@ use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 
 use crate::support::LIMIT;
 
-/// Starts two nodes, of which the second has its server at `url`, and `more` lines about it, and waits until that
-/// answers through both proxies.
+/// Starts two nodes, and waits until node 2's server responds through both proxies. That server is
+/// at `url`, and `more` is added to its settings.
 async fn serves_everywhere(cluster: &Cluster, url: &str, more: &str) -> Vec<Node> {
     let second = cluster.node(2);
     let settings = fs::read_to_string(second.config_file()).unwrap();
@@ -58,7 +58,7 @@ async fn serves_everywhere(cluster: &Cluster, url: &str, more: &str) -> Vec<Node
     nodes
 }
 
-/// Answers a call of gRPC with what it brought, and a trailer.
+/// A gRPC handler that echoes the message and adds a status trailer.
 async fn echo(
     call: Request<Incoming>,
 ) -> Result<Response<impl hyper::body::Body<Data = Bytes, Error = Infallible>>, Infallible> {
@@ -71,7 +71,7 @@ async fn echo(
     Ok(Response::new(body))
 }
 
-/// Calls a service of gRPC through a proxy; whose server answered, and with which status.
+/// Makes a gRPC call through a proxy. Returns the responding node and the gRPC status.
 async fn call(cluster: &Cluster, proxy: u16, message: &'static [u8]) -> [Option<HeaderValue>; 2] {
     let stream = TcpStream::connect(cluster.node(proxy).proxy())
         .await
@@ -95,11 +95,11 @@ async fn call(cluster: &Cluster, proxy: u16, message: &'static [u8]) -> [Option<
     [head.headers.get("basic-node").cloned(), status]
 }
 
-/// Passes what comes to the server of the second node.
+/// Forwards a connection to node 2's server.
 async fn pass(mut accepted: impl AsyncRead + AsyncWrite + Unpin, cluster: &Cluster) {
     let server = TcpStream::connect(cluster.node(2).app()).await;
     if let Ok(mut server) = server {
-        // Whoever breaks off has its reasons.
+        // Either side may close the connection at any time.
         let _ = copy_bidirectional(&mut accepted, &mut server).await;
     }
 }
@@ -150,7 +150,7 @@ async fn a_server_that_speaks_tls_answers_through_every_proxy() {
                     }
                     let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
                     let served = server.serve_connection(TokioIo::new(accepted), service_fn(echo));
-                    // Whoever breaks off has its reasons.
+                    // The client may close the connection at any time.
                     let _ = served.await;
                 });
             }
@@ -186,7 +186,7 @@ async fn a_server_that_speaks_http_2_alone_answers_through_every_proxy() {
     let client = Client::default();
     for proxy in [1, 2] {
         let mut answered = 0;
-        // Some of them come to the other server.
+        // Some requests are balanced to the other server.
         while answered < 3 {
             let said = format!("\"{answered} through {proxy}\"");
             let url = cluster.proxy(proxy, "/echo");

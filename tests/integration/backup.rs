@@ -17,13 +17,13 @@ use crate::support::{LIMIT, assert_problem, member, patch, put};
 
 const BACKUP_TYPE: &str = "application/vnd.basic-agent.backup";
 
-/// A file of the cluster's own directory.
+/// A path in the cluster's directory.
 fn file(cluster: &Cluster, name: &str) -> String {
     let path: PathBuf = cluster.layout().directory().join(name);
     path.to_string_lossy().into_owned()
 }
 
-/// A file with a key.
+/// Writes a key file with mode 0600, and returns its path.
 fn key_file(cluster: &Cluster, name: &str, key: &str) -> String {
     use std::os::unix::fs::PermissionsExt as _;
     let path = file(cluster, name);
@@ -41,7 +41,7 @@ async fn agent(cluster: &Cluster, node: u16, arguments: &[&str]) -> Output {
     command.output().await.unwrap().into()
 }
 
-/// What a command printed as JSON.
+/// Runs a command with `--json`, asserts that it succeeds, and parses its output.
 async fn answer(cluster: &Cluster, node: u16, arguments: &[&str]) -> Value {
     let output = agent(cluster, node, &[arguments, &["--json"]].concat()).await;
     assert_eq!(output.code, Some(0), "{arguments:?}: {output:?}");
@@ -91,7 +91,7 @@ async fn wait_for_documents(
     .unwrap();
 }
 
-/// Four clients write documents to all nodes until told to stop.
+/// Four clients that write documents to all nodes until they are stopped.
 struct Writers {
     acknowledged: Arc<Mutex<Vec<String>>>,
     stop: Arc<AtomicBool>,
@@ -112,7 +112,7 @@ impl Writers {
                     let key = format!("k{:06}", next.fetch_add(1, Ordering::SeqCst));
                     let document = json!({"by": writer, "text": "x".repeat(500)});
                     put(&client, &format!("{url}/{key}"), &document).await;
-                    // One that changes all the time.
+                    // A hot key that is overwritten constantly.
                     put(&client, &format!("{url}/hot"), &json!(key)).await;
                     acknowledged.lock().unwrap().push(key);
                 }
@@ -183,7 +183,7 @@ async fn a_backup_under_load_brings_everything_into_new_clusters_of_one_and_of_t
     })
     .await
     .unwrap();
-    // Those that this node has acknowledged or has heard of.
+    // The backup must contain the writes that node 1 has by now, local or replicated.
     let acknowledged = writers.acknowledged();
     let here = documents(&cluster, 1, &["load"]).await;
     let path = file(&cluster, "all.backup");
@@ -217,10 +217,10 @@ async fn a_backup_under_load_brings_everything_into_new_clusters_of_one_and_of_t
     assert_eq!(all["profiles/\"p1\""]["value"], json!({"a": 1, "b": 2}));
     assert_eq!(all["counters/\"c1\""]["value"], 7);
     assert_eq!(all["sets/\"s1\""]["value"], json!(["a", "b"]));
-    // What was decided about the nodes of the old cluster says nothing about those of the new.
+    // Operator decisions about the old cluster's nodes do not apply to the new cluster.
     let n1 = member(&client, &one.api(1, ""), "n1").await.unwrap();
     assert_eq!(n1["weight"], 100, "{n1}");
-    // It can be written over, and a counter counts on.
+    // Restored documents are writable, and a counter continues from its value.
     patch(
         &client,
         &one.api(1, "/v1/data/counters/c1"),
@@ -239,7 +239,7 @@ async fn a_backup_under_load_brings_everything_into_new_clusters_of_one_and_of_t
     for node in 1..=3 {
         wait_for_documents(&three, node, &collections, &all).await;
     }
-    // To repeat it changes nothing.
+    // A restore is idempotent.
     let again = answer(&three, 3, &["restore", &path]).await;
     assert_eq!(
         (&again["taken_in"], &again["superseded"]),
@@ -278,7 +278,7 @@ async fn a_merge_undoes_nothing_and_as_new_goes_back_with_one_command() {
     assert_eq!(answer(&cluster, 1, &backup).await["encrypted"], true);
     let bytes = fs::read(&path).unwrap();
     assert!(!bytes.windows(7).any(|window| window == b"cluster"));
-    // A file that is there stays as it is, unless told otherwise.
+    // An existing file is not overwritten without `--force`.
     let again = agent(&cluster, 1, &backup).await;
     assert_eq!(again.code, Some(2), "{again:?}");
     assert!(again.stderr.contains("--force"), "{again:?}");
@@ -429,7 +429,7 @@ async fn bad_files_are_told_by_message_and_exit_code_and_change_nothing() {
         let output = agent(&cluster, 1, &arguments).await;
         assert_eq!(output.code, Some(2), "{arguments:?}: {output:?}");
     }
-    // Whoever sends one past the command is told too.
+    // The API also rejects bad files that bypass the CLI's checks.
     let damaged = fs::read(&damaged).unwrap();
     let url = cluster.api(1, "/v1/restore");
     for (kind, body, status) in [
@@ -453,7 +453,7 @@ async fn bad_files_are_told_by_message_and_exit_code_and_change_nothing() {
         assert_problem(&answer.unwrap(), status);
     }
     assert!(documents(&cluster, 1, &["users"]).await.is_empty());
-    // A merge does not bring back what was deleted since; it is all there to be brought back.
+    // A merge does not resurrect documents deleted since the backup, but `--as-new` restores them.
     answer(&cluster, 1, &["restore", &plain]).await;
     assert!(documents(&cluster, 1, &["users"]).await.is_empty());
     answer(&cluster, 1, &["restore", &plain, "--as-new"]).await;

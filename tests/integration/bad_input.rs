@@ -16,12 +16,12 @@ use tokio::time::timeout;
 
 use crate::support::{LIMIT, assert_problem, put, wait_for_state};
 
-/// Largest document and longest key, in bytes.
+/// The maximum document size and key length, in bytes.
 const DOCUMENT_MAX: usize = 1 << 20;
 const KEY_MAX: usize = 512;
-/// How deep lists and objects may nest.
+/// The maximum nesting depth of arrays and objects.
 const DEPTH_MAX: usize = 127;
-/// What all that is sent here may leave behind in memory, at most.
+/// The limit on the agent's memory growth during a test.
 const GROWTH_MAX: u64 = 48 << 20;
 
 struct Scene {
@@ -50,7 +50,7 @@ impl Scene {
         answer.unwrap()
     }
 
-    /// Nothing was written but by this test, and the agent takes writes and is small.
+    /// Asserts that no bad input was stored, that writes work, and that memory is bounded.
     async fn assert_well(&self, before: u64) {
         let url = self.cluster.api(1, "/v1/data/bad");
         let list = self.client.get(&url).await.unwrap().json();
@@ -70,23 +70,23 @@ impl Scene {
         self.node.agent.id().usage().unwrap().resident
     }
 
-    /// Sends bytes as they are and returns all that comes back until the agent hangs up.
+    /// Sends raw bytes and returns everything received until the agent closes the connection.
     async fn raw(&self, request: &[u8]) -> String {
         let mut stream = TcpStream::connect(self.cluster.node(1).api())
             .await
             .unwrap();
-        // It may answer and hang up before it has all.
+        // The agent may respond and close the connection before it has read everything.
         let _ = stream.write_all(request).await;
         let _ = stream.shutdown().await;
         let mut answer = Vec::new();
         let read = stream.read_to_end(&mut answer);
-        // An end by reset, after the answer, is an end.
+        // A reset after the response counts as the end of the stream.
         let _ = timeout(LIMIT, read).await.unwrap();
         String::from_utf8_lossy(&answer).into_owned()
     }
 }
 
-/// A document of exactly so many bytes.
+/// A document of exactly `length` bytes.
 fn document(length: usize) -> String {
     format!("\"{}\"", "x".repeat(length - 2))
 }
@@ -190,7 +190,7 @@ async fn many_bodies_that_are_too_large_or_never_end_take_no_memory() {
     let refusals = (0..32).map(|number| {
         let path = format!("/v1/data/bad/{number}");
         let (scene, body) = (&scene, body.clone());
-        // The agent may hang up while the body is still being sent.
+        // The agent may close the connection while the body is still being sent.
         async move {
             let url = scene.cluster.api(1, &path);
             let answer = scene.client.call(Method::PUT, &url, body).await;

@@ -1,4 +1,4 @@
-//! Batches: several writes that take effect together, or not at all.
+//! Batches: several writes that are applied atomically.
 
 use basic_tests::harness::cluster::Cluster;
 use basic_tests::harness::http::{Answer, Client};
@@ -35,7 +35,7 @@ async fn a_batch_is_done_whole_and_its_versions_are_those_that_are_read() {
     assert_eq!(receipt["acks"], 2, "{receipt}");
     let results = receipt["results"].as_array().unwrap();
     assert_eq!(results.len(), 4, "{receipt}");
-    // It is on the disks of the others already.
+    // The batch is already durable on both peers.
     for node in 1..=3 {
         let read = client.get(&cluster.api(node, "/v1/data/users/u1")).await;
         let read = read.unwrap();
@@ -129,7 +129,7 @@ async fn one_operation_that_is_refused_takes_all_with_it_and_is_named() {
     let strange = client.call(Method::POST, &url, "[".into()).await.unwrap();
     assert_problem(&strange, 400);
 
-    // Nothing of any of them was done, here or on the way to the other node.
+    // No operation of a refused batch was applied or replicated.
     put(
         &client,
         &cluster.api(1, "/v1/data/users/zz-last"),

@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 
 use crate::support::{LIMIT, assert_problem, put, wait_for_state};
 
-/// Where Debian's package `faketime` has its library; `None`, and a word, where it is missing.
+/// The library from Debian's `faketime` package. If it is missing, prints a skip message and
+/// returns `None`.
 pub(crate) fn faketime() -> Option<&'static Path> {
     let library = Path::new("/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1");
     if library.exists() {
@@ -26,7 +27,7 @@ pub(crate) fn faketime() -> Option<&'static Path> {
     None
 }
 
-/// The wall clock of one node, in a file that it reads whenever it looks.
+/// A node's fake wall clock: an offset in a file that libfaketime rereads on every call.
 struct WallClock {
     file: PathBuf,
 }
@@ -38,7 +39,7 @@ impl WallClock {
         fs::rename(&next, &self.file).unwrap();
     }
 
-    /// Starts a node that lives by it.
+    /// Starts a node that uses this clock.
     fn start(&self, cluster: &Cluster, node: u16, library: &Path) -> Node {
         Node::start_by(cluster.binaries(), cluster.node(node), |mut command| {
             command
@@ -52,7 +53,7 @@ impl WallClock {
     }
 }
 
-/// Waits until the status of a node is as it should be.
+/// Waits until a node's status satisfies `holds`.
 async fn wait_for_status(
     cluster: &Cluster,
     node: u16,
@@ -73,7 +74,7 @@ async fn wait_for_status(
     .unwrap()
 }
 
-/// Whether a status finds this about node 3.
+/// Whether the status has a finding about node 3 with this code and text.
 fn finds(status: &Value, code: &str, words: &str) -> bool {
     let mut findings = status["findings"].as_array().into_iter().flatten();
     findings.any(|found| {
@@ -112,10 +113,10 @@ async fn a_node_an_hour_ahead_beats_nobody_and_takes_no_writes_until_it_is_set_r
     wait_for_state(&cluster, 1, "n3", "active").await;
     wait_for_state(&cluster, 3, "n1", "active").await;
 
-    // Of two nodes nobody can tell which one is wrong: both take writes.
+    // With two nodes there is no majority to say which clock is wrong, so both accept writes.
     let document = "/v1/data/users/u1";
     let (ahead, later) = (json!({"by": "n3"}), json!({"by": "n1"}));
-    // More than once: where threads read the false clock together, one may be told the true time.
+    // Retry the write: when threads read the fake clock concurrently, one may get the real time.
     let status = wait_until("node 1 to tell who wrote ahead", LIMIT, || async {
         put(&client, &cluster.api(3, document), &ahead).await;
         let answer = client.get(&cluster.api(1, "/v1/status")).await;
@@ -133,7 +134,7 @@ async fn a_node_an_hour_ahead_beats_nobody_and_takes_no_writes_until_it_is_set_r
     put(&client, &cluster.api(1, document), &later).await;
     wait_for_value(&cluster, 3, document, &later).await;
 
-    // Of three one is.
+    // With three nodes, the majority identifies the wrong clock.
     let _second = Node::start(cluster.binaries(), cluster.node(2)).unwrap();
     wait_for_state(&cluster, 1, "n2", "active").await;
     let refusing = |status: &Value| {

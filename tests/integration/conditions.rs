@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use crate::support::{LIMIT, assert_problem, put};
 
-/// One collection for each way of merging, with a first document, what a PUT and a PATCH bring, and what each leaves.
-/// The name of a version says more where parts of a document have versions of their own.
+/// One collection per merge rule: its name, an initial document, a PUT body, a PATCH body, and the
+/// result of both. ETags carry more information where a document's parts have their own versions.
 fn collections() -> [(&'static str, Value, Value, Value, Value); 4] {
     let (old, new) = (json!({"name": "old"}), json!({"name": "new"}));
     let (change, changed) = (json!({"age": 30}), json!({"age": 30, "name": "new"}));
@@ -42,7 +42,7 @@ impl Scene {
         tag(&answer)
     }
 
-    /// Under these conditions; an answer, whatever its status.
+    /// Sends a request with these preconditions, and returns the response whatever its status.
     async fn send(
         &self,
         method: &Method,
@@ -64,7 +64,7 @@ impl Scene {
         self.client.send(request.body(body).unwrap()).await.unwrap()
     }
 
-    /// The document and its tag; `None` if there is none.
+    /// The document and its ETag, or `None` if it does not exist.
     async fn document(&self, path: &str) -> Option<(Value, String)> {
         let answer = self.client.get(&self.cluster.api(1, path)).await.unwrap();
         match answer.status.as_u16() {
@@ -93,7 +93,7 @@ fn assert_done(answer: &Answer) {
     assert_eq!(answer.status, 200, "{}", answer.text());
 }
 
-/// A refusal that tells which version there is instead, so that it can be read again.
+/// Asserts a 412 that names the current version, so that the client can read it again.
 fn assert_tells(answer: &Answer, present: &str) {
     assert_problem(answer, 412);
     let text = answer.text();
@@ -140,7 +140,7 @@ async fn a_write_with_the_present_tag_is_done_and_one_with_an_old_tag_changes_no
         let done = scene.send(&Method::DELETE, path, &known, &Value::Null);
         assert_done(&done.await);
         assert_eq!(scene.document(path).await, None, "{path}");
-        // What is gone is at no version.
+        // A deleted document matches no version.
         for (method, body) in &writes {
             let refused = scene.send(method, path, &known, body).await;
             assert_problem(&refused, 412);
@@ -203,7 +203,7 @@ async fn what_is_to_be_changed_at_whatever_version_must_be_there() {
     }
 }
 
-/// A client that gets no 400 would take it that its condition was looked at.
+/// Without a 400, the client would assume that its precondition had been checked.
 #[tokio::test]
 async fn a_condition_that_is_not_understood_is_refused_and_nothing_is_written() {
     let scene = Scene::new("conditions").await;
@@ -266,7 +266,7 @@ async fn who_has_the_present_version_is_told_so_and_reads_it_not_again() {
     }
 }
 
-/// All of a round know the same version, and the first of them makes it an old one.
+/// All writers of a round use the same ETag, and the first write makes it stale.
 #[tokio::test]
 async fn of_many_writers_that_know_the_same_version_one_wins_each_round() {
     const WRITERS: u64 = 24;
@@ -306,7 +306,7 @@ async fn of_many_writers_that_know_the_same_version_one_wins_each_round() {
     }
 }
 
-/// The use of it: read, change, write if it is still what was read, and else read again.
+/// Optimistic concurrency control: read, modify, write conditionally, and retry on a conflict.
 #[tokio::test]
 async fn additions_by_reading_and_comparing_are_all_counted() {
     const WRITERS: u64 = 8;

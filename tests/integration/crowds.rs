@@ -17,10 +17,10 @@ use tokio::time::interval;
 
 use crate::support::{LIMIT, agent};
 
-/// Resident bytes of an agent with ten thousand clients, at most.
+/// The limit on an agent's resident memory with ten thousand clients.
 const RESIDENT_MAX: u64 = 150 << 20;
 
-/// How many of so many requests through the first proxy each node answers.
+/// Sends requests through node 1's proxy, and counts the responses from each node.
 async fn spread(cluster: &Cluster, requests: u32) -> BTreeMap<String, u32> {
     const CLIENTS: usize = 50;
     let url = cluster.proxy(1, "/whoami");
@@ -51,7 +51,7 @@ async fn spread(cluster: &Cluster, requests: u32) -> BTreeMap<String, u32> {
     all
 }
 
-/// By how many per cent of it the part is off that is furthest from what its weight says.
+/// The largest deviation of any node's share from its weighted share, in percent of the latter.
 fn furthest_off(answering: &BTreeMap<String, u32>, weights: [u32; 3]) -> f64 {
     let requests: u32 = answering.values().sum();
     let all: u32 = weights.iter().sum();
@@ -66,8 +66,8 @@ fn furthest_off(answering: &BTreeMap<String, u32>, weights: [u32; 3]) -> f64 {
     off.fold(0.0, f64::max)
 }
 
-/// Asserts that 50,000 requests are spread as the weights say, as soon as some are: a server that has just come
-/// gets less at first.
+/// Asserts that 50,000 requests are distributed by weight. It first waits until a sample is,
+/// because a new server gets less traffic during slow start.
 async fn assert_spread(cluster: &Cluster, weights: [u32; 3]) {
     wait_until(
         format!("the weights {weights:?} to count"),
@@ -150,7 +150,7 @@ async fn ten_thousand_clients_that_stay_cost_little_memory() {
         mebibytes(before)
     );
     assert!(with_clients <= RESIDENT_MAX, "{with_clients} bytes");
-    // They are all still served.
+    // The connections still work.
     for client in clients.iter_mut().step_by(100) {
         let request = b"GET /health HTTP/1.1\r\nHost: app.example\r\n\r\n";
         client.write_all(request).await.unwrap();
@@ -162,11 +162,11 @@ async fn ten_thousand_clients_that_stay_cost_little_memory() {
 async fn slow_uploads_pass_through_at_constant_memory() {
     const CLIENTS: usize = 100;
     const PIECES: usize = 60;
-    /// Ten times a second, from each client: 48 MB/s in all.
+    /// The chunk that each client sends ten times a second: 48 MB/s in total.
     const PIECE: usize = 48_000;
-    /// MB/s that have to pass: half of what is sent, since the machine may be busy with other things.
+    /// The minimum throughput in MB/s. It is half of the offered rate, to allow for a busy machine.
     const RATE_MIN: f64 = 24.0;
-    /// What an agent may come to need while hundreds of megabytes pass.
+    /// The limit on the agent's memory growth while it proxies hundreds of megabytes.
     const GROWTH_MAX: u64 = 16 << 20;
     let cluster = Cluster::up("uploads", 1).await.unwrap();
     let (agent, proxy) = (agent(&cluster, 1).await, cluster.node(1).proxy());
@@ -182,7 +182,7 @@ async fn slow_uploads_pass_through_at_constant_memory() {
         let head =
             format!("POST /echo HTTP/1.1\r\nHost: app.example\r\nContent-Length: {length}\r\n\r\n");
         stream.write_all(head.as_bytes()).await.unwrap();
-        // Who is late with a piece catches up.
+        // Missed ticks fire in a burst, so a delayed client catches up.
         let mut pace = interval(Duration::from_millis(100));
         for _ in 0..PIECES {
             pace.tick().await;

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::support::LIMIT;
 
-/// Examines what a node's configuration describes.
+/// Runs `doctor` on a node's configuration, and returns its output and parsed report.
 pub(crate) async fn doctor(cluster: &Cluster, node: u16) -> (Output, Value) {
     let mut command = tokio::process::Command::new(cluster.binaries().agent());
     let config = cluster.node(node).config_file();
@@ -23,14 +23,13 @@ pub(crate) async fn doctor(cluster: &Cluster, node: u16) -> (Output, Value) {
     (output, report)
 }
 
-/// The check of this name.
 pub(crate) fn check<'a>(report: &'a Value, name: &str) -> &'a Value {
     let checks = report["checks"].as_array().unwrap();
     let found = checks.iter().find(|check| check["name"] == name);
     found.unwrap_or_else(|| panic!("no {name} in {report:#}"))
 }
 
-/// Waits until a check comes to a verdict with this word in its fact.
+/// Waits until a check has this verdict and its fact contains `word`.
 async fn wait_for_fact(cluster: &Cluster, node: u16, name: &str, verdict: &str, word: &str) {
     wait_until(format!("{name} to say {word:?}"), LIMIT, || async {
         let (_, report) = doctor(cluster, node).await;
@@ -45,7 +44,7 @@ async fn wait_for_fact(cluster: &Cluster, node: u16, name: &str, verdict: &str, 
     .unwrap();
 }
 
-/// Takes a port away as a server that knows no path but `/`, until the test ends.
+/// Occupies a port until the test ends, with a server that responds 404 to everything.
 pub(crate) fn strange_server(address: SocketAddr) {
     let listener = TcpListener::bind(address).unwrap();
     std::thread::spawn(move || {
@@ -62,7 +61,7 @@ pub(crate) fn strange_server(address: SocketAddr) {
 #[tokio::test]
 async fn beside_a_running_agent_all_is_found_to_be_its_own() {
     let cluster = Cluster::up("doctor-running", 2).await.unwrap();
-    // Others reach it, and clocks have been compared, within a few rounds.
+    // Reachability and clock offsets are known after a few gossip rounds.
     wait_for_fact(&cluster, 1, "advertised address", "ok", "others reach it").await;
     wait_for_fact(&cluster, 1, "clocks", "ok", "1 compared").await;
     let (output, report) = doctor(&cluster, 1).await;
@@ -134,7 +133,7 @@ async fn a_seed_with_another_secret_and_an_agent_on_the_same_ports_are_told() {
     let seed = format!("seed {}", cluster.node(2).peer());
     wait_for_fact(&cluster, 1, &seed, "failure", "a different peer secret").await;
 
-    // Node 1 on the ports of node 2: another cluster's agent has them all.
+    // Give node 1 the ports of node 2, so that another cluster's agent holds all of them.
     let secret = cluster.layout().secret_file();
     let mut settings = cluster.node(2).settings(&secret, &[]);
     settings = settings.replace("\"n2\"", "\"n1\"");

@@ -69,9 +69,8 @@ async fn of_two_writes_to_one_key_every_node_keeps_the_same() {
     .unwrap();
 }
 
-/// A pull comes once a second, so a median far below that is the live push.
-/// Clients of all nodes write to the same documents at once; how collections are merged
-/// decides what comes of it, and it is the same everywhere.
+/// Clients on all nodes write to the same documents concurrently. Each collection's merge rule
+/// determines the result, which is the same on every node.
 #[tokio::test]
 async fn writes_at_the_same_time_all_count_where_the_collection_says_so() {
     const ROUNDS: usize = 20;
@@ -138,7 +137,6 @@ async fn writes_at_the_same_time_all_count_where_the_collection_says_so() {
     assert_problem(&refused, 400);
 }
 
-/// A document that was given a time to live is gone on every node when it is over.
 #[tokio::test]
 async fn a_document_expires_on_every_node() {
     let cluster = Cluster::up("expiry", 2).await.unwrap();
@@ -166,6 +164,7 @@ async fn a_document_expires_on_every_node() {
     assert_problem(&refused, 400);
 }
 
+/// Anti-entropy pulls run once a second, so a median far below that shows that writes are pushed.
 #[tokio::test]
 async fn a_write_is_pushed_and_does_not_wait_for_the_next_pull() {
     let cluster = Cluster::up("push", 3).await.unwrap();
@@ -237,7 +236,7 @@ async fn a_watch_sees_the_writes_of_other_nodes() {
     ]);
     let watch = Service::start(&mut command, cluster.layout().directory().join("watch")).unwrap();
     let mut number = 0;
-    // The watch begins at a moment that is not known here, so write until it shows.
+    // The test cannot tell when the watch has started, so it writes until an event appears.
     wait_until("the watch to show a write of the other node", LIMIT, || {
         number += 1;
         let url = cluster.api(1, &format!("/v1/data/users/w{number}"));
@@ -288,7 +287,7 @@ async fn bad_requests_are_refused_with_advice_and_change_nothing() {
         400,
     );
 
-    // Also what the router itself refuses.
+    // Errors from the router itself are problem documents too.
     for path in [
         "/v1/data/users/%ff",
         "/v1/data/users?limit=1&limit=2",

@@ -24,15 +24,15 @@ use tokio::time::timeout;
 
 use crate::support::{LIMIT, assert_problem, wait_for_state};
 
-/// A client of `GET /v1/events` that takes the stream apart line by line.
+/// A client of `GET /v1/events` that parses the stream line by line.
 struct Follower {
     lines: Lines<BufReader<TcpStream>>,
-    /// Every event so far, in the order in which they came.
+    /// Every event so far, in order of arrival.
     seen: Vec<Value>,
 }
 
 impl Follower {
-    /// Follows from a cursor; as HTTP/1.0, so that the body comes without chunks.
+    /// Subscribes from a cursor. It uses HTTP/1.0 to avoid chunked encoding.
     async fn start(api: SocketAddr, from: &str) -> Self {
         let mut stream = TcpStream::connect(api).await.unwrap();
         let request = format!(
@@ -48,7 +48,7 @@ impl Follower {
         }
     }
 
-    /// Reads on until an event of this kind about this node has come.
+    /// Reads until an event of this kind about this node arrives.
     async fn until(&mut self, kind: &str, node: &str) -> Value {
         let reading = async {
             let (mut id, mut name) = (String::new(), String::new());
@@ -83,7 +83,7 @@ fn id(event: &Value) -> u64 {
     event["id"].as_u64().unwrap()
 }
 
-/// Writes the files of the nodes, each with this `[events]` table.
+/// Writes each node's configuration with this `[events]` table.
 fn write_settings(cluster: &Cluster, events: &str) {
     cluster.layout().write().unwrap();
     for node in cluster.layout().iter() {
@@ -123,7 +123,7 @@ async fn a_killed_node_is_followed_with_evidence_and_an_old_cursor_goes_on_after
     assert!(third.agent.signal(Signal::KILL).unwrap());
     third.agent.exit(LIMIT).await.unwrap();
     let failed = follower.until("failed", "n3").await;
-    // It is doubted first, unless the view is taken too late for that.
+    // The node becomes suspect first, but a late sample of the view can skip that state.
     let before = failed["from"].as_str();
     assert!(matches!(before, Some("active" | "suspect")), "{failed}");
     assert_eq!(failed["to"], "failed");
@@ -146,7 +146,7 @@ async fn a_killed_node_is_followed_with_evidence_and_an_old_cursor_goes_on_after
     let ids = follower.ids();
     assert!(ids.is_sorted_by(|a, b| a < b), "{ids:?}");
 
-    // A cursor from before, taken up again after the agent was away.
+    // An old cursor still works after the agent restarts.
     let cursor = id(&failed);
     let mut first = nodes.remove(0);
     assert!(first.agent.signal(Signal::TERM).unwrap());
@@ -208,7 +208,7 @@ async fn a_killed_node_is_followed_with_evidence_and_an_old_cursor_goes_on_after
     drop(third);
 }
 
-/// Posts that came, each with its event id, and the statuses still to be answered.
+/// The received POSTs with their event ids, and the statuses still to be returned.
 #[derive(Clone, Default)]
 struct Receiver {
     posts: Arc<Mutex<Vec<(String, Value)>>>,
@@ -216,7 +216,7 @@ struct Receiver {
 }
 
 impl Receiver {
-    /// A webhook's receiver that answers with these statuses first, and with 200 from then on.
+    /// Starts a webhook receiver that responds with these statuses first, and then with 200.
     async fn start(statuses: &[u16]) -> (Self, SocketAddr) {
         let mut statuses: Vec<_> = statuses
             .iter()
@@ -280,7 +280,7 @@ async fn a_failure_reaches_each_hook_once_from_one_node_and_a_busy_webhook_is_tr
     for observer in [1, 2] {
         wait_for_state(&cluster, observer, "n3", "active").await;
     }
-    // The second event comes last, so that whatever else there was of the first has come before it.
+    // Wait for the second event, so that any duplicate of the first has arrived by then.
     wait_until("both hooks to be told of the return", LIMIT, || {
         let commands = told_of(&told);
         let posts = receiver.posts();
@@ -315,12 +315,12 @@ async fn a_failure_reaches_each_hook_once_from_one_node_and_a_busy_webhook_is_tr
     );
 }
 
-/// How many events of each kind the command has written about n3.
+/// Counts the events about n3 that the hook command has written, by kind.
 fn told_of(file: &Path) -> BTreeMap<String, usize> {
     let mut kinds = BTreeMap::new();
     for line in fs::read_to_string(file).unwrap_or_default().lines() {
         let Ok(event) = serde_json::from_str::<Value>(line) else {
-            // It is being written.
+            // The line is still being written.
             continue;
         };
         assert_eq!(event["node"], "n3", "{event}");

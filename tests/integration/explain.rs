@@ -13,7 +13,7 @@ use crate::clocks::faketime;
 use crate::doctor::{check, doctor, strange_server};
 use crate::support::{LIMIT, wait_for_state};
 
-/// A cluster that is written down and not started, with an edit to the configuration of one node.
+/// Writes a cluster's files without starting it, and edits one node's configuration.
 fn edited(name: &str, nodes: u16, node: u16, edit: impl Fn(&Cluster, String) -> String) -> Cluster {
     let cluster = Cluster::prepare(name, nodes).unwrap();
     cluster.layout().write().unwrap();
@@ -23,7 +23,7 @@ fn edited(name: &str, nodes: u16, node: u16, edit: impl Fn(&Cluster, String) -> 
     cluster
 }
 
-/// Waits until an agent's status has a finding with this code, and returns it.
+/// Waits until an agent's status has a finding with one of these codes, and returns it.
 async fn wait_for_finding(cluster: &Cluster, node: u16, codes: &[&str]) -> Value {
     let client = Client::default();
     wait_until(format!("node {node} to find {codes:?}"), LIMIT, || async {
@@ -40,7 +40,7 @@ async fn wait_for_finding(cluster: &Cluster, node: u16, codes: &[&str]) -> Value
     .unwrap()
 }
 
-/// `status` for people, which ends with this code.
+/// Runs `status`, asserts its exit code, and returns the human-readable output.
 async fn status(cluster: &Cluster, node: u16, code: i32) -> String {
     let mut command = tokio::process::Command::new(cluster.binaries().agent());
     let api = cluster.api(node, "");
@@ -50,7 +50,7 @@ async fn status(cluster: &Cluster, node: u16, code: i32) -> String {
     output.stdout
 }
 
-/// Runs an agent that must end by itself: its code and its words.
+/// Runs an agent that must exit by itself, and returns its exit code and output.
 async fn refusal(cluster: &Cluster, node: u16) -> (Option<i32>, String) {
     let log = cluster.layout().directory().join("refusal.log");
     let config = cluster.node(node).config_file();
@@ -113,7 +113,7 @@ async fn the_advertised_address_of_another_node_is_found_out() {
         )
     });
     let _nodes = [1, 2].map(|node| Node::start(cluster.binaries(), cluster.node(node)).unwrap());
-    // Whoever it tries to speak to answers to the wrong address.
+    // Its peers send their replies to the wrong address.
     wait_for_finding(&cluster, 2, &["alone", "not-reached"]).await;
     status(&cluster, 2, 1).await;
     let (output, report) = doctor(&cluster, 2).await;
@@ -121,7 +121,7 @@ async fn the_advertised_address_of_another_node_is_found_out() {
     let advertised = check(&report, "advertised address");
     let fact = advertised["fact"].as_str().unwrap();
     assert!(fact.contains("the address of agent n1"), "{advertised}");
-    // The node whose address it is goes on as if nothing were.
+    // The node that owns the address is unaffected.
     wait_for_state_of_itself(&cluster, 1, "active").await;
 }
 

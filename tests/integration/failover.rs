@@ -1,7 +1,7 @@
-//! Nodes die under load; clients of the others do not notice.
+//! Nodes die under load, and clients of the other nodes do not notice.
 //!
-//! GETs may be repeated on another node, so none may be lost. POSTs may be lost
-//! when their node dies with them, but must never arrive twice.
+//! GETs can be retried on another node, so none may fail. A POST may fail if its node dies, but
+//! must never be delivered twice.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use basic_tests::harness::load::{Load, Report, RunningLoad};
 
 use crate::support::{member, wait_for_state};
 
-/// How long requests go on before and after the blow.
+/// How long the load runs before and after the fault.
 const BEFORE: Duration = Duration::from_secs(2);
 const AFTER: Duration = Duration::from_secs(10);
 
@@ -39,7 +39,7 @@ impl Clients {
     }
 }
 
-/// The reports of what the clients of one proxy sent.
+/// The load reports for one proxy's clients.
 struct Traffic {
     gets: Report,
     posts: Report,
@@ -72,7 +72,7 @@ impl Traffic {
             "{} GETs were lost: {failures:?}",
             failures.len()
         );
-        // Node 2 answered before it was hit, or the test would show nothing.
+        // Node 2 must have served requests before the fault, or the test proves nothing.
         assert!(
             self.gets.answers_by_node().contains_key("n2"),
             "{}",
@@ -80,7 +80,7 @@ impl Traffic {
         );
     }
 
-    /// Servers that were killed have written down what they were sent, too.
+    /// Servers log request ids to a file, so killed servers are counted too.
     fn assert_no_post_came_twice(&self, cluster: &Cluster) {
         assert!(!self.posts.outcomes.is_empty());
         let mut arrivals: HashMap<String, usize> = HashMap::new();
@@ -124,7 +124,7 @@ async fn killing_only_the_server_of_a_node_loses_no_get() {
     traffic.assert_no_get_was_lost();
     traffic.assert_no_post_came_twice(&cluster);
 
-    // Two facts, kept apart: the agent lives, its server does not.
+    // Agent liveness and app health are reported separately.
     let client = Client::default();
     let node = member(&client, &cluster.api(1, ""), "n2").await.unwrap();
     assert_eq!(node["app"]["healthy"], false, "{node}");
@@ -134,7 +134,7 @@ async fn killing_only_the_server_of_a_node_loses_no_get() {
     wait_for_server(&cluster, 1, "n2").await;
 }
 
-/// It takes connections and requests as before, and answers none.
+/// A paused server's sockets still accept connections and requests, but it never responds.
 #[tokio::test]
 async fn stopping_the_server_of_a_node_loses_no_get_with_retry_stalled() {
     let cluster = Cluster::up("stop-server", 3).await.unwrap();
@@ -173,7 +173,7 @@ async fn restarting_all_servers_in_turn_loses_nothing() {
         for number in 1..=3 {
             let id = format!("n{number}");
             order(&id, "drain").await;
-            // What it had then is answered within milliseconds.
+            // Its in-flight requests finish within milliseconds.
             tokio::time::sleep(Duration::from_secs(1)).await;
             let number = number.to_string();
             cluster.command(&["kill", &number, "--app"]).await.unwrap();
@@ -184,13 +184,13 @@ async fn restarting_all_servers_in_turn_loses_nothing() {
     };
     let traffic = traffic_during(&cluster, "all servers restart", all_restart).await;
     traffic.assert_no_get_was_lost();
-    // None was under way at a server that was ended.
+    // No POST was in flight on a server when it was killed.
     let failures = traffic.posts.failures();
     assert!(failures.is_empty(), "{failures:?}");
     traffic.assert_no_post_came_twice(&cluster);
 }
 
-/// Agents and servers, and so the proxies, too.
+/// Restarts the agents, and therefore the proxies, as well as the servers.
 #[tokio::test]
 async fn restarting_all_nodes_in_turn_loses_nothing() {
     let cluster = Cluster::up("rolling-nodes", 3).await.unwrap();
@@ -198,7 +198,7 @@ async fn restarting_all_nodes_in_turn_loses_nothing() {
     tokio::time::sleep(BEFORE).await;
     let mut reports = Vec::new();
     for (number, refuge) in [(1, 3), (2, 1), (3, 2)] {
-        // Clients know more than one proxy; whoever restarts theirs moves them first.
+        // Clients know several proxies, and move to another before theirs restarts.
         clients.insert(refuge, Clients::of(&cluster, refuge));
         let moved = clients.remove(&number).unwrap();
         let what = format!("through node {number}, until it restarts");
@@ -211,7 +211,7 @@ async fn restarting_all_nodes_in_turn_loses_nothing() {
     }
     for traffic in reports {
         traffic.assert_no_get_was_lost();
-        // None was under way at a node that was ended.
+        // No POST was in flight on a node when it was stopped.
         let failures = traffic.posts.failures();
         assert!(failures.is_empty(), "{failures:?}");
         traffic.assert_no_post_came_twice(&cluster);
@@ -235,16 +235,16 @@ async fn growing_to_five_nodes_and_shrinking_to_two_loses_no_get() {
     };
     let traffic = traffic_during(&cluster, "3, 5 and 2 nodes", grow_and_shrink).await;
     traffic.assert_no_get_was_lost();
-    // Their servers go on without them.
+    // The servers keep running after their agents have left.
     traffic.assert_no_post_came_twice(&cluster);
 }
 
-/// Restarts agent and server of a node in good order, and waits until all nodes count on it again.
+/// Restarts a node's agent and server gracefully, and waits until all nodes route to it again.
 async fn restart_node(cluster: &Cluster, number: u16) {
     let id = cluster.node(number).id();
     let number = number.to_string();
     cluster.command(&["leave", &number]).await.unwrap();
-    // Its server has nothing to do any more: a request that it still had would be lost, and show.
+    // The server is idle by now. If it still had a request, the test would report it as lost.
     cluster.command(&["kill", &number, "--app"]).await.unwrap();
     cluster.command(&["restart", &number]).await.unwrap();
     for observer in 1..=cluster.layout().len() {
@@ -253,7 +253,7 @@ async fn restart_node(cluster: &Cluster, number: u16) {
     }
 }
 
-/// Waits until the proxy of node `observer` gives requests to this node.
+/// Waits until the proxy of node `observer` routes requests to this node.
 async fn wait_for_server(cluster: &Cluster, observer: u16, id: &str) {
     let client = Client::default();
     let url = cluster.proxy(observer, "/whoami");

@@ -1,4 +1,4 @@
-//! Documents come back as they were written: with all digits, and despite a corrupt store.
+//! Documents are read back as written: with full numeric precision, and despite a corrupt store.
 
 use std::fs;
 use std::process::Command;

@@ -1,7 +1,7 @@
 //! A cluster's startup time, idle memory and idle CPU use.
 //!
-//! The figures are printed. Memory is held to its limit; times are held only
-//! to bounds that a busy machine keeps as well, and are measured by benches.
+//! The figures are printed. Memory is checked against its limit. The time limits are loose enough
+//! for a busy machine; the benchmarks measure those figures precisely.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -11,9 +11,10 @@ use basic_tests::harness::process::{ProcessId, Usage};
 
 use crate::support::agent;
 
-/// The limit on an idle agent's heap and stacks. Its code is left out, as that is several times larger in a debug build.
+/// The limit on an idle agent's heap and stacks. It excludes code, which is several times larger in
+/// a debug build.
 const ANONYMOUS_MAX: u64 = 24 << 20;
-/// How long agents are watched at rest.
+/// How long the idle agents are measured.
 const WATCHED: Duration = Duration::from_secs(10);
 
 #[tokio::test]
@@ -41,7 +42,7 @@ async fn three_nodes_are_soon_ready_and_small_at_rest() {
             now.open_files
         );
         assert!(now.anonymous <= ANONYMOUS_MAX, "{now:?}");
-        // Twice what is promised: this build is not optimised throughout.
+        // Twice the documented limit, because this build is not fully optimised.
         assert!(busy <= 0.04, "{:.1} % of a core at rest", busy * 100.0);
     }
     assert!(ready < Duration::from_secs(30), "ready after {ready:?}");

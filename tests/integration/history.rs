@@ -1,4 +1,4 @@
-//! Older versions of documents: kept where a collection asks for them.
+//! Document history, in collections that enable it.
 
 use std::fs;
 use std::process::Command;
@@ -17,7 +17,7 @@ async fn history(client: &Client, cluster: &Cluster, path: &str) -> Value {
     answer.json()
 }
 
-/// What each version is: its value, or what else became of the document.
+/// Summarises each version as its value or, for a deletion, its reason or operation.
 fn told(history: &Value) -> Vec<Value> {
     let versions = history["versions"].as_array().unwrap().iter();
     let told = |version: &Value| match (version["op"].as_str(), &version["reason"]) {
@@ -84,7 +84,7 @@ async fn a_document_has_the_versions_that_its_collection_keeps() {
     assert_problem(&of(deleted.as_str().unwrap()).await, 404);
     assert_problem(&of("nonsense").await, 400);
 
-    // A collection without a history has the present version only.
+    // A collection without history keeps only the current version.
     let other = cluster.api(1, "/v1/data/users/u1");
     for n in 1..=2 {
         put(&client, &other, &json!(n)).await;
@@ -93,7 +93,7 @@ async fn a_document_has_the_versions_that_its_collection_keeps() {
     assert_eq!(present["keeps"], 0);
     assert_eq!(told(&present), [json!(2)]);
 
-    // The end of a document is a version of its own.
+    // An expiry is a version of its own.
     put(&client, &format!("{note}?ttl=1s"), &json!(7)).await;
     wait_until("the note to have expired", LIMIT, || async {
         let told = told(&history(&client, &cluster, &format!("{path}?limit=2")).await);

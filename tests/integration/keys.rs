@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use crate::support::{LIMIT, put, wait_for_document, wait_for_state};
 
-/// Runs the agent's command line; only the variables given here reach it.
+/// Runs the CLI. Of the `BASIC_AGENT_` variables, it sees only those given here.
 fn agent(cluster: &Cluster, arguments: &[&str], variables: &[(&str, &str)]) -> Output {
     let mut command = agent_call(cluster, arguments, variables);
     command.output().unwrap().into()
@@ -36,7 +36,7 @@ fn agent_call(cluster: &Cluster, arguments: &[&str], variables: &[(&str, &str)])
     command
 }
 
-/// A rotation by a node of the cluster that is under way when this returns; it ends with its new key as JSON.
+/// Starts a key rotation on a node without waiting for it. The child prints the new key as JSON.
 fn rotating(cluster: &Cluster, node: u16) -> Child {
     let api = cluster.api(node, "");
     let variables = [("BASIC_AGENT_API", api.as_str())];
@@ -50,13 +50,13 @@ fn succeeded(output: Output) -> Output {
     output
 }
 
-/// A command about a running node of the cluster, which must succeed.
+/// Runs a command against a node's API, and asserts that it succeeds.
 fn asked(cluster: &Cluster, node: u16, arguments: &[&str]) -> Output {
     let api = cluster.api(node, "");
     succeeded(agent(cluster, arguments, &[("BASIC_AGENT_API", &api)]))
 }
 
-/// The flags that put a node on its ports; everything else is left to the command.
+/// The flags for a node's id, paths and addresses. Everything else keeps its default.
 fn placed(node: &NodeLayout, file: &Path) -> Vec<String> {
     [
         ("--config", file.display().to_string()),
@@ -93,7 +93,7 @@ async fn keys(client: &Client, cluster: &Cluster, node: u16) -> Result<Value, St
         .map_err(|error| error.to_string())
 }
 
-/// Waits until a node uses this key, has so many, and sees all live members use it.
+/// Waits until a node has `count` keys, and sees itself and all live members use `key`.
 async fn wait_for_key(client: &Client, cluster: &Cluster, node: u16, key: &str, count: usize) {
     wait_until(format!("node {node} to use {key}"), LIMIT, || async {
         let view = keys(client, cluster, node).await?;
@@ -158,7 +158,7 @@ async fn three_commands_bring_up_a_node_a_token_and_a_second_node() {
         "the same token as at the beginning"
     );
 
-    // Without a name, the file is the usual one where the command is called.
+    // Without `--config`, the default file in the working directory is used.
     fs::copy(&files[0], directory.join("basic-agent.toml")).unwrap();
     let mut command = agent_call(&cluster, &["token"], &[]);
     let printed = command.current_dir(&directory).output().unwrap();
@@ -240,10 +240,10 @@ async fn the_id_of_a_node_that_lives_is_refused_to_another_unless_forced() {
     }
     assert!(!directory.exists(), "nothing is written");
     succeeded(join("a", &[&as_second[..], &["--force"]].concat()));
-    // From then on its data directory says who it is.
+    // From then on, the id comes from its data directory.
     succeeded(join("a", &[]));
 
-    // A machine that has lost its disk takes its old id.
+    // A machine that has lost its disk can reuse its old id.
     cluster.command(&["kill", "2"]).await.unwrap();
     wait_for_state(&cluster, 1, "n2", "failed").await;
     let data = directory.join("new-disk").display().to_string();
@@ -353,7 +353,7 @@ async fn a_bad_token_is_refused_with_a_word_for_each_way_to_be_bad() {
     );
 }
 
-/// Watches the members of a node until told to stop; what was seen in any state but active.
+/// Polls a node's members until it is stopped. Returns each non-active entry, except those of n3.
 fn watch_states(
     cluster: &Cluster,
     observer: u16,
@@ -386,7 +386,7 @@ async fn keys_rotate_under_load_with_a_node_away_and_the_old_one_is_retired() {
         wait_for_key(&client, &cluster, n, &first, 1).await;
     }
 
-    // All three are there.
+    // The first rotation runs with all three nodes up.
     let gets = Load::get(&cluster.proxy(1, "/whoami")).unwrap().start();
     let stop = Arc::new(AtomicBool::new(false));
     let states = [1, 2].map(|n| watch_states(&cluster, n, stop.clone()));
@@ -421,7 +421,7 @@ async fn keys_rotate_under_load_with_a_node_away_and_the_old_one_is_retired() {
         wait_for_key(&client, &cluster, n, &second, 2).await;
     }
 
-    // The third is away during the next rotation, and gets in by itself.
+    // Node 3 is down during the next rotation, and rejoins without an operator.
     cluster.command(&["leave", "3"]).await.unwrap();
     let rotated = asked(&cluster, 2, &["keys", "rotate", "--json"]);
     let third: Value = serde_json::from_str(&rotated.stdout).unwrap();
@@ -491,7 +491,7 @@ async fn a_node_killed_during_a_rotation_comes_back_and_takes_part_by_itself() {
 
     let rotation = rotating(&cluster, 1);
     cluster.command(&["kill", "3", "--agent"]).await.unwrap();
-    // It waits for the node until the others have noticed, and no longer.
+    // The rotation waits for the killed node only until the others detect its failure.
     let rotated = succeeded(rotation.wait_with_output().unwrap().into());
     let rotated: Value = serde_json::from_str(&rotated.stdout).unwrap();
     let second = rotated["id"].as_str().unwrap().to_owned();
@@ -503,7 +503,7 @@ async fn a_node_killed_during_a_rotation_comes_back_and_takes_part_by_itself() {
     for n in 1..=3 {
         wait_for_key(&client, &cluster, n, &second, 1).await;
     }
-    // Every connection has been made anew.
+    // Replication works over the re-established connections.
     put(
         &client,
         &cluster.api(3, "/v1/data/rotated/by-3"),
@@ -521,7 +521,7 @@ async fn two_rotations_at_once_end_with_one_key_on_all_nodes() {
     let mut made = Vec::new();
     for rotation in rotations {
         let output: Output = rotation.wait_with_output().unwrap().into();
-        // The one that comes a moment later may find the other under way, and is refused.
+        // The later rotation is refused if it finds the other in progress.
         if output.code == Some(0) {
             made.push(serde_json::from_str::<Value>(&output.stdout).unwrap());
         } else {
@@ -560,7 +560,7 @@ async fn a_node_with_only_a_retired_key_is_refused_on_both_sides_and_a_token_bri
     asked(&cluster, 1, &["keys", "rotate"]);
     asked(&cluster, 1, &["keys", "retire", &first, "--force"]);
 
-    // Its agent alone: `restart` would wait for a cluster that does not let it in.
+    // Start the agent directly: `restart` would wait for it to join, and the cluster rejects it.
     let node = cluster.node(2);
     let mut command = agent_command_with(&cluster.binaries().agent(), &node.config_file());
     let mut alone = Service::start(&mut command, node.directory().join("alone.log")).unwrap();
@@ -590,7 +590,7 @@ async fn a_node_with_only_a_retired_key_is_refused_on_both_sides_and_a_token_bri
 
     let config = cluster.node(1).config_file().display().to_string();
     let token = succeeded(agent(&cluster, &["token", "--config", &config], &[])).stdout;
-    // The secret of this cluster lies outside of the data directory, so the file has to be written anew.
+    // This cluster's secret is outside the data directory, so a new configuration file is needed.
     let file = node.directory().join("rejoined.toml");
     let back = words(&["join"], &placed(&node, &file));
     let joined = succeeded(run(

@@ -11,7 +11,7 @@ use crate::support::{LIMIT, put};
 
 const WRITES: u64 = 20;
 
-/// What an agent tells of a peer.
+/// A peer's entry in a node's `/v1/sync/peers`.
 async fn peer(client: &Client, cluster: &Cluster, node: u16, id: &str) -> Result<Value, String> {
     let answer = client.get(&cluster.api(node, "/v1/sync/peers")).await;
     let answer = answer.map_err(|error| error.to_string())?.json();
@@ -29,7 +29,7 @@ fn sync_status(cluster: &Cluster, node: u16) -> String {
     text
 }
 
-/// Waits until `sync status` of a node says this.
+/// Waits until a node's `sync status` output contains `words`.
 pub(crate) async fn wait_for_words(cluster: &Cluster, node: u16, words: &str) -> String {
     wait_until(format!("node {node} to say {words:?}"), LIMIT, || async {
         let text = sync_status(cluster, node);
@@ -53,7 +53,7 @@ async fn what_a_stopped_peer_lacks_is_shown_with_its_age_until_it_has_it() {
         let url = cluster.api(1, &format!("/v1/data/lag/k{number}"));
         put(&client, &url, &json!(number)).await;
     }
-    // All of one key: the age is that of the first write, which no longer exists.
+    // Overwrite one key: the lag's age is still that of the first write, which is superseded.
     let url = cluster.api(1, "/v1/data/lag/k0");
     let late = wait_until("the lag to be three seconds", LIMIT, || async {
         put(&client, &url, &json!("again")).await;
@@ -88,7 +88,7 @@ async fn what_a_stopped_peer_lacks_is_shown_with_its_age_until_it_has_it() {
         .find(|peer| peer["id"] == "n3")
         .cloned();
     assert!(told.unwrap()["unacknowledged_ms"].as_u64() >= Some(3_000));
-    // The last write may still be on its way to node 2.
+    // The last write may still be in flight to node 2.
     let stats = wait_until("node 3 alone to be behind", LIMIT, || async {
         let stats = client.get(&cluster.api(1, "/v1/sync/stats")).await;
         let stats = stats.map_err(|error| error.to_string())?.json();

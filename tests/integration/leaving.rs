@@ -43,7 +43,7 @@ async fn sigterm_exits_zero_after_the_last_answer() {
     cluster.layout().write().unwrap();
     let mut node = Node::start(cluster.binaries(), cluster.node(1)).unwrap();
     let client = Client::default();
-    // Through the proxy, too: it may find the server healthy a little later.
+    // Wait for the proxy too, which may see the server as healthy slightly later.
     for url in [cluster.api(1, "/readyz"), cluster.proxy(1, "/count/slow")] {
         wait_until("the agent to be ready", LIMIT, || async {
             let answer = client.get(&url).await.map_err(|error| error.to_string())?;
@@ -57,9 +57,9 @@ async fn sigterm_exits_zero_after_the_last_answer() {
         .unwrap();
     }
 
-    // Sent to have a configuration read again, it ends nothing: what follows succeeds all the same.
+    // SIGHUP reloads the configuration and must not stop the agent.
     assert!(node.agent.signal(Signal::HUP).unwrap());
-    // A request that the server has, and answers only after the signal.
+    // A request that is in flight on the server when SIGTERM arrives.
     let slow = Request::post(cluster.proxy(1, "/count"))
         .header("x-request-id", "slow")
         .header("x-sample-delay", "1500ms")
@@ -105,7 +105,7 @@ async fn what_a_leaving_node_acknowledged_is_on_the_others_when_it_is_gone() {
         for number in 0.. {
             let path = format!("/v1/data/late/k{number}");
             let document = serde_json::json!({ "n": number });
-            // From some write on the node is stopping, or gone.
+            // Writes fail once the node is stopping or has stopped.
             match client.put_json(&cluster.api(3, &path), &document).await {
                 Ok(answer) if answer.status.is_success() => acknowledged.push(path),
                 Ok(_) | Err(_) => break,

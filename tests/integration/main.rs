@@ -1,8 +1,8 @@
-//! End to end: real binaries, started by the real scripts, seen from outside.
+//! End-to-end tests: real binaries, started by the real scripts and observed from outside.
 //!
-//! Each test has a cluster of its own, on its own ports and in its own directory. Several run side
-//! by side; those that measure run alone (`.config/nextest.toml`). They know what a user knows:
-//! commands, configuration files, HTTP responses, exit codes, logs.
+//! Each test has its own cluster, ports and directory. Tests run in parallel, except those that
+//! take measurements (`.config/nextest.toml`). They use what a user has: commands, configuration
+//! files, HTTP responses, exit codes and logs.
 
 mod acknowledgements;
 mod app_urls;

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use crate::support::{LIMIT, assert_problem, member, put, wait_for_document, wait_for_state};
 
-/// Orders a decision from the agent of a node; it must be done.
+/// Submits an operator decision to node `by`, and asserts that it succeeds.
 async fn decide(client: &Client, cluster: &Cluster, by: u16, path: &str, order: Value) -> Value {
     let url = cluster.api(by, &format!("/v1/members/{path}"));
     let answer = match path.ends_with("/weight") {
@@ -38,7 +38,7 @@ async fn remove(client: &Client, cluster: &Cluster, by: u16, id: &str) -> Answer
     client.call(Method::DELETE, &url, order).await.unwrap()
 }
 
-/// Waits until all observers see the member with this value in this field, and prints how long that took.
+/// Waits until all observers see this value in the member's field, and prints the time taken.
 async fn wait_for_all(cluster: &Cluster, observers: &[u16], id: &str, field: &str, value: Value) {
     let began = Instant::now();
     let client = Client::default();
@@ -61,7 +61,7 @@ async fn wait_for_all(cluster: &Cluster, observers: &[u16], id: &str, field: &st
     );
 }
 
-/// Sends a few requests through the proxy of a node, and returns how many this node answered.
+/// Sends a few requests through a node's proxy, and returns how many node `id` served.
 async fn answers_of(client: &Client, cluster: &Cluster, proxy: u16, id: &str) -> usize {
     let url = cluster.proxy(proxy, "/whoami");
     let mut count = 0;
@@ -122,7 +122,7 @@ async fn every_decision_takes_effect_on_all_nodes_and_loses_no_request() {
     decide(&client, &cluster, 2, "n2/revive", order()).await;
     wait_for_all(&cluster, &all, "n2", "state", json!("active")).await;
 
-    // Node 3 dies; its clients with it.
+    // Stop node 3's clients before killing it.
     assert_nothing_was_lost("through node 3", &third.stop().await);
     cluster.command(&["kill", "3"]).await.unwrap();
     let alive = [1, 2];
@@ -131,7 +131,8 @@ async fn every_decision_takes_effect_on_all_nodes_and_loses_no_request() {
     assert_eq!(removed.status, 200, "{}", removed.text());
     wait_for_all(&cluster, &alive, "n3", "state", json!("removed")).await;
 
-    // It does not know yet, comes back, learns of it, and goes. By an explicit join it is a member again.
+    // The node restarts unaware of its removal, learns of it and exits. An explicit join readmits
+    // it.
     let mut agent = start_agent(&cluster, 3);
     let status = agent.exit(LIMIT).await.unwrap();
     assert_eq!(status.code(), Some(0), "{}", agent.output());
@@ -139,7 +140,7 @@ async fn every_decision_takes_effect_on_all_nodes_and_loses_no_request() {
     rejoin(cluster.node(3));
     cluster.command(&["restart", "3"]).await.unwrap();
     wait_for_all(&cluster, &all, "n3", "state", json!("active")).await;
-    // Few at first, since it has only just come back.
+    // It gets few requests at first, because of slow start.
     wait_until("node 3 to answer through node 1", LIMIT, || async {
         let answers = answers_of(&client, &cluster, 1, "n3").await;
         (answers > 0).then_some(()).ok_or("none")
@@ -153,7 +154,7 @@ async fn every_decision_takes_effect_on_all_nodes_and_loses_no_request() {
     assert_a_decision_is_told_before_its_effect(&client, &cluster).await;
 }
 
-/// Each node has each decision on record, once, the newest first, with who and why.
+/// Asserts that every node's audit log has each decision once, newest first, with actor and reason.
 async fn assert_the_record_tells_it_all(client: &Client, cluster: &Cluster) {
     let expected = [
         ("remove", "n3"),
@@ -195,7 +196,7 @@ async fn assert_the_record_tells_it_all(client: &Client, cluster: &Cluster) {
     );
 }
 
-/// The node that was asked to drain another has both events, in this order.
+/// Asserts that the node that took the drain request emitted the decision before the state change.
 async fn assert_a_decision_is_told_before_its_effect(client: &Client, cluster: &Cluster) {
     let url = cluster.api(
         1,
@@ -209,14 +210,14 @@ async fn assert_a_decision_is_told_before_its_effect(client: &Client, cluster: &
     assert!(decided.is_some() && decided < drained, "{page}");
 }
 
-/// Starts the agent of a node of the cluster as a child.
+/// Starts a node's agent as a child of the test.
 fn start_agent(cluster: &Cluster, number: u16) -> Service {
     let layout = cluster.node(number);
     let log = layout.directory().join("child.log");
     Service::start(&mut agent_command(cluster.binaries(), &layout), log).unwrap()
 }
 
-/// What `basic-agent join` does to a node's identity.
+/// Changes a node's identity as `basic-agent join` does.
 fn rejoin(layout: NodeLayout) {
     Identity::rejoin(&layout.data_directory(), None, SystemTime::now()).unwrap();
 }
@@ -254,7 +255,7 @@ async fn a_running_node_that_is_removed_leaves_and_starts_again_only_after_a_joi
     assert_nothing_was_lost("through node 1", &load.stop().await);
     wait_for_state(&cluster, 1, "n2", "removed").await;
 
-    // Its own store says so by now.
+    // By now its own store records the removal.
     let mut refused = start_agent(&cluster, 2);
     let status = refused.exit(LIMIT).await.unwrap();
     let said = refused.output();
@@ -278,7 +279,7 @@ async fn a_running_node_that_is_removed_leaves_and_starts_again_only_after_a_joi
     }
 }
 
-/// Runs a command of the product; its exit code and all that it said.
+/// Runs the CLI, and returns its exit code and combined stdout and stderr.
 async fn basic_agent(cluster: &Cluster, arguments: &[&str]) -> (Option<i32>, String) {
     let mut command = tokio::process::Command::new(cluster.binaries().agent());
     command.args(arguments).stdin(Stdio::null());
@@ -297,7 +298,7 @@ async fn of_two_nodes_with_one_id_neither_writes_until_an_operator_decides() {
     let document = json!({ "name": "梁鑫" });
     put(&client, &cluster.api(2, "/v1/data/users/before"), &document).await;
 
-    // Somebody copies the data directory of node 2 and starts an agent on the copy.
+    // Copy node 2's data directory and start an agent on the copy.
     cluster.command(&["kill", "2", "--agent"]).await.unwrap();
     let elsewhere = cluster.layout().directory().join("elsewhere");
     let twin = ports::free_layout(elsewhere, 1).unwrap().node(1).unwrap();
@@ -346,7 +347,7 @@ async fn of_two_nodes_with_one_id_neither_writes_until_an_operator_decides() {
         .await;
     assert_problem(&early.unwrap(), 409);
 
-    // Whoever decides stops the copy; silence alone changes nothing.
+    // The operator must stop the copy and then revive the node. Stopping it alone is not enough.
     copy.signal(basic_tests::harness::process::Signal::KILL)
         .unwrap();
     copy.exit(LIMIT).await.unwrap();
@@ -377,7 +378,7 @@ async fn of_two_nodes_with_one_id_neither_writes_until_an_operator_decides() {
     assert_eq!(record["items"][0]["action"], "revive", "{record}");
 }
 
-/// The same node at another place: its data and settings, but with other ports.
+/// Copies a node's data and configuration, and gives the copy other ports.
 fn copy_node(original: &NodeLayout, twin: &NodeLayout) {
     copy_directory(&original.data_directory(), &twin.data_directory());
     let mut settings = fs::read_to_string(original.config_file()).unwrap();
@@ -391,7 +392,7 @@ fn copy_node(original: &NodeLayout, twin: &NodeLayout) {
     }
     let directory = |layout: &NodeLayout| layout.data_directory().display().to_string();
     settings = settings.replace(&directory(original), &directory(twin));
-    // The seeds are the first two nodes, of which the copy had become one.
+    // Undo the address replacement above if it changed the first seed.
     settings = settings.replace(
         &format!("seeds = [\"{}\"", twin.peer()),
         &format!("seeds = [\"{}\"", original.peer()),
@@ -449,7 +450,7 @@ async fn all_operations_of_the_cluster_manager_are_http_calls() {
         .json();
     assert_eq!(node["state"], "active", "{node}");
 
-    // The same two in the author's own JSON, on every node.
+    // The same two in the JobFirst-compatible format, on every node.
     for number in [1, 2] {
         let url = cluster.api(number, "/api/v1/cluster/status");
         let answer = client.get(&url).await.unwrap().json();
@@ -570,7 +571,7 @@ async fn decisions_that_make_no_sense_are_refused_with_what_to_do() {
         assert_problem(&client.put_json(&url, &order).await.unwrap(), 400);
     }
 
-    // What the agents keep for themselves.
+    // Collections reserved for the agents.
     for (collection, command) in [
         ("agent.members", "drain|undrain"),
         ("agent.audit", "themselves"),

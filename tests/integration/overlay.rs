@@ -1,5 +1,5 @@
-//! Beyond the full mesh, with real processes: nodes link to few others, and writes reach
-//! all.
+//! A cluster too large for a full mesh, with real processes: each node links to a few others, and
+//! writes reach all.
 
 use std::time::Instant;
 
@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 
 use crate::support::{LIMIT, wait_for_document};
 
-/// One more than a node links to in a full mesh, and itself.
+/// The smallest cluster that is too large for a full mesh.
 const NODES: u16 = 66;
 
-/// The peers of a node, and to how many of them it is linked.
+/// A node's peers, and the number that it is linked to.
 async fn links(client: &Client, cluster: &Cluster, node: u16) -> (Vec<Value>, usize) {
     let answer = client.get(&cluster.api(node, "/v1/sync/peers")).await;
     let peers = answer.unwrap().json()["peers"].as_array().unwrap().clone();
@@ -33,8 +33,8 @@ async fn wait_for_all(client: &Client, cluster: &Cluster, name: &str, but: &[u16
     }
 }
 
-/// Writes as soon as the node takes writes. While so many agents start on few processors, what
-/// they tell each other takes so long that clocks seem to be wrong.
+/// Retries a write until the node accepts it. While many agents start on few CPUs, message delays
+/// can look like clock skew, and nodes refuse writes.
 async fn write(client: &Client, cluster: &Cluster, node: u16, path: &str) -> Value {
     let url = cluster.api(node, &format!("/v1/data/users/{path}"));
     wait_until(format!("node {node} to take a write"), LIMIT, || async {
@@ -49,7 +49,7 @@ async fn write(client: &Client, cluster: &Cluster, node: u16, path: &str) -> Val
     .unwrap()
 }
 
-/// Gives node 1 a task for a node that it does not link to.
+/// Submits a task to node 1 for a node that it has no link to, and waits for its completion.
 async fn assert_a_task_is_confirmed_from_afar(client: &Client, cluster: &Cluster) {
     let (peers, _) = links(client, cluster, 1).await;
     let far = peers.iter().find(|peer| peer["near"] == false).unwrap();
@@ -58,7 +58,7 @@ async fn assert_a_task_is_confirmed_from_afar(client: &Client, cluster: &Cluster
     });
     let url = cluster.api(1, "/v1/sync/tasks");
     wait_until(format!("{} to confirm", far["id"]), LIMIT, || async {
-        // The same again is the same task: the answer says what has become of it.
+        // Resubmitting a task is idempotent, and the response has its current status.
         let answer = client.post_json(&url, &task).await;
         let answer = answer.map_err(|error| error.to_string())?;
         match answer.json()["status"] == "completed" {
@@ -93,14 +93,14 @@ async fn writes_reach_more_nodes_than_a_mesh_has_over_few_links_also_when_some_a
         began.elapsed()
     );
 
-    // Who is not linked to counts too.
+    // Nodes without a direct link count too.
     let began = Instant::now();
     let answer = write(&client, &cluster, 33, "everywhere?acks=all").await;
     assert_eq!(answer["acks"], NODES - 1, "{answer}");
     println!("all had acknowledged another after {:?}", began.elapsed());
     assert_a_task_is_confirmed_from_afar(&client, &cluster).await;
 
-    // Three of those by whom the first node's writes go on.
+    // Kill up to three of the peers that forward node 1's writes.
     let (peers, _) = links(&client, &cluster, 1).await;
     let near = peers
         .iter()
@@ -115,7 +115,7 @@ async fn writes_reach_more_nodes_than_a_mesh_has_over_few_links_also_when_some_a
     write(&client, &cluster, 1, "without-them").await;
     wait_for_all(&client, &cluster, "without-them", &killed).await;
 
-    // At the same time: each would wait for those that it knows and cannot reach.
+    // Restart them concurrently, or each would wait for the known peers that are still down.
     let restart = async |node: u16| {
         let node = node.to_string();
         cluster.command(&["restart", &node]).await.unwrap();

@@ -22,7 +22,7 @@ struct Scene {
 }
 
 impl Scene {
-    /// Nodes that have these collections beside those of any local cluster.
+    /// Starts nodes with these collections in addition to the harness's defaults.
     async fn new(name: &str, nodes: u16, collections: &str) -> Self {
         let cluster = Cluster::prepare(name, nodes).unwrap();
         let mut scene = Self {
@@ -34,7 +34,7 @@ impl Scene {
         scene
     }
 
-    /// Starts all nodes, once more if they have run before.
+    /// Starts all nodes, or restarts them if they are running.
     async fn start(&mut self, collections: &str) {
         self.nodes.clear();
         self.cluster.layout().write().unwrap();
@@ -71,7 +71,7 @@ impl Scene {
         self.client.post_json(&url, &body).await.unwrap()
     }
 
-    /// The values that the history of a document shows, the newest first.
+    /// The values in a document's history, newest first.
     async fn history(&self, path: &str) -> Vec<Value> {
         let answer = self.client.get(&self.url(&format!("{path}/history"))).await;
         let answer = answer.unwrap();
@@ -83,7 +83,7 @@ impl Scene {
     }
 }
 
-/// Waits until a node has no such document any more.
+/// Waits until the document is gone from a node.
 async fn wait_for_end(scene: &Scene, node: u16, path: &str) {
     let url = scene.cluster.api(node, &format!("/v1/data/{path}"));
     wait_for_loss(&scene.client, &url).await;
@@ -108,7 +108,7 @@ async fn documents_live_as_long_as_their_collection_says_unless_a_put_says_other
     let began = Instant::now();
     for path in [
         "sessions/short",
-        // What the put before it said holds no longer.
+        // A later PUT replaces the earlier PUT's TTL.
         "sessions/again?ttl=1h",
         "sessions/again",
         "sessions/patched",
@@ -117,7 +117,7 @@ async fn documents_live_as_long_as_their_collection_says_unless_a_put_says_other
     ] {
         scene.put(path, &document).await;
     }
-    // One that begins a document counts as the put that it did not need, again when it is gone.
+    // A PATCH that creates a document sets the TTL as a PUT would, also after an expiry.
     for path in ["sessions/begun", "parts.sessions/begun"] {
         patch(&scene.client, &scene.url(path), &document).await;
     }
@@ -128,7 +128,7 @@ async fn documents_live_as_long_as_their_collection_says_unless_a_put_says_other
         &json!({"add": 1}),
     )
     .await;
-    // Any other change is no put: the document lives as long as it would have without it.
+    // A PATCH of an existing document leaves its expiry unchanged.
     for path in [
         "sessions/patched",
         "sessions/own",
@@ -183,7 +183,7 @@ async fn documents_live_as_long_as_their_collection_says_unless_a_put_says_other
     }
 }
 
-/// A document of exactly so many bytes.
+/// A document of exactly `length` bytes.
 fn text(length: usize) -> String {
     format!("\"{}\"", "x".repeat(length - 2))
 }
@@ -207,13 +207,13 @@ async fn a_document_is_as_large_as_its_collection_allows_and_no_larger() {
         let kept = scene.call(Method::GET, path, "").await;
         assert_eq!(kept.text(), largest, "{path}");
     }
-    // What is too large for one is taken by the others.
+    // The limit is per collection.
     for path in ["medium/other", "users/other"] {
         let taken = scene.call(Method::PUT, path, text(SMALL + 1)).await;
         assert_eq!(taken.status, 200, "{path}: {}", taken.text());
     }
 
-    // Nor does it become so little by little, or together with others.
+    // The limit also applies to growth by PATCH, and to batches.
     let half = json!("x".repeat(SMALL / 2));
     scene.put("small/grows", &json!({ "a": half })).await;
     let change = json!({ "b": half }).to_string();
@@ -240,7 +240,7 @@ async fn a_document_is_as_large_as_its_collection_allows_and_no_larger() {
         assert_problem(&scene.call(Method::GET, path, "").await, 404);
     }
 
-    // Where less is allowed from now on, what is there stays until it is written anew.
+    // Lowering the limit leaves existing documents readable. It applies when they are rewritten.
     let lowered = "\n[collections.medium]\ndocument_max = \"1KiB\"\n";
     scene.start(lowered).await;
     let kept = scene.call(Method::GET, "medium/k", "").await;
@@ -289,14 +289,14 @@ async fn older_versions_go_when_they_are_too_old_or_too_many_and_only_then() {
     })
     .await
     .unwrap();
-    // Of the later of the two, which was the present one until then.
+    // Measured from when version 2, the later of the two, was superseded.
     assert!(began.elapsed() >= AGE, "{:?}", began.elapsed());
     assert_problem(&of("drafts/k", draft).await, 404);
     assert_eq!(scene.call(Method::GET, "drafts/k", "").await.json(), 3);
     assert_eq!(scene.history("notes/k").await, [json!(2), json!(1)]);
     assert_eq!(of("notes/k", note).await.json(), 1);
 
-    // Its age is not that of the document: what was written long ago was superseded just now.
+    // A version's age counts from when it was superseded, not from when it was written.
     scene.put("drafts/k", &json!(4)).await;
     assert_eq!(scene.history("drafts/k").await, [json!(4), json!(3)]);
 

@@ -1,6 +1,6 @@
 //! `[proxy]` settings in a running agent: balancing, limits, timeouts, access logging and TLS.
 //!
-//! Each node has settings of its own, so that one cluster shows several.
+//! Each node has its own settings, so that one cluster covers several configurations.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -28,8 +28,8 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use crate::support::{LIMIT, assert_problem};
 
-/// Starts nodes that have these lines more at the end of `[proxy]`, which may open other tables,
-/// and waits until every proxy gives requests to every server.
+/// Starts nodes with `lines` appended to `[proxy]`, and waits until every server is in rotation on
+/// every proxy. The lines may open further tables.
 async fn start(
     name: &str,
     count: u16,
@@ -41,7 +41,8 @@ async fn start(
         let settings = fs::read_to_string(node.config_file()).unwrap();
         let proxy = format!("[proxy]\nlisten = \"{}\"\n", node.proxy());
         assert!(settings.contains(&proxy), "{settings}");
-        // No probe tells the proxies that a server is dead: they find out by themselves.
+        // Keep probes from marking a server down, so that the proxies must detect failures
+        // passively.
         let settings = settings
             .replace("[app]\n", "[app]\nprobes_down = 100\n")
             .replace(&proxy, &format!("{proxy}{}\n", lines(&node)));
@@ -58,7 +59,7 @@ async fn start(
     (cluster, nodes)
 }
 
-/// The value of a series of a node, which is named as `/metrics` writes it.
+/// The value of one of a node's series, named as in the `/metrics` output.
 async fn metric(cluster: &Cluster, number: u16, series: &str) -> Result<f64, String> {
     let answer = Client::default()
         .get(&cluster.api(number, "/metrics"))
@@ -82,7 +83,7 @@ async fn wait_for(cluster: &Cluster, number: u16, series: &str, wanted: f64) {
     .unwrap();
 }
 
-/// Asserts that a node has counted something in each of these series.
+/// Asserts that each of these series is above zero on a node.
 async fn assert_counted(cluster: &Cluster, number: u16, all: &[&str]) {
     for series in all {
         let value = metric(cluster, number, series).await.unwrap();
@@ -99,7 +100,7 @@ async fn get(client: &Client, url: &str, headers: &[(&str, &str)]) -> Answer {
     client.send(request).await.unwrap()
 }
 
-/// Whose server answered, which must have done well.
+/// Asserts a 200 response, and returns the id of the node that served it.
 fn answering(answer: &Answer) -> &str {
     assert_eq!(answer.status, 200, "{}", answer.text());
     answer.header("basic-node").unwrap()
@@ -123,7 +124,7 @@ async fn preference_hash_and_cookie_lead_requests_to_their_server_while_it_lives
         assert_eq!(answering(&answer), "n1", "it is preferred");
     }
 
-    // Of each server that answered some tenant.
+    // The affinity cookie of each server that served a tenant.
     let mut cookies = BTreeMap::new();
     for tenant in 0..12 {
         let tenant = format!("tenant-{tenant}");
@@ -138,7 +139,7 @@ async fn preference_hash_and_cookie_lead_requests_to_their_server_while_it_lives
     }
     assert_eq!(cookies.len(), 3, "all tenants met {cookies:?}");
 
-    // Without them, the first proxy would ask n1, and each of the others always the same server.
+    // Without the cookies, the first proxy would pick n1, and each of the others one fixed server.
     for (server, cookie) in &cookies {
         for url in &urls {
             let answer = get(&client, url, &[("cookie", cookie.as_str())]).await;
@@ -167,11 +168,11 @@ async fn preference_hash_and_cookie_lead_requests_to_their_server_while_it_lives
     assert_counted(&cluster, 1, &series).await;
 }
 
-/// Requests that keep both servers busy until their last bytes are sent.
+/// Uploads that keep both servers busy until their last byte is sent.
 struct Busy(Vec<TcpStream>);
 
 impl Busy {
-    /// Sends them through the proxy of this node, which gives each server one at a time.
+    /// Starts the uploads through this node's proxy, which allows one request per server.
     async fn through(cluster: &Cluster, number: u16) -> Self {
         let mut uploads = Vec::new();
         for _ in 0..2 {
@@ -208,7 +209,7 @@ fn log_file(node: &NodeLayout) -> PathBuf {
     node.directory().join("access.log")
 }
 
-/// The access log of a node, once it has a line for each request that its proxy took.
+/// Waits until a node's access log has a line for each proxied request, and returns the lines.
 async fn access_log(cluster: &Cluster, number: u16) -> Vec<Value> {
     let file = log_file(&cluster.node(number));
     let awaited = format!("a line for each request in {}", file.display());
@@ -247,12 +248,12 @@ async fn what_is_too_much_or_too_late_is_refused_and_every_request_is_written_do
         assert_eq!(answer.status, 200);
     }
 
-    // This client gives up long before the proxy would by itself.
+    // The client's deadline is much shorter than the proxy's own timeout.
     let hasty = [("basic-timeout", "0.3"), ("x-sample-delay", "10m")];
     let late = get(&Client::default(), &cluster.proxy(1, "/whoami"), &hasty).await;
     assert_problem(&late, 504);
 
-    // The first proxy lets nobody wait for long.
+    // The first proxy has a short queue timeout.
     let busy = Busy::through(&cluster, 1).await;
     let refused = get(&client, &cluster.proxy(1, "/whoami"), &[]).await;
     assert_told_to_come_back(&refused);
@@ -264,7 +265,7 @@ async fn what_is_too_much_or_too_late_is_refused_and_every_request_is_written_do
     ];
     assert_counted(&cluster, 1, &series).await;
 
-    // The second has room for one that waits.
+    // The second proxy has capacity for one queued request.
     let busy = Busy::through(&cluster, 2).await;
     let url = cluster.proxy(2, "/whoami");
     let crowd = async {
@@ -289,7 +290,7 @@ async fn what_is_too_much_or_too_late_is_refused_and_every_request_is_written_do
     wait_for(&cluster, 2, connections, 0.0).await;
     assert_eq!(get(&Client::default(), &url, &[]).await.status, 200);
 
-    // Only the first trusts who says for whom it asks.
+    // Only the first proxy trusts `X-Forwarded-For`.
     for (number, whence) in [(1, "203.0.113.7"), (2, "127.0.0.1")] {
         let lines = access_log(&cluster, number).await;
         let mut told = lines
@@ -303,7 +304,7 @@ async fn what_is_too_much_or_too_late_is_refused_and_every_request_is_written_do
     }
 }
 
-/// Puts a new certificate with its key into a directory, and returns what trusts no other.
+/// Writes a new certificate and key, and returns a client configuration that trusts only them.
 fn renew(directory: &Path) -> Arc<ClientConfig> {
     let made = rcgen::generate_simple_self_signed(["jobs.example".to_owned()]).unwrap();
     let key = directory.join("www.key");
@@ -316,7 +317,7 @@ fn renew(directory: &Path) -> Arc<ClientConfig> {
     Arc::new(trusting.with_no_client_auth())
 }
 
-/// What a client that speaks TLS is answered.
+/// Sends a request over TLS, and returns the raw response.
 async fn ask_by_tls(proxy: SocketAddr, trusting: &Arc<ClientConfig>) -> io::Result<String> {
     let stream = TcpStream::connect(proxy).await?;
     let name = ServerName::try_from("jobs.example").unwrap();

@@ -1,4 +1,4 @@
-//! Requests of clients: three servers behind each proxy, untouched.
+//! Client requests pass unchanged through each proxy to the three servers.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -93,7 +93,7 @@ async fn an_error_of_the_server_is_an_answer_and_not_repeated() {
     assert_eq!(seen, 1);
 }
 
-/// Who answers a dozen requests through the proxy of a node, each of another tenant.
+/// The nodes that serve a dozen requests through a node's proxy, each for a different tenant.
 async fn answering(
     cluster: &Cluster,
     number: u16,
@@ -112,7 +112,7 @@ async fn answering(
     Ok(nodes)
 }
 
-/// Has an operator choose how all proxies choose servers.
+/// Sets the balancing strategy of all proxies, as an operator would.
 async fn decide(cluster: &Cluster, strategy: &[&str]) {
     let output = order(cluster, &[strategy, &["--why", "a test"]].concat()).await;
     assert!(output.status.success(), "{output:?}");
@@ -126,7 +126,7 @@ async fn order(cluster: &Cluster, arguments: &[&str]) -> std::process::Output {
     command.output().await.unwrap()
 }
 
-/// Waits until so many servers answer requests to this path through each proxy.
+/// Waits until each proxy spreads requests for this path over exactly `nodes` servers.
 async fn wait_for_spread(cluster: &Cluster, path: &str, nodes: usize) {
     for number in 1..=3 {
         let awaited = format!("{nodes} servers to answer {path} through node {number}");
@@ -165,7 +165,7 @@ async fn one_command_changes_the_strategy_of_all_proxies_while_they_run() {
     decide(&cluster, &["default", "--path", "/whoami"]).await;
     wait_for_spread(&cluster, "/whoami", 1).await;
 
-    // No configuration has a rule for this one.
+    // No configuration file has a route for this path.
     let by_tenant = ["ip-hash", "--hash", "header:X-Tenant", "--path", "/health"];
     decide(&cluster, &by_tenant).await;
     wait_for_spread(&cluster, "/health", 3).await;
@@ -193,8 +193,8 @@ async fn one_command_changes_the_strategy_of_all_proxies_while_they_run() {
     );
 }
 
-/// How long a server may answer slowly until it gets less than a third of its share, and how long it may
-/// answer quickly again until it has its share back.
+/// The deadlines for a slow server to drop below a third of its share, and to regain its share once
+/// it is fast again.
 const NOTICED: Duration = Duration::from_secs(5);
 const FORGIVEN: Duration = Duration::from_secs(30);
 

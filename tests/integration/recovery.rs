@@ -1,4 +1,4 @@
-//! A node that was away comes back with everything, and only then takes traffic.
+//! A node that was down catches up completely before it takes traffic.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::support::{LIMIT, put, wait_for_document, wait_for_state};
 
-/// Writes while node 2 is away.
+/// The number of writes while node 2 is down.
 const WRITES: usize = 200;
 
 #[tokio::test]
@@ -48,7 +48,7 @@ async fn a_restarted_node_catches_up_before_it_takes_traffic() {
         })
         .await
         .unwrap();
-        // At once, and not after any further wait: this is the point.
+        // Read without any further wait: readiness must imply that the node has caught up.
         client
             .get(&cluster.api(2, &document(WRITES - 1)))
             .await
@@ -72,8 +72,8 @@ async fn a_restarted_node_catches_up_before_it_takes_traffic() {
     wait_for_state(&cluster, 1, "n2", "active").await;
 }
 
-/// A cluster of three whose servers pass all on to their agents' APIs, so that what a server
-/// answers is what its node has.
+/// Three nodes whose servers forward everything to their own agent's API, so that a proxied
+/// response shows the data of the node that served it.
 struct Readers {
     cluster: Cluster,
     servers: Vec<SocketAddr>,
@@ -119,8 +119,8 @@ impl Readers {
         }
     }
 
-    /// Writes on node 1 for so long, and more than is caught up with in a moment; the last
-    /// document, which nodes 1 and 3 have then.
+    /// Writes to node 1 for `time`, building a backlog that takes a while to catch up on. Returns
+    /// the last document, which nodes 1 and 3 then have.
     async fn write_for(&self, time: Duration) -> Value {
         const WRITERS: usize = 32;
         let document = &json!({ "text": "x".repeat(2_000) });
@@ -143,8 +143,8 @@ impl Readers {
         last
     }
 
-    /// Reads by the proxies of nodes 1 and 3 until each has had an answer of node 2, and some
-    /// more; every answer must be the document.
+    /// Reads through the proxies of nodes 1 and 3 until node 2 has served 50 requests for each.
+    /// Every response must be the expected document.
     async fn read_until_node_2_serves(&self, expected: &Value) {
         const MORE: usize = 50;
         let mut by_2 = [0; 2];
@@ -172,14 +172,14 @@ impl Readers {
     }
 }
 
-/// A server whose connections are those of another.
+/// Starts a TCP forwarder to `other`, and returns its address.
 async fn pass_on_to(other: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
             tokio::spawn(async move {
-                // Either end may be gone: then the connection is.
+                // If either end is down, the connection is dropped.
                 if let Ok(mut server) = TcpStream::connect(other).await {
                     let _ = copy_bidirectional(&mut client, &mut server).await;
                 }
@@ -189,7 +189,7 @@ async fn pass_on_to(other: SocketAddr) -> SocketAddr {
     address
 }
 
-/// How long a node is away: R10 says 60 s, which `RECOVERY_SECONDS` sets.
+/// How long a node is down: 5 s unless `RECOVERY_SECONDS` is set. `scripts/soak` uses 60 s.
 fn away() -> Duration {
     let seconds = std::env::var("RECOVERY_SECONDS").ok();
     let seconds = seconds.map(|seconds| seconds.parse().expect("a number of seconds"));
@@ -206,7 +206,7 @@ async fn what_a_restarted_node_answers_behind_a_proxy_is_never_old() {
     readers.read_until_node_2_serves(&last).await;
 }
 
-/// It does not know that it was away.
+/// A paused node does not know that it was away.
 #[tokio::test]
 async fn what_a_node_that_was_stopped_answers_behind_a_proxy_is_never_old() {
     let readers = Readers::start("stopped-reader").await;
@@ -297,7 +297,7 @@ async fn a_damaged_store_is_refused_with_advice_and_left_as_it_is() {
     );
 }
 
-/// The store: all else in a data directory is a few lines.
+/// Finds the store, assuming that it is the largest file in the data directory.
 fn largest_file(directory: &Path) -> PathBuf {
     let mut files = Vec::new();
     let mut directories = vec![directory.to_owned()];

@@ -9,8 +9,7 @@ use basic_tests::harness::node::{Service, agent_command_with};
 
 use crate::support::LIMIT;
 
-/// A cluster that is written down but not started, with one edit to the
-/// configuration of its node.
+/// Writes the files of a one-node cluster without starting it, and edits the configuration.
 fn edited(name: &str, edit: impl Fn(String) -> String) -> Cluster {
     let cluster = Cluster::prepare(name, 1).unwrap();
     cluster.layout().write().unwrap();
@@ -20,7 +19,7 @@ fn edited(name: &str, edit: impl Fn(String) -> String) -> Cluster {
     cluster
 }
 
-/// The number of the first line that contains `text`, from 1.
+/// The 1-based number of the first line that contains `text`.
 fn line_of(config: &Path, text: &str) -> usize {
     let settings = fs::read_to_string(config).unwrap();
     settings
@@ -30,7 +29,7 @@ fn line_of(config: &Path, text: &str) -> usize {
         + 1
 }
 
-/// Runs the agent, which must end by itself, and returns its code and words.
+/// Runs an agent that must exit by itself, and returns its exit code and output.
 async fn refusal(cluster: &Cluster, config: &Path) -> (Option<i32>, String) {
     let log = cluster.layout().directory().join("refusal.log");
     let mut command = agent_command_with(&cluster.binaries().agent(), config);

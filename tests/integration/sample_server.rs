@@ -1,5 +1,5 @@
-//! The stand-in server by itself: it must be as faulty as it is asked to be,
-//! or the tests that rely on it show nothing.
+//! The sample server alone. It must produce the faults that it is asked for, or the tests that rely
+//! on it prove nothing.
 
 use std::process::Command;
 
@@ -24,7 +24,7 @@ impl SampleServer {
     async fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let mut command = Command::new(Binaries::locate().unwrap().sample_server());
-        // As the original is told its port; 0 picks a free one.
+        // Basic Server takes its port from the same variable. 0 picks a free port.
         command.env("SERVER_PORT", "0");
         let service = Service::start(&mut command, directory.path().join("log")).unwrap();
         let url = wait_until("the server to print its address", LIMIT, || async {

@@ -1,4 +1,4 @@
-//! A server without an agent: registered through one node, probed by one, balanced to by all.
+//! A server without an agent: registered through one node, probed by one, and used by every proxy.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -16,7 +16,7 @@ use crate::support::{LIMIT, assert_problem, member, wait_for_state};
 
 const ID: &str = "s1";
 
-/// A server without an agent, beside a cluster.
+/// A server without an agent.
 struct Server {
     address: SocketAddr,
     service: Service,
@@ -34,7 +34,7 @@ impl Server {
         }
     }
 
-    /// Kills it, and waits until its port is free for the next.
+    /// Kills the server and waits until it has exited, so that its port can be reused.
     async fn kill(mut self) -> SocketAddr {
         self.service.signal(Signal::KILL).unwrap();
         self.service.exit(LIMIT).await.unwrap();
@@ -47,7 +47,7 @@ async fn register(client: &Client, cluster: &Cluster, body: &Value) -> Answer {
     client.post_json(&url, body).await.unwrap()
 }
 
-/// Waits until an observer sees the server so.
+/// Waits until an observer's view of the server satisfies `is`.
 async fn wait_for(
     cluster: &Cluster,
     observer: u16,
@@ -67,7 +67,7 @@ async fn wait_for(
     seen.await.unwrap()
 }
 
-/// Waits until the server answers through the proxy of each of these nodes.
+/// Waits until the server responds through the proxy of each of these nodes.
 async fn wait_until_it_answers(cluster: &Cluster, nodes: &[u16]) {
     let client = Client::default();
     for node in nodes {
@@ -84,7 +84,7 @@ async fn wait_until_it_answers(cluster: &Cluster, nodes: &[u16]) {
     }
 }
 
-/// Asserts that of many requests through a proxy none reaches the server, and none fails.
+/// Asserts that a proxy routes none of many requests to the server, and that none fails.
 async fn assert_it_does_not_answer(cluster: &Cluster, node: u16) {
     let load = Load::get(&cluster.proxy(node, "/whoami")).unwrap();
     let report = load
@@ -123,7 +123,7 @@ async fn a_server_without_an_agent_takes_its_share_and_no_get_is_lost_when_it_di
     }
     wait_until_it_answers(&cluster, &[1, 2, 3]).await;
 
-    // It dies under load, and comes back.
+    // The server dies under load and restarts.
     let loads = [1, 2, 3].map(|node| {
         let load = Load::get(&cluster.proxy(node, "/whoami")).unwrap();
         load.per_second(50).start()
@@ -162,7 +162,7 @@ async fn a_server_without_an_agent_takes_its_share_and_no_get_is_lost_when_it_di
         assert!(report.answers_by_node().contains_key(ID), "{report}");
     }
 
-    // Operators decide about it as about any node.
+    // Operator actions apply to it as to any node.
     let url = cluster.api(3, &format!("/v1/members/{ID}/weight"));
     let weighed = client
         .put_json(&url, &json!({ "weight": 0 }))
@@ -192,7 +192,7 @@ async fn a_server_without_an_agent_takes_its_share_and_no_get_is_lost_when_it_di
         assert_it_does_not_answer(&cluster, observer).await;
     }
 
-    // It is unregistered, and nothing of it stays.
+    // Unregistering it removes all of its state.
     let url = cluster.api(1, &format!("/v1/members/{ID}"));
     let removed = client.delete(&url).await.unwrap();
     assert_eq!(removed.status, 200, "{}", removed.text());
@@ -227,7 +227,7 @@ async fn a_server_without_an_agent_takes_its_share_and_no_get_is_lost_when_it_di
     drop(server);
 }
 
-/// Waits until the proxy of a node has the server as an endpoint so, or not at all.
+/// Waits until the server has this admission state in a node's proxy, or is absent for `None`.
 async fn wait_for_endpoint(cluster: &Cluster, node: u16, admission: Option<&str>) {
     let client = Client::default();
     let url = cluster.api(node, "/v1/status");
@@ -256,7 +256,7 @@ async fn another_agent_goes_on_probing_when_the_one_that_did_dies() {
     let cluster = Cluster::up("servers-owner", 3).await.unwrap();
     let client = Client::default();
     let server = Server::start(&cluster, cluster.beside(0));
-    // In the shape of the plan.
+    // The JobFirst-compatible request format.
     let body = json!({ "node_id": ID, "host": "127.0.0.1", "port": server.address.port(), "weight": 100,
         "status": "active", "metadata": { "zone": "b" } });
     let registered = register(&client, &cluster, &body).await;
@@ -280,7 +280,7 @@ async fn another_agent_goes_on_probing_when_the_one_that_did_dies() {
         });
         assert_eq!(taken.await["app"]["since"], since);
     }
-    // The new owner sees it die.
+    // The new owner detects the server's failure.
     server.kill().await;
     for observer in &observers {
         wait_for(&cluster, *observer, "failed", |seen| {
@@ -291,7 +291,7 @@ async fn another_agent_goes_on_probing_when_the_one_that_did_dies() {
     let report = load.stop().await;
     assert!(report.failures().is_empty(), "{report}");
 
-    // Moved to another address it begins anew.
+    // Re-registering it at another address resets its health.
     let server = Server::start(&cluster, cluster.beside(1));
     let moved = json!({ "id": ID, "address": server.address.to_string() });
     let url = cluster.api(observers[0], "/v1/members");

@@ -12,7 +12,7 @@ use crate::support::{LIMIT, assert_problem, put, wait_for_document};
 
 const HEADER: &str = "basic-session";
 
-/// A client that carries its session from answer to answer.
+/// A client that sends the session token of each response with its next request.
 struct Session<'c> {
     client: &'c Client,
     token: String,
@@ -24,7 +24,7 @@ impl<'c> Session<'c> {
         Self { client, token }
     }
 
-    /// An answer, whatever its status.
+    /// Sends a request with the token, and returns the response whatever its status.
     async fn send(&mut self, method: Method, url: &str, body: &Value) -> Answer {
         let request = Request::builder()
             .method(method)
@@ -50,7 +50,7 @@ impl<'c> Session<'c> {
     }
 }
 
-/// The next node is asked as soon as the one before has answered, so that what was written is still on its way to it.
+/// Each read follows the write's response immediately, while replication is still in flight.
 #[tokio::test]
 async fn a_client_reads_its_own_writes_whichever_node_it_asks() {
     const ROUNDS: u16 = 150;
@@ -76,7 +76,7 @@ async fn a_client_reads_its_own_writes_whichever_node_it_asks() {
     eprintln!("of {ROUNDS} reads without a session, {stale} found an older document");
 }
 
-/// A node that has just started and lacks much answers only when it has what the client has seen.
+/// A restarted node with a large backlog responds only once it has what the client has seen.
 #[tokio::test]
 async fn a_node_that_has_just_started_makes_the_client_wait() {
     let cluster = Cluster::up("session-start", 2).await.unwrap();
@@ -113,7 +113,8 @@ async fn a_node_that_has_just_started_makes_the_client_wait() {
     assert_eq!(read.json(), json!(1), "{}", read.text());
 }
 
-/// What only one node has is not passed over in silence: neither a write, nor what was read, nor a deletion.
+/// A node must not silently serve stale data, whether the session saw a write, a read or a
+/// deletion.
 #[tokio::test]
 async fn a_node_that_lacks_what_a_client_has_seen_says_so() {
     let cluster = Cluster::up("session-lacks", 2).await.unwrap();
@@ -134,7 +135,7 @@ async fn a_node_that_lacks_what_a_client_has_seen_says_so() {
     cluster.command(&["kill", "2", "--agent"]).await.unwrap();
     cluster.command(&["restart", "1"]).await.unwrap();
 
-    // Without a session, node 1 shows what it has.
+    // Without a session, node 1 serves its stale copy.
     assert_eq!(
         client.get(&on(1, "kept")).await.unwrap().json(),
         json!("old")

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::support::{LIMIT, put, wait_for_document, wait_for_state};
 
-/// Writes the files of the nodes, with deletions remembered for two seconds.
+/// Writes the nodes' configuration, with a tombstone retention of two seconds.
 fn write_settings(cluster: &Cluster, absent_max: &str) {
     cluster.layout().write().unwrap();
     for node in cluster.layout().iter() {
@@ -73,7 +73,7 @@ async fn counter(cluster: &Cluster, node: u16, name: &str) -> Result<u64, String
     stats["counters"][name].as_u64().ok_or(stats.to_string())
 }
 
-/// Waits until a counter of a node is above this.
+/// Waits until a node's counter exceeds `floor`.
 async fn wait_above(cluster: &Cluster, node: u16, name: &str, floor: u64) {
     let what = format!("node {node} to count more than {floor} as {name}");
     wait_until(what, LIMIT, || async {
@@ -86,7 +86,7 @@ async fn wait_above(cluster: &Cluster, node: u16, name: &str, floor: u64) {
     .unwrap();
 }
 
-/// Waits until `/v1/sync/peers` of a node is so.
+/// Waits until a node's `/v1/sync/peers` satisfies `is`.
 async fn wait_for_peers(cluster: &Cluster, node: u16, what: &str, is: impl Fn(&Value) -> bool) {
     wait_until(format!("node {node}: {what}"), LIMIT, || async {
         let peers = get(cluster, node, "/v1/sync/peers").await?;
@@ -99,7 +99,7 @@ async fn wait_for_peers(cluster: &Cluster, node: u16, what: &str, is: impl Fn(&V
     .unwrap();
 }
 
-/// How many replicas of a node count, and how many were given up.
+/// The numbers of a node's unfenced and fenced replicas.
 fn replicas(peers: &Value, node: &str) -> (usize, usize) {
     let all = peers["replicas"].as_array().unwrap().iter();
     let all: Vec<&Value> = all.filter(|line| line["node"] == node).collect();
@@ -107,7 +107,7 @@ fn replicas(peers: &Value, node: &str) -> (usize, usize) {
     (all.len() - fenced, fenced)
 }
 
-/// Waits until the copies of all are the same, deletions that some have let go of included.
+/// Waits until all replicas are equal, even if only some have garbage-collected a tombstone.
 async fn wait_until_equal(cluster: &Cluster) {
     wait_until("all nodes to hold the same", LIMIT, || async {
         let output = agent(cluster, 1, &["sync", "verify", "--deep", "--json"]).await;
@@ -121,7 +121,7 @@ async fn wait_until_equal(cluster: &Cluster) {
     .unwrap();
 }
 
-/// So many writes that who lacks them all takes over a snapshot.
+/// Writes enough documents that an empty replica bootstraps from a snapshot.
 async fn fill(client: &Client, cluster: &Cluster) {
     let url = cluster.api(1, "/v1/data:batch");
     for batch in 0..200 {
@@ -215,7 +215,7 @@ async fn who_was_away_too_long_comes_back_by_a_snapshot_and_what_only_it_had_is_
         "{audit}"
     );
 
-    // A new one that lacks much gets all that there is by a snapshot too.
+    // A new node that lacks many writes also bootstraps from a snapshot.
     fill(&client, &cluster).await;
     nodes.push(start(&cluster, 4));
     wait_for_state(&cluster, 1, "n4", "active").await;
@@ -248,7 +248,8 @@ async fn deletions_are_let_go_of_everywhere_and_a_removed_node_is_not_waited_for
     }
     wait_until_equal(&cluster).await;
 
-    // The deletion is forgotten, and what it deleted does not come back by an old backup.
+    // The tombstone is garbage-collected, yet merging an old backup does not resurrect the
+    // document.
     let merged = agent(&cluster, 3, &["restore", &backup, "--json"]).await;
     let report: Value = serde_json::from_str(&merged.stdout).unwrap();
     assert_eq!(
@@ -267,7 +268,7 @@ async fn deletions_are_let_go_of_everywhere_and_a_removed_node_is_not_waited_for
     let deleted_at = humantime::format_rfc3339_millis(deleted_at).to_string();
     let before = [1, 2].map(|node| counter(&cluster, node, "collected"));
     let before = futures_util::future::join_all(before).await;
-    // They would let go of it now, but for n3.
+    // The tombstone is old enough to collect, but n3 has not seen it.
     for node in [1, 2] {
         let settled = |peers: &Value| {
             let upto = peers["deletions_settled_to"].as_str();
@@ -285,7 +286,7 @@ async fn deletions_are_let_go_of_everywhere_and_a_removed_node_is_not_waited_for
         wait_for_peers(&cluster, node, "n3 is given up", given_up).await;
         wait_above(&cluster, node, "collected", before.unwrap()).await;
     }
-    // On purpose it comes back all the same.
+    // An explicit `--as-new` restores it anyway.
     let anew = agent(&cluster, 1, &["restore", &backup, "--as-new"]).await;
     assert_eq!(anew.code, Some(0), "{anew:?}");
     for node in [1, 2] {
@@ -293,7 +294,7 @@ async fn deletions_are_let_go_of_everywhere_and_a_removed_node_is_not_waited_for
     }
 }
 
-/// What node 1 says of those for whom it keeps deletions.
+/// Node 1's finding about the absent nodes that block tombstone garbage collection.
 async fn kept_for(cluster: &Cluster) -> Result<Option<String>, String> {
     let status = get(cluster, 1, "/v1/status").await?;
     let mut findings = status["findings"].as_array().into_iter().flatten();

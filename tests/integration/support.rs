@@ -10,11 +10,11 @@ use bytes::Bytes;
 use http::Request;
 use serde_json::Value;
 
-/// How long any condition may take. A limit against hanging and no measure:
-/// what it waits for comes within a second or two on an idle machine.
+/// The timeout for any wait. It guards against hangs and is not a performance bound: on an idle
+/// machine, conditions hold within a second or two.
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
-/// The process of the agent of a node.
+/// The process of a node's agent.
 pub(crate) async fn agent(cluster: &Cluster, node: u16) -> ProcessId {
     let env = cluster.command(&["env"]).await.unwrap();
     let pid = env.variable(&format!("PID_{node}")).unwrap();
@@ -57,7 +57,7 @@ pub(crate) async fn wait_for_state(cluster: &Cluster, observer: u16, id: &str, s
     .unwrap();
 }
 
-/// Waits until a GET answers 200, and returns that answer.
+/// Waits until a GET returns 200, and returns that response.
 pub(crate) async fn wait_for_document(client: &Client, url: &str) -> Answer {
     wait_until(format!("a document at {url}"), LIMIT, || async {
         let answer = client.get(url).await.map_err(|error| error.to_string())?;
@@ -70,7 +70,7 @@ pub(crate) async fn wait_for_document(client: &Client, url: &str) -> Answer {
     .unwrap()
 }
 
-/// Waits until a GET answers 404.
+/// Waits until a GET returns 404.
 pub(crate) async fn wait_for_loss(client: &Client, url: &str) {
     wait_until(format!("no document at {url}"), LIMIT, || async {
         let answer = client.get(url).await.map_err(|error| error.to_string())?;
@@ -83,7 +83,7 @@ pub(crate) async fn wait_for_loss(client: &Client, url: &str) {
     .unwrap();
 }
 
-/// Writes a document, which must be acknowledged.
+/// PUTs a document and asserts that it is acknowledged.
 pub(crate) async fn put(client: &Client, url: &str, document: &Value) -> Answer {
     let answer = client.put_json(url, document).await.unwrap();
     assert!(
@@ -95,7 +95,7 @@ pub(crate) async fn put(client: &Client, url: &str, document: &Value) -> Answer 
     answer
 }
 
-/// Changes a document, which must be acknowledged.
+/// PATCHes a document and asserts that it is acknowledged.
 pub(crate) async fn patch(client: &Client, url: &str, change: &Value) -> Answer {
     let request = Request::patch(url)
         .header("content-type", "application/json")
@@ -110,8 +110,8 @@ pub(crate) async fn patch(client: &Client, url: &str, change: &Value) -> Answer 
     answer
 }
 
-/// Asserts that this is a problem document (RFC 9457) with this status, and
-/// with a detail that a person can act on.
+/// Asserts that the response is a problem document (RFC 9457) with this status and an actionable
+/// detail.
 pub(crate) fn assert_problem(answer: &Answer, status: u16) {
     let text = answer.text();
     assert_eq!(answer.status.as_u16(), status, "{text}");

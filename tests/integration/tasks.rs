@@ -1,4 +1,4 @@
-//! Tasks in the plan's JSON: executed by priority, confirmed by the nodes that they name, and never
+//! JobFirst-compatible sync tasks: executed by priority, confirmed by their target nodes, and never
 //! lost.
 
 use std::fs;
@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 
 use crate::support::{LIMIT, assert_problem, wait_for_document, wait_for_state};
 
-/// Settings under which node 1 is busy with one task for as long as its target is stopped: it has one worker, and is
-/// slow to believe that a node is down.
+/// Settings under which one task blocks node 1 while its target is paused: a single worker, and
+/// slow failure detection.
 const BUSY: &str = "[sync]\nworkers = 1\nqueue_max = 3\nretry_interval = \"200ms\"\nretries = 50\ntask_timeout = \"60s\"\n\n[gossip]\nphi = 32.0\n";
 
 /// A cluster whose nodes run as children of the test.
@@ -27,7 +27,7 @@ struct World {
 }
 
 impl World {
-    /// As many nodes as there are settings, each with those.
+    /// Starts one node for each entry of `settings`.
     async fn start(name: &str, settings: &[&str]) -> Self {
         let count = u16::try_from(settings.len()).unwrap();
         let cluster = Cluster::prepare(name, count).unwrap();
@@ -59,7 +59,7 @@ impl World {
         self.client.post_json(&url, task).await.unwrap()
     }
 
-    /// Gives node 1 a task about the user of that name, which it must accept.
+    /// Submits a task for the user `name` to node 1, and asserts that it is accepted.
     async fn accepted(&self, name: &str, priority: i64, target: &str) {
         let answer = self.post(1, &user(name, priority, &[target])).await;
         assert_eq!(answer.status, 202, "{}", answer.text());
@@ -108,7 +108,7 @@ fn user(name: &str, priority: i64, targets: &[&str]) -> Value {
     })
 }
 
-/// Which of its node's writes a version is.
+/// The sequence number in a version.
 fn sequence(version: &Value) -> u64 {
     let digits = version.as_str().unwrap().rsplit('-').next().unwrap();
     u64::from_str_radix(digits, 16).unwrap()
@@ -117,7 +117,7 @@ fn sequence(version: &Value) -> u64 {
 #[tokio::test]
 async fn a_task_reaches_the_disks_of_the_nodes_that_it_names_and_is_done_once() {
     let world = World::start("tasks", &["", "", ""]).await;
-    // Byte by byte what the plan's type marshals to.
+    // The exact bytes that JobFirst's Go type marshals to.
     let sent = r#"{"task_id":"user_sync_1_1758298547","source_node":"basic-server-1","target_nodes":["n2","n3"],"data_type":"user","data":{"id":1,"username":"梁鑫 \u003cadmin\u003e"},"priority":5,"timestamp":"2025-09-19T16:15:47.123456789+08:00"}"#;
     let url = world.cluster.api(1, "/v1/sync/tasks");
     let post = |body: &str| {
@@ -157,11 +157,11 @@ async fn a_task_reaches_the_disks_of_the_nodes_that_it_names_and_is_done_once() 
         );
         let tag = read.header("etag").unwrap().trim_matches('"').to_owned();
         assert_eq!(done["version"], tag, "node {node}");
-        // Any node can tell what became of it.
+        // Any node can report the task's status.
         world.wait_for(node, id, "completed").await;
     }
 
-    // The same again is the same task; under its id nothing else is done.
+    // Resubmitting a task is idempotent. A different task with the same id is refused.
     let again = post(sent).await.unwrap();
     assert_eq!(
         (again.status.as_u16(), &again.json()["status"]),
@@ -180,7 +180,7 @@ async fn a_task_reaches_the_disks_of_the_nodes_that_it_names_and_is_done_once() 
         done["version"]
     );
 
-    // Without an id it is given one, and without names it is for all.
+    // A task without an id is assigned one, and a task without targets goes to all nodes.
     let config = r#"{"task_id":"","source_node":"","target_nodes":null,"data_type":"config","data":{"id":"app","level":"info"},"priority":0,"timestamp":"0001-01-01T00:00:00Z"}"#;
     let answer = post(config).await.unwrap();
     let made = answer.json()["task_id"].as_str().unwrap().to_owned();
@@ -301,7 +301,7 @@ async fn a_target_that_is_down_is_tried_again_until_it_returns_or_the_retries_ar
         statistics["sync_targets"]["n3"],
         json!({"success": 1, "failed": 0})
     );
-    // What failed was late, and not lost.
+    // The failed task's write is still replicated.
     let late = world.cluster.api(3, "/v1/data/users/by-2");
     wait_for_document(&world.client, &late).await;
 }
@@ -337,7 +337,7 @@ async fn a_high_priority_overtakes_a_full_queue_and_what_does_not_fit_is_refused
     order.sort_unstable();
     let order: Vec<&str> = order.into_iter().map(|(_, name)| name).collect();
     assert_eq!(order, ["busy", "high", "low-1", "low-2", "low-3"]);
-    // There is room again.
+    // The queue has capacity again.
     world.accepted("low-4", 0, "n2").await;
     world.wait_for(1, "low-4", "completed").await;
 }
@@ -384,7 +384,7 @@ async fn the_tasks_of_a_node_that_is_lost_and_removed_are_finished_by_another() 
     world.accepted("busy", 0, "n3").await;
     world.wait_for(1, "busy", "running").await;
     world.accepted("waits", 7, "n3").await;
-    // What is on node 2 by now is not lost with node 1.
+    // Tasks that have been replicated to node 2 survive the loss of node 1.
     world.wait_for(2, "busy", "running").await;
     world.wait_for(2, "waits", "queued").await;
     wait_for_document(&world.client, &world.cluster.api(2, "/v1/data/users/busy")).await;

@@ -11,8 +11,8 @@ use serde_json::json;
 
 use crate::support::{LIMIT, put};
 
-/// Starts two nodes of which the second was made a stranger, waits until both
-/// logs have a warning with `word`, and checks that neither took the other in.
+/// Starts two mismatched nodes, waits until both log a warning with `word`, and checks that neither
+/// admitted the other.
 async fn assert_both_refuse(cluster: &Cluster, word: &str) {
     let nodes = [1, 2].map(|number| Node::start(cluster.binaries(), cluster.node(number)).unwrap());
     let client = Client::default();

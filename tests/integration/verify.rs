@@ -29,7 +29,7 @@ fn text(output: &Output) -> String {
     streams.map(|bytes| String::from_utf8_lossy(bytes)).concat()
 }
 
-/// What `sync verify --json` says, and its exit code.
+/// The report and exit code of `sync verify --json`.
 fn verify(cluster: &Cluster, node: u16, arguments: &[&str]) -> (Value, Option<i32>) {
     let output = sync(cluster, node, &[&["verify", "--json"], arguments].concat());
     let report = serde_json::from_slice(&output.stdout);
@@ -39,7 +39,7 @@ fn verify(cluster: &Cluster, node: u16, arguments: &[&str]) -> (Value, Option<i3
     )
 }
 
-/// Waits until all copies are the same.
+/// Waits until all replicas are equal.
 async fn wait_until_equal(cluster: &Cluster) {
     wait_until("all nodes to hold the same", LIMIT, || async {
         match verify(cluster, 1, &["--deep"]) {
@@ -56,7 +56,7 @@ fn row_key(collection: &str, name: &str) -> Vec<u8> {
     records::encode_key(&Key::new(collection, name).unwrap())
 }
 
-/// Changes the store of a node whose agent was killed, as soon as it is gone.
+/// Modifies the store of a node whose agent was killed, once the process has released it.
 async fn change(cluster: &Cluster, node: u16, work: impl Fn(&mut dyn Writer)) {
     let directory = cluster.node(node).data_directory();
     let store = wait_until("the agent to be gone", LIMIT, || async {
@@ -76,8 +76,8 @@ async fn a_corrupted_row_is_named_by_place_key_and_field_and_mended() {
     let client = Client::default();
     let profile = cluster.api(1, "/v1/data/profiles/u1");
     put(&client, &profile, &json!({ "name": "liang", "age": 30 })).await;
-    // Only what a node has seen does its clock follow: two writes of one millisecond on two
-    // nodes are concurrent.
+    // A node's clock advances only past writes that it has seen. Without this wait, two writes in
+    // the same millisecond on two nodes would be concurrent.
     wait_until_equal(&cluster).await;
     patch(
         &client,
@@ -113,7 +113,7 @@ async fn a_corrupted_row_is_named_by_place_key_and_field_and_mended() {
     .await;
     cluster.command(&["restart", "2"]).await.unwrap();
 
-    // Named from the damaged node and from another one.
+    // Both the corrupt node and a healthy one report the differences.
     for node in [1, 2] {
         let shown = text(&sync(&cluster, node, &["verify"]));
         let line = |words: [&str; 3]| {
@@ -131,7 +131,7 @@ async fn a_corrupted_row_is_named_by_place_key_and_field_and_mended() {
         (Some(1), &json!(2)),
         "{report}"
     );
-    // The index of the damaged node names a write of the row that is lost.
+    // The corrupt node's index still refers to a write of the missing row.
     let damaged = &report["nodes"]
         .as_array()
         .unwrap()
@@ -139,7 +139,7 @@ async fn a_corrupted_row_is_named_by_place_key_and_field_and_mended() {
         .find(|one| one["id"] == "n2");
     assert!(damaged.unwrap()["faulty"].as_u64() >= Some(1), "{report}");
 
-    // The plan changes nothing.
+    // Without `--apply`, a repair is a dry run.
     let plan = sync(&cluster, 1, &["repair"]);
     let shown = text(&plan);
     assert_eq!(plan.status.code(), Some(1), "{shown}");
@@ -269,7 +269,7 @@ async fn a_difference_that_nobody_asked_about_is_told_until_it_is_mended() {
     })
     .await
     .unwrap();
-    // One at a time: it is refused while they are compared anyway.
+    // Retry, because a repair is refused while a background verification is running.
     wait_until("it to be mended", LIMIT, || async {
         let applied = sync(&cluster, 2, &["repair", "--apply"]);
         match applied.status.code() {

@@ -1,4 +1,4 @@
-//! Watches: as many as ten thousand at once, too many, and those that nobody reads.
+//! Watches: ten thousand at once, the limit on their number, and clients that do not read.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,24 +20,23 @@ use tokio::time::timeout;
 
 use crate::support::{LIMIT, assert_problem, put};
 
-/// Watchers that are served at once.
+/// The number of concurrent watchers.
 const MANY: usize = 10_000;
-/// Connections that are opened at once.
+/// The number of connections that are opened concurrently.
 const OPENING: usize = 128;
-/// Resident bytes that an idle watcher costs the agent, at most.
+/// The limit on the agent's resident memory per idle watcher.
 const WATCHER_BYTES_MAX: u64 = 48 * 1024;
 const MIB: u64 = 1 << 20;
 
 /// An open watch.
 struct Watcher {
     stream: BufReader<TcpStream>,
-    /// Cursor after the last event.
+    /// The cursor after the last event.
     cursor: String,
 }
 
 impl Watcher {
-    /// Opens one from a cursor on, or from now on; `Err` is the status with which it was
-    /// refused.
+    /// Opens a watch and reads its initial cursor. If it is refused, returns the status as `Err`.
     async fn open(api: SocketAddr, query: &str) -> Result<Self, u16> {
         let mut watcher = Self::begin(api, query).await?;
         let cursor = async {
@@ -50,7 +49,7 @@ impl Watcher {
         Ok(watcher)
     }
 
-    /// The same, and nothing of it is read.
+    /// Opens a watch and reads only the status line.
     async fn begin(api: SocketAddr, query: &str) -> Result<Self, u16> {
         let stream = TcpStream::connect(api).await.unwrap();
         let mut watcher = Self {
@@ -71,7 +70,7 @@ impl Watcher {
         Ok(watcher)
     }
 
-    /// The next line, or `None` at the end. Sizes of chunks are lines too, and say nothing.
+    /// The next line, or `None` at EOF. Chunk sizes also appear as lines, and callers ignore them.
     async fn line(&mut self) -> Option<String> {
         let mut line = String::new();
         let read = self.stream.read_line(&mut line).await;
@@ -84,7 +83,6 @@ impl Watcher {
         Some(line)
     }
 
-    /// The next change.
     async fn change(&mut self) -> Value {
         let next = async {
             loop {
@@ -98,7 +96,7 @@ impl Watcher {
     }
 }
 
-/// A node alone, with a setting from its environment.
+/// Starts a single node, with an optional setting in its environment.
 async fn node(name: &str, setting: Option<(&str, &str)>) -> (Cluster, Node, Client) {
     let cluster = Cluster::prepare(name, 1).unwrap();
     cluster.layout().write().unwrap();
@@ -125,7 +123,7 @@ async fn stats(cluster: &Cluster, client: &Client) -> Value {
     answer.unwrap().json()
 }
 
-/// Waits until so many watches are open.
+/// Waits until exactly `count` watches are open.
 async fn wait_for_watches(cluster: &Cluster, client: &Client, count: usize) {
     wait_until(format!("{count} watches"), LIMIT, || async {
         let open = stats(cluster, client).await["watches"].clone();
@@ -167,7 +165,7 @@ async fn ten_thousand_watchers_see_each_change_and_keep_nobody_from_asking() {
     );
     assert!(each <= WATCHER_BYTES_MAX, "{each} bytes a watcher");
 
-    // One change to one key, seen by all.
+    // Every watcher sees each change to one key.
     let changes = 5;
     let first = Instant::now();
     let watching = watchers.into_iter().map(|mut watcher| {
@@ -181,7 +179,7 @@ async fn ten_thousand_watchers_see_each_change_and_keep_nobody_from_asking() {
         })
     });
     let watching: Vec<_> = watching.collect();
-    // All of them wait for it.
+    // Let the watcher tasks start waiting.
     tokio::task::yield_now().await;
     let lead = first.elapsed();
     let url = cluster.api(1, "/v1/data/news/today");
@@ -209,7 +207,7 @@ async fn ten_thousand_watchers_see_each_change_and_keep_nobody_from_asking() {
         changes * MANY,
         all.as_secs_f64(),
     );
-    // A document with an end is seen to end.
+    // Watchers are notified of an expiry.
     let short = cluster.api(1, "/v1/data/news/short?ttl=1s");
     put(&client, &short, &json!({})).await;
     for watcher in watchers.iter_mut().step_by(100) {
@@ -280,7 +278,7 @@ async fn who_does_not_read_costs_little_and_is_cut_off_and_the_feed_stays_bounde
         before.resident as f64 / MIB as f64,
         after.resident as f64 / MIB as f64,
     );
-    // What they have not taken would be 32 GiB; the store's memory is in this as well.
+    // Buffering the unread events would take 32 GiB. This limit includes the store's memory.
     assert!(after.resident - before.resident <= 400 * MIB, "{after:?}");
     assert!(feed["past_bytes"].as_u64().unwrap() <= 257 * MIB, "{feed}");
     assert!(feed["floor"].as_u64().unwrap() > 0, "{feed}");
@@ -288,7 +286,7 @@ async fn who_does_not_read_costs_little_and_is_cut_off_and_the_feed_stays_bounde
     wait_for_watches(&cluster, &client, 0).await;
     let mut late = slow.remove(0);
     let mut taken = Vec::new();
-    // What the kernel had taken for it, and then the end.
+    // The client gets what the kernel had buffered, and then the connection ends.
     let _ = timeout(LIMIT, late.stream.read_to_end(&mut taken)).await;
     assert!((taken.len() as u64) < WRITES * MIB);
     let from = format!("collection=large&from={}", late.cursor);
@@ -323,7 +321,8 @@ async fn a_watch_from_a_snapshot_misses_nothing_that_is_written_meanwhile() {
     let api = cluster.node(1).api();
     let begun = Watcher::begin(api, "collection=users&prefix=k&from=snapshot").await;
     let mut watcher = begun.unwrap_or_else(|status| panic!("{status}"));
-    // Some of it is on its way. Of the rest, what is changed now is seen as it was or as it is.
+    // The snapshot has begun. Documents that change from here on may appear in it with either
+    // value.
     let mut held = BTreeMap::new();
     let first = watcher.change().await;
     assert_eq!(watcher.cursor, "", "who breaks off here begins again");

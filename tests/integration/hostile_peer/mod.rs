@@ -82,14 +82,14 @@ async fn garbage_half_frames_and_length_bombs_cost_the_connection_and_nothing_el
     }
     half_frames(&scene).await;
     scene.assert_well(before).await;
-    // Nothing of all that stands in the way of who keeps to the rules.
+    // None of this affects a well-behaved peer.
     let mut stream = scene.greeted().await;
     send(&mut stream, &good).await;
     wait_for_document(&scene.client, &scene.url("first")).await;
 }
 
-/// Many connections that announce as much as may be, send half of it, and fall silent; some
-/// of them hang up. Clients are answered meanwhile.
+/// Opens many connections that announce a frame of the maximum size, send half of it and stall.
+/// Some then close. Clients must still be served.
 async fn half_frames(scene: &Scene) {
     let mut streams = Vec::new();
     for _ in 0..12 {
@@ -146,7 +146,7 @@ async fn a_write_that_is_sent_again_counts_once_whatever_it_says_then() {
     for _ in 0..1000 {
         send(&mut stream, &first).await;
     }
-    // The same number, with other contents, of the same document and of another.
+    // The same sequence number with different contents, for the same key and for another.
     send(
         &mut stream,
         &push(delta(1, later, "replayed", r#"{"of":"second"}"#)),
@@ -157,7 +157,7 @@ async fn a_write_that_is_sent_again_counts_once_whatever_it_says_then() {
         &push(delta(1, later, "forged", r#"{"of":"second"}"#)),
     )
     .await;
-    // A chunk that nobody asked for claims all there could ever be.
+    // An unsolicited chunk claims every possible sequence number.
     let mut claim = VersionVector::default();
     claim.insert_range(
         origin(),
@@ -173,7 +173,7 @@ async fn a_write_that_is_sent_again_counts_once_whatever_it_says_then() {
         claim: Some(claim),
     });
     send(&mut stream, &codec::encode_message(&chunk).unwrap()).await;
-    // What is sent on one connection is taken in in its order.
+    // One connection's messages are applied in order, so the marker shows that all were processed.
     send(&mut stream, &push(delta(2, now(), "marker", "{}"))).await;
     wait_for_document(&scene.client, &scene.url("marker")).await;
     assert_eq!(scene.document("replayed").await, written);
@@ -218,14 +218,14 @@ async fn a_write_from_the_future_is_shown_said_and_written_over() {
     .await;
     let (value, _) = scene.document("future").await.unwrap();
     assert_eq!(value, json!({"by": "client"}));
-    // The agent's clock has not followed.
+    // The agent's clock has not advanced to the future timestamp.
     let other = put(&scene.client, &scene.url("other"), &json!({})).await;
     let version = other.json()["version"].as_str().unwrap().to_owned();
     let version: Version = version.parse().unwrap();
     assert!(version.clock.millis() < wall_ms() + 60_000, "{version:?}");
 }
 
-/// Agents give each other what they have within a second or two: too soon to see it grow old.
+/// Uses a mock peer, because real agents replicate within a second or two, before the lag can grow.
 #[tokio::test]
 async fn what_a_peer_has_and_keeps_to_itself_is_shown_with_its_age_until_it_comes() {
     let scene = Scene::new("withholding-peer").await;
@@ -275,7 +275,7 @@ async fn what_a_peer_has_and_keeps_to_itself_is_shown_with_its_age_until_it_come
     assert!(!text.contains(&series), "{text}");
 }
 
-/// A byte that is changed on its way ends the connection before anything is read.
+/// A byte corrupted in transit closes the connection before its message is decoded.
 #[tokio::test]
 async fn what_was_changed_on_its_way_is_not_read() {
     let scene = Scene::new("changed-on-the-way").await;

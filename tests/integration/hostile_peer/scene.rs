@@ -25,10 +25,10 @@ use tokio::time::timeout;
 use crate::support::{LIMIT, put, wait_for_state};
 
 pub(super) const CLUSTER: &str = "jobfirst-cluster-1";
-/// What all that is sent here may leave behind in memory, at most.
+/// The limit on the agent's memory growth during a test.
 const GROWTH_MAX: u64 = 48 << 20;
 
-/// An agent that runs, and what makes up peers for it.
+/// A running agent, and the secret for creating mock peers.
 pub(super) struct Scene {
     pub(super) cluster: Cluster,
     node: Node,
@@ -51,7 +51,7 @@ impl Scene {
         }
     }
 
-    /// A way to the agent for who has these credentials.
+    /// A connector with these credentials.
     pub(super) fn connector(&self, secret: &str, cluster: &str, node: &str) -> Connector {
         let keys = [PeerKeys::derive(secret.as_bytes())];
         Connector::new(
@@ -64,7 +64,7 @@ impl Scene {
         self.cluster.node(1).peer()
     }
 
-    /// An authenticated connection on which nothing was said yet.
+    /// An authenticated connection on which nothing has been sent yet.
     pub(super) async fn connected(&self, node: &str) -> PeerStream {
         self.connected_at(self.address(), node).await
     }
@@ -75,7 +75,7 @@ impl Scene {
         stream
     }
 
-    /// A connection that was greeted as an agent would, with a new replica.
+    /// A connection after the handshake and the status message of a new replica.
     pub(super) async fn greeted(&self) -> PeerStream {
         let mut stream = self.connected("n9").await;
         greet(&mut stream, CLUSTER, "n9").await;
@@ -83,7 +83,7 @@ impl Scene {
         stream
     }
 
-    /// The text and version of a document; `None` where there is none.
+    /// A document's value and version, or `None` if it does not exist.
     pub(super) async fn document(&self, key: &str) -> Option<(Value, String)> {
         let answer = self.client.get(&self.url(key)).await.unwrap();
         let version = answer.header("etag")?.to_owned();
@@ -98,7 +98,7 @@ impl Scene {
         self.node.agent.id().usage().unwrap().resident
     }
 
-    /// The agent takes writes, and has not grown by more than it may.
+    /// Asserts that the agent accepts writes and that its memory growth is within the limit.
     pub(super) async fn assert_well(&self, before: u64) {
         put(&self.client, &self.url("still-here"), &json!({"ok": true})).await;
         let now = self.resident();
@@ -115,7 +115,7 @@ fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
-/// Sends a greeting and reads the one that answers it, which comes in any case.
+/// Sends a hello and reads the agent's, which it sends even if it rejects the peer.
 pub(super) async fn greet(stream: &mut PeerStream, cluster: &str, node: &str) {
     let hello = Hello {
         protocol: PROTOCOL,
@@ -136,7 +136,7 @@ pub(super) async fn greet(stream: &mut PeerStream, cluster: &str, node: &str) {
     assert_eq!(codec::decode_hello(&answer).unwrap().node, "n1");
 }
 
-/// Sends bytes; that the other side hangs up meanwhile is its right.
+/// Sends bytes and ignores errors, because the agent may close the connection.
 pub(super) async fn send(stream: &mut PeerStream, bytes: &[u8]) {
     let _ = stream.write_all(bytes).await;
     let _ = stream.flush().await;
@@ -145,7 +145,7 @@ pub(super) async fn send(stream: &mut PeerStream, bytes: &[u8]) {
 /// Waits until the agent has closed a connection.
 pub(super) async fn closed(mut stream: PeerStream, why: &str) {
     let mut rest = Vec::new();
-    // At an end or with an error: both are the end of the connection.
+    // Both EOF and an error mean that the connection is closed.
     let read = timeout(LIMIT, stream.read_to_end(&mut rest)).await;
     assert!(read.is_ok(), "it was not closed for {why}");
 }
@@ -189,7 +189,7 @@ pub(super) fn push(delta: Delta) -> Vec<u8> {
     .to_vec()
 }
 
-/// How a replica stands that is new, and has nothing.
+/// The status message of a new, empty replica.
 pub(super) fn standing() -> Vec<u8> {
     let line = RosterLine {
         replica: origin().replica,
@@ -215,7 +215,8 @@ pub(super) fn now() -> Timestamp {
     Timestamp::from_millis(wall_ms())
 }
 
-/// Passes bytes on in both directions; once told to, those to the agent with a bit flipped.
+/// Relays bytes in both directions. Once `flips` is set, flips a bit in each chunk sent to the
+/// agent.
 pub(super) async fn relayed(
     here: &mut TcpStream,
     there: &mut TcpStream,

@@ -1,18 +1,19 @@
-//! The text format of OpenMetrics 1.0.0, read strictly: what the standard forbids is an error.
+//! A strict parser for the OpenMetrics 1.0.0 text format: whatever the standard forbids is an
+//! error.
 //!
-//! As far as agents use it: no timestamps, exemplars or created series.
+//! It covers the subset that agents use: no timestamps, exemplars or `_created` series.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-/// What was exposed.
+/// The samples of one scrape.
 #[derive(Debug, Default)]
 pub(super) struct Exposition {
-    /// By name and labels, as in `name{a=1,b=2}`, the labels in the order of their names.
+    /// Keyed by name and sorted labels, as in `name{a=1,b=2}`.
     values: BTreeMap<String, f64>,
 }
 
-/// A family while its lines are read.
+/// The parser's state for one metric family.
 #[derive(Debug)]
 struct Family {
     name: String,
@@ -29,12 +30,11 @@ struct Sample {
 }
 
 impl Exposition {
-    /// The value of a series.
     pub(super) fn value(&self, series: &str) -> Option<f64> {
         self.values.get(series).copied()
     }
 
-    /// Reads a whole one.
+    /// Parses a complete exposition.
     pub(super) fn read(text: &str) -> Result<Self, String> {
         let body = text.strip_suffix("# EOF\n").ok_or("no # EOF at the end")?;
         let mut families: Vec<Family> = Vec::new();
@@ -87,7 +87,7 @@ impl Exposition {
     }
 }
 
-/// Takes a line that describes a family; the three kinds of them come before any sample.
+/// Parses a `TYPE`, `HELP` or `UNIT` line. These must precede the family's samples.
 fn describe(families: &mut Vec<Family>, descriptor: &str) -> Result<(), String> {
     let mut words = descriptor.splitn(3, ' ');
     let (Some(keyword), Some(name), Some(text)) = (words.next(), words.next(), words.next()) else {
@@ -118,7 +118,8 @@ fn describe(families: &mut Vec<Family>, descriptor: &str) -> Result<(), String> 
     }
 }
 
-/// Nothing is without a sample, a help text or a type, and no sample's name could be of two families.
+/// Checks that every family has a sample, a help text and a type, that units are declared, and that
+/// no sample name could belong to two families.
 fn check_names(families: &[Family]) -> Result<(), String> {
     let mut names = BTreeSet::new();
     for family in families {
@@ -175,7 +176,7 @@ impl Sample {
     }
 }
 
-/// The value of a label and what comes after its quotation mark.
+/// Unescapes a label value, and returns it with the text after its closing quote.
 fn unescaped(text: &str) -> Result<(String, &str), String> {
     let mut value = String::new();
     let mut characters = text.char_indices();

@@ -18,13 +18,13 @@ use serde_json::json;
 use crate::support::{LIMIT, assert_problem, put, wait_for_state};
 use exposition::Exposition;
 
-/// Tasks are tried again soon, and as often as the test takes. One path has a rule of its own.
+/// Tasks are retried quickly, and often enough to outlast the test. One route has its own settings.
 const SETTINGS: &str = "\n[sync]\nretry_interval = \"200ms\"\nretries = 50\ntask_timeout = \"1s\"\n\
     [routes.\"/whoami\"]\nresponse_timeout = \"20s\"\n";
 const WRITES: u32 = 20;
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// A series, and what its value is to be.
+/// A series and a predicate on its value.
 type Wanted = (&'static str, fn(f64) -> bool);
 
 struct World {
@@ -55,7 +55,7 @@ impl World {
         }
     }
 
-    /// What node 1 tells who takes this, and what it says that it is.
+    /// Requests node 1's metrics with this `Accept` header. Returns the body and content type.
     async fn text(&self, accept: &str) -> Result<(String, String), String> {
         let request = Request::get(self.cluster.api(1, "/metrics"))
             .header("accept", accept)
@@ -68,14 +68,14 @@ impl World {
         Ok((answer.text(), kind))
     }
 
-    /// What node 1 tells, read strictly.
+    /// Scrapes node 1 and parses the response strictly.
     async fn scrape(&self) -> Result<Exposition, String> {
         let (text, kind) = self.text("application/openmetrics-text").await?;
         assert_eq!(kind, OPEN_METRICS);
         Ok(Exposition::read(&text).unwrap_or_else(|error| panic!("{error}\n{text}")))
     }
 
-    /// Waits until all of these series of node 1 have such values.
+    /// Waits until all these series of node 1 satisfy their predicates.
     async fn wait_for(&self, what: &str, wanted: &[Wanted]) -> Exposition {
         wait_until(what, LIMIT, || async {
             let told = self.scrape().await?;
@@ -92,7 +92,7 @@ impl World {
         .unwrap()
     }
 
-    /// What the linter of Prometheus says of node 1: nothing.
+    /// Asserts that `promtool check metrics` reports nothing for node 1.
     async fn lint(&self) {
         let (text, kind) = self.text("text/plain").await.unwrap();
         assert_eq!(kind, "text/plain; version=0.0.4; charset=utf-8");
@@ -116,7 +116,8 @@ impl World {
     }
 }
 
-/// The linter, of Debian's package `prometheus`; `None`, and a word, where it is missing.
+/// The linter from Debian's `prometheus` package. If it is missing, prints a skip message and
+/// returns `None`.
 fn promtool() -> Option<Command> {
     let runs = Command::new("promtool").arg("--version").output();
     if runs.is_ok_and(|output| output.status.success()) {
@@ -295,7 +296,7 @@ async fn a_scrape_shows_a_peer_fall_behind_and_catch_up_and_passes_the_linters()
         .await;
     world.lint().await;
 
-    // The guards of the API are before it, and it is for reading only.
+    // The API's request checks apply to `/metrics` too, and it is read-only.
     let elsewhere = Request::get(world.cluster.api(1, "/metrics"))
         .header("origin", "http://evil.example")
         .body(Bytes::new());

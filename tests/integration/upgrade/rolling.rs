@@ -1,6 +1,7 @@
 //! A rolling upgrade and rollback under load.
 //!
-//! `scripts/soak upgrade` sets `RELEASED_AGENT`. Without it, this is a rolling restart of the current build.
+//! `scripts/soak upgrade` sets `RELEASED_AGENT`. Without it, this is a rolling restart of the
+//! current build.
 
 use std::cell::Cell;
 use std::path::PathBuf;
