@@ -11,7 +11,7 @@ use crate::world::{World, key, wall_ms};
 
 const HOUR_MS: i64 = 3_600_000;
 
-/// Three replicas that have found each other.
+/// Three connected replicas.
 fn world(seed: u64) -> World {
     let mut world = World::new(seed, quiet(3));
     world.run_until(seconds(1.0));

@@ -73,7 +73,7 @@ struct Reported {
     revision: Revision,
     /// Whether the document exists.
     there: bool,
-    /// It is seen as expired.
+    /// Whether it was reported as expired.
     expired: bool,
 }
 
@@ -372,7 +372,7 @@ impl History {
 
 /// Checks that no replica has a deleted document.
 fn check_deleted(key: &Key, expected: &Document, held: &[Option<&Document>]) {
-    // Before all time, so that nothing has expired.
+    // Evaluate at time 0, so that nothing has expired.
     let is_there = |held: &Option<&Document>| held.is_some_and(|held| !held.is_tombstone(0));
     let back = held.iter().position(is_there);
     if let Some(replica) = back.filter(|_| expected.is_tombstone(0)) {

@@ -1,6 +1,8 @@
-//! Three linked clusters in a ring, with outages that outlast tombstones, partitions and crashing carriers.
+//! Three linked clusters in a ring, with outages that outlast tombstones, partitions and crashing
+//! carriers.
 //!
-//! Time advances in fixed steps, and a message takes one. `SIMULATION_FIRST` and `SIMULATION_SEEDS` choose the seeds.
+//! Time advances in fixed steps, and a message takes one. `SIMULATION_FIRST` and `SIMULATION_SEEDS`
+//! choose the seeds.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -406,7 +408,8 @@ impl World {
     }
 }
 
-/// In seed 6, a node that was cut off from its cluster carries a link and sends a write from before a deletion.
+/// In seed 6, a node that was cut off from its cluster carries a link and sends a write from before
+/// a deletion.
 #[test]
 fn three_clusters_converge_and_no_deletion_comes_back() {
     let setting = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());

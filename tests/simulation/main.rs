@@ -18,7 +18,7 @@
 
 use tikv_jemallocator::Jemalloc;
 
-/// As in the agent; runs take a fifth less time with it.
+/// The agent's allocator. It makes runs a fifth faster.
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 

@@ -2,8 +2,8 @@
 //!
 //! A harness that always passes proves nothing. These tests remove one safeguard at a time through
 //! existing interfaces, the store and the messages, with no test switches in the replicas. Each
-//! [`Mutation`] must be detected by the invariant that it breaks ([`assert_detected`]) within a limited number
-//! of seeds.
+//! [`Mutation`] must be detected by the invariant that it breaks ([`assert_detected`]) within a
+//! limited number of seeds.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -96,7 +96,7 @@ pub(crate) fn claimed_early(message: Message, vector: &VersionVector) -> Message
     }
 }
 
-/// A census in which everyone was counted.
+/// Makes a census claim that every replica was counted.
 pub(crate) fn counted_all(message: Message) -> Message {
     match message {
         Message::Tree(TreeMessage::Census(mut census)) => {

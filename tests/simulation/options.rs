@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 /// The options of one run.
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
-    /// How many replicas.
+    /// The number of replicas.
     pub(crate) replicas: usize,
     /// How long clients write and faults happen.
     pub(crate) chaos: Duration,
@@ -26,23 +26,23 @@ pub(crate) struct Options {
     pub(crate) reordering: bool,
     /// Longest delay of a message; the shortest is a tenth of a millisecond.
     pub(crate) delay_max: Duration,
-    /// Longest time until a replica that has started is connected to another, or another to it.
+    /// Longest delay before a connection to or from a started replica comes up.
     pub(crate) link_delay: Duration,
     /// Longest time that a commit takes.
     pub(crate) commit_max: Duration,
-    /// Probability that a commit fails and leaves nothing.
+    /// Probability that a commit fails and persists nothing.
     pub(crate) commit_failure: f64,
     /// Mean interval between two crashes.
     pub(crate) crash_interval: Duration,
     /// Mean interval between two partitions; one lasts half as long on average.
     pub(crate) partition_interval: Duration,
-    /// How far apart the wall clocks are at most.
+    /// The maximum skew between the wall clocks.
     pub(crate) clock_spread: Duration,
     /// Probability that a replica restarts with its clock a little further back.
     pub(crate) clock_steps_back: f64,
     /// How many replicas have a clock that goes wrong and is corrected while they run.
     pub(crate) wrong_clocks: usize,
-    /// How far off it is at most, in either direction.
+    /// The maximum error of such a clock, in either direction.
     pub(crate) clock_error_max: Duration,
     /// Mean interval between two steps of such a clock.
     pub(crate) clock_step_interval: Duration,
@@ -50,7 +50,7 @@ pub(crate) struct Options {
     pub(crate) clocks_stay_wrong: bool,
     /// Probability that a put has a time to live.
     pub(crate) ttl: f64,
-    /// One replica does not know how the collections are merged.
+    /// One replica lacks the collections' merge policies.
     pub(crate) disagreement: bool,
     /// The tombstone retention.
     pub(crate) tombstone_age: Duration,
@@ -64,11 +64,11 @@ pub(crate) struct Options {
     pub(crate) long_absence: f64,
     /// Probability that a crash loses the disk, or restores an old copy of it.
     pub(crate) disk_loss: f64,
-    /// How large a full mesh may be; beyond it, writes go along a tree.
+    /// The maximum size of a full mesh. Larger clusters broadcast writes along a tree.
     pub(crate) mesh: Mesh,
     /// One replica assumes a full mesh, unlike the others.
     pub(crate) mesh_disagreement: bool,
-    /// Changes in a chunk of a pull; few, so that pulls take several.
+    /// Changes per chunk of a pull; few, so that a pull takes several chunks.
     pub(crate) chunk_changes: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Named scenarios of single messages of a pull.
+//! Named scenarios for individual messages of a pull.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ impl Server {
         }));
     }
 
-    /// The chunks that it sends for a request for everything.
+    /// Sends a pull request for everything, and returns the response's chunks.
     fn asked(&mut self, session: u64) -> Vec<PullChunk> {
         let vector = VersionVector::default();
         let request = Message::PullRequest { session, vector };

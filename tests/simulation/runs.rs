@@ -15,7 +15,8 @@ use bytes::Bytes;
 use crate::options::Options;
 use crate::world::{Commit, World, key};
 
-/// How many seeds a run covers unless `SIMULATION_SEEDS` says otherwise: enough for all of [`Sometimes`].
+/// The default number of seeds, enough to cover all of [`Sometimes`]. `SIMULATION_SEEDS` overrides
+/// it.
 const SEEDS: u64 = 60;
 
 pub(crate) fn from_environment(name: &str) -> Option<u64> {
@@ -218,7 +219,7 @@ fn the_same_seed_gives_the_same_run() {
     }
 }
 
-/// No faults but those of the scenario.
+/// Options without random faults, for scenarios that inject their own.
 pub(crate) fn quiet(replicas: usize) -> Options {
     Options {
         replicas,

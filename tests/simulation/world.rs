@@ -74,7 +74,7 @@ enum Event {
     LinkUp { from: usize, to: usize, link: u64 },
     /// Some replicas are cut off from the others.
     Partition,
-    /// All can reach each other again.
+    /// All partitions heal.
     Heal,
     /// A faulty clock jumps, or is corrected.
     ClockStep,
@@ -82,9 +82,9 @@ enum Event {
 
 struct Node {
     disk: MemoryStorage,
-    /// Counts its disks.
+    /// How often its disk was replaced by an empty one.
     disks: u8,
-    /// It knows only the replicas of the same cluster.
+    /// Its cluster. It knows only the replicas of the same cluster.
     cluster: u8,
     /// An old copy of the disk.
     backup: Option<MemoryStorage>,
@@ -94,7 +94,7 @@ struct Node {
     synced: MemoryStorage,
     /// `None` while it is down.
     replica: Option<Replica>,
-    /// Counts its starts.
+    /// The number of times that it has started.
     life: u64,
     inbox: Vec<Input>,
     committing: bool,
@@ -283,12 +283,11 @@ impl World {
         self.trace.map_or(0, |trace| trace.finish())
     }
 
-    /// The disk of a replica.
     pub(crate) fn disk(&self, replica: usize) -> &MemoryStorage {
         &self.nodes[replica].disk
     }
 
-    /// Puts another disk into a replica that is down.
+    /// Replaces the disk of a stopped replica.
     pub(crate) fn replace_disk(&mut self, replica: usize, disk: MemoryStorage) {
         assert!(
             self.nodes[replica].replica.is_none(),
@@ -304,7 +303,7 @@ impl World {
         self.nodes[replica].disks += 1;
     }
 
-    /// A replica crashes, with whatever it had not yet committed or sent.
+    /// Crashes a replica, which loses whatever it had not yet committed or sent.
     pub(crate) fn crash(&mut self, replica: usize) {
         let node = &mut self.nodes[replica];
         if let Some(gone) = node.replica.take() {
@@ -317,7 +316,7 @@ impl World {
         }
     }
 
-    /// A replica starts from its disk.
+    /// Starts a replica from its disk.
     pub(crate) fn start(&mut self, replica: usize) {
         if self.random.random_bool(self.options.clock_steps_back) {
             self.nodes[replica].clock_offset -= self.random.random_range(0..2_000);
@@ -338,7 +337,7 @@ impl World {
             mesh: mesh_of(&self.options, replica),
             ..Config::default()
         };
-        // One of them may not know how the collections are merged.
+        // Replica 0 may lack the merge policies.
         if !(self.options.disagreement && replica == 0) {
             config.policies = policies();
         }
@@ -415,7 +414,7 @@ impl World {
         self.nodes[replica].clock_error = error;
     }
 
-    /// The state of a replica that runs.
+    /// The status of a running replica.
     pub(crate) fn status(&self, replica: usize) -> Status {
         self.running(replica).status()
     }
@@ -475,7 +474,7 @@ impl World {
                     .collect();
                 self.isolate(&island);
                 self.some_replica_is_backed_up();
-                // Now and then a cut is one-way.
+                // Some partitions are one-way.
                 if self.random.random_bool(0.3) {
                     for a in 0..self.nodes.len() {
                         for b in 0..a {
@@ -576,7 +575,7 @@ impl World {
     }
 }
 
-/// The wall clock of a replica whose clock is right, in a run without a spread.
+/// The correct wall-clock time, in a run without clock skew.
 pub(crate) fn wall_ms(world: &World) -> u64 {
     let elapsed_ms = u64::try_from(world.now.as_millis()).unwrap_or(u64::MAX);
     BEGIN_MS + elapsed_ms
@@ -603,7 +602,6 @@ fn policies() -> Policies {
     }
 }
 
-/// The key with this number.
 pub(crate) fn key(number: usize) -> Key {
     let collection = Collection::new("users").expect("a sound name");
     Key::new(collection, &format!("k{number}")).expect("a sound name")

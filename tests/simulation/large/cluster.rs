@@ -26,7 +26,7 @@ const BEGIN_MS: u64 = 1_700_000_000_000;
 const DELAY_US: std::ops::Range<u64> = 200..2_000;
 const COMMIT_US: std::ops::Range<u64> = 300..4_000;
 const NOTICE_MS: std::ops::Range<u64> = 100..1_000;
-/// Bytes of a document.
+/// The size of a document in bytes.
 const DOCUMENT: usize = 200;
 
 enum Event {
@@ -37,7 +37,7 @@ enum Event {
     },
     Commit(usize),
     Tick(usize),
-    /// The first no longer reaches the second.
+    /// The first replica's link to the second goes down.
     LinkDown(usize, usize),
 }
 
@@ -149,7 +149,7 @@ impl Cluster {
         };
     }
 
-    /// Puts a document of its own.
+    /// Writes a document under a new key.
     pub(super) fn write(&mut self, replica: usize, acks: AckTarget) -> RequestId {
         let text = format!("\"{}\"", "x".repeat(DOCUMENT - 2));
         let number = usize::try_from(self.writes + 1).expect("few writes");
@@ -201,7 +201,7 @@ impl Cluster {
         }
     }
 
-    /// How many documents it holds, deletions among them.
+    /// The number of documents that a replica holds, including tombstones.
     pub(super) fn holds(&self, replica: usize) -> usize {
         let held = read(&self.nodes[replica].disk, state::dump);
         held.expect("memory does not fail").len()

@@ -4,7 +4,7 @@ use basic_sync::protocol::Mesh;
 
 use super::*;
 
-/// An overlay of `replicas`, each of which links to few.
+/// Options for an overlay in which each replica links to only a few others.
 pub(crate) fn overlay(replicas: usize) -> Options {
     let mut options = short(replicas);
     options.mesh = Mesh {
@@ -122,8 +122,8 @@ fn neither_of_two_halves_of_an_overlay_fences_the_other() {
     world.check_end();
 }
 
-/// How long after replica 5, which all have waited for, replica 7 returns: before the census is
-/// complete, at about that time, and after all have collected garbage.
+/// The delays between the return of replica 5, which all have waited for, and that of replica 7:
+/// before the census completes, around that time, and after all have collected garbage.
 const DELAYS_MS: [u64; 6] = [0, 20, 60, 150, 400, 3_000];
 
 /// Replica 7 has a document that was deleted later, while replica 5 was away. The census of all

@@ -58,7 +58,7 @@ impl World {
         self.ask(replica, writes, acks);
     }
 
-    /// A put or a patch as a client of such a collection sends it.
+    /// A random put or patch that is valid for this merge rule.
     fn some_action(&mut self, merge: Merge) -> Action {
         let number = self.next_request + 1;
         let put = self.random.random_bool(0.5);
@@ -92,7 +92,7 @@ impl World {
         self.history.read(replica, &key, version);
     }
 
-    /// One of the first replicas gets a wrong clock, or now and then a right one.
+    /// Gives one of the first replicas a wrong clock, or occasionally corrects it.
     pub(super) fn some_clock_steps(&mut self) {
         if self.options.wrong_clocks == 0 {
             return;

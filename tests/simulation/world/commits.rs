@@ -130,7 +130,7 @@ impl World {
     }
 }
 
-/// A disk whose next commit fails after all the work was done, in either of its halves.
+/// A disk that fails a commit after all its work is done, either while staging or at the sync.
 struct FailingStorage<'d> {
     disk: &'d MemoryStorage,
 }

@@ -87,7 +87,7 @@ impl World {
         self.cut[replica].iter_mut().for_each(|cut| *cut = true);
     }
 
-    /// Ends every cut.
+    /// Heals all partitions.
     pub(crate) fn heal(&mut self) {
         self.cut.iter_mut().flatten().for_each(|cut| *cut = false);
     }
@@ -125,12 +125,12 @@ impl World {
     }
 }
 
-/// The name under which replicas know the replica with this number.
+/// The peer id of the replica with this number.
 pub(crate) fn name(replica: usize) -> PeerId {
     PeerId::new(&format!("n{replica}"))
 }
 
-/// The replica that others know under this name.
+/// The number of the replica with this peer id.
 pub(crate) fn number(name: &PeerId) -> usize {
     let number = name.as_str().strip_prefix('n');
     let number = number.and_then(|number| number.parse().ok());

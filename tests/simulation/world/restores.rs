@@ -47,7 +47,7 @@ impl World {
         Some(file)
     }
 
-    /// Begins to merge the backup back into a replica, if there is one.
+    /// Starts merging the backup, if there is one, into a random replica.
     pub(super) fn some_replica_is_restored(&mut self) {
         let replica = self.random.random_range(0..self.nodes.len());
         if self.nodes[replica].replica.is_none() {
