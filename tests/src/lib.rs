@@ -1,8 +1,8 @@
-//! What the suites share: see [`harness`].
+//! Code shared by the test suites: see [`harness`].
 //!
-//! Nothing depends on this package. It drives the product from outside, as a
-//! user does: real binaries, real sockets, the real scripts. Only the suites
-//! beside it (`integration`, `simulation`) may name our other crates.
+//! No other package depends on this one. It drives the product from outside, as a user does, with
+//! the real binaries, sockets and scripts. Only the suites (`integration`, `simulation`) may use
+//! the workspace's other crates.
 
 #![forbid(unsafe_code)]
 

@@ -1,14 +1,13 @@
-//! Where cargo put the executables.
+//! Locates the executables that cargo built.
 //!
-//! A suite runs from `target/PROFILE/deps/`, a command from `target/PROFILE/`;
-//! both find what was built in the same run beside or above themselves. The
-//! variable [`DIRECTORY_VARIABLE`] names another directory. Nothing is built
-//! here: a missing executable is an error that says how to build it.
+//! A test suite runs from `target/PROFILE/deps/` and a command from `target/PROFILE/`. Both use the
+//! executables in `target/PROFILE/`, unless [`DIRECTORY_VARIABLE`] names another directory. Nothing
+//! is built here: a missing executable is an error that explains how to build it.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Names the directory that holds the executables.
+/// The environment variable that overrides the directory of the executables.
 pub const DIRECTORY_VARIABLE: &str = "BASIC_CLUSTER_BINARIES";
 
 /// The executables of one build.
@@ -20,17 +19,17 @@ pub struct Binaries {
 /// Why the executables could not be found.
 #[derive(Debug, thiserror::Error)]
 pub enum BinariesError {
-    /// The operating system does not tell where this executable is.
+    /// The path of the current executable is unavailable.
     #[error("cannot tell where this executable lies")]
     CurrentExecutable(#[source] io::Error),
-    /// One of them is not there.
+    /// An executable is missing.
     #[error(
         "{} is missing: run `cargo build --workspace --bins` first, or let {DIRECTORY_VARIABLE} \
          name the directory that has it",
         path.display()
     )]
     Missing {
-        /// Where it was expected.
+        /// The expected path.
         path: PathBuf,
     },
 }
@@ -39,7 +38,7 @@ impl Binaries {
     /// Finds the build that this executable belongs to.
     ///
     /// # Errors
-    /// When one of the executables is not there.
+    /// When an executable is missing.
     pub fn locate() -> Result<Self, BinariesError> {
         match std::env::var_os(DIRECTORY_VARIABLE) {
             Some(directory) => Self::in_directory(PathBuf::from(directory)),
@@ -47,10 +46,10 @@ impl Binaries {
         }
     }
 
-    /// The build in this directory.
+    /// Uses the executables in `directory`.
     ///
     /// # Errors
-    /// When one of the executables is not there.
+    /// When an executable is missing.
     pub fn in_directory(directory: PathBuf) -> Result<Self, BinariesError> {
         let found = Self { directory };
         for path in [found.agent(), found.sample_server(), found.cluster()] {
@@ -61,36 +60,36 @@ impl Binaries {
         Ok(found)
     }
 
-    /// The build in this directory, which was checked at another time.
+    /// Uses the executables in `directory` without checking that they exist.
     pub fn assume(directory: PathBuf) -> Self {
         Self { directory }
     }
 
-    /// The directory that holds all of them.
+    /// The directory that contains the executables.
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// `basic-agent`.
+    /// The path of `basic-agent`.
     pub fn agent(&self) -> PathBuf {
         self.directory.join("basic-agent")
     }
 
-    /// `sample-server`.
+    /// The path of `sample-server`.
     pub fn sample_server(&self) -> PathBuf {
         self.directory.join("sample-server")
     }
 
-    /// `cluster`, which `scripts/cluster` runs.
+    /// The path of `cluster`, which `scripts/cluster` runs.
     pub fn cluster(&self) -> PathBuf {
         self.directory.join("cluster")
     }
 }
 
-/// The directory into which cargo put this executable, or the suite that it is.
+/// The `target/PROFILE` directory of the running command or test suite.
 ///
 /// # Errors
-/// When the operating system does not tell where this executable is.
+/// When the path of the current executable is unavailable.
 pub fn directory_of_this_build() -> Result<PathBuf, BinariesError> {
     let executable = std::env::current_exe().map_err(BinariesError::CurrentExecutable)?;
     let directory = executable.parent().unwrap_or(Path::new("."));

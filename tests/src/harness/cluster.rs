@@ -1,8 +1,8 @@
 //! A cluster that a test runs through `scripts/cluster`, as a user would.
 //!
-//! Each has its own ports and its own directory below `target/test-clusters/`.
-//! When the test has passed, both are gone; when it failed, the processes are
-//! stopped, but logs and data stay, and their place is printed.
+//! Each cluster has its own ports and its own directory under `target/test-clusters/`. Its
+//! processes are stopped when the test ends. The directory is deleted if the test passed; otherwise
+//! it is kept and its path is printed.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -15,58 +15,58 @@ use crate::harness::binaries::{self, Binaries, BinariesError, DIRECTORY_VARIABLE
 use crate::harness::layout::{Layout, NodeLayout};
 use crate::harness::ports::{self, NoFreePorts};
 
-/// A cluster of a test; dropping it runs `scripts/cluster down --kill`.
+/// A test's cluster. Dropping it runs `scripts/cluster down --kill`.
 pub struct Cluster {
     layout: Layout,
     binaries: Binaries,
-    /// Whether the start failed, so that the logs are wanted.
+    /// Whether startup failed, in which case the logs are kept.
     failed: bool,
 }
 
-/// What a command answered.
+/// The exit code and output of a command.
 #[derive(Clone, Debug)]
 pub struct Output {
-    /// Its exit code; `None` if a signal ended it.
+    /// The exit code; `None` if a signal terminated the command.
     pub code: Option<i32>,
-    /// What it printed.
+    /// Standard output.
     pub stdout: String,
-    /// What it said beside.
+    /// Standard error.
     pub stderr: String,
 }
 
-/// Why a test has no cluster.
+/// An error from setting up a cluster or running a command on it.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// Something is not built.
+    /// The executables could not be found.
     #[error(transparent)]
     Binaries(#[from] BinariesError),
-    /// There are no ports for it.
+    /// No free port range was found.
     #[error(transparent)]
     Ports(#[from] NoFreePorts),
-    /// A file or a process could not be used.
+    /// A directory could not be created, or a process could not be started.
     #[error("{attempt}")]
     Io {
-        /// What was attempted.
+        /// The operation that failed.
         attempt: &'static str,
-        /// Why it failed.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// The command did not end with 0.
+    /// The command did not exit with code 0.
     #[error("scripts/cluster {arguments} ended with {:?}:\n{}{}", .output.code, .output.stdout, .output.stderr)]
     Command {
-        /// Its arguments.
+        /// The command's arguments.
         arguments: String,
-        /// All that it said.
+        /// The command's exit code and output.
         output: Output,
     },
 }
 
 impl Cluster {
-    /// Finds ports and a directory for a cluster; nothing runs yet.
+    /// Chooses ports and creates a directory for a cluster, without starting it.
     ///
     /// # Errors
-    /// When there are none, or something is not built.
+    /// When an executable is missing, the directory cannot be created, or no ports are free.
     pub fn prepare(name: &str, nodes: u16) -> Result<Self, ClusterError> {
         let binaries = Binaries::locate()?;
         let directory = directory(&binaries, name).map_err(|source| ClusterError::Io {
@@ -80,10 +80,10 @@ impl Cluster {
         })
     }
 
-    /// A cluster that is up: [`prepare`](Self::prepare), then `scripts/cluster up`.
+    /// Calls [`prepare`](Self::prepare), then runs `scripts/cluster up`.
     ///
     /// # Errors
-    /// When it does not come up.
+    /// When the cluster fails to start.
     pub async fn up(name: &str, nodes: u16) -> Result<Self, ClusterError> {
         let mut cluster = Self::prepare(name, nodes)?;
         let started = cluster.start().await;
@@ -91,10 +91,10 @@ impl Cluster {
         started.map(|_| cluster)
     }
 
-    /// `scripts/cluster up` with the size and ports that were prepared, without a database.
+    /// Runs `scripts/cluster up` with the prepared size and ports, without a database.
     ///
     /// # Errors
-    /// When it does not come up.
+    /// When the cluster fails to start.
     pub async fn start(&self) -> Result<Output, ClusterError> {
         let nodes = self.layout.len().to_string();
         let base_port = self.layout.base_port().to_string();
@@ -113,7 +113,7 @@ impl Cluster {
     /// Runs a command of `scripts/cluster` that must succeed.
     ///
     /// # Errors
-    /// When it cannot be run or does not end with 0.
+    /// When the command cannot be run or does not exit with code 0.
     pub async fn command(&self, arguments: &[&str]) -> Result<Output, ClusterError> {
         let output = self.attempt(arguments).await?;
         match output.code {
@@ -128,7 +128,7 @@ impl Cluster {
     /// Runs a command of `scripts/cluster` that may fail.
     ///
     /// # Errors
-    /// When it cannot be run at all.
+    /// When the command cannot be run.
     pub async fn attempt(&self, arguments: &[&str]) -> Result<Output, ClusterError> {
         let mut command = tokio::process::Command::from(self.script(arguments));
         let output = command.output().await.map_err(|source| ClusterError::Io {
@@ -138,22 +138,22 @@ impl Cluster {
         Ok(output.into())
     }
 
-    /// Where its ports and files are.
+    /// The cluster's ports and files.
     pub fn layout(&self) -> &Layout {
         &self.layout
     }
 
-    /// Node `number`, from 1.
+    /// Node `number`, counted from 1.
     ///
     /// # Panics
-    /// When the cluster has no such node, which is a mistake in the test.
+    /// When the cluster has no such node, which is a bug in the test.
     pub fn node(&self, number: u16) -> NodeLayout {
         self.layout
             .node(number)
             .unwrap_or_else(|| panic!("the cluster has no node {number}"))
     }
 
-    /// `http://HOST:PORT` of a node's API, with this path.
+    /// The URL of `path` on a node's API.
     ///
     /// # Panics
     /// When the cluster has no such node.
@@ -161,7 +161,7 @@ impl Cluster {
         format!("http://{}{path}", self.node(node).api())
     }
 
-    /// `http://HOST:PORT` of a node's proxy, with this path.
+    /// The URL of `path` on a node's proxy.
     ///
     /// # Panics
     /// When the cluster has no such node.
@@ -169,7 +169,7 @@ impl Cluster {
         format!("http://{}{path}", self.node(node).proxy())
     }
 
-    /// `http://HOST:PORT` of a node's server, with this path.
+    /// The URL of `path` on a node's server.
     ///
     /// # Panics
     /// When the cluster has no such node.
@@ -177,15 +177,15 @@ impl Cluster {
         format!("http://{}{path}", self.node(node).app())
     }
 
-    /// An address for a server beside the nodes, another for each number below 10.
+    /// An address for an auxiliary server, distinct for each `number` below 10.
     ///
-    /// Its port is below those of the nodes, in a range that only this cluster uses. One that the
-    /// operating system gave could be anybody's while the server is down.
+    /// The port is below the nodes' ports, in a range that only this cluster uses. An ephemeral
+    /// port could be taken by another process while the server is down.
     pub fn beside(&self, number: u16) -> SocketAddr {
         SocketAddr::from((Ipv4Addr::LOCALHOST, self.layout.base_port() + number))
     }
 
-    /// The executables that it runs.
+    /// The executables that the cluster runs.
     pub fn binaries(&self) -> &Binaries {
         &self.binaries
     }
@@ -204,7 +204,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // Nobody looks at how agents leave here, and leaving takes them some rounds of gossip.
+        // A graceful leave takes several gossip rounds, and no test observes this one.
         let stopped = self.script(&["down", "--kill"]).output();
         if self.failed || std::thread::panicking() {
             eprintln!(
@@ -212,14 +212,14 @@ impl Drop for Cluster {
                 self.layout.directory().display()
             );
         } else if stopped.is_ok_and(|output| matches!(output.status.code(), Some(0 | 3))) {
-            // 3: nothing was running. A directory that stays costs only disk.
+            // Exit code 3 means that nothing was running. A failed removal only wastes disk space.
             let _ = fs::remove_dir_all(self.layout.directory());
         }
     }
 }
 
 impl Output {
-    /// A line `NAME=value` of `scripts/cluster env`.
+    /// The value of a `NAME=value` line in the output of `scripts/cluster env`.
     pub fn variable(&self, name: &str) -> Option<&str> {
         let values = self.stdout.lines().filter_map(|line| line.split_once('='));
         values
@@ -239,7 +239,7 @@ impl From<std::process::Output> for Output {
     }
 }
 
-/// A new directory beside the executables' own.
+/// Creates an empty directory under `test-clusters/`, a sibling of the executables' directory.
 fn directory(binaries: &Binaries, name: &str) -> io::Result<PathBuf> {
     let beside = binaries
         .directory()

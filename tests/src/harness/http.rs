@@ -1,9 +1,8 @@
 //! A small HTTP/1.1 client with keep-alive.
 //!
-//! It speaks plain HTTP to loopback, limits time and size of every exchange,
-//! and tells a refused connection from a broken one. A request goes out once:
-//! only when a kept connection turns out closed before any byte was sent does
-//! it go over a new one, as in any browser.
+//! It speaks plain HTTP on loopback, limits each request's duration and response size, and
+//! distinguishes a refused connection from a broken one. A request is sent at most once. It is
+//! retried on another connection only if a pooled one was closed before any byte was sent.
 
 use std::collections::HashMap;
 use std::io;
@@ -19,74 +18,74 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::net::TcpStream;
 
-/// Largest body that is read, in bytes.
+/// The maximum size of a response body, in bytes.
 const BODY_MAX: usize = 64 << 20;
-/// How long an exchange may take, unless said otherwise.
+/// The default timeout for a request and its whole response.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Idle connections kept per address.
+/// The maximum number of idle connections per address.
 const IDLE_MAX: usize = 256;
 
 type Connection = SendRequest<Full<Bytes>>;
 
-/// The client; share it by reference.
+/// An HTTP client with a connection pool. Share it by reference.
 pub struct Client {
     timeout: Duration,
     idle: Mutex<HashMap<String, Vec<Connection>>>,
 }
 
-/// An answer with all of its body.
+/// A response with its complete body.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// Its status.
+    /// The status code.
     pub status: StatusCode,
-    /// Its headers.
+    /// The response headers.
     pub headers: HeaderMap,
-    /// Its whole body.
+    /// The complete body.
     pub body: Bytes,
 }
 
-/// Why there is no answer.
+/// Why a request got no complete response.
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
     /// The URL is not of the form `http://HOST:PORT/…`.
     #[error("{url} is not a URL of the form http://HOST:PORT/…")]
     Url {
-        /// As it was given.
+        /// The rejected URL.
         url: String,
     },
-    /// Nobody listens, or the connection was refused: nothing was sent.
+    /// The connection could not be established, so nothing was sent.
     #[error("cannot connect to {authority}")]
     Connect {
         /// Host and port.
         authority: String,
-        /// What the operating system said.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// The connection broke, or what came back is not HTTP.
+    /// The connection broke, or the response is not valid HTTP.
     #[error("the exchange with {authority} broke off")]
     Exchange {
         /// Host and port.
         authority: String,
-        /// What broke.
+        /// The underlying error.
         #[source]
         source: hyper::Error,
     },
-    /// The body broke off, or is larger than the limit.
+    /// The response body was truncated or exceeds the size limit.
     #[error("the body of the answer from {authority} cannot be read")]
     Body {
         /// Host and port.
         authority: String,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// It took too long; whether the request had an effect is not known.
+    /// The request timed out. It may or may not have taken effect.
     #[error("no answer from {authority} within {}", humantime::format_duration(*.limit))]
     Timeout {
         /// Host and port.
         authority: String,
-        /// How long it was waited for.
+        /// The timeout that expired.
         limit: Duration,
     },
 }
@@ -98,7 +97,7 @@ impl Default for Client {
 }
 
 impl Client {
-    /// A client that gives each exchange so much time.
+    /// Creates a client with this timeout for each request and its whole response.
     pub fn with_timeout(timeout: Duration) -> Self {
         Self {
             timeout,
@@ -106,44 +105,44 @@ impl Client {
         }
     }
 
-    /// GET.
+    /// Sends a GET request.
     ///
     /// # Errors
-    /// When there is no answer; any status is one.
+    /// When no complete response arrives. An HTTP error status is not an error.
     pub async fn get(&self, url: &str) -> Result<Answer, RequestError> {
         self.call(Method::GET, url, Bytes::new()).await
     }
 
-    /// DELETE.
+    /// Sends a DELETE request.
     ///
     /// # Errors
-    /// When there is no answer; any status is one.
+    /// When no complete response arrives. An HTTP error status is not an error.
     pub async fn delete(&self, url: &str) -> Result<Answer, RequestError> {
         self.call(Method::DELETE, url, Bytes::new()).await
     }
 
-    /// PUT of a JSON value.
+    /// Sends a PUT request with a JSON body.
     ///
     /// # Errors
-    /// When there is no answer; any status is one.
+    /// When no complete response arrives. An HTTP error status is not an error.
     pub async fn put_json(&self, url: &str, value: &Value) -> Result<Answer, RequestError> {
         self.call(Method::PUT, url, Bytes::from(value.to_string()))
             .await
     }
 
-    /// POST of a JSON value.
+    /// Sends a POST request with a JSON body.
     ///
     /// # Errors
-    /// When there is no answer; any status is one.
+    /// When no complete response arrives. An HTTP error status is not an error.
     pub async fn post_json(&self, url: &str, value: &Value) -> Result<Answer, RequestError> {
         self.call(Method::POST, url, Bytes::from(value.to_string()))
             .await
     }
 
-    /// Any method; a body that is not empty is labelled as JSON.
+    /// Sends a request with any method. A non-empty body gets the JSON content type.
     ///
     /// # Errors
-    /// When there is no answer; any status is one.
+    /// When no complete response arrives. An HTTP error status is not an error.
     pub async fn call(
         &self,
         method: Method,
@@ -167,7 +166,7 @@ impl Client {
     /// Sends a request whose URI is a full URL.
     ///
     /// # Errors
-    /// When there is no answer; any status is one.
+    /// When no complete response arrives. An HTTP error status is not an error.
     pub async fn send(&self, request: Request<Bytes>) -> Result<Answer, RequestError> {
         let (authority, request) = origin_form(request)?;
         match tokio::time::timeout(self.timeout, self.exchange(&authority, request)).await {
@@ -212,7 +211,7 @@ impl Client {
                     });
                 }
                 Err(mut error) => match error.take_message() {
-                    // Given back: nothing of it was sent.
+                    // hyper returns the request only if none of it was sent.
                     Some(unsent) if may_retry => request = unsent,
                     _ => return Err(broken(error.into_error())),
                 },
@@ -223,7 +222,7 @@ impl Client {
     async fn take(&self, authority: &str) -> Option<Connection> {
         loop {
             let mut connection = self.pop(authority)?;
-            // An error tells that the other side closed it meanwhile.
+            // An error means that the server closed the idle connection.
             if connection.ready().await.is_ok() {
                 return Some(connection);
             }
@@ -248,30 +247,30 @@ impl Client {
 }
 
 impl Answer {
-    /// The body as text; what is not UTF-8 is replaced.
+    /// The body as text, with invalid UTF-8 replaced.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// The body as JSON; `Null` if it is none.
+    /// The body as JSON; `Null` if it is not valid JSON.
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or(Value::Null)
     }
 
-    /// A header, if it is there and plain text.
+    /// A header's value, if it is present and visible ASCII.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
 }
 
 impl RequestError {
-    /// Whether nothing can have reached the other side.
+    /// Whether the request definitely did not reach the server.
     pub fn is_unsent(&self) -> bool {
         matches!(self, Self::Url { .. } | Self::Connect { .. })
     }
 }
 
-/// The authority to connect to, and the request as it goes over the wire.
+/// Splits a request into the authority to connect to and an origin-form request.
 fn origin_form(request: Request<Bytes>) -> Result<(String, Request<Full<Bytes>>), RequestError> {
     let (mut head, body) = request.into_parts();
     let invalid = || RequestError::Url {
@@ -304,7 +303,7 @@ async fn connect(authority: &str) -> Result<Connection, RequestError> {
             authority: authority.to_owned(),
             source,
         })?;
-    // A small request should not wait for the answer to the one before.
+    // Nagle's algorithm would delay small requests.
     let _ = stream.set_nodelay(true);
     let (sender, connection) =
         handshake(TokioIo::new(stream))
@@ -313,7 +312,7 @@ async fn connect(authority: &str) -> Result<Connection, RequestError> {
                 authority: authority.to_owned(),
                 source,
             })?;
-    // Ends with the connection; its errors come back through the sender.
+    // The task exits when the connection closes. Its errors surface through the sender.
     tokio::spawn(connection);
     Ok(sender)
 }

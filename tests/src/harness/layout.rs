@@ -1,11 +1,10 @@
-//! Where the ports and files of a local cluster are.
+//! The ports and files of a local cluster.
 //!
-//! Node `i`, counted from 1, has the ports `base + 10·i` (peer), `+1` (API),
-//! `+2` (proxy) and `+3` (its server), and the directory `node-i/` with
-//! `agent.toml`, `agent.log`, `app.log` and `data/`. One file beside them holds
-//! the secret of the cluster. All nodes are on 127.0.0.1 unless [`Hosts`] says
-//! otherwise; with a host each, all have the ports of the first, as agents behind
-//! one name must.
+//! Node `i`, counted from 1, has the ports `base + 10·i` (peer), `+1` (API), `+2` (proxy) and `+3`
+//! (its server), and the directory `node-i/` with `agent.toml`, `agent.log`, `app.log` and `data/`.
+//! The cluster secret is in a file next to those directories. All nodes are on 127.0.0.1 unless
+//! [`Hosts`] specifies otherwise. Nodes on separate hosts all use the first node's ports, as agents
+//! behind one DNS name must.
 
 use std::fs;
 use std::io::{self, Write};
@@ -13,15 +12,15 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// Nodes of one cluster at most.
+/// The maximum number of nodes in a cluster.
 pub const NODES_MAX: u16 = 100;
-/// More nodes than this gossip less often: each round costs the more the more there are, and all
-/// run on the processors of one machine.
+/// Larger clusters gossip less often, because a round's cost grows with the cluster and all nodes
+/// share one machine's CPUs.
 const EASE: u16 = 20;
-/// Ports that one node may use.
+/// The number of ports reserved for each node.
 pub const PORTS_PER_NODE: u16 = 10;
 
-/// A cluster on this machine: its directory, its ports, its size.
+/// The directory, ports and size of a cluster on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
     cluster: &'static str,
@@ -32,27 +31,27 @@ pub struct Layout {
     hidden_app: Option<u16>,
 }
 
-/// Which addresses the nodes of a cluster have.
+/// The IP addresses of a cluster's nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hosts {
-    /// All of them this one.
+    /// All nodes use this address.
     Shared(IpAddr),
-    /// Node 1 this one, and every other the one after that of the node before.
+    /// Node 1 uses this address, and each further node uses the next one.
     Consecutive(IpAddr),
 }
 
-/// Why there can be no such cluster.
+/// An invalid cluster size or base port.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LayoutError {
     /// Too few or too many nodes.
     #[error("{0} nodes: a local cluster has 1 to {NODES_MAX}")]
     Nodes(u16),
-    /// The ports of the last node do not exist.
+    /// The last node's ports would exceed 65535.
     #[error("base port {base_port} with {nodes} nodes needs ports beyond 65535; take a lower one")]
     Ports {
-        /// The port from which all are counted.
+        /// The requested base port.
         base_port: u16,
-        /// How many nodes were asked for.
+        /// The requested number of nodes.
         nodes: u16,
     },
 }
@@ -61,7 +60,7 @@ impl Layout {
     /// A cluster of `nodes` nodes.
     ///
     /// # Errors
-    /// When that many nodes or their ports cannot be.
+    /// When the number of nodes or their ports are out of range.
     pub fn new(directory: PathBuf, base_port: u16, nodes: u16) -> Result<Self, LayoutError> {
         if !(1..=NODES_MAX).contains(&nodes) {
             return Err(LayoutError::Nodes(nodes));
@@ -82,46 +81,46 @@ impl Layout {
         })
     }
 
-    /// The same cluster with another `[node] cluster`.
+    /// Sets the cluster's name, `[node] cluster`.
     #[must_use]
     pub fn named(self, cluster: &'static str) -> Self {
         Self { cluster, ..self }
     }
 
-    /// The same cluster on other addresses.
+    /// Sets the nodes' IP addresses.
     #[must_use]
     pub fn on(self, hosts: Hosts) -> Self {
         Self { hosts, ..self }
     }
 
-    /// The same cluster, with the server of a node on the loopback address of its host.
+    /// Makes one node's server listen on its host's loopback address.
     #[must_use]
     pub fn with_hidden_app(self, number: u16) -> Self {
         let hidden_app = Some(number);
         Self { hidden_app, ..self }
     }
 
-    /// The directory of everything.
+    /// The cluster's root directory.
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// The port from which all are counted.
+    /// The port from which all node ports are derived.
     pub fn base_port(&self) -> u16 {
         self.base_port
     }
 
-    /// How many nodes there are.
+    /// The number of nodes.
     pub fn len(&self) -> u16 {
         self.nodes
     }
 
-    /// Never: a cluster has a node.
+    /// Always false: a cluster has at least one node.
     pub fn is_empty(&self) -> bool {
         self.nodes == 0
     }
 
-    /// Node `number`, counted from 1; `None` beyond the last.
+    /// Node `number`, counted from 1; `None` if it is out of range.
     pub fn node(&self, number: u16) -> Option<NodeLayout> {
         (1..=self.nodes).contains(&number).then(|| NodeLayout {
             cluster: self.cluster,
@@ -146,15 +145,13 @@ impl Layout {
         self.directory.join("peer.secret")
     }
 
-    /// The nodes at which the others begin. Two of them, so that the first also
-    /// finds the cluster again when it was away.
+    /// The seed addresses. There are two, so that the first node can also rejoin after a restart.
     pub fn seeds(&self) -> Vec<String> {
         let first = self.iter().take(2);
         first.map(|node| node.peer().to_string()).collect()
     }
 
-    /// Makes the directories, the secret unless there is one, and every
-    /// `agent.toml`.
+    /// Creates the directories, every `agent.toml` and, unless it exists, the secret.
     ///
     /// # Errors
     /// When a file cannot be written.
@@ -202,62 +199,62 @@ pub struct NodeLayout {
 }
 
 impl NodeLayout {
-    /// Its number, from 1.
+    /// The node's number, counted from 1.
     pub fn number(&self) -> u16 {
         self.number
     }
 
-    /// The id under which the others know it.
+    /// The node's id in the cluster.
     pub fn id(&self) -> String {
         format!("n{}", self.number)
     }
 
-    /// The directory of its files.
+    /// The node's directory.
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// Its agent's configuration.
+    /// The agent's configuration file.
     pub fn config_file(&self) -> PathBuf {
         self.directory.join("agent.toml")
     }
 
-    /// What its agent says.
+    /// The agent's log file.
     pub fn agent_log(&self) -> PathBuf {
         self.directory.join("agent.log")
     }
 
-    /// What its server says.
+    /// The server's log file.
     pub fn app_log(&self) -> PathBuf {
         self.directory.join("app.log")
     }
 
-    /// The ids of the requests that its server was sent, a line for each time.
+    /// The file in which the server records request ids, one line per request.
     pub fn counts_file(&self) -> PathBuf {
         self.directory.join("counts")
     }
 
-    /// Its agent's data directory.
+    /// The agent's data directory.
     pub fn data_directory(&self) -> PathBuf {
         self.directory.join("data")
     }
 
-    /// Gossip by UDP, replication by TCP.
+    /// The peer address: gossip over UDP, replication over TCP.
     pub fn peer(&self) -> SocketAddr {
         self.address(0)
     }
 
-    /// The agent's API.
+    /// The address of the agent's API.
     pub fn api(&self) -> SocketAddr {
         self.address(1)
     }
 
-    /// The agent's proxy for clients.
+    /// The address of the agent's client-facing proxy.
     pub fn proxy(&self) -> SocketAddr {
         self.address(2)
     }
 
-    /// The server that the agent stands beside.
+    /// The address of the node's server.
     pub fn app(&self) -> SocketAddr {
         let address = self.address(3);
         match self.app_is_hidden {
@@ -266,17 +263,17 @@ impl NodeLayout {
         }
     }
 
-    /// Its database server, if it has one.
+    /// The address of the node's database server, if it has one.
     pub fn database(&self) -> SocketAddr {
         self.address(4)
     }
 
-    /// The log of its database server.
+    /// The database server's log file.
     pub fn database_log(&self) -> PathBuf {
         self.directory.join("database.log")
     }
 
-    /// Its ports, each with what it is for and the setting that names it.
+    /// The node's listen addresses, each with its purpose and the setting that configures it.
     pub fn ports(&self) -> [(SocketAddr, &'static str, &'static str); 4] {
         [
             (self.peer(), "peer port", "[peer] listen"),
@@ -286,9 +283,9 @@ impl NodeLayout {
         ]
     }
 
-    /// The text of its `agent.toml`. On an address beyond loopback the API, too,
-    /// is open to whoever reaches that address: only a test does. Seeds are addresses
-    /// or names, each with a port.
+    /// The contents of the node's `agent.toml`. On a non-loopback address, the API is open to
+    /// anyone who can reach it, which is acceptable only in tests. Each seed is an address or host
+    /// name with a port.
     pub fn settings(&self, secret_file: &Path, seeds: &[String]) -> String {
         let open = if self.host.is_loopback() {
             ""
@@ -322,8 +319,7 @@ impl NodeLayout {
     }
 }
 
-/// Writes a fresh secret of 32 random bytes, in hexadecimal, readable by its
-/// owner only, unless there is one already.
+/// Unless the file exists, writes 32 random bytes to it in hexadecimal, with mode 0600.
 fn write_secret(path: &Path) -> io::Result<()> {
     if path.exists() {
         return Ok(());
@@ -339,7 +335,7 @@ fn write_secret(path: &Path) -> io::Result<()> {
     writeln!(file, "{secret}")
 }
 
-/// A TOML string. Every JSON string is a basic string of TOML as well.
+/// Quotes a TOML string. A JSON string is also a valid TOML basic string.
 fn quoted(text: impl AsRef<str>) -> String {
     serde_json::Value::from(text.as_ref()).to_string()
 }

@@ -30,7 +30,8 @@ impl End {
         Self { api, addresses }
     }
 
-    /// Links all collections, and optionally the database, to `standby`. Waits for the initial copy.
+    /// Links all collections, and optionally the database, to `standby`. Waits for the initial
+    /// copy.
     ///
     /// # Errors
     /// When a cluster refuses, or the link does not connect.

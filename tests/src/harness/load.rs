@@ -1,9 +1,9 @@
 //! A constant-rate load generator that records each request's outcome.
 //!
-//! The load is open-loop: a request is due at its time whether or not earlier ones have completed,
-//! and its latency counts from that time, so that a pause of the server shows in full. At most
-//! [`IN_FLIGHT_MAX`] are in flight; one that is due beyond that is recorded as failed, not omitted.
-//! Every request carries an `X-Request-Id` of its own, by which a server can detect a duplicate.
+//! The load is open-loop: each request is sent on schedule whether or not earlier ones have
+//! completed. Latency is measured from the scheduled time, which avoids coordinated omission when
+//! the server stalls. A request that would exceed [`IN_FLIGHT_MAX`] is recorded as failed. Every
+//! request has a unique `X-Request-Id`, so that a server can detect duplicates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -19,9 +19,9 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::harness::http::Client;
 
-/// Requests under way at the same time, at most.
+/// The maximum number of requests in flight.
 pub const IN_FLIGHT_MAX: usize = 4096;
-/// Requests of one load at most, so that a forgotten one ends.
+/// The maximum number of requests per load, so that a load that is never stopped still ends.
 pub const REQUESTS_MAX: usize = 1_000_000;
 
 /// What to send, and how often.
@@ -51,48 +51,48 @@ pub struct RunningLoad {
     task: JoinHandle<Report>,
 }
 
-/// What became of all requests, in the order in which they were due.
+/// The outcomes of a load.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// One for each request.
+    /// One outcome per request, in scheduled order.
     pub outcomes: Vec<Outcome>,
 }
 
-/// What became of one request.
+/// The outcome of one request.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// Its `X-Request-Id`.
+    /// The request's `X-Request-Id`.
     pub id: String,
-    /// When it was due, from the start of the load.
+    /// The scheduled send time, relative to the start of the load.
     pub due: Duration,
-    /// From then until the answer was complete, or there would be none.
+    /// The time from `due` until the response was complete or the request failed.
     pub latency: Duration,
-    /// The answer, or why there is none, with all causes.
+    /// The response, or the error message with its chain of causes.
     pub reply: Result<Reply, String>,
 }
 
-/// What an answer told.
+/// The recorded parts of a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
-    /// Its status.
+    /// The status code.
     pub status: u16,
-    /// The node that answered, by the header `Basic-Node`.
+    /// The node that served the request, from the `Basic-Node` header.
     pub node: Option<String>,
 }
 
 impl Load {
-    /// A hundred GETs a second, each with 10 s of patience.
+    /// A load of 100 GET requests per second, each with a 10 s timeout.
     ///
     /// # Errors
-    /// When the URL is none.
+    /// When the URL is invalid.
     pub fn get(url: &str) -> Result<Self, LoadUrlError> {
         Self::new(Method::GET, url)
     }
 
-    /// The same with POST, which nobody may repeat.
+    /// Like [`get`](Self::get), but with POST requests, which a proxy must not retry.
     ///
     /// # Errors
-    /// When the URL is none.
+    /// When the URL is invalid.
     pub fn post(url: &str) -> Result<Self, LoadUrlError> {
         Self::new(Method::POST, url)
     }
@@ -112,14 +112,14 @@ impl Load {
         })
     }
 
-    /// So many requests a second; 0 counts as 1.
+    /// Sets the request rate. 0 is treated as 1.
     #[must_use]
     pub fn per_second(mut self, rate: u32) -> Self {
         self.interval = Duration::from_secs(1) / rate.max(1);
         self
     }
 
-    /// Gives each request so much time.
+    /// Sets the timeout of each request.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
@@ -142,7 +142,7 @@ impl Load {
         self
     }
 
-    /// Begins to send, until [`RunningLoad::stop`].
+    /// Starts sending requests until [`RunningLoad::stop`] is called.
     pub fn start(self) -> RunningLoad {
         let (stop, stopped) = oneshot::channel();
         let answered_by = Arc::default();
@@ -154,7 +154,7 @@ impl Load {
         }
     }
 
-    /// Sends for so long, and waits for the last answer.
+    /// Sends requests for `duration`, then waits for the outstanding responses.
     pub async fn run_for(self, duration: Duration) -> Report {
         let running = self.start();
         tokio::time::sleep(duration).await;
@@ -174,17 +174,17 @@ impl Load {
 }
 
 impl RunningLoad {
-    /// Whether an answer of this node has come already.
+    /// Whether this node has served any request so far.
     pub fn is_answered_by(&self, node: &str) -> bool {
         let nodes = self.answered_by.lock();
         nodes.unwrap_or_else(PoisonError::into_inner).contains(node)
     }
 
-    /// Sends no more, and waits for the answers that are still due.
+    /// Stops sending and waits for the outstanding responses.
     pub async fn stop(self) -> Report {
         // A load that has reached its limit has stopped already.
         let _ = self.stop.send(());
-        // A panic in the task is a bug of the harness; the suite must see it.
+        // A panic in the task is a bug in the harness, so it must fail the test.
         self.task
             .await
             .unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
@@ -249,7 +249,7 @@ async fn send(client: &Client, request: Request<Bytes>) -> Result<Reply, String>
     }
 }
 
-/// Differs between loads, also of different processes.
+/// A request id prefix that is unique across loads and processes.
 fn load_name() -> String {
     let now = SystemTime::now()
         .duration_since(SystemTime::UNIX_EPOCH)
@@ -269,14 +269,14 @@ fn with_causes(error: &dyn Error) -> String {
 }
 
 impl Outcome {
-    /// Whether it was answered with a status of 200 to 299.
+    /// Whether the response had a 2xx status.
     pub fn is_success(&self) -> bool {
         matches!(&self.reply, Ok(reply) if (200..300).contains(&reply.status))
     }
 }
 
 impl Report {
-    /// Those without a good answer.
+    /// The requests that did not get a 2xx response.
     pub fn failures(&self) -> Vec<&Outcome> {
         self.outcomes
             .iter()
@@ -284,7 +284,7 @@ impl Report {
             .collect()
     }
 
-    /// How many answers each node gave.
+    /// The number of responses from each node.
     pub fn answers_by_node(&self) -> BTreeMap<&str, usize> {
         let replies = self
             .outcomes
@@ -293,7 +293,7 @@ impl Report {
         counted(replies.map(|reply| reply.node.as_deref().unwrap_or("unnamed")))
     }
 
-    /// How many requests ended in which way: a status, or an error.
+    /// The number of requests by status code or error message.
     pub fn endings(&self) -> BTreeMap<String, usize> {
         counted(self.outcomes.iter().map(|outcome| match &outcome.reply {
             Ok(reply) => reply.status.to_string(),
@@ -301,7 +301,7 @@ impl Report {
         }))
     }
 
-    /// The latency that `share` (0 to 1) of the requests did not exceed.
+    /// The latency at quantile `share`, from 0 to 1.
     pub fn latency(&self, share: f64) -> Duration {
         let mut latencies: Vec<_> = self
             .outcomes
@@ -338,9 +338,10 @@ fn counted<K: Ord>(keys: impl Iterator<Item = K>) -> BTreeMap<K, usize> {
     counts
 }
 
-/// The smallest element that at least `share` of all do not exceed.
+/// The nearest-rank quantile: the smallest element that at least `share` of the elements do not
+/// exceed.
 ///
-/// This is the nearest-rank definition; `sorted` must be.
+/// `sorted` must be in ascending order.
 pub fn quantile(sorted: &[Duration], share: f64) -> Duration {
     let wanted = share.clamp(0.0, 1.0) * sorted.len() as f64;
     let rank = (1..sorted.len())

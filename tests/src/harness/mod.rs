@@ -1,16 +1,15 @@
-//! Parts from which suites, benches and `scripts/cluster` are built.
+//! Building blocks for the test suites, the benchmarks and `scripts/cluster`.
 //!
-//! [`binaries`] finds what cargo built, [`layout`] says where the ports and files of a node are,
-//! [`process`] starts, signals and measures processes by an identity that a recycled pid cannot
-//! fake, [`node`] runs one node as children of a test, [`cluster`] drives `scripts/cluster` as a
-//! user would, [`network`] creates and partitions virtual hosts, [`disk`] makes disks that get
-//! full, fail, or kill the writing process. [`http`] is the client, [`load`] the constant stream of
-//! requests, [`wait`] the only way to wait: for a condition, up to a limit, with a last reason.
-//! [`link`] links two clusters.
+//! [`binaries`] locates the executables, and [`layout`] assigns each node's ports and files.
+//! [`process`] starts, signals and measures processes, and is safe against pid reuse. [`node`] runs
+//! one node as child processes of a test, while [`cluster`] drives `scripts/cluster` as a user
+//! would. [`network`] creates and partitions virtual hosts, and [`disk`] injects disk faults.
+//! [`http`] is the HTTP client and [`load`] the constant-rate load generator. All waiting goes
+//! through [`wait`], which polls a condition until a timeout. [`link`] links two clusters.
 //!
-//! It knows the product by its files, ports, commands and HTTP responses alone, and links none of
-//! our crates. Everything fails with an error that says what was attempted; nothing here panics on
-//! what a process or peer returns.
+//! The harness uses only the product's files, ports, commands and HTTP responses, and links none of
+//! its crates. Errors name the operation that failed. Nothing here panics on the output of a
+//! process or peer.
 
 pub mod binaries;
 pub mod cluster;

@@ -1,4 +1,4 @@
-//! One node, agent and server, as children of a test.
+//! One node's agent and server, run as child processes of a test.
 //!
 //! For tests that must see what `scripts/cluster` hides: exit codes, refused configurations, a node
 //! that belongs to no cluster. The children stay in the process group of the test, so that a runner
@@ -15,7 +15,7 @@ use crate::harness::layout::NodeLayout;
 use crate::harness::process::{ProcessId, Signal};
 use crate::harness::wait::{WaitError, wait_until};
 
-/// Variables that would change an agent's configuration from outside.
+/// The prefix of the environment variables that override an agent's configuration.
 const AGENT_VARIABLES: &str = "BASIC_AGENT_";
 
 /// A child process whose output goes to a file.
@@ -25,30 +25,30 @@ pub struct Service {
     log: PathBuf,
 }
 
-/// A node of a [`Layout`](crate::harness::layout::Layout), once its files are written.
+/// A running node of a [`Layout`](crate::harness::layout::Layout) whose files have been written.
 pub struct Node {
-    /// Where its ports and files are.
+    /// The node's ports and files.
     pub layout: NodeLayout,
-    /// The agent.
+    /// The agent process.
     pub agent: Service,
-    /// The server beside it.
+    /// The server process.
     pub app: Service,
 }
 
 impl Node {
-    /// Starts server and agent; neither need be ready yet.
+    /// Starts the server and the agent, without waiting for them to be ready.
     ///
     /// # Errors
-    /// When one of the two cannot be started.
+    /// When either cannot be started.
     pub fn start(binaries: &Binaries, layout: NodeLayout) -> io::Result<Self> {
         Self::start_by(binaries, layout, |command| command)
     }
 
-    /// The same, with each command as `run_as` makes it of the plain one: inside
-    /// a namespace, say.
+    /// Like [`start`](Self::start), but passes each command through `run_as`, for example to run it
+    /// in a namespace.
     ///
     /// # Errors
-    /// When one of the two cannot be started.
+    /// When either process cannot be started.
     pub fn start_by(
         binaries: &Binaries,
         layout: NodeLayout,
@@ -83,37 +83,37 @@ impl Service {
         Ok(Self { child, id, log })
     }
 
-    /// By what it is signalled and measured.
+    /// The id with which to signal and measure the process.
     pub fn id(&self) -> ProcessId {
         self.id
     }
 
-    /// All that it has said so far.
+    /// The contents of the log so far.
     pub fn output(&self) -> String {
         let bytes = fs::read(&self.log).unwrap_or_default();
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// What it has said after the first `offset` bytes.
+    /// The contents of the log after the first `offset` bytes.
     pub fn output_from(&self, offset: u64) -> String {
         let mut bytes = Vec::new();
         let read = File::open(&self.log).and_then(|mut file| {
             file.seek(SeekFrom::Start(offset))?;
             file.read_to_end(&mut bytes)
         });
-        // A log that cannot be read says nothing.
+        // An unreadable log is treated as empty.
         match read {
             Ok(_) => String::from_utf8_lossy(&bytes).into_owned(),
             Err(_) => String::new(),
         }
     }
 
-    /// How many bytes it has said so far.
+    /// The current size of the log, in bytes.
     pub fn output_length(&self) -> u64 {
         fs::metadata(&self.log).map_or(0, |log| log.len())
     }
 
-    /// Sends a signal; nothing happens if it has ended.
+    /// Sends a signal. Returns false if the process has already exited.
     ///
     /// # Errors
     /// When the operating system does not permit it.
@@ -121,10 +121,10 @@ impl Service {
         self.id.signal(signal)
     }
 
-    /// Waits until it has ended.
+    /// Waits for the process to exit.
     ///
     /// # Errors
-    /// When it still runs after `limit`.
+    /// When it is still running after `limit`.
     pub async fn exit(&mut self, limit: Duration) -> Result<ExitStatus, WaitError> {
         let pid = self.id.pid;
         wait_until(format!("process {pid} to end"), limit, || {
@@ -140,7 +140,7 @@ impl Service {
 
 impl Drop for Service {
     fn drop(&mut self) {
-        // Both fail only if it has ended already.
+        // Both calls fail only if the child has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -151,9 +151,8 @@ pub fn agent_command(binaries: &Binaries, layout: &NodeLayout) -> Command {
     agent_command_with(&binaries.agent(), &layout.config_file())
 }
 
-/// The command that runs an agent by a configuration file, and by nothing
-/// else: variables of our own environment that would change its settings are
-/// kept from it, except `BASIC_AGENT_LOG`, which only changes what it logs.
+/// The command that runs an agent configured only by `config`. Inherited `BASIC_AGENT_` variables
+/// are removed, except `BASIC_AGENT_LOG`, which affects only logging.
 pub fn agent_command_with(agent: &Path, config: &Path) -> Command {
     let mut command = Command::new(agent);
     for (name, _) in std::env::vars_os() {

@@ -7,40 +7,40 @@ use std::path::PathBuf;
 
 use crate::harness::layout::{Hosts, Layout, LayoutError};
 
-/// Where free ranges are sought: above what is well known, below 32768, from
-/// where Linux takes the ports of outgoing connections.
+/// The base ports to search: above commonly used ports, and below 32768, where Linux's ephemeral
+/// range begins.
 const BASES: std::ops::Range<u16> = 12_000..31_000;
 /// The distance between two ranges, enough for nine nodes.
 const STEP: u16 = 100;
-/// Ranges from where one test begins to seek to where the next does.
+/// The number of ranges between the starting points of concurrent tests.
 const RANGES_PER_TEST: u32 = 6;
-/// In this the runner of the suites says which of the tests that run side by side this is.
+/// nextest sets this to a number that is unique among the tests running concurrently.
 const SLOT_VARIABLE: &str = "NEXTEST_TEST_GLOBAL_SLOT";
 
-/// A port that somebody listens on already.
+/// A port is already in use.
 #[derive(Debug, thiserror::Error)]
 #[error("port {} is taken: the {purpose} of node {node} ({setting}) needs it", address.port())]
 pub struct PortTaken {
-    /// The address that could not be had.
+    /// The address that could not be bound.
     pub address: SocketAddr,
-    /// What it is for.
+    /// The port's purpose, such as "proxy".
     pub purpose: &'static str,
-    /// The setting that names it.
+    /// The setting that configures the port.
     pub setting: &'static str,
-    /// The node that needs it.
+    /// The number of the node that needs the port.
     pub node: u16,
-    /// What the operating system said.
+    /// The error from `bind`.
     #[source]
     pub source: io::Error,
 }
 
-/// No free range was found, or none of this size can be.
+/// No free port range was found, or the requested layout is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum NoFreePorts {
-    /// All ranges have a port that is taken.
+    /// Every range has a port in use.
     #[error("no free range of ports; the last one tried")]
     AllTaken(#[source] PortTaken),
-    /// There can be no such cluster.
+    /// The requested layout is invalid.
     #[error(transparent)]
     Layout(#[from] LayoutError),
 }
@@ -48,7 +48,7 @@ pub enum NoFreePorts {
 /// Checks that every port of a cluster can be bound.
 ///
 /// # Errors
-/// Names the first that cannot.
+/// For the first port that cannot be bound.
 pub fn check(layout: &Layout) -> Result<(), PortTaken> {
     for node in layout.iter() {
         for (address, purpose, setting) in node.ports() {
@@ -65,22 +65,22 @@ pub fn check(layout: &Layout) -> Result<(), PortTaken> {
     Ok(())
 }
 
-/// A layout in `directory` whose ports are free now.
+/// A layout in `directory` whose ports are currently free.
 ///
-/// What is free now may be taken before the cluster has started. So tests that run side by
-/// side begin to seek at different places, and other processes seldom at the same.
+/// Another process may take a port before the cluster starts. To make that unlikely, concurrent
+/// tests start searching at different ranges, and unrelated processes rarely start at the same one.
 ///
 /// # Errors
-/// When there is none.
+/// When no range is free, or `nodes` is out of range.
 pub fn free_layout(directory: PathBuf, nodes: u16) -> Result<Layout, NoFreePorts> {
     let loopback = IpAddr::V4(Ipv4Addr::LOCALHOST);
     free_layout_on(Hosts::Shared(loopback), directory, nodes)
 }
 
-/// The same on addresses of this machine that need not be 127.0.0.1.
+/// Like [`free_layout`], but on any of this machine's addresses.
 ///
 /// # Errors
-/// When there is none.
+/// When no range is free, or `nodes` is out of range.
 pub fn free_layout_on(hosts: Hosts, directory: PathBuf, nodes: u16) -> Result<Layout, NoFreePorts> {
     let ranges = u32::from((BASES.end - BASES.start) / STEP);
     let first = first_range();
@@ -100,11 +100,11 @@ pub fn free_layout_on(hosts: Hosts, directory: PathBuf, nodes: u16) -> Result<La
     }
 }
 
-/// Where this process begins to seek.
+/// The index of the range at which this process starts searching.
 fn first_range() -> u32 {
     let slot = std::env::var(SLOT_VARIABLE).ok();
     match slot.and_then(|slot| slot.parse::<u32>().ok()) {
-        // All tests of a run have one parent, and those of another run another.
+        // The parent pid is shared by the tests of one run and differs between runs.
         Some(slot) => parent_id()
             .wrapping_mul(7)
             .wrapping_add(slot.wrapping_mul(RANGES_PER_TEST)),

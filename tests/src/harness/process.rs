@@ -17,31 +17,31 @@ use serde::{Deserialize, Serialize};
 /// A process that cannot be mistaken for a later one with the same pid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessId {
-    /// The number by which the operating system knows it.
+    /// The operating system's process id.
     pub pid: u32,
-    /// When it started, in clock ticks since the machine did.
+    /// The start time, in clock ticks since boot.
     pub started: u64,
 }
 
-/// Whether a process that exists is being run.
+/// The run state of a live process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Activity {
-    /// It runs, or waits for something.
+    /// Running or sleeping.
     Running,
-    /// It was stopped by a signal and runs again at SIGCONT.
+    /// Stopped by a signal, until it receives SIGCONT.
     Stopped,
 }
 
-/// What a process uses at one moment.
+/// A snapshot of a process's resource usage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
-    /// Bytes of memory that are resident.
+    /// The resident set size, in bytes.
     pub resident: u64,
-    /// Of those, the bytes that no file backs: heap and stacks.
+    /// The anonymous part of the resident set (heap and stacks), in bytes.
     pub anonymous: u64,
-    /// Processor time of all its threads since its start.
+    /// The CPU time of all threads since the process started.
     pub processor: Duration,
-    /// File descriptors.
+    /// The number of open file descriptors.
     pub open_files: usize,
 }
 
@@ -55,7 +55,7 @@ impl ProcessId {
         })
     }
 
-    /// What it does; `None` once it has ended.
+    /// The run state; `None` once the process has exited.
     pub fn activity(self) -> Option<Activity> {
         let stat = Stat::read(self.pid)?;
         match stat.state {
@@ -66,7 +66,7 @@ impl ProcessId {
         }
     }
 
-    /// Whether it has not ended.
+    /// Whether the process has not exited. A stopped process is alive.
     pub fn is_alive(self) -> bool {
         self.activity().is_some()
     }
@@ -89,7 +89,7 @@ impl ProcessId {
         }
     }
 
-    /// What it uses now; `None` once it has ended.
+    /// The current resource usage; `None` once the process has exited.
     pub fn usage(self) -> Option<Usage> {
         let stat = Stat::read(self.pid).filter(|stat| stat.started == self.started)?;
         let ticks_per_second = rustix::param::clock_ticks_per_second();
@@ -109,8 +109,8 @@ impl ProcessId {
 
 /// Starts a process that outlives this one.
 ///
-/// It gets a process group of its own, so that an interrupt typed at the
-/// terminal does not reach it, no input, and appends all its output to `log`.
+/// It runs in its own process group, so that Ctrl-C at the terminal does not reach it. It has no
+/// standard input and appends all its output to `log`.
 ///
 /// # Errors
 /// When the log cannot be opened or the process cannot be started.
@@ -122,12 +122,12 @@ pub fn spawn_detached(command: &mut Command, log: &Path) -> io::Result<ProcessId
         .stderr(log)
         .process_group(0)
         .spawn()?;
-    // It cannot be gone: as our child it stays, at least as a zombie.
+    // An unreaped child always has an entry in /proc, even as a zombie.
     ProcessId::of(child.id()).ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))
 }
 
-/// The command that runs `outer` with `inner` as its last arguments, in the environment
-/// and the directory of `inner`: for programs that run another.
+/// Wraps `inner` in a launcher such as strace: appends its command line to `outer`, and copies its
+/// environment and working directory.
 pub fn around(mut outer: Command, inner: &Command) -> Command {
     outer.arg(inner.get_program()).args(inner.get_args());
     for (name, value) in inner.get_envs() {
@@ -142,10 +142,10 @@ pub fn around(mut outer: Command, inner: &Command) -> Command {
     outer
 }
 
-/// Names this run of the machine: after the next boot it is another.
+/// The kernel's boot id, which changes at every boot.
 ///
 /// # Errors
-/// When the kernel does not tell.
+/// When the id cannot be read from `/proc`.
 pub fn boot_id() -> io::Result<String> {
     let id = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
     Ok(id.trim().to_owned())
@@ -164,10 +164,10 @@ impl Stat {
         Self::parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
     }
 
-    /// Numbering as in proc_pid_stat(5): the state is field 3.
+    /// Fields are numbered as in proc_pid_stat(5): the state is field 3.
     fn parse(line: &str) -> Option<Self> {
-        // Field 2 is the name in parentheses, and may itself contain any of
-        // `) (` and spaces: everything is counted from its last parenthesis.
+        // Field 2 is the name in parentheses. It may itself contain parentheses and spaces, so
+        // fields are counted from the last `)`.
         let (_, after_name) = line.rsplit_once(')')?;
         let fields: Vec<&str> = after_name.split_ascii_whitespace().collect();
         let number = |field: usize| fields.get(field - 3)?.parse::<u64>().ok();

@@ -1,29 +1,29 @@
-//! Waiting for a condition, never for a length of time.
+//! Polls a condition until it holds, so that tests need no fixed sleeps.
 
 use std::fmt;
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-/// How often a condition is tried.
+/// The delay between attempts.
 const INTERVAL: Duration = Duration::from_millis(20);
 
-/// The condition did not come true in time.
+/// The condition did not hold within the timeout.
 #[derive(Debug, thiserror::Error)]
 #[error("waited {} for {awaited}: {last}", humantime::format_duration(*limit))]
 pub struct WaitError {
-    /// What was waited for.
+    /// A description of the condition.
     pub awaited: String,
-    /// For how long at most.
+    /// The timeout.
     pub limit: Duration,
-    /// Why the last try was not it.
+    /// The error from the last attempt.
     pub last: String,
 }
 
-/// Tries `condition` until it succeeds, and returns what it found.
+/// Polls `condition` until it succeeds, and returns its value.
 ///
-/// An error of the condition means "not yet" and says why; the last one is in
-/// the error when `limit` has passed, which is checked after each try, so that
-/// there is always at least one, and a slow machine cannot skip it.
+/// An error from `condition` means "not yet", and the last one is included in the timeout error.
+/// The deadline is checked after each attempt, so there is at least one attempt even on a slow
+/// machine.
 ///
 /// # Errors
 /// When the condition did not succeed within `limit`.

@@ -1,8 +1,8 @@
-//! Disk fault injection: [`SmallDisk`] gets full, [`SyncFault`] kills a process at a sync, lets the
-//! sync fail, or lets it hang.
+//! Disk fault injection: [`SmallDisk`] runs out of space, and [`SyncFault`] delays a sync, fails
+//! it, or kills the process that calls it.
 //!
-//! Both need Linux and root, and a command each (`mount`, `strace`); without them they
-//! say what is missing.
+//! Both need Linux, root and an external command (`mount` and `strace` respectively). If something
+//! is missing, the error names it.
 
 mod small;
 mod syncs;
@@ -13,34 +13,34 @@ use std::process::Command;
 pub use self::small::SmallDisk;
 pub use self::syncs::{Calls, Fault, SyncFault, When};
 
-/// There is no such disk here.
+/// A disk fault could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
     /// A command could not be run.
     #[error("cannot run {program} (on Debian: apt-get install {package})")]
     Run {
-        /// Its name.
+        /// The program's name.
         program: &'static str,
-        /// The package that has it.
+        /// The Debian package that provides it.
         package: &'static str,
-        /// What the operating system said.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// A command ended with an error.
+    /// A command exited with an error.
     #[error("{program} failed: {said}")]
     Failed {
-        /// Its name.
+        /// The program's name.
         program: &'static str,
-        /// What it said.
+        /// Its standard error.
         said: String,
     },
-    /// A file or directory could not be used.
+    /// A file system operation failed.
     #[error("{attempt}")]
     Io {
-        /// What was attempted.
+        /// The operation that failed.
         attempt: &'static str,
-        /// Why it failed.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },

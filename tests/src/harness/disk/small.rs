@@ -1,4 +1,4 @@
-//! A file system of some megabytes, in memory, that can be filled to its last byte.
+//! A small tmpfs that a test can fill completely.
 //!
 //! Each mount is named after its process, so the next run can identify and remove the mounts of a
 //! crashed run.
@@ -11,24 +11,24 @@ use std::process::Command;
 use super::{DiskError, run};
 use crate::harness::process::ProcessId;
 
-/// What the names of mounts begin with; the process id follows.
+/// The prefix of each mount's name. The pid follows it.
 const PREFIX: &str = "basic-tests-";
-/// The file that takes what room is left.
+/// The file that consumes the free space.
 const FILLER: &str = "filler";
-/// The smallest piece that a file system gives out.
+/// The file system's allocation unit, in bytes.
 const BLOCK: usize = 4096;
 
-/// A small disk; dropping it unmounts it, and what was on it is gone.
+/// A mounted tmpfs. Dropping it unmounts it and discards its contents.
 #[derive(Debug)]
 pub struct SmallDisk {
     path: PathBuf,
 }
 
 impl SmallDisk {
-    /// Mounts one of so many bytes at a directory, which is made if need be.
+    /// Mounts a tmpfs of size `bytes` at `at`, creating the directory if necessary.
     ///
     /// # Errors
-    /// When this process may not mount anything, or there is no `mount`.
+    /// When this process is not permitted to mount, or `mount` is not installed.
     pub fn mount(at: &Path, bytes: u64) -> Result<Self, DiskError> {
         remove_leftovers();
         fs::create_dir_all(at).map_err(|source| DiskError::Io {
@@ -44,15 +44,15 @@ impl SmallDisk {
         })
     }
 
-    /// Where it is.
+    /// The mount point.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Takes all the room that is left, and returns how much that was.
+    /// Consumes all free space. Returns the size of the filler file in bytes.
     ///
     /// # Errors
-    /// What the operating system says, but for "no space left".
+    /// On any I/O error other than a write's `ENOSPC`.
     pub fn fill(&self) -> io::Result<u64> {
         let path = self.path.join(FILLER);
         let mut filler = File::options().create(true).append(true).open(&path)?;
@@ -66,10 +66,10 @@ impl SmallDisk {
         Ok(filler.metadata()?.len())
     }
 
-    /// Gives back what [`fill`](Self::fill) has taken.
+    /// Frees the space that [`fill`](Self::fill) consumed.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// When the filler file cannot be removed.
     pub fn make_room(&self) -> io::Result<()> {
         fs::remove_file(self.path.join(FILLER))
     }
@@ -77,24 +77,25 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // At once also where a process still has files open there; a failure leaves it
-        // to the next run.
+        // A lazy unmount succeeds even while a process has files open. If it fails, the next run
+        // cleans up.
         let _ = Command::new("umount").arg("-l").arg(&self.path).output();
     }
 }
 
-/// Unmounts what processes that are gone have mounted.
+/// Unmounts the disks of processes that have exited.
 fn remove_leftovers() {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     for (maker, path) in mounts.lines().filter_map(ours) {
         if !ProcessId::of(maker).is_some_and(ProcessId::is_alive) {
-            // One that stays costs some megabytes of memory.
+            // A failure only wastes a few megabytes of memory.
             let _ = Command::new("umount").arg("-l").arg(path).output();
         }
     }
 }
 
-/// The maker and the place of a mount of ours.
+/// Parses a line of `/proc/self/mounts`. Returns the owner's pid and the mount point if the harness
+/// created the mount.
 fn ours(line: &str) -> Option<(u32, &str)> {
     let (name, rest) = line.split_once(' ')?;
     let maker = name.strip_prefix(PREFIX)?.parse().ok()?;

@@ -1,9 +1,8 @@
-//! Faults at the system calls that make data durable, by strace.
+//! Injects faults into `fsync` and `fdatasync` with strace.
 //!
-//! The process that is started is the traced one itself (`-D`), with the pid of the
-//! child, so that it can be signalled and waited for as any other; the tracer ends with
-//! it. strace counts by thread and by system call: the N-th is the N-th of its kind in a
-//! thread, and every thread that comes so far meets the fault.
+//! With `-D`, the spawned child is the traced process itself, so it can be signalled and waited for
+//! like any other. The tracer exits with it. strace counts calls per thread and per system call, so
+//! every thread that reaches its Nth call of one kind gets the fault.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -12,16 +11,16 @@ use std::time::Duration;
 use super::{DiskError, run};
 use crate::harness::process::around;
 
-/// A fault at some syncs of a process.
+/// A fault to inject into selected sync calls of a process.
 #[derive(Clone, Debug)]
 pub struct SyncFault {
-    /// Which calls count, and can be hit.
+    /// The system calls that are counted and can be affected.
     pub calls: Calls,
-    /// What happens at those that are hit.
+    /// The fault to inject.
     pub fault: Fault,
-    /// Which of them are hit.
+    /// Which of the counted calls are affected.
     pub when: When,
-    /// Only those on this file count; without it, all.
+    /// If set, only calls on this file are counted.
     pub file: Option<PathBuf>,
 }
 
@@ -30,47 +29,47 @@ pub struct SyncFault {
 pub enum Calls {
     /// fsync(2) and fdatasync(2).
     All,
-    /// fdatasync(2), by which logs and databases sync what they have appended.
+    /// fdatasync(2) only, which logs and databases call after appending.
     Data,
 }
 
-/// What happens at a sync.
+/// The effect on a sync call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The process is killed before it.
+    /// The process is killed before the call runs.
     Kill,
-    /// It does nothing and fails with EIO.
+    /// The call is skipped and fails with `EIO`.
     Fail,
-    /// It takes so much longer.
+    /// The call is delayed by this duration.
     Delay(Duration),
 }
 
-/// Which calls of a kind and a thread are hit, counted from 1.
+/// Selects calls by number, counted from 1 per thread and per system call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
-    /// This one.
+    /// Only the Nth call.
     Nth(u32),
-    /// This one, and every so many after it.
+    /// Calls at a regular interval.
     Every {
-        /// The first.
+        /// The number of the first affected call.
         first: u32,
-        /// From one to the next.
+        /// The interval, in calls.
         step: u32,
     },
 }
 
 impl SyncFault {
-    /// Whether faults can be made here.
+    /// Checks that fault injection works on this machine.
     ///
     /// # Errors
-    /// When there is no strace, or this process may not trace another.
+    /// When strace is not installed, or this process is not permitted to trace another.
     pub fn check() -> Result<(), DiskError> {
         let mut strace = Command::new("strace");
         strace.args(["-f", "-qq", "-o", "/dev/null", "true"]);
         run("strace", "strace", &mut strace)
     }
 
-    /// The command that runs `command` and does it harm.
+    /// Wraps `command` in an strace invocation that injects the fault.
     pub fn around(&self, command: &Command) -> Command {
         let calls = match self.calls {
             Calls::All => "fsync,fdatasync",
@@ -88,8 +87,8 @@ impl SyncFault {
         let mut strace = Command::new("strace");
         strace.args(["-D", "-f", "-qq", "-o", "/dev/null"]);
         if self.fault != Fault::Kill {
-            // Stops at these calls only, and costs next to nothing at all others; but a
-            // signal cannot be sent from such a stop.
+            // With seccomp the tracee stops only at these calls, so others have almost no overhead.
+            // However, a signal cannot be injected at a seccomp stop.
             strace.arg("--seccomp-bpf");
         }
         strace.args(["-e", &format!("trace={calls}")]);

@@ -1,7 +1,7 @@
 //! Runs `ip` and `nft` with a batch of commands on standard input.
 //!
-//! Both take a whole batch and stop at its first error; nft applies all of it or
-//! nothing. What they say when they fail is in the error.
+//! Both stop at a batch's first error, and nft applies a batch atomically. A failed command's
+//! standard error is included in the returned error.
 
 use std::io::{self, Write};
 use std::process::{Command, Output, Stdio};
@@ -11,42 +11,42 @@ use serde_json::Value;
 /// A command could not be run, or failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
-    /// It could not be run.
+    /// The command could not be run.
     #[error("cannot run {program} (on Debian: apt-get install {package})")]
     Run {
-        /// Its name.
+        /// The program's name.
         program: &'static str,
-        /// The package that has it.
+        /// The Debian package that provides it.
         package: &'static str,
-        /// What the operating system said.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// It ended with an error.
+    /// The command exited with an error.
     #[error("{program} failed: {said}")]
     Failed {
-        /// Its name, with its arguments.
+        /// The command line.
         program: String,
-        /// What it said.
+        /// Its standard error.
         said: String,
     },
-    /// It said what is no JSON document.
+    /// The command's output is not valid JSON.
     #[error("what {program} says is no JSON")]
     Answer {
-        /// Its name, with its arguments.
+        /// The command line.
         program: String,
-        /// Where it ceases to be.
+        /// The parse error.
         #[source]
         source: serde_json::Error,
     },
 }
 
-/// `ip` with these arguments; returns what it prints.
+/// Runs `ip` and returns its standard output.
 pub(super) fn ip(arguments: &[&str]) -> Result<String, CommandError> {
     run("ip", "iproute2", arguments, "")
 }
 
-/// `ip` with these lines, in a namespace if one is named.
+/// Runs a batch of `ip` commands, optionally in a namespace.
 pub(super) fn ip_batch(namespace: Option<&str>, lines: &str) -> Result<(), CommandError> {
     let within = namespace.map(|name| ["-n", name]);
     let arguments: Vec<&str> = within
@@ -57,12 +57,12 @@ pub(super) fn ip_batch(namespace: Option<&str>, lines: &str) -> Result<(), Comma
     run("ip", "iproute2", &arguments, lines).map(drop)
 }
 
-/// `nft` with this script.
+/// Runs an `nft` script.
 pub(super) fn nft(script: &str) -> Result<(), CommandError> {
     run("nft", "nftables", &["-f", "-"], script).map(drop)
 }
 
-/// `nft -j` with these arguments; returns what it answers.
+/// Runs `nft -j` and parses its output.
 pub(super) fn nft_json(arguments: &[&str]) -> Result<Value, CommandError> {
     let arguments = [&["-j"], arguments].concat();
     let answer = run("nft", "nftables", &arguments, "")?;
@@ -101,7 +101,7 @@ fn communicate(program: &str, arguments: &[&str], input: &str) -> io::Result<Out
         .spawn()?;
     if let Some(mut stdin) = child.stdin.take() {
         match stdin.write_all(input.as_bytes()) {
-            // It has ended without reading on; its status says why.
+            // The child exited without reading all its input. The caller checks its exit status.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
             result => result?,
         }

@@ -1,7 +1,7 @@
 //! Cleans up a crashed run's processes, hosts, names, bridge and filter.
 //!
-//! Each name identifies the process that made it ([`PREFIX`]); what belongs to a process that is
-//! gone is removed, and nothing else is touched.
+//! Each name contains the pid of the process that created it (see [`PREFIX`]). Only resources whose
+//! creator has exited are removed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,13 +13,13 @@ use super::command::{CommandError, ip, nft, nft_json};
 use super::{NetworkError, names};
 use crate::harness::process::ProcessId;
 
-/// Removes everything whose maker is gone.
+/// Removes every resource whose creator has exited.
 ///
 /// # Errors
-/// When it cannot be listed, or a part of it not removed.
+/// When the resources cannot be listed, or one cannot be removed.
 pub(super) fn remove() -> Result<(), NetworkError> {
     for namespace in orphans(namespaces()?) {
-        // Its maker may have removed it as its last deed, after it was listed.
+        // Its creator may have removed it after the listing, just before exiting.
         if let Err(error) = remove_host(&namespace)
             && namespaces()?.contains(&namespace)
         {
@@ -27,7 +27,7 @@ pub(super) fn remove() -> Result<(), NetworkError> {
         }
     }
     for link in orphans(links()) {
-        // It may go by itself, with the namespace that its other end was in.
+        // A veth link disappears by itself when its peer's namespace is destroyed.
         if let Err(error) = ip(&["link", "delete", &link])
             && links().contains(&link)
         {
@@ -43,12 +43,12 @@ pub(super) fn remove() -> Result<(), NetworkError> {
     Ok(())
 }
 
-/// Removes a host with all that runs there.
+/// Kills a host's processes and deletes its namespace.
 fn remove_host(namespace: &str) -> Result<(), CommandError> {
-    // In a namespace of ours run only processes of ours.
+    // Only the harness starts processes in its namespaces.
     for pid in ip(&["netns", "pids", namespace])?.split_ascii_whitespace() {
         if let Some(process) = pid.parse().ok().and_then(ProcessId::of) {
-            // It may just have ended.
+            // The process may have just exited.
             let _ = process.signal(Signal::KILL);
         }
     }
@@ -56,14 +56,14 @@ fn remove_host(namespace: &str) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Those of these names whose maker is gone.
+/// Selects the names whose creator has exited.
 fn orphans(names: BTreeSet<String>) -> impl Iterator<Item = String> {
     names.into_iter().filter(|name| {
         maker(name).is_some_and(|pid| !ProcessId::of(pid).is_some_and(ProcessId::is_alive))
     })
 }
 
-/// The process that made what has this name, if it is one of ours.
+/// The creator's pid, if the name is one of the harness's.
 fn maker(name: &str) -> Option<u32> {
     let rest = name.strip_prefix(PREFIX)?;
     let end = rest
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn what_a_living_process_made_is_no_orphan() {
         let own = format!("{PREFIX}{}b", std::process::id());
-        // No pid is as large as this one.
+        // Larger than any real pid.
         let gone = format!("{PREFIX}{}b", u32::MAX);
         let names = BTreeSet::from([own, gone.clone(), "eth0".to_owned()]);
         assert_eq!(orphans(names).collect::<Vec<_>>(), [gone]);

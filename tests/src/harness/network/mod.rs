@@ -29,11 +29,11 @@ pub use self::command::CommandError;
 use self::command::{ip, ip_batch, nft, nft_json};
 use crate::harness::process::around;
 
-/// What all names begin with; the process id follows.
+/// The prefix of every name that a network creates. The pid follows it.
 pub const PREFIX: &str = "chaos";
-/// Hosts of one network at most.
+/// The maximum number of hosts in a network.
 pub const HOSTS_MAX: u16 = 9;
-/// The last part of this machine's own address on the bridge.
+/// The host part of this machine's address on the bridge.
 const OWN_HOST: u16 = 254;
 
 /// Hosts on a bridge; dropping it removes them all.
@@ -44,7 +44,7 @@ pub struct Network {
     hosts: u16,
 }
 
-/// Which protocol the addresses are of; every host has one of each.
+/// An IP address family. Every host has one address of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Family {
     /// 10.77.x.0/24.
@@ -53,29 +53,28 @@ pub enum Family {
     V6,
 }
 
-/// Why there is no network.
+/// Why a network could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
-    /// Only root may make namespaces.
+    /// Only root can create network namespaces.
     #[error("network namespaces can be made by root only")]
     NotRoot,
-    /// More than [`HOSTS_MAX`], or none.
+    /// The number of hosts is 0 or exceeds [`HOSTS_MAX`].
     #[error("{0} hosts: a network has 1 to {HOSTS_MAX}")]
     Hosts(u16),
     /// A command failed.
     #[error(transparent)]
     Command(#[from] CommandError),
-    /// The names of a host cannot be kept apart from those of this machine.
+    /// The per-host name resolution files could not be set up.
     #[error("files in the place of /etc/hosts cannot be written")]
     Names(#[source] io::Error),
 }
 
 impl Network {
-    /// Makes so many hosts, each reaching all others; removes what runs that died
-    /// have left behind.
+    /// Creates `hosts` fully connected hosts, after removing the leftovers of crashed runs.
     ///
     /// # Errors
-    /// When this process may not make them, or a command is missing.
+    /// When this process lacks the privileges, or a command is missing.
     pub fn create(hosts: u16) -> Result<Self, NetworkError> {
         if !(1..=HOSTS_MAX).contains(&hosts) {
             return Err(NetworkError::Hosts(hosts));
@@ -83,7 +82,7 @@ impl Network {
         if !rustix::process::geteuid().is_root() {
             return Err(NetworkError::NotRoot);
         }
-        // Two at a time would remove the same leftovers, and might take the same addresses.
+        // Concurrent runs would remove the same leftovers and might choose the same subnet.
         let _turn = names::turn().map_err(NetworkError::Names)?;
         leftovers::remove()?;
         let pid = std::process::id();
@@ -92,7 +91,7 @@ impl Network {
             subnet: free_subnet(pid.to_le_bytes()[0])?,
             hosts,
         };
-        // From here on a failure drops, and so removes, what there is already.
+        // From here on, an error drops `network`, which removes what was already created.
         network.add_bridge()?;
         for host in network.iter() {
             network.add_host(host)?;
@@ -102,7 +101,7 @@ impl Network {
         Ok(network)
     }
 
-    /// The numbers of the hosts, from 1.
+    /// The host numbers, starting at 1.
     pub fn iter(&self) -> impl Iterator<Item = u16> + use<> {
         1..=self.hosts
     }
@@ -116,19 +115,19 @@ impl Network {
         }
     }
 
-    /// The command that runs `command` on a host. The process that it becomes has
-    /// the pid of the child that is started: `ip netns exec` replaces itself.
+    /// Wraps `command` so that it runs on a host. It keeps the spawned child's pid, because
+    /// `ip netns exec` calls `exec`.
     pub fn on_host(&self, host: u16, command: &Command) -> Command {
         let mut inside = Command::new("ip");
         inside.args(["netns", "exec", &self.namespace(host)]);
         around(inside, command)
     }
 
-    /// Makes `name` stand for these addresses on a host, for what runs there already
-    /// too. It is the only name that the host knows; with no address it knows none.
+    /// Makes `name` resolve to `addresses` on a host, even for processes that are already running.
+    /// This replaces any name set earlier, so an empty list leaves only `localhost`.
     ///
     /// # Errors
-    /// When the host's file cannot be written.
+    /// When the host's `hosts` file cannot be written.
     pub fn point_name(&self, host: u16, name: &str, addresses: &[IpAddr]) -> io::Result<()> {
         names::point(&self.namespace(host), name, addresses)
     }
@@ -144,7 +143,7 @@ impl Network {
         ))
     }
 
-    /// Drops what goes from one host to another; the way back stays open.
+    /// Drops traffic from one host to another, but not in the reverse direction.
     ///
     /// # Errors
     /// When the filter cannot be changed.
@@ -152,19 +151,19 @@ impl Network {
         nft(&self.cut_pair(from, to))
     }
 
-    /// Cuts every host of one side off from every host of the other.
+    /// Partitions two groups of hosts from each other.
     ///
     /// # Errors
     /// When the filter cannot be changed.
     pub fn split(&self, one: &[u16], other: &[u16]) -> Result<(), CommandError> {
         let pairs = one.iter().flat_map(|a| other.iter().map(move |b| (*a, *b)));
-        // One transaction: the two directions and all pairs fall at once.
+        // One transaction cuts all pairs in both directions atomically.
         nft(&pairs
             .map(|(a, b)| self.cut_pair(a, b) + &self.cut_pair(b, a))
             .collect::<String>())
     }
 
-    /// Loses so many of a thousand frames, drawn for each frame on its own.
+    /// Drops each frame independently, with a probability of `permille` in 1,000.
     ///
     /// # Errors
     /// When the filter cannot be changed.
@@ -176,7 +175,7 @@ impl Network {
         ))
     }
 
-    /// Ends all faults.
+    /// Removes all faults.
     ///
     /// # Errors
     /// When the filter cannot be changed.
@@ -189,10 +188,10 @@ impl Network {
         ))
     }
 
-    /// How many frames were dropped so far: proof that a fault was one.
+    /// The number of frames dropped so far, which shows that a fault took effect.
     ///
     /// # Errors
-    /// When the filter cannot be asked.
+    /// When the filter's counter cannot be read.
     pub fn dropped(&self) -> Result<u64, CommandError> {
         let answer = nft_json(&["list", "counter", "bridge", &self.name, "dropped"])?;
         let packets = |item: &Value| item["counter"]["packets"].as_u64();
@@ -245,7 +244,7 @@ impl Network {
         ip_batch(Some(&namespace), &inside)
     }
 
-    /// The filter sees the frames of all bridges, and lets those of others pass.
+    /// The hook sees the frames of every bridge, so the filter accepts those of other networks.
     fn add_filter(&self) -> Result<(), CommandError> {
         let table = &self.name;
         nft(&format!(
@@ -274,7 +273,7 @@ impl Network {
         format!("{}b", self.name)
     }
 
-    /// The bridge's port to a host; interface names have 15 characters at most.
+    /// The name of a host's bridge port. Interface names are limited to 15 characters.
     fn port(&self, host: u16) -> String {
         format!("{}v{host}", self.name)
     }
@@ -286,8 +285,8 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // An error means that it was never made. A port goes before its host: with
-        // the namespace it would only go some time later.
+        // An error means that the resource was never created. A port is deleted before its
+        // namespace, which would remove it only asynchronously.
         let _ = nft(&format!("delete table bridge {}\n", self.name));
         for host in self.iter() {
             let _ = ip(&["link", "delete", &self.port(host)]);
@@ -298,8 +297,8 @@ impl Drop for Network {
     }
 }
 
-/// The first subnet from this one on that no other network has; the bridge of each has an
-/// address in its own.
+/// The first unused subnet, starting at `first`. A subnet is in use if a bridge has an address in
+/// it.
 fn free_subnet(first: u8) -> Result<u8, CommandError> {
     let taken = ip(&["-oneline", "address", "show", "to", "10.77.0.0/16"])?;
     let mut all = (0..=u8::MAX).map(|step| first.wrapping_add(step));

@@ -10,14 +10,14 @@ use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-/// Where `ip` looks for them.
+/// Where `ip netns exec` looks for the files.
 const DIRECTORY: &str = "/etc/netns";
-/// A line that is true on every host.
+/// The entry that every `hosts` file contains.
 const LOCALHOST: &str = "127.0.0.1 localhost\n";
-/// Refused at once, by the host itself.
+/// Nothing listens there, so DNS queries fail immediately.
 const NAME_SERVER: &str = "nameserver 127.0.0.1\n";
 
-/// Waits until no other process makes hosts; the next may when this is dropped.
+/// Takes the machine-wide lock for creating hosts. Dropping the file releases it.
 pub(super) fn turn() -> io::Result<File> {
     fs::create_dir_all(DIRECTORY)?;
     let directory = File::open(DIRECTORY)?;
@@ -25,14 +25,14 @@ pub(super) fn turn() -> io::Result<File> {
     Ok(directory)
 }
 
-/// Gives a host files of its own; it knows no names yet.
+/// Creates a host's files, in which only `localhost` resolves.
 pub(super) fn add(namespace: &str) -> io::Result<()> {
     fs::create_dir_all(directory(namespace))?;
     fs::write(directory(namespace).join("hosts"), LOCALHOST)?;
     fs::write(directory(namespace).join("resolv.conf"), NAME_SERVER)
 }
 
-/// Makes `name` stand for these addresses on a host, and no other name for anything.
+/// Makes `name` resolve to `addresses` on a host, replacing any name set earlier.
 pub(super) fn point(namespace: &str, name: &str, addresses: &[IpAddr]) -> io::Result<()> {
     let lines = addresses
         .iter()
@@ -41,7 +41,6 @@ pub(super) fn point(namespace: &str, name: &str, addresses: &[IpAddr]) -> io::Re
     fs::write(directory(namespace).join("hosts"), hosts)
 }
 
-/// Removes the files of a host.
 pub(super) fn remove(namespace: &str) -> io::Result<()> {
     match fs::remove_dir_all(directory(namespace)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -49,7 +48,7 @@ pub(super) fn remove(namespace: &str) -> io::Result<()> {
     }
 }
 
-/// The namespaces that have such files.
+/// The namespaces that have name resolution files.
 pub(super) fn namespaces() -> BTreeSet<String> {
     let entries = fs::read_dir(DIRECTORY).into_iter().flatten();
     entries
