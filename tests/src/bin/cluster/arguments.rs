@@ -10,7 +10,7 @@ use clap::{Args, Parser, Subcommand};
 use crate::failure::Failure;
 use crate::state;
 
-/// Names the directory of the cluster; the script sets it to `target/cluster`.
+/// The environment variable for the cluster's directory. The script sets it to `target/cluster`.
 const DIRECTORY_VARIABLE: &str = "BASIC_CLUSTER_DIR";
 
 /// Runs a cluster of agents and sample servers on this machine.
@@ -51,7 +51,6 @@ Examples:
 BASIC_CLUSTER_BINARIES=DIR runs the executables in DIR and builds nothing.
 Exit codes: 0 success, 1 failure, 2 usage error, 3 not running.";
 
-/// The subcommands.
 #[derive(Subcommand)]
 pub(crate) enum Task {
     /// Start all nodes, and wait until they are ready
@@ -80,13 +79,13 @@ pub(crate) enum Task {
         /// Follow the log until interrupted
         #[arg(short, long)]
         follow: bool,
-        /// The server's log instead of the agent's
+        /// Print the server's log instead of the agent's
         #[arg(long)]
         app: bool,
     },
-    /// Kill agent and server of a node (SIGKILL)
+    /// Kill a node's agent and server (SIGKILL)
     Kill(Target),
-    /// Pause agent and server of a node (SIGSTOP)
+    /// Pause a node's agent and server (SIGSTOP)
     Stop(Target),
     /// Resume a paused node (SIGCONT)
     Cont(Target),
@@ -125,7 +124,7 @@ pub(crate) struct UpOptions {
         default_value_if("topology", "primary", "postgres")
     )]
     pub(crate) database: Engine,
-    /// Who replicates: the agents, or with primary the engine (by default PostgreSQL)
+    /// Who replicates: the agents (per-node) or the database (primary, PostgreSQL by default)
     #[arg(long, value_parser = ["per-node", "primary"], default_value = "per-node")]
     pub(crate) topology: String,
     /// Also start a stand-in for each JobFirst service, and deliver users to them
@@ -134,7 +133,7 @@ pub(crate) struct UpOptions {
     /// Run the release build
     #[arg(long)]
     release: bool,
-    /// Delete logs and data of an earlier cluster first
+    /// First delete the logs and data of an earlier cluster
     #[arg(long)]
     pub(crate) fresh: bool,
 }
@@ -144,22 +143,22 @@ pub(crate) struct UpOptions {
 pub(crate) struct Target {
     /// Number of the node, from 1
     pub(crate) node: u16,
-    /// Only its server
+    /// Signal only the node's server
     #[arg(long, conflicts_with = "agent")]
     pub(crate) app: bool,
-    /// Only its agent
+    /// Signal only the node's agent
     #[arg(long)]
     pub(crate) agent: bool,
 }
 
-/// Where the cluster is if no flag says so.
+/// The cluster's directory when `--dir` is not given.
 pub(crate) fn usual_directory() -> PathBuf {
     let named = std::env::var_os(DIRECTORY_VARIABLE).map(PathBuf::from);
     named.unwrap_or_else(|| PathBuf::from("target/cluster"))
 }
 
 impl Arguments {
-    /// The directory of the cluster, absolute: its processes are started with it.
+    /// The cluster's directory. It is absolute because it is passed to the cluster's processes.
     pub(crate) fn directory(&self) -> Result<PathBuf, Failure> {
         let directory = self.dir.clone().unwrap_or_else(usual_directory);
         let absolute = std::path::absolute(&directory)
@@ -172,7 +171,7 @@ impl Arguments {
 }
 
 impl UpOptions {
-    /// The executables to run: those beside this one, or of the release build.
+    /// The executables to run: those next to this one, or the release build's.
     pub(crate) fn binaries(&self) -> Result<Binaries, Failure> {
         let found = match self.release && std::env::var_os(binaries::DIRECTORY_VARIABLE).is_none() {
             // Cargo keeps target/debug and target/release side by side.

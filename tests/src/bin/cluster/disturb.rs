@@ -12,12 +12,12 @@ use crate::failure::Failure;
 use crate::state::{self, State};
 use crate::{down, output};
 
-/// The kernel ends a killed process at once, unless the disk holds it up.
+/// A killed process exits immediately unless it is blocked on disk I/O.
 pub(crate) const KILL_LIMIT: Duration = Duration::from_secs(10);
 /// How long an agent may take to leave and drain.
 const LEAVE_LIMIT: Duration = Duration::from_secs(30);
 
-/// `kill N`: SIGKILL, and wait until they are gone.
+/// `kill N`: sends SIGKILL and waits for the processes to exit.
 pub(crate) async fn kill(directory: &Path, target: &Target) -> Result<(), Failure> {
     let killed = signal(directory, target, Signal::KILL, "killed")?;
     if !down::gone(&killed, KILL_LIMIT).await {
@@ -28,7 +28,8 @@ pub(crate) async fn kill(directory: &Path, target: &Target) -> Result<(), Failur
     Ok(())
 }
 
-/// `stop N`: SIGSTOP, and wait until it takes effect. Until its main thread is scheduled, a process's other threads go on.
+/// `stop N`: sends SIGSTOP and waits until it takes effect. A process's other threads keep running
+/// until its main thread is scheduled.
 pub(crate) async fn stop(directory: &Path, target: &Target) -> Result<(), Failure> {
     let paused = signal(directory, target, Signal::STOP, "paused")?;
     let is_running = |process: &ProcessId| process.activity() == Some(Activity::Running);
@@ -42,12 +43,12 @@ pub(crate) async fn stop(directory: &Path, target: &Target) -> Result<(), Failur
     waited.map_err(|error| Failure::Failed(error.into()))
 }
 
-/// `cont N`: SIGCONT.
+/// `cont N`: sends SIGCONT.
 pub(crate) async fn cont(directory: &Path, target: &Target) -> Result<(), Failure> {
     signal(directory, target, Signal::CONT, "continued").map(drop)
 }
 
-/// `leave N`: the agent's own orderly leave, and wait until it has ended.
+/// `leave N`: makes the agent leave gracefully and waits for it to exit.
 pub(crate) async fn leave(directory: &Path, number: u16) -> Result<(), Failure> {
     let state = State::load(directory)?;
     let _lock = state::lock(directory)?;
@@ -79,7 +80,7 @@ pub(crate) async fn leave(directory: &Path, number: u16) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Signals what is meant and runs, and tells which. Returns those signalled.
+/// Signals the targeted processes that are alive, prints a line for each, and returns them.
 fn signal(
     directory: &Path,
     target: &Target,
@@ -91,7 +92,7 @@ fn signal(
     let (node, processes) = state.node(target.node)?;
     let number = node.number();
     let mut reached = Vec::new();
-    // The agent first: a server that dies before it looks like two failures.
+    // The agent goes first. If its server died before it, peers would see two failures.
     for (name, process, meant) in [
         ("agent", processes.agent, !target.app),
         ("server", processes.app, !target.agent),

@@ -18,7 +18,7 @@ const APP_GRACE: Duration = Duration::from_secs(8);
 const DATABASE_GRACE: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Stops the cluster and its standby, and forgets them; logs and data stay.
+/// Stops the cluster and its standby and deletes their state files. Logs and data are kept.
 pub(crate) async fn down(directory: &Path, kill: bool) -> Result<(), Failure> {
     if let Some(standby) = State::find_standby(directory)? {
         down_one(standby.layout.directory(), kill).await?;
@@ -27,7 +27,7 @@ pub(crate) async fn down(directory: &Path, kill: bool) -> Result<(), Failure> {
 }
 
 async fn down_one(directory: &Path, kill: bool) -> Result<(), Failure> {
-    // Without a cluster there is nothing to lock, and no directory to make.
+    // Fail before locking, which would create the directory of a nonexistent cluster.
     State::load(directory)?;
     let _lock = state::lock(directory)?;
     let state = State::load(directory)?;
@@ -44,7 +44,6 @@ async fn down_one(directory: &Path, kill: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Kills all processes of the cluster.
 async fn kill_all(state: &State) {
     let nodes = state.layout.iter();
     let processes: Vec<_> = nodes
@@ -56,8 +55,8 @@ async fn kill_all(state: &State) {
     gone(&processes, KILL_LIMIT).await;
 }
 
-/// Ends all processes of the cluster, the agents first: a server that goes
-/// before its agent would look like a failure to the others.
+/// Stops all processes gracefully, agents first. If a server stopped before its agent, the other
+/// nodes would see a failure.
 pub(crate) async fn stop_all(state: &State) {
     let processes: Vec<_> = state
         .layout
@@ -79,7 +78,7 @@ pub(crate) async fn stop_all(state: &State) {
 async fn terminate(kind: &str, processes: &[ProcessId], grace: Duration) {
     for process in processes {
         send(*process, Signal::TERM);
-        // One that is paused would never see it.
+        // A stopped process handles SIGTERM only after it resumes.
         send(*process, Signal::CONT);
     }
     if gone(processes, grace).await {
@@ -105,7 +104,7 @@ fn send(process: ProcessId, signal: Signal) {
     }
 }
 
-/// Waits until none is alive; false if one still is after `limit`.
+/// Waits for all processes to exit. Returns false if one is still alive after `limit`.
 pub(crate) async fn gone(processes: &[ProcessId], limit: Duration) -> bool {
     let start = Instant::now();
     while processes.iter().any(|process| process.is_alive()) {

@@ -1,16 +1,15 @@
-//! How a command fails, and with which exit code.
+//! Command errors and their exit codes.
 
 use std::fmt;
 use std::process::ExitCode;
 
-/// Why a command did not do what it was asked for.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// What was asked for makes no sense here. Exit code 2.
+    /// The arguments are invalid. Exit code 2.
     Usage(String),
-    /// There is nothing that it could act on. Exit code 3.
+    /// The cluster or process to act on is not running. Exit code 3.
     NotRunning(String),
-    /// It went wrong on the way. Exit code 1.
+    /// The operation failed. Exit code 1.
     Failed(anyhow::Error),
 }
 
@@ -28,7 +27,7 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Usage(text) | Self::NotRunning(text) => f.write_str(text),
-            // `{:#}` of anyhow writes the error with all its causes.
+            // anyhow's `{:#}` format includes the chain of causes.
             Self::Failed(error) => write!(f, "{error:#}"),
         }
     }

@@ -1,9 +1,9 @@
-//! `scripts/cluster`: agents beside sample servers, on this machine.
+//! `scripts/cluster`: runs a local cluster of agents and sample servers.
 //!
-//! Starts, stops and disrupts a local cluster, and stores its state in one directory (`state`), so
-//! that each call is a process of its own and the cluster outlives it. Ports and files are those of
-//! [`basic_tests::harness::layout`]. A signal goes only to a process that this command started,
-//! even if pids are reused. A linked standby is a second such cluster, in a subdirectory.
+//! It starts, stops and disrupts the cluster. State is stored in the cluster's directory (see
+//! `state`), so the cluster outlives each invocation. [`basic_tests::harness::layout`] defines the
+//! ports and files. Only processes that this command started are signalled, even if pids are
+//! reused. A linked standby is a second cluster in a subdirectory.
 //!
 //! Exit codes: 0 success, 1 failure, 2 usage error, 3 not running.
 

@@ -2,33 +2,33 @@
 
 use std::io::{self, IsTerminal, Write};
 
-/// Prints a line. A reader that has gone away, as `head` does, is no failure.
+/// Prints a line to standard output. Write errors, such as a pipe closed by `head`, are ignored.
 pub(crate) fn line(text: impl AsRef<str>) {
     let _ = writeln!(io::stdout(), "{}", text.as_ref());
 }
 
-/// Says what is going on, beside the output proper.
+/// Prints a progress message or warning to standard error.
 pub(crate) fn note(text: impl AsRef<str>) {
     let _ = writeln!(io::stderr(), "{}", text.as_ref());
 }
 
-/// Good news, in green.
+/// Colours text green, for standard output.
 pub(crate) fn good(text: &str) -> String {
     painted("32", text, io::stdout().is_terminal())
 }
 
-/// Bad news, in red.
+/// Colours text red, for standard output.
 pub(crate) fn bad(text: &str) -> String {
     painted("31", text, io::stdout().is_terminal())
 }
 
-/// Bad news on standard error, in red.
+/// Colours text red, for standard error.
 pub(crate) fn error(text: &str) -> String {
     painted("31", text, io::stderr().is_terminal())
 }
 
 fn painted(colour: &str, text: &str, terminal: bool) -> String {
-    // https://no-color.org: set and not empty means none.
+    // A non-empty `NO_COLOR` disables colour; see `https://no-color.org`.
     let declined = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     match terminal && !declined {
         true => format!("\x1b[{colour}m{text}\x1b[0m"),
@@ -36,8 +36,8 @@ fn painted(colour: &str, text: &str, terminal: bool) -> String {
     }
 }
 
-/// Lines with aligned columns; the first row is the heading. The last column
-/// is not padded, so it alone may be coloured.
+/// Formats rows as aligned columns; the first row is the heading. Only the last column may be
+/// coloured, because it is not padded.
 pub(crate) fn table(rows: &[Vec<String>]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {

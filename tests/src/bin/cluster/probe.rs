@@ -5,17 +5,16 @@ use std::time::Duration;
 use basic_tests::harness::http::Client;
 use basic_tests::harness::layout::NodeLayout;
 
-/// How long one question may take; a paused agent never answers.
+/// The timeout of each request. A paused agent never responds.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Asks the nodes of one cluster.
 pub(crate) struct Probe(Client);
 
-/// What an agent says of its cluster.
+/// An agent's view of its cluster.
 pub(crate) struct View {
-    /// The state that the agent sees itself in.
+    /// The agent's own membership state.
     pub(crate) own_state: String,
-    /// How many members it sees active.
+    /// The number of members that it considers active.
     pub(crate) active: usize,
 }
 
@@ -24,12 +23,12 @@ impl Probe {
         Self(Client::with_timeout(TIMEOUT))
     }
 
-    /// Whether the agent takes traffic; if not, why.
+    /// Checks that the agent is ready for traffic.
     pub(crate) async fn ready(&self, node: &NodeLayout) -> Result<(), String> {
         self.success(&format!("http://{}/readyz", node.api())).await
     }
 
-    /// Whether a request through the node's proxy is answered; if not, why.
+    /// Checks that a request through the node's proxy succeeds.
     pub(crate) async fn answers(&self, node: &NodeLayout) -> Result<(), String> {
         self.success(&format!("http://{}/whoami", node.proxy()))
             .await
@@ -57,7 +56,7 @@ impl Probe {
         })
     }
 
-    /// Whether the node is ready, sees `nodes` members active, and forwards.
+    /// Checks that the node is ready, sees `nodes` active members, and proxies requests.
     pub(crate) async fn up(&self, node: &NodeLayout, nodes: u16) -> Result<(), String> {
         self.ready(node).await?;
         let active = self.view(node).await?.active;

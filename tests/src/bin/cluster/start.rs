@@ -1,4 +1,4 @@
-//! Starting the processes of a node, and waiting until it is ready.
+//! Starts a node's processes and waits until the node is ready.
 
 use std::future::Future;
 use std::path::Path;
@@ -14,22 +14,21 @@ use crate::output;
 use crate::probe::Probe;
 use crate::state::{self, State};
 
-/// How long nodes may take until they are ready, and how much longer for each that
-/// starts with others, since they share the processors. Far above what they need, for
-/// machines that are busy with something else.
+/// The readiness timeout. It is extended for each node being started, because they share the CPUs.
+/// Both values are generous, to allow for busy machines.
 const READY_LIMIT: Duration = Duration::from_secs(60);
 const READY_LIMIT_PER_NODE: Duration = Duration::from_secs(2);
-/// How often a slow start is explained.
+/// How often a slow start reports what it is waiting for.
 const EXPLAIN_EVERY: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Lines of a log that are shown when its process has died.
+/// The number of log lines shown when a process exits during startup.
 const LAST_LINES: usize = 20;
 
 /// `restart N`: starts whichever of agent and server is down.
 pub(crate) async fn restart(directory: &Path, number: u16) -> Result<(), Failure> {
     let mut state = State::load(directory)?;
     let lock = state::lock(directory)?;
-    // Read again: it may have changed while another command held the lock.
+    // Reload the state, which may have changed while another command held the lock.
     state = State::find(directory)?.unwrap_or(state);
     let (node, before) = state.node(number)?;
     for (name, process) in [("agent", before.agent), ("server", before.app)] {
@@ -41,7 +40,7 @@ pub(crate) async fn restart(directory: &Path, number: u16) -> Result<(), Failure
     }
     let start = Instant::now();
     let started = start_missing(&mut state, &node).await?;
-    // Other nodes may start meanwhile: this one may even wait for them.
+    // Let other nodes start in the meantime: this one may need them to become ready.
     drop(lock);
     if started.is_empty() {
         output::line(format!(
@@ -63,7 +62,7 @@ pub(crate) async fn restart(directory: &Path, number: u16) -> Result<(), Failure
     Ok(())
 }
 
-/// Starts what is down of a node, and remembers it. Returns what was started.
+/// Starts a node's missing processes and saves the state. Returns the names of those it started.
 pub(crate) async fn start_missing(
     state: &mut State,
     node: &NodeLayout,
@@ -99,7 +98,7 @@ pub(crate) async fn start_missing(
     Ok(started)
 }
 
-/// Creates a node's database, starting its server if that is down. Returns whether it was.
+/// Creates a node's database, starting its server if necessary. Returns whether it started one.
 async fn start_database(state: &mut State, node: &NodeLayout) -> Result<bool, Failure> {
     let engine = state.engine;
     let mut processes = state.processes(node);
@@ -128,8 +127,8 @@ async fn start_database(state: &mut State, node: &NodeLayout) -> Result<bool, Fa
     Ok(true)
 }
 
-/// Waits until `ready` succeeds. Fails at once when a process of `nodes` has
-/// ended, and shows what it said last.
+/// Waits until `ready` succeeds. If a process of `nodes` exits, fails immediately with the end of
+/// its log.
 pub(crate) async fn wait<F>(
     state: &State,
     nodes: &[NodeLayout],

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
 
-/// Written into the file; another number means another format.
+/// The version of the file format.
 const FORMAT: u32 = 1;
 
 /// A cluster that was started.
@@ -31,7 +31,7 @@ pub(crate) struct State {
     nodes: Vec<Processes>,
 }
 
-/// The processes of a node, as far as they were started.
+/// A node's processes; `None` for those that were not started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Processes {
     pub(crate) agent: Option<ProcessId>,
@@ -42,7 +42,7 @@ pub(crate) struct Processes {
 }
 
 impl Processes {
-    /// Those that have not ended.
+    /// The processes that have not exited.
     pub(crate) fn alive(self) -> impl Iterator<Item = ProcessId> {
         [self.agent, self.app, self.database, self.services]
             .into_iter()
@@ -65,7 +65,7 @@ struct Document {
 }
 
 impl State {
-    /// A cluster of which nothing runs yet.
+    /// The state of a cluster with no processes yet.
     pub(crate) fn new(layout: Layout, binaries: Binaries, engine: Engine) -> Self {
         let nodes = vec![Processes::default(); usize::from(layout.len())];
         Self {
@@ -77,7 +77,7 @@ impl State {
         }
     }
 
-    /// The cluster of this directory, if one was started and not taken down.
+    /// Loads the cluster in `directory`, if one was started and not taken down.
     pub(crate) fn find(directory: &Path) -> Result<Option<Self>, Failure> {
         let path = state_file(directory);
         let text = match fs::read(&path) {
@@ -98,7 +98,7 @@ impl State {
         Ok(Some(state))
     }
 
-    /// As [`find`](Self::find), where there has to be one.
+    /// Like [`find`](Self::find), but fails if there is no cluster.
     pub(crate) fn load(directory: &Path) -> Result<Self, Failure> {
         Self::find(directory)?.ok_or_else(|| {
             Failure::NotRunning(format!(
@@ -126,7 +126,7 @@ impl State {
         if document.boot != boot_id()? {
             nodes.fill(Processes::default());
         }
-        // Whether they still exist matters only to a command that starts them.
+        // Only commands that start processes need the executables to exist.
         let binaries = Binaries::assume(document.binaries);
         Ok(Self {
             layout,
@@ -137,7 +137,7 @@ impl State {
         })
     }
 
-    /// Writes it down.
+    /// Replaces the state file atomically.
     pub(crate) fn save(&self) -> Result<(), Failure> {
         let document = Document {
             format: FORMAT,
@@ -154,14 +154,14 @@ impl State {
         Ok(())
     }
 
-    /// Forgets the cluster.
+    /// Deletes the state file.
     pub(crate) fn delete(&self) -> Result<(), Failure> {
         let path = state_file(self.layout.directory());
         fs::remove_file(&path).with_context(|| format!("cannot delete {}", path.display()))?;
         Ok(())
     }
 
-    /// Node `number`, which the user named.
+    /// Looks up a node number from the command line. An unknown number is a usage error.
     pub(crate) fn node(&self, number: u16) -> Result<(NodeLayout, Processes), Failure> {
         let node = self.layout.node(number).ok_or_else(|| {
             Failure::Usage(format!(
@@ -173,19 +173,17 @@ impl State {
         Ok((node, processes))
     }
 
-    /// The processes of a node.
     pub(crate) fn processes(&self, node: &NodeLayout) -> Processes {
         self.nodes.get(index(node)).copied().unwrap_or_default()
     }
 
-    /// Changes the processes of a node.
     pub(crate) fn set_processes(&mut self, node: &NodeLayout, processes: Processes) {
         if let Some(known) = self.nodes.get_mut(index(node)) {
             *known = processes;
         }
     }
 
-    /// Whether any process of it still runs.
+    /// Whether any of the cluster's processes is alive.
     pub(crate) fn is_running(&self) -> bool {
         self.nodes
             .iter()
@@ -193,14 +191,13 @@ impl State {
     }
 }
 
-/// Where the standby of the cluster in `directory` is.
 pub(crate) fn standby_directory(directory: &Path) -> PathBuf {
     directory.join("standby")
 }
 
-/// Keeps other commands from changing this cluster until it is dropped.
+/// Locks the cluster against other commands until the returned file is dropped.
 ///
-/// Waits for one that is at work, and says so.
+/// If another command holds the lock, prints a note and waits.
 pub(crate) fn lock(directory: &Path) -> Result<File, Failure> {
     fs::create_dir_all(directory)
         .with_context(|| format!("cannot create the directory {}", directory.display()))?;

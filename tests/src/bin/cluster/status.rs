@@ -17,11 +17,11 @@ use crate::output;
 use crate::probe::Probe;
 use crate::state::{Processes, State};
 
-/// A node as it is at this moment.
+/// A snapshot of a node's status.
 pub(crate) struct NodeStatus {
     layout: NodeLayout,
     processes: Processes,
-    /// Its state as its agent sees it, and how many members that sees active.
+    /// The agent's own membership state, and the number of members that it considers active.
     view: Result<(String, usize), String>,
     ready: Result<(), String>,
 }
@@ -31,7 +31,7 @@ impl NodeStatus {
         self.layout.number()
     }
 
-    /// Whether both processes run and the agent takes traffic.
+    /// Whether both processes are running and the agent is ready.
     pub(crate) fn is_up(&self) -> bool {
         let runs = |process| activity(process) == Some(Activity::Running);
         runs(self.processes.agent) && runs(self.processes.app) && self.ready.is_ok()
@@ -67,7 +67,7 @@ impl NodeStatus {
     }
 }
 
-/// `status`: exit code 0 if every node is up, 1 if one is not.
+/// `status`: exits with 0 if every node is up, otherwise with 1.
 pub(crate) async fn status(directory: &Path, as_json: bool) -> Result<(), Failure> {
     let report = Report::with_standby(directory).await?;
     output::line(match as_json {
@@ -80,7 +80,7 @@ pub(crate) async fn status(directory: &Path, as_json: bool) -> Result<(), Failur
     }
 }
 
-/// The status of a cluster, in both formats.
+/// The status of a cluster, as text and as JSON.
 pub(crate) struct Report {
     pub(crate) text: String,
     json: Value,
@@ -120,7 +120,7 @@ impl Report {
     }
 }
 
-/// Asks every node.
+/// Queries all nodes concurrently.
 pub(crate) async fn observe(state: &State) -> Vec<NodeStatus> {
     let probe = Probe::new();
     let ask = |layout: NodeLayout| {
@@ -140,7 +140,6 @@ pub(crate) async fn observe(state: &State) -> Vec<NodeStatus> {
     futures_util::future::join_all(state.layout.iter().map(ask)).await
 }
 
-/// All nodes as a table.
 pub(crate) fn table(nodes: &[NodeStatus]) -> String {
     let heading = [
         "NODE", "AGENT", "SERVER", "PEER", "API", "PROXY", "APP", "STATE",
@@ -166,7 +165,7 @@ pub(crate) fn table(nodes: &[NodeStatus]) -> String {
     output::table(&rows)
 }
 
-/// `env`: lines that a shell can evaluate.
+/// `env`: prints variable assignments for a shell to evaluate.
 pub(crate) fn environment(directory: &Path) -> Result<(), Failure> {
     let state = State::load(directory)?;
     output::line(format!(
@@ -211,7 +210,7 @@ fn variables(state: &State, prefix: &str) {
     }
 }
 
-/// `logs N`: also of a cluster that was taken down.
+/// `logs N`: prints a log, even after the cluster was taken down.
 pub(crate) fn logs(directory: &Path, number: u16, follow: bool, app: bool) -> Result<(), Failure> {
     let layout = match State::find(directory)? {
         Some(state) => state.layout,
@@ -269,7 +268,7 @@ fn described(process: Option<ProcessId>) -> String {
     }
 }
 
-/// A path as one word of a POSIX shell.
+/// Quotes a path as one POSIX shell word.
 fn shell_word(path: &Path) -> String {
     format!("'{}'", path.display().to_string().replace('\'', r"'\''"))
 }

@@ -20,7 +20,7 @@ use crate::{down, output, services, start, status};
 const ENGINE_FILE: &str = "node-1/engine.json";
 const TOPOLOGY_FILE: &str = "node-1/topology";
 
-/// Starts all nodes and waits until each is ready, sees all, and forwards.
+/// Starts all nodes and waits until each is ready, sees all members, and proxies requests.
 pub(crate) async fn up(directory: PathBuf, options: &UpOptions) -> Result<(), Failure> {
     let has_server = matches!(options.database, Engine::Mariadb | Engine::Postgres);
     if options.topology == "primary" && (!has_server || options.clusters > 1) {
@@ -41,7 +41,7 @@ pub(crate) async fn up(directory: PathBuf, options: &UpOptions) -> Result<(), Fa
         return Ok(());
     }
 
-    // Saved before the first process runs: whatever happens, `down` knows all.
+    // Save before starting any process, so that `down` can always find the cluster.
     new.iter().try_for_each(State::save)?;
     let started = Instant::now();
     let start_all = async {
@@ -258,7 +258,7 @@ async fn announce(directory: &Path, took: Duration) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Deletes the directories of all nodes, also of a larger cluster before, and of its standby.
+/// Deletes all node directories, including the standby's and those of an earlier, larger cluster.
 fn delete_nodes(directory: &Path) -> Result<(), Failure> {
     let standby = state::standby_directory(directory);
     if State::find(&standby)?.is_some_and(|standby| standby.is_running()) {

@@ -12,9 +12,8 @@ use serde_json::{Value, json};
 
 use crate::routes::Server;
 
-/// Rows of a list at most, as in the original, which has no paging.
+/// The maximum number of rows in a list, as in Basic Server, which has no pagination.
 const ROWS_MAX: usize = 10;
-/// How long a token is good for.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 const SELECT: &str = "SELECT CONCAT(id, ''), username, email, phone, created_at FROM users";
@@ -121,8 +120,8 @@ fn failure(status: StatusCode, message: &str) -> Failure {
     (status, Json(json!({ "error": message })))
 }
 
-/// A fast hash, unfit for real passwords. The original spends 100 ms of CPU here,
-/// which tests ask for with `X-Sample-Delay`.
+/// A fast hash, unfit for real passwords. Basic Server spends 100 ms of CPU time here, which tests
+/// simulate with `X-Sample-Delay`.
 fn password_hash(username: &str, password: &str) -> String {
     let key = blake3::derive_key("basic-tests sample-server password", username.as_bytes());
     blake3::keyed_hash(&key, password.as_bytes()).to_string()

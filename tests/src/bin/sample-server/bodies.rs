@@ -1,4 +1,4 @@
-//! Test response bodies: an echo of a request, many bytes, a slow stream.
+//! Test response bodies: a request echo, a body of a given size, and a slow stream.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -17,15 +17,15 @@ use serde_json::{Value, json};
 
 use crate::routes::Server;
 
-/// Largest body that can be asked for: 1 GiB.
+/// The largest body that a request can ask for: 1 GiB.
 pub(crate) const LENGTH_MAX: u64 = 1 << 30;
 const CHUNK: usize = 64 * 1024;
-/// Longest time between two events of `/stream`.
+/// The maximum interval between events of `/stream`.
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
 const EVENTS_MAX: u64 = 100_000;
 
-/// Answers what arrived: method, target, headers, and the length and BLAKE3
-/// hash of the body, which is read to its end but not kept.
+/// Echoes the request's method, target and headers, and the length and BLAKE3 hash of its body. The
+/// body is read completely but not stored.
 pub(crate) async fn echo(State(server): State<Arc<Server>>, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let mut hasher = blake3::Hasher::new();
@@ -50,7 +50,7 @@ pub(crate) async fn echo(State(server): State<Arc<Server>>, request: Request) ->
     .into_response()
 }
 
-/// Answers so many bytes of a fixed pattern.
+/// Responds with `length` bytes of a fixed pattern.
 pub(crate) async fn bytes(Path(length): Path<u64>) -> Response {
     if length > LENGTH_MAX {
         let error = json!({ "error": format!("at most {LENGTH_MAX} bytes") });
@@ -60,13 +60,13 @@ pub(crate) async fn bytes(Path(length): Path<u64>) -> Response {
     (kind, [(header::CONTENT_LENGTH, length)], pattern(length)).into_response()
 }
 
-/// A body of `length` bytes, where byte `i` is `i mod 251`, made as it is sent.
+/// A lazily generated body of `length` bytes, where byte `i` is `i mod 251`.
 pub(crate) fn pattern(length: u64) -> Body {
     Body::from_stream(pattern_chunks(length))
 }
 
 fn pattern_chunks(length: u64) -> impl Stream<Item = Result<Bytes, Infallible>> + Send {
-    // 251 is prime, so a chunk lost or doubled on the way changes the bytes.
+    // 251 is prime, so a lost or duplicated chunk shifts the pattern.
     stream::unfold(0_u64, move |sent| async move {
         let left = usize::try_from(length - sent)
             .unwrap_or(usize::MAX)

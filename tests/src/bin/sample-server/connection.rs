@@ -16,12 +16,12 @@ use axum::serve::{IncomingStream, Listener};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 
-/// What a request can do to the connection it came by.
+/// Lets a request abort its connection.
 #[derive(Clone)]
 pub(crate) struct ConnectionHandle(Arc<AtomicBool>);
 
 impl ConnectionHandle {
-    /// Lets nothing more be written; the connection closes at the next attempt.
+    /// Makes all further writes fail, so the connection closes at the next one.
     pub(crate) fn cut(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -52,7 +52,7 @@ impl Listener for AbortableListener {
 
     async fn accept(&mut self) -> (Self::Io, Self::Addr) {
         let (stream, peer) = Listener::accept(&mut self.0).await;
-        // Without it a small answer may wait 40 ms; failing to set it is harmless.
+        // Nagle's algorithm can delay a small response by 40 ms. A failure here is harmless.
         let _ = stream.set_nodelay(true);
         let handle = ConnectionHandle(Arc::new(AtomicBool::new(false)));
         (AbortableStream { stream, handle }, peer)
@@ -63,7 +63,7 @@ impl Listener for AbortableListener {
     }
 }
 
-/// A stream that refuses to write once its handle was cut.
+/// A stream whose writes fail once its handle is cut.
 pub(crate) struct AbortableStream {
     stream: TcpStream,
     handle: ConnectionHandle,

@@ -1,4 +1,4 @@
-//! How often each request id was seen: the proof that nothing is sent twice.
+//! Counts the arrivals of each request id, so that tests can detect duplicate requests.
 //!
 //! An id is counted when the head of its request arrives, before its body is read and before any
 //! switch may delay or abort the response, so that an attempt whose response was lost counts as
@@ -18,16 +18,16 @@ use serde_json::{Value, json};
 
 use crate::routes::Server;
 
-/// Ids remembered at most; beyond them `/count` answers 507.
+/// The maximum number of distinct ids. Beyond it, `/count` responds with 507.
 const IDS_MAX: usize = 1_000_000;
-/// Longest id in bytes; a longer one answers 400.
+/// The maximum length of an id, in bytes. A longer one gets a 400 response.
 const ID_LENGTH_MAX: usize = 128;
 
-/// Times each id was seen.
+/// The number of requests received with each id.
 #[derive(Default)]
 pub(crate) struct Counts {
     seen: Mutex<HashMap<String, u64>>,
-    /// A line for each time.
+    /// Persists the counts as one line per request.
     file: Option<File>,
 }
 
@@ -36,7 +36,7 @@ pub(crate) struct Counts {
 struct Full;
 
 impl Counts {
-    /// Those in a file, which is made if there is none.
+    /// Loads the counts from a file, creating it if necessary, and appends new ids to it.
     pub(crate) fn kept_in(path: &std::path::Path) -> io::Result<Self> {
         let mut options = File::options();
         let mut file = options.read(true).append(true).create(true).open(path)?;
@@ -62,7 +62,7 @@ impl Counts {
             return Err(Full);
         }
         if let Some(mut file) = self.file.as_ref() {
-            // A test that finds less than it sent says so itself.
+            // A failed write shows up in the test as a count that is too low.
             let _ = file.write_all(format!("{id}\n").as_bytes());
         }
         let count = seen.entry(id.to_owned()).or_default();
@@ -74,7 +74,7 @@ impl Counts {
         self.seen().get(id).copied().unwrap_or(0)
     }
 
-    /// How many ids, how many requests, and the ids seen more than once.
+    /// The number of ids, the number of requests, and the ids seen more than once.
     fn totals(&self) -> Value {
         let counts = self.seen();
         let mut repeated: Vec<_> = counts.iter().filter(|(_, count)| **count > 1).collect();
@@ -153,7 +153,7 @@ fn refuse(status: StatusCode, error: &str) -> Refusal {
     (status, Json(json!({ "error": error })))
 }
 
-/// Reads a body to its end, keeping nothing of it.
+/// Reads and discards a body.
 async fn drain(body: Body) {
     let mut chunks = body.into_data_stream();
     while let Some(Ok(_)) = chunks.next().await {}

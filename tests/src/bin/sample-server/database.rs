@@ -30,7 +30,8 @@ impl Database {
         })
     }
 
-    /// Runs in its own task: a request that is cancelled would leave an unread result on the connection.
+    /// Runs in its own task, because a cancelled request would otherwise leave an unread result on
+    /// the connection.
     pub(crate) async fn query(&self, sql: &str, parameters: &[&str]) -> anyhow::Result<Rows> {
         let (this, sql) = (self.clone(), sql.to_owned());
         let parameters: Vec<String> = parameters.iter().map(ToString::to_string).collect();

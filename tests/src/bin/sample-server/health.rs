@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::routes::Server;
 
-/// How the process feels at the moment.
+/// The health that the server currently reports.
 pub(crate) struct Health(Mutex<Condition>);
 
 #[derive(Clone, Copy)]
@@ -42,7 +42,7 @@ impl Health {
     }
 }
 
-/// The order to become ill or well.
+/// The body of `PUT /control/health`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Order {

@@ -1,14 +1,12 @@
 //! A stand-in for Basic Server: one ordinary HTTP server with its own data.
 //!
-//! It serves the routes of Basic Server that matter to a cluster (health, register, login, users,
-//! JobFirst-compatible cluster status), and a few more by which a test sees what reached it:
-//! `/whoami`, `/echo`, `/count`. Faults are asked for request by request, with headers
-//! (`switches`), or for the process through `/control/health`. Users are kept in SQLite, MariaDB or
-//! PostgreSQL.
+//! It serves the routes of Basic Server that matter to a cluster: health, register, login, users
+//! and the JobFirst-compatible cluster status. `/whoami`, `/echo` and `/count` let a test see which
+//! requests reached it. Faults are injected per request with headers (see `switches`), or for the
+//! whole process through `/control/health`. Users are stored in SQLite, MariaDB or PostgreSQL.
 //!
-//! It knows nothing of agents: no line here replicates, gossips or balances,
-//! which is what makes it a fair subject for the claim that a server need not
-//! change to be clustered.
+//! It is unaware of agents and does no replication, gossip or load balancing. That makes it a fair
+//! test of the claim that a server can be clustered unchanged.
 
 mod accounts;
 mod bodies;
@@ -33,7 +31,7 @@ use crate::connection::{AbortableListener, ConnectionHandle};
 use crate::counts::Counts;
 use crate::database::Database;
 
-/// How long running requests may take to finish after SIGTERM.
+/// How long in-flight requests may take to finish after SIGTERM.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
 /// A stand-in for Basic Server, for tests and demonstrations.
@@ -46,16 +44,16 @@ struct Arguments {
     /// Address to listen on [default: $SERVER_HOST, else 127.0.0.1]
     #[arg(long)]
     host: Option<IpAddr>,
-    /// File that remembers the ids of requests, also when the server is killed
+    /// File in which to record request ids, so that the counts survive a kill
     #[arg(long, value_name = "FILE")]
     counts: Option<PathBuf>,
-    /// Database of the users: sqlite:PATH, mysql://… or postgres://…
+    /// Database that stores the users: sqlite:PATH, mysql://… or postgres://…
     #[arg(long, value_name = "URL", default_value = database::IN_MEMORY)]
     database: String,
 }
 
 impl Arguments {
-    /// Flags first, then the environment variables of the original server.
+    /// Flags take precedence over Basic Server's environment variables.
     fn address(&self) -> anyhow::Result<SocketAddr> {
         let port = match self.port {
             Some(port) => port,
@@ -84,7 +82,7 @@ where
     }
 }
 
-// One thread is plenty for a stand-in, and keeps three of them small.
+// One thread is enough for a stand-in, and keeps a local cluster's footprint small.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
@@ -104,7 +102,7 @@ async fn main() -> anyhow::Result<()> {
         .context("cannot tell the address it listens on")?;
     let mut terminate = signal(SignalKind::terminate()).context("cannot wait for SIGTERM")?;
 
-    // Standard output may be closed by whoever started it: no reason to fail.
+    // The parent may have closed standard output, which is not an error.
     let _ = writeln!(std::io::stdout(), "listening on http://{address}");
 
     let (stopping, stopped) = tokio::sync::oneshot::channel::<()>();

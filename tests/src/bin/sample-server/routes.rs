@@ -15,7 +15,7 @@ use crate::database::Database;
 use crate::health::{self, Health};
 use crate::switches;
 
-/// What the handlers share; every part has its own lock.
+/// The handlers' shared state. Each mutable part has its own lock.
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
     pub(crate) database: Database,
@@ -23,7 +23,7 @@ pub(crate) struct Server {
     pub(crate) health: Health,
 }
 
-/// The whole server, for the address that it listens on, and with what was counted before.
+/// Builds the router. `address` is the bound address, and `counts` may come from an earlier run.
 pub(crate) fn router(address: SocketAddr, counts: Counts, database: Database) -> Router {
     let server = Arc::new(Server {
         address,
@@ -32,14 +32,14 @@ pub(crate) fn router(address: SocketAddr, counts: Counts, database: Database) ->
         health: Health::default(),
     });
     Router::new()
-        // What Basic Server has.
+        // Basic Server's routes.
         .route("/health", get(health::health))
         .route("/api/v1/auth/register", post(accounts::register))
         .route("/api/v1/auth/login", post(accounts::login))
         .route("/api/v1/users", get(accounts::users))
         .route("/api/v1/cluster/status", get(standalone))
         .route("/api/v1/cluster/nodes", get(standalone))
-        // What tests look through.
+        // Routes for tests.
         .route("/whoami", get(whoami))
         .route("/echo", any(bodies::echo))
         .route("/bytes/{length}", get(bodies::bytes))
@@ -56,7 +56,7 @@ async fn whoami(State(server): State<Arc<Server>>) -> Json<Value> {
     Json(json!({ "port": server.address.port(), "pid": std::process::id() }))
 }
 
-/// What Basic Server says of its cluster when it runs alone.
+/// Basic Server's cluster status in standalone mode.
 async fn standalone() -> Json<Value> {
     Json(json!({ "enabled": false }))
 }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `X-Sample-Delay: 200ms` | sent after that time |
 //! | `X-Sample-Status: 503` | has this status |
-//! | `X-Sample-Body-Bytes: 1048576` | has a body of so many bytes |
+//! | `X-Sample-Body-Bytes: 1048576` | has a body of this size |
 //! | `X-Sample-Abort: before-head` | none: the connection closes |
 //! | `X-Sample-Abort: mid-body` | is truncated in the body |
 //!
@@ -28,7 +28,7 @@ use serde_json::json;
 use crate::bodies;
 use crate::connection::ConnectionHandle;
 
-/// What one request asked for.
+/// The faults that one request asks for.
 #[derive(Debug, Default, PartialEq)]
 struct Switches {
     delay: Option<Duration>,
@@ -55,7 +55,7 @@ impl FromStr for Abort {
     }
 }
 
-/// The layer around all routes.
+/// The middleware that applies the faults to every route.
 pub(crate) async fn apply(
     ConnectInfo(connection): ConnectInfo<ConnectionHandle>,
     request: Request,
@@ -127,8 +127,8 @@ fn parsed<T, E: std::fmt::Display>(
         .map_err(|error| format!("{name}: {error}"))
 }
 
-/// The first half of the first chunk, and then an error, at which the
-/// connection is dropped without the end that the client was promised.
+/// Yields half of the body's first chunk and then an error, which makes the server drop the
+/// connection mid-body.
 fn broken_off(body: Body) -> Body {
     let first = stream::once(async move {
         let chunk = body.into_data_stream().next().await;
@@ -136,8 +136,8 @@ fn broken_off(body: Body) -> Body {
         Ok::<Bytes, io::Error>(chunk.slice(..chunk.len() / 2))
     });
     let end = stream::once(async {
-        // The error must not overtake the bytes before it, which would make
-        // this an answer broken off before its head.
+        // Let the earlier bytes be flushed first. Otherwise the connection would close before the
+        // response head is sent.
         tokio::time::sleep(Duration::from_millis(20)).await;
         Err(io::Error::from(io::ErrorKind::ConnectionAborted))
     });
