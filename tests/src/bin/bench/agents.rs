@@ -30,17 +30,16 @@ use crate::views::Views;
 use crate::workspace::Workspace;
 
 const READY_MAX: Duration = Duration::from_secs(60);
-/// Requests a second through all proxies together while a node leaves.
+/// The total requests per second through the other nodes' proxies while a node leaves.
 const LEAVE_LOAD: u32 = 2000;
-/// How long the load goes on before and after.
+/// How long the load runs before and after the leave.
 const LEAVE_MARGIN: Duration = Duration::from_secs(1);
 pub(crate) const COLLECTION: &str = "bench";
 
-/// A cluster of agents that is ready.
+/// A running cluster of agents.
 pub(crate) struct Agents {
     client: Arc<Client>,
     writes: Connections,
-    /// Where the APIs listen.
     apis: Vec<SocketAddr>,
     binaries: Binaries,
     layout: Layout,
@@ -53,14 +52,14 @@ pub(crate) struct Agents {
     _backends: Vec<Backend>,
 }
 
-/// What agents are told beyond where they and the others are.
+/// Optional settings for the agents, in addition to their addresses.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Settings<'a> {
     /// The cluster's name, if not the default.
     pub(crate) cluster: Option<&'static str>,
-    /// Lines at the end of the configuration.
+    /// TOML appended to the configuration.
     pub(crate) lines: &'a str,
-    /// Threads of each proxy, if not one per core.
+    /// The number of worker threads per proxy, if not one per core.
     pub(crate) proxy_workers: Option<u16>,
     /// Whether other nodes reach each app through its agent's peer port, as between real hosts.
     pub(crate) hides_apps: bool,
@@ -69,7 +68,7 @@ pub(crate) struct Settings<'a> {
 }
 
 impl Agents {
-    /// A new cluster, when every agent is ready and sees all as active.
+    /// Starts a cluster and waits until every agent is ready and sees all members as active.
     pub(crate) async fn start(
         workspace: &Workspace,
         name: &str,
@@ -78,7 +77,7 @@ impl Agents {
         Agents::start_with(workspace, name, nodes, Settings::default()).await
     }
 
-    /// The same with settings for every agent.
+    /// Like [`start`](Self::start), with `settings` applied to every agent.
     pub(crate) async fn start_with(
         workspace: &Workspace,
         name: &str,
@@ -124,7 +123,7 @@ impl Agents {
         Ok(cluster)
     }
 
-    /// What `basic-agent --version` says.
+    /// The version that `basic-agent --version` prints.
     pub(crate) fn version() -> anyhow::Result<String> {
         let agent = Binaries::locate()?.agent();
         let output = Command::new(&agent)
@@ -139,22 +138,20 @@ impl Agents {
             .to_owned())
     }
 
-    /// Where the proxy of the first node listens.
+    /// The address of the first node's proxy.
     pub(crate) fn proxy(&self) -> anyhow::Result<SocketAddr> {
         Ok(self.node(0)?.proxy())
     }
 
-    /// Where the apps listen.
     pub(crate) fn apps(&self) -> Vec<SocketAddr> {
         self.layout.iter().map(|node| node.app()).collect()
     }
 
-    /// The peer ports.
     pub(crate) fn peers(&self) -> Vec<SocketAddr> {
         self.layout.iter().map(|node| node.peer()).collect()
     }
 
-    /// Processor time of the first agent.
+    /// The CPU time of the first agent.
     pub(crate) fn first_processor_time(&self) -> anyhow::Result<Duration> {
         self.agents
             .first()
@@ -171,7 +168,7 @@ impl Agents {
         Ok(addresses.filter(|address| address.is_string()).count())
     }
 
-    /// Waits until every agent is ready and sees all as active.
+    /// Waits until every agent is ready and sees all members as active.
     pub(crate) async fn wait_all_active(&self) -> anyhow::Result<()> {
         for (node, agent) in self.layout.iter().zip(&self.agents) {
             let (ready, members) = (
@@ -196,7 +193,7 @@ impl Agents {
         Ok(())
     }
 
-    /// Begins to look for a node in this state, by all other nodes.
+    /// Starts polling all other nodes until they report `node` in `state`.
     fn look(&self, node: usize, state: &'static str) -> anyhow::Result<Views> {
         let id = self.node(node)?.id();
         let others = self.layout.iter().filter(|other| other.id() != id);
@@ -204,23 +201,23 @@ impl Agents {
         Ok(Views::look(&self.client, urls.collect(), state))
     }
 
-    /// Starts the agent of a node again, and waits until all is as before.
+    /// Restarts a node's agent and waits until all members are active again.
     async fn restart(&mut self, node: usize) -> anyhow::Result<()> {
         self.start_again(node)?;
         self.wait_all_active().await
     }
 
-    /// Ends the agent of a node, and waits until it is gone.
+    /// Stops a node's agent gracefully and waits for it to exit.
     pub(crate) async fn stop(&mut self, node: usize) -> anyhow::Result<()> {
         self.agents[node].end(OURS).await
     }
 
-    /// Starts the agent of a node that has ended.
+    /// Starts a node's agent after it has exited, without waiting for it to be ready.
     pub(crate) fn start_again(&mut self, node: usize) -> anyhow::Result<()> {
         self.start_again_by(node, |command| command)
     }
 
-    /// The same by the command that `run_as` makes of the usual one.
+    /// Like [`start_again`](Self::start_again), but passes the command through `run_as`.
     pub(crate) fn start_again_by(
         &mut self,
         node: usize,
@@ -240,8 +237,8 @@ impl Agents {
             command.env("BASIC_AGENT_PROXY_WORKERS", workers.to_string());
         }
         if self.hides_apps {
-            // The IPv4-mapped form is the same socket, but the agent does not take it for an address
-            // that it shares with its peers, so it does not announce it.
+            // The IPv4-mapped form reaches the same socket, but the agent does not treat it as an
+            // address that it shares with its peers, so it does not announce it.
             let app = node.app();
             let url = format!("http://[::ffff:{}]:{}", app.ip(), app.port());
             command.env("BASIC_AGENT_APP_URL", url);
@@ -249,22 +246,20 @@ impl Agents {
         Contestant::start(&mut run_as(command), &node.agent_log())
     }
 
-    /// Where the API of a node listens.
     pub(crate) fn api(&self, node: usize) -> anyhow::Result<SocketAddr> {
         Ok(self.node(node)?.api())
     }
 
-    /// Where a node keeps its data.
     pub(crate) fn data_directory(&self, node: usize) -> anyhow::Result<PathBuf> {
         Ok(self.node(node)?.data_directory())
     }
 
-    /// Bytes of the memory of a node's agent that are resident.
+    /// The resident memory of a node's agent, in bytes.
     pub(crate) fn resident(&self, node: usize) -> anyhow::Result<u64> {
         self.agents[node].resident()
     }
 
-    /// Processor time of a node's agent since its start.
+    /// The CPU time of a node's agent since it started.
     pub(crate) fn processor_time_of(&self, node: usize) -> anyhow::Result<Duration> {
         self.agents[node].processor_time()
     }
@@ -352,19 +347,19 @@ impl Group for Agents {
 
 impl Drop for Agents {
     fn drop(&mut self) {
-        // All at once: in order, each would wait for the others to know.
+        // Kill all at once. In a graceful shutdown, each would wait for its peers to see it leave.
         for agent in &self.agents {
             let _ = agent.kill();
         }
     }
 }
 
-/// The key in one line of a watch, if it is the line of an event's data.
+/// Extracts the key from a `data:` line of a watch. Other lines yield no keys.
 fn keys(line: &[u8]) -> anyhow::Result<Vec<String>> {
     let Some(data) = line.strip_prefix(b"data:") else {
         return Ok(Vec::new());
     };
-    // The rest of it is passed over: what reads should not be what is measured.
+    // The other fields are skipped, so that parsing does not distort the measurement.
     #[derive(Deserialize)]
     struct Event {
         key: String,

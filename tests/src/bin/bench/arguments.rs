@@ -5,30 +5,30 @@ use clap::{Parser, ValueEnum};
 use crate::database::Part;
 use crate::peers::Program;
 
-/// Measures a cluster of agents, and programs that people know on the same work.
+/// Benchmarks a cluster of agents against well-known programs on the same workload.
 #[derive(Parser)]
 #[command(name = "scripts/bench", version, after_help = EXAMPLES)]
 pub(crate) struct Arguments {
-    /// What to measure [default: all but acceptance]
+    /// Benchmarks to run [default: all but acceptance]
     #[arg(value_enum)]
     benches: Vec<Bench>,
-    /// Rounds of each bench; figures are medians over them
+    /// Number of rounds per benchmark; figures are medians over the rounds
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1000))]
     rounds: Option<u16>,
-    /// Nodes of each cluster; several sizes with commas between, each measured by itself
+    /// Number of nodes per cluster; each size in a comma-separated list is measured separately
     #[arg(short, long, value_name = "N,...", default_value = "3", value_delimiter = ',',
           value_parser = clap::value_parser!(u16).range(2..=50))]
     nodes: Vec<u16>,
-    /// Fewer and shorter rounds: a look, not a result
+    /// Run fewer and shorter rounds, for a rough estimate only
     #[arg(long)]
     pub(crate) quick: bool,
-    /// Workers of each proxy, ours and the peers' [default: one per core]
+    /// Number of workers in each proxy, including nginx and HAProxy [default: one per core]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64))]
     pub(crate) workers: Option<u16>,
-    /// Of the proxies, count the instructions for a request instead, by valgrind (which is installed when missing)
+    /// Count the proxies' instructions per request instead, with valgrind (installed if missing)
     #[arg(long)]
     pub(crate) instructions: bool,
-    /// Of the proxy bench, only the tables with this text in their title
+    /// Run only the proxy benchmark's tables whose title contains this text
     #[arg(long, value_name = "TEXT")]
     pub(crate) tables: Option<String>,
     /// Parts of the database bench [default: all]
@@ -41,16 +41,16 @@ pub(crate) struct Arguments {
     /// Length of the acceptance run [default: 5, or 1 with --quick]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=240))]
     pub(crate) minutes: Option<u16>,
-    /// End with 1 if ours has not kept to the goals that are printed with its figures
+    /// Exit with 1 if the agent misses a goal that is printed with its figures
     #[arg(long)]
     pub(crate) check: bool,
     /// Print JSON, with every measurement
     #[arg(long)]
     pub(crate) json: bool,
-    /// Measure only these
+    /// Measure only these programs
     #[arg(long, value_name = "NAME", value_enum)]
     only: Vec<Name>,
-    /// Install the peers that are missing first (done by the script, from Debian; etcd from conda-forge if possible)
+    /// First install missing comparison programs (from Debian; etcd from conda-forge if possible)
     #[arg(long)]
     install_peers: bool,
 }
@@ -68,39 +68,39 @@ Examples:
 
 Exit codes: 0 done, 1 failed, 2 wrong usage.";
 
-/// What can be measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Bench {
-    /// Writes on one node until they are visible on the others, beside etcd
+    /// Time until a write on one node is visible on the others, compared with etcd
     Replication,
-    /// Publishing a shared file until all listeners have it, beside etcd
+    /// Time until a published shared file reaches all listeners, compared with etcd
     Config,
-    /// A new node with an empty disk beside one with a million documents
+    /// Bootstrap of an empty node from one with a million documents
     Bootstrap,
-    /// Disk and memory of a document and of a deletion
+    /// Disk and memory usage per document and per tombstone
     Storage,
-    /// Delivery of changes to a service, beside direct POSTs
+    /// Delivery of changes to a service, compared with direct POSTs
     Services,
     /// An idle agent's memory, and searches of a million log lines on each node
     Logs,
     /// Lag, throughput and cost of a link to a cluster with a round trip of 100 ms
     Links,
-    /// A killed node, a leaving one, a cold start and idleness, beside serf
+    /// Failure detection, graceful leave, cold start and idle cost, compared with serf
     Detection,
-    /// Requests through the proxy, beside nginx and HAProxy
+    /// Requests through the proxy, compared with nginx and HAProxy
     Proxy,
-    /// Requests through the proxy while servers and agents die, stall, restart, come and go, beside nginx
+    /// Requests through the proxy during crashes, stalls, restarts and resizing, compared with
+    /// nginx
     Failover,
-    /// Replication of the app's MariaDB database on three nodes, beside Galera
+    /// Replication of the app's MariaDB database on three nodes, compared with Galera
     Database,
     /// The whole product with 1,000 users and a node killed each minute; runs only when named
     Acceptance,
 }
 
-/// Who can be measured.
+/// The programs that `--only` can select.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Name {
-    /// Ours
+    /// The agent itself
     BasicAgent,
     /// For replication
     Etcd,
@@ -115,7 +115,7 @@ pub(crate) enum Name {
 }
 
 impl Arguments {
-    /// The benches asked for, each once, in a fixed order.
+    /// The selected benches, deduplicated and in a fixed order.
     pub(crate) fn benches(&self) -> impl Iterator<Item = Bench> {
         let all = Bench::value_variants().iter().copied();
         all.filter(|bench| match self.benches.as_slice() {
@@ -124,8 +124,7 @@ impl Arguments {
         })
     }
 
-    /// The sizes of the clusters that a bench measures. The proxy, bootstrap and storage benches
-    /// have one: their work does not depend on it.
+    /// The cluster sizes to measure. A bench whose workload does not depend on the size runs once.
     pub(crate) fn sizes(&self, bench: Bench) -> &[u16] {
         match bench {
             Bench::Proxy
@@ -141,7 +140,7 @@ impl Arguments {
         }
     }
 
-    /// How many rounds: as asked for, else `usual`, else as few as a look needs.
+    /// The number of rounds: `--rounds` if given, otherwise `quick` with `--quick`, or `usual`.
     pub(crate) fn rounds(&self, usual: u16, quick: u16) -> u16 {
         self.rounds
             .unwrap_or(if self.quick { quick } else { usual })
@@ -156,12 +155,12 @@ impl Arguments {
         }
     }
 
-    /// Whether ours is to be measured.
+    /// Whether to measure the agent.
     pub(crate) fn wants_ours(&self) -> bool {
         self.wants(Name::BasicAgent)
     }
 
-    /// Whether this peer is to be measured, if it is installed.
+    /// Whether to measure this peer, if it is installed.
     pub(crate) fn wants_peer(&self, program: Program) -> bool {
         self.wants(match program {
             Program::Etcd => Name::Etcd,
@@ -178,7 +177,7 @@ impl Arguments {
 }
 
 impl Bench {
-    /// Its name on the command line.
+    /// The bench's name on the command line.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Bench::Replication => "replication",

@@ -12,13 +12,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-/// What a path is answered with that asks for no number.
+/// The response body size for a path that does not specify a valid one.
 pub(crate) const BODY_BYTES: usize = 1 << 10;
-/// Nobody of ours asks for more.
+/// No bench requests a larger body.
 const BODY_BYTES_MAX: usize = 16 << 20;
-/// Requests on a connection longer than this are nobody's of ours.
+/// No bench sends a longer request head. Exceeding it closes the connection.
 const HEAD_BYTES_MAX: usize = 16 << 10;
-/// The end of a head after which the connection is closed. It is looked for in no other place.
+/// A request head that ends with these bytes closes the connection. The header is not recognized in
+/// any other position.
 pub(crate) const CLOSING: &[u8] = b"\r\nconnection: close\r\n\r\n";
 
 /// A running server; dropping it closes it with all its connections.
@@ -27,7 +28,6 @@ pub(crate) struct Backend {
 }
 
 impl Backend {
-    /// Listens on `address`.
     pub(crate) async fn start(address: SocketAddr) -> anyhow::Result<Backend> {
         let listener = TcpListener::bind(address)
             .await
@@ -52,11 +52,11 @@ async fn accept(listener: TcpListener) {
     }
 }
 
-/// Answers until the other side closes the connection, breaks it, or asks for its end.
+/// Serves requests until the connection closes or fails, or the client sends `connection: close`.
 async fn serve(mut stream: TcpStream) {
     let _ = stream.set_nodelay(true);
     let mut buffer = BytesMut::with_capacity(4 << 10);
-    // Kept, because the next request is mostly one for the same.
+    // Cached, because the next request usually asks for the same size.
     let mut answer = Answer::default();
     loop {
         while let Some(end) = end_of_head(&buffer) {
@@ -74,7 +74,7 @@ async fn serve(mut stream: TcpStream) {
     }
 }
 
-/// An answer with its head, as any server sends one.
+/// A serialized response with typical headers.
 #[derive(Default)]
 struct Answer {
     text: Vec<u8>,
@@ -96,7 +96,7 @@ impl Answer {
     }
 }
 
-/// How many bytes a request asks for.
+/// The response body size that a request asks for.
 fn body_bytes(request: &[u8]) -> usize {
     let path = request.strip_prefix(b"GET /").unwrap_or_default();
     let number = path.split(|byte| *byte == b' ').next().unwrap_or_default();
@@ -107,7 +107,7 @@ fn body_bytes(request: &[u8]) -> usize {
         .unwrap_or(BODY_BYTES)
 }
 
-/// Where the first head in `bytes` ends, if it does.
+/// The offset just past the first message head in `bytes`, if the head is complete.
 pub(crate) fn end_of_head(bytes: &[u8]) -> Option<usize> {
     bytes
         .windows(4)

@@ -1,11 +1,10 @@
-//! Bootstrap: a node with an empty disk joins one that has a million documents, while that
-//! one is written to.
+//! Bootstrap: an empty node joins one that has a million documents and is serving writes.
 //!
-//! The documents are written in batches while the second node is down. Then closed-loop writers
-//! show how many writes a second the node takes by itself, the second node is started, and the
-//! writers continue until it has all data and is ready. Source and writers have one half of the
-//! CPUs, the new node has the other. A round counts only if documents looked up at random are on
-//! the new node, each with its value.
+//! The documents are written in batches while the second node is down. Closed-loop writers then
+//! measure the source's baseline write rate. The second node starts, and the writers continue until
+//! it has all the data and is ready. The source and the writers use half of the CPUs, and the new
+//! node uses the other half. A round counts only if a sample of the documents is on the new node
+//! with the correct values.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -29,11 +28,11 @@ use crate::workspace::Workspace;
 const DOCUMENTS: u64 = 1_000_000;
 const DOCUMENTS_QUICK: u64 = 200_000;
 const VALUE_BYTES: usize = 512;
-/// Writers beside the bootstrap.
+/// The number of concurrent writers during the bootstrap.
 const WRITERS: u64 = 4;
-/// How long they write before it.
+/// How long the baseline write rate is measured before the bootstrap.
 const ALONE: Duration = Duration::from_secs(5);
-/// Documents that are looked up at the end.
+/// The number of documents verified on the new node.
 const LOOKED_UP: u64 = 1000;
 const READY_MAX: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -87,7 +86,7 @@ const COLUMNS: &[Column] = &[
     },
 ];
 
-/// By how much either node may grow, in the mebibytes of the columns: 150 MB.
+/// The maximum memory growth of either node, in MiB (150 MB).
 const GROWTH_MAX: f64 = 143.0;
 
 const GOALS: &[Goal] = &[
@@ -97,7 +96,6 @@ const GOALS: &[Goal] = &[
     Goal::ours("new_node_growth_mebibytes", Bound::AtMost(GROWTH_MAX)),
 ];
 
-/// Runs the bench.
 pub(crate) async fn run(arguments: &Arguments, workspace: &Workspace) -> anyhow::Result<Table> {
     let documents = match arguments.quick {
         true => DOCUMENTS_QUICK,
@@ -144,7 +142,7 @@ pub(crate) async fn run(arguments: &Arguments, workspace: &Workspace) -> anyhow:
     })
 }
 
-/// One round on a new cluster; one number for each column.
+/// Runs one round on a new cluster. Returns one value per column.
 async fn measure(
     mut cluster: Agents,
     documents: u64,
@@ -210,7 +208,7 @@ async fn measure(
     ])
 }
 
-/// Writers that each write one document after the other, until they are stopped.
+/// Closed-loop writers that run until they are stopped.
 struct Writers {
     written: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
@@ -257,7 +255,7 @@ impl Writers {
         self.written.load(Ordering::Relaxed)
     }
 
-    /// Writes a second from now on for so long.
+    /// Measures the writes per second over the next `time`.
     async fn rate_over(&self, time: Duration) -> f64 {
         let (before, start) = (self.count(), Instant::now());
         tokio::time::sleep(time).await;

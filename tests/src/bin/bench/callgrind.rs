@@ -1,9 +1,9 @@
-//! Callgrind, the tool of valgrind that counts instructions, and what it writes.
+//! Runs callgrind, valgrind's instruction counter, and parses its profiles.
 //!
-//! Its file lists costs line by line, each below the object file and the source file that it
-//! belongs to; code that was inlined keeps its own source file. So every instruction can be
-//! attributed to the crate that it was written in. Names have a number, and are there in full
-//! only the first time. The format is described in the manual of valgrind.
+//! A profile lists costs per source line, grouped by object file and source file. Inlined code
+//! keeps its own source file, so every instruction can be attributed to the crate that defines it.
+//! Names are compressed: each has a number and is spelled out only on first use. The valgrind
+//! manual describes the format.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
@@ -12,8 +12,8 @@ use std::process::Command;
 use anyhow::Context;
 use basic_tests::harness::process::around;
 
-/// The command that runs `inner` and counts its instructions into `profile`: all of them, or
-/// those within calls of one function.
+/// Wraps `inner` in callgrind, which writes to `profile`. If `function` is given, only instructions
+/// within calls to it are counted.
 pub(crate) fn counting(inner: &Command, profile: &Path, function: Option<&str>) -> Command {
     let mut valgrind = Command::new("valgrind");
     valgrind.arg("--tool=callgrind");
@@ -24,14 +24,14 @@ pub(crate) fn counting(inner: &Command, profile: &Path, function: Option<&str>) 
     around(valgrind, inner)
 }
 
-/// Instructions by where they were written: a crate, the standard library, a shared library.
+/// Instruction counts by origin: a crate, the standard library or a shared library.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Profile {
     pub(crate) instructions: BTreeMap<String, u64>,
 }
 
 impl Profile {
-    /// Reads what callgrind has written at the end of a process.
+    /// Reads the profile that callgrind wrote when the process exited.
     pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
         let text = std::fs::read(path).context("callgrind has written nothing")?;
         Self::parse(&String::from_utf8_lossy(&text))
@@ -61,10 +61,10 @@ impl Profile {
                 match key {
                     "ob" => object = objects.resolve(value)?,
                     "fl" | "fi" | "fe" => file = files.resolve(value)?,
-                    // Where a call leads; a name may be in full here only.
+                    // A call's target. This may be the only place where its name is spelled out.
                     "cob" => _ = objects.resolve(value)?,
                     "cfi" | "cfl" => _ = files.resolve(value)?,
-                    // The next line is what the call cost, which is listed where it was spent.
+                    // Skip the call's inclusive cost on the next line: the callee lists it too.
                     "calls" => _ = lines.next(),
                     _ => {}
                 }
@@ -78,13 +78,12 @@ impl Profile {
         Ok(profile)
     }
 
-    /// All together.
     pub(crate) fn total(&self) -> u64 {
         self.instructions.values().sum()
     }
 }
 
-/// Names by their number: `(7) name` the first time, then `(7)`.
+/// Resolves compressed names: `(7) name` on first use, then `(7)`.
 #[derive(Default)]
 struct Names<'a> {
     known: HashMap<&'a str, &'a str>,
@@ -103,25 +102,25 @@ impl<'a> Names<'a> {
     }
 }
 
-/// Who wrote what is in this source file and was linked into this object file.
+/// The crate or library to which code in this object file and source file is attributed.
 fn origin<'a>(object: &'a str, file: &'a str) -> &'a str {
     let library = object.rsplit('/').next().unwrap_or_default();
     if let Some((library, _)) = library.split_once(".so") {
         return library;
     }
     if let Some((_, path)) = file.split_once("/registry/src/") {
-        // After the name of the registry.
+        // The package's directory follows the registry's.
         return without_version(path.split('/').nth(1).unwrap_or_default());
     }
     if file.starts_with("/rustc/") || file.starts_with("/rust/") {
         return "std";
     }
-    // C that a crate brings along is compiled in PACKAGE-HASH/out/.
+    // A crate's bundled C code is compiled in `PACKAGE-HASH/out/`.
     if let Some((folder, _)) = file.split_once("/out/") {
         let folder = folder.rsplit('/').next().unwrap_or_default();
         return folder.rsplit_once('-').map_or(folder, |(name, _)| name);
     }
-    // A crate of this workspace is named by its folder.
+    // A workspace crate is identified by its directory.
     let (folder, _) = file.rsplit_once("/src/").unwrap_or_default();
     match folder.rsplit('/').next() {
         None | Some("") => "other",
@@ -129,7 +128,7 @@ fn origin<'a>(object: &'a str, file: &'a str) -> &'a str {
     }
 }
 
-/// `hyper-util` of `hyper-util-0.1.17`.
+/// Turns `hyper-util-0.1.17` into `hyper-util`.
 fn without_version(package: &str) -> &str {
     let mut hyphens = package.match_indices('-').map(|(place, _)| place);
     let is_before_version = |place: &usize| {

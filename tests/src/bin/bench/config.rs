@@ -1,4 +1,5 @@
-//! Shared configuration: from a publication until listeners on all nodes have it, and memory with many files.
+//! Shared configuration: latency from publication to listeners on all nodes, and memory usage with
+//! many files.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -36,7 +37,6 @@ const GOALS: &[Goal] = &[
     Goal::ours("resident_mib", Bound::AtMost(150.0)),
 ];
 
-/// Runs the bench.
 pub(crate) async fn run(
     arguments: &Arguments,
     nodes: u16,

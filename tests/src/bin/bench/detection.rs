@@ -1,12 +1,14 @@
 //! Membership benchmarks: crash, leave, cold start and idle cost.
 //!
-//! Each contestant has a cluster (serf two: `lan` has its default timings, `local` its fastest).
-//! *Cold start*: all processes are started at once; until every one knows all others. *Idle*: what
-//! each process uses while nothing happens. *Crash*: one node, in turn, is killed (SIGKILL) after a
-//! random pause, so that this falls anywhere in the detector's period; until each other node
-//! reports that it failed; then it is started again. *Leave*: one node is asked to leave
-//! gracefully, ours under a load of requests through the proxies of all others; until each other
-//! node reports that it left. Every node's view is a separate sample.
+//! Each contestant gets its own cluster. serf gets two: `lan` has its default timings and `local`
+//! its fastest.
+//!
+//! *Cold start* is the time from starting all processes at once until each knows all others. *Idle*
+//! is each process's resource usage without load. *Crash* is the time from a SIGKILL until each
+//! other node reports the failure. Nodes are killed in turn and then restarted, and a random delay
+//! spreads the kills over the failure detector's period. *Leave* is the time from requesting a
+//! graceful leave until each other node reports it. Agents leave under a load through the other
+//! nodes' proxies. Every node's view is a separate sample.
 
 use std::time::Duration;
 
@@ -21,9 +23,9 @@ use crate::service::Contestant;
 use crate::table::{Column, Figures, OURS, Summary, Table, Unit, milliseconds};
 use crate::workspace::Workspace;
 
-/// The longest pause before a crash: a period of the slowest contestant.
+/// The maximum delay before a crash: one probe period of the slowest contestant.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// What comes with a start has settled by then.
+/// The time allowed for startup activity to subside before idle usage is measured.
 const SETTLE: Duration = Duration::from_secs(3);
 /// Clusters beyond this size get fewer rounds: all their nodes share one machine.
 const LARGE: u16 = 10;
@@ -87,35 +89,33 @@ const COLUMNS: &[Column] = &[
     },
 ];
 
-/// A cluster whose nodes watch each other.
+/// A cluster with membership and failure detection.
 pub(crate) trait Group {
-    /// From the start of the first process until every node knew all others.
+    /// The time from starting the first process until every node knew all others.
     fn cold_start(&self) -> Duration;
-    /// The processes of all nodes.
     fn processes(&self) -> &[Contestant];
-    /// Kills a node and returns how long it took each other node to say that it
-    /// failed; then starts it again and waits until all is as before.
+    /// Kills a node and returns how long each other node took to report the failure. Restarts the
+    /// node and waits for it to rejoin before returning.
     async fn crash(&mut self, node: usize) -> anyhow::Result<Vec<Duration>>;
-    /// Lets a node leave in order; then starts it again, and waits likewise.
+    /// Makes a node leave gracefully, then restarts it and waits for it to rejoin.
     async fn leave(&mut self, node: usize) -> anyhow::Result<Leave>;
 }
 
-/// How a leave went.
+/// The measurements of one graceful leave.
 pub(crate) struct Leave {
-    /// From the moment the node was asked until each other said that it left.
+    /// The time from the leave request until each other node reported the leave.
     pub(crate) seen: Vec<Duration>,
-    /// What became of the requests meanwhile; `None` if there were none.
+    /// The requests sent during the leave; `None` if there was no load.
     pub(crate) requests: Option<Requests>,
 }
 
-/// Requests of a load.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Requests {
     pub(crate) sent: usize,
     pub(crate) lost: usize,
 }
 
-/// How often, and for how long.
+/// The number of rounds of each kind, and the length of the idle measurement.
 #[derive(Clone, Copy)]
 struct Effort {
     crashes: u16,
@@ -124,7 +124,6 @@ struct Effort {
     idle: Duration,
 }
 
-/// Runs the bench.
 pub(crate) async fn run(
     arguments: &Arguments,
     nodes: u16,
@@ -156,8 +155,8 @@ pub(crate) async fn run(
                 let mut figures = Figures::new(format!("serf {profile}"), Program::Serf.version());
                 let start =
                     async |name: String| Serf::start(workspace, &name, profile, nodes).await;
-                // A peer that cannot keep up with a large cluster takes nothing from ours,
-                // and what it did until then counts.
+                // If serf cannot keep up with a large cluster, keep its partial results and the
+                // agent's instead of failing the bench.
                 if let Err(error) = effort.spend(&mut figures, nodes, start).await {
                     notes.push(format!("Not all was measured: {error:#}."));
                 }
@@ -196,8 +195,8 @@ impl Effort {
         }
     }
 
-    /// Measures a contestant; returns how many requests were sent to it. What was
-    /// measured before an error stays.
+    /// Measures a contestant and returns the number of requests sent to it. On an error, `figures`
+    /// keeps the measurements made so far.
     async fn spend<G: Group>(
         self,
         figures: &mut Figures,
@@ -213,7 +212,7 @@ impl Effort {
         let mut group = None;
         for round in 1..=self.starts {
             say("cold start", round, self.starts);
-            // The one before is to be gone by then.
+            // Stop the previous cluster before starting the next.
             drop(group.take());
             let directory = format!("{}-{round}", name.replace(' ', "-"));
             let started = start(directory).await.with_context(|| name.clone())?;
@@ -254,7 +253,7 @@ impl Effort {
         Ok(sent)
     }
 
-    /// What each process uses while nothing happens.
+    /// Measures each process's idle CPU and memory usage.
     async fn idle(self, group: &impl Group, figures: &mut Figures) -> anyhow::Result<()> {
         tokio::time::sleep(SETTLE).await;
         let times = || {

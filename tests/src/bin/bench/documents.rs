@@ -12,21 +12,19 @@ use tokio::task::JoinSet;
 
 pub(crate) const MEBIBYTE: f64 = 1024.0 * 1024.0;
 
-/// Documents in a batch, and batches under way at once.
+/// The number of documents per batch, and the number of batches in flight.
 const BATCH: u64 = 250;
 const LOADERS: u64 = 4;
 
-/// Documents of one collection, each known by a number.
+/// Numbered documents in one collection.
 #[derive(Clone, Copy)]
 pub(crate) struct Documents {
-    /// Where they are.
     pub(crate) collection: &'static str,
-    /// The size of the JSON of each; at least 31.
+    /// The size of each document's JSON, at least 31 bytes.
     pub(crate) value_bytes: usize,
 }
 
 impl Documents {
-    /// Writes those with these numbers.
     pub(crate) async fn put(self, api: &str, numbers: Range<u64>) -> anyhow::Result<()> {
         let operation = move |number| {
             format!(
@@ -39,7 +37,6 @@ impl Documents {
         in_batches(api, numbers, operation).await
     }
 
-    /// Deletes those with these numbers.
     pub(crate) async fn delete(self, api: &str, numbers: Range<u64>) -> anyhow::Result<()> {
         let operation = move |number| {
             let (collection, key) = (self.collection, key(number));
@@ -48,12 +45,12 @@ impl Documents {
         in_batches(api, numbers, operation).await
     }
 
-    /// Where one of them is.
+    /// A document's API path.
     pub(crate) fn path(self, number: u64) -> String {
         format!("/v1/data/{}/{}", self.collection, key(number))
     }
 
-    /// What it says.
+    /// A document's JSON value.
     pub(crate) fn value(self, number: u64) -> String {
         const FRAME_BYTES: usize = r#"{"number":"00000000","text":""}"#.len();
         let text = "y".repeat(self.value_bytes - FRAME_BYTES);
@@ -61,7 +58,7 @@ impl Documents {
     }
 }
 
-/// Keys are not in the order in which they are written.
+/// Scrambles the number, so that keys are not written in sorted order.
 fn key(number: u64) -> String {
     format!("{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
@@ -101,13 +98,13 @@ where
     Ok(())
 }
 
-/// Bytes on disk of all files in a directory.
+/// The disk usage of all files under a directory, in bytes.
 pub(crate) fn bytes_in(directory: &Path) -> anyhow::Result<u64> {
     use std::os::unix::fs::MetadataExt;
     let mut bytes = 0;
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
-        // Files come and go while the agent runs.
+        // A running agent may delete a file during the scan.
         let Ok(metadata) = entry.metadata() else {
             continue;
         };

@@ -19,10 +19,10 @@ use tokio::time::timeout;
 use crate::backend::end_of_head;
 use crate::load::content_length;
 
-/// How long one answer may take.
+/// The timeout for a request and its response.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
-/// The connections that no request is under way on, by where they lead.
+/// A pool of idle connections, by address.
 #[derive(Default)]
 pub(crate) struct Connections {
     idle: Mutex<HashMap<SocketAddr, Vec<Connection>>>,
@@ -30,7 +30,7 @@ pub(crate) struct Connections {
 
 struct Connection {
     stream: TcpStream,
-    /// What was read and is not used yet; the request before it is sent.
+    /// Received bytes that have not been consumed yet.
     buffer: BytesMut,
     request: Vec<u8>,
 }

@@ -26,17 +26,17 @@ use crate::table::{Column, Figures, OURS, Summary, Table, Unit, milliseconds};
 use crate::workspace::Workspace;
 
 const SERVING: [u16; 3] = [1, 2, 3];
-/// Who is there only when the cluster grows.
+/// The nodes that are members only while the cluster is scaled up.
 const NEWCOMERS: [u16; 2] = [4, 5];
 const NODES: u16 = 5;
 const READS_PER_SECOND: u32 = 1_600;
 const WRITES_PER_SECOND: u32 = 400;
-/// How long all is well, how long what happens lasts, and how long it is watched after that.
+/// The phases of a round: before the fault, during it, and after it is reverted.
 const BEFORE: Duration = Duration::from_secs(2);
 const LASTS: Duration = Duration::from_secs(8);
 const AFTER: Duration = Duration::from_secs(3);
 const READY_MAX: Duration = Duration::from_secs(60);
-/// What a drained server has has ended by then: these requests take a millisecond.
+/// Long enough for a drained server's in-flight requests to finish; each takes a millisecond.
 const DRAINED: Duration = Duration::from_millis(500);
 
 const READS: &str = "reads";
@@ -81,7 +81,7 @@ const GOALS: &[Goal] = &[
     Goal::ours(WRITES_TWICE, Bound::AtMost(0.0)),
 ];
 
-/// What happens.
+/// The fault or operation that a round injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Event {
     ServerKilled,
@@ -110,13 +110,12 @@ impl Event {
         }
     }
 
-    /// Whether a proxy without agents can go through it.
+    /// Whether the event also applies to a proxy without agents.
     fn concerns_servers(self) -> bool {
         matches!(self, Event::ServerKilled | Event::ServerStopped)
     }
 }
 
-/// Runs the bench.
 pub(crate) async fn run(
     arguments: &Arguments,
     workspace: &Workspace,
@@ -159,7 +158,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// The cluster, and who stands beside it.
+/// The cluster and, if it is measured, nginx in front of the same servers.
 struct Scene {
     cluster: Cluster,
     client: Client,
@@ -238,7 +237,7 @@ impl Scene {
         }
     }
 
-    /// Does it, and undoes it later.
+    /// Runs a command that disrupts node 2, and runs `undo` after [`LASTS`].
     async fn lasting(&self, command: &[&str], undo: &str) -> anyhow::Result<()> {
         self.cluster.command(command).await?;
         tokio::time::sleep(LASTS).await;
@@ -255,7 +254,7 @@ impl Scene {
         self.wait_all_serve(&SERVING).await
     }
 
-    /// Gives an order to the first agent, and waits until it has taken effect.
+    /// Sends `drain` or `undrain` for a node to the first agent, and waits for it to take effect.
     async fn order(&self, number: u16, order: &str) -> anyhow::Result<()> {
         let id = self.cluster.node(number).id();
         let url = self.cluster.api(1, &format!("/v1/members/{id}/{order}"));
@@ -279,7 +278,7 @@ impl Scene {
         Ok(())
     }
 
-    /// Waits until the first agent gives requests to all of these nodes.
+    /// Waits until the first agent considers all these nodes active and healthy.
     async fn wait_all_serve(&self, numbers: &[u16]) -> anyhow::Result<()> {
         let url = self.cluster.api(1, "/v1/members");
         let all_serve = || async {
@@ -299,7 +298,7 @@ impl Scene {
         Ok(())
     }
 
-    /// How many of these reached servers more than once, as far as the servers live.
+    /// The number of writes that arrived more than once, summed over all servers' counts.
     async fn sent_twice(&self, writes: &Report) -> anyhow::Result<usize> {
         let counts = stream::iter(&writes.outcomes).map(|outcome| self.arrivals(outcome));
         let counts = counts.buffer_unordered(16);

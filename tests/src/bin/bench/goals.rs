@@ -7,12 +7,12 @@ use std::fmt;
 
 use crate::peers::Program;
 
-/// What one column of ours is to keep to.
+/// A bound on one of the agent's figures.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Goal {
     /// The key of the column.
     pub(crate) column: &'static str,
-    /// Whose figure ours is divided by; none for ours as it is.
+    /// The peer whose figure divides the agent's; `None` for an absolute bound.
     pub(crate) beside: Option<Program>,
     pub(crate) bound: Bound,
 }
@@ -23,7 +23,7 @@ pub(crate) enum Bound {
     AtLeast(f64),
 }
 
-/// A goal, and the figure that it is about, if that was measured.
+/// A goal and its figure, if that was measured.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Judged {
     pub(crate) goal: Goal,

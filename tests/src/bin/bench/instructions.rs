@@ -25,11 +25,11 @@ use crate::table::{Column, Figures, OURS, Summary, Table, Unit, write_aligned};
 use crate::workspace::Workspace;
 
 const CONNECTIONS: u32 = 32;
-/// Requests over connections that are kept, and each on a new one.
+/// One load with keep-alive, and one with a new connection per request.
 const LOADS: [Load; 2] = [load(true), load(false)];
-/// Requests of each connection in the two runs.
+/// The number of requests per connection in each of the two runs.
 const REQUESTS: [u32; 2] = [16, 144];
-/// What a thread of our proxy does from its start to its end.
+/// The entry function of the agent's proxy worker threads.
 const WORKER: &str = "basic_balancer::proxy::worker::run";
 
 const KEPT: &str = "instructions_per_request";
@@ -63,10 +63,10 @@ const COLUMNS: &[Column] = &[
     },
 ];
 
-/// The result.
+/// The result table, with a breakdown of the agent's instructions.
 pub(crate) struct Instructions {
     pub(crate) table: Table,
-    /// Ours by the crate they were written in, for each load.
+    /// The agent's instructions by crate, for each load.
     ours: [Cost; 2],
 }
 
@@ -79,7 +79,6 @@ const fn load(is_kept: bool) -> Load {
     }
 }
 
-/// Runs the bench.
 pub(crate) async fn run(
     arguments: &Arguments,
     workspace: &Workspace,
@@ -92,7 +91,8 @@ pub(crate) async fn run(
         for (load, cost) in LOADS.into_iter().zip(&mut ours) {
             *cost = of_agent(load, agents, workspace.path(), &[]).await?;
         }
-        // It need not respond: the export runs outside the workers, and its queue holds every span of a run.
+        // The collector need not respond: the export runs outside the workers, and its queue holds
+        // every span of a run.
         let collector = std::net::TcpListener::bind("127.0.0.1:0")?;
         let tracing = [
             (
@@ -137,7 +137,7 @@ pub(crate) async fn run(
     })
 }
 
-/// Instructions for a request, by origin.
+/// Instructions per request, by origin.
 type Cost = BTreeMap<String, f64>;
 
 fn figures(name: &str, version: String, costs: &[Cost; 2]) -> Figures {
@@ -195,7 +195,7 @@ fn announce(name: &str, load: Load, requests: u32) {
     ));
 }
 
-/// What the second run took more than the first, for each request that it had more.
+/// The second run's additional instructions, divided by its additional requests.
 fn cost(profiles: &[Profile]) -> Cost {
     let [few, many] = REQUESTS.map(|requests| f64::from(requests * CONNECTIONS));
     let mut cost = Cost::new();
@@ -208,7 +208,6 @@ fn cost(profiles: &[Profile]) -> Cost {
 }
 
 impl Instructions {
-    /// The same as a JSON document.
     pub(crate) fn to_json(&self) -> Value {
         let mut document = self.table.to_json();
         let [kept, new] = &self.ours;
@@ -225,7 +224,7 @@ impl fmt::Display for Instructions {
         let mut lines: Vec<_> = new
             .keys()
             .map(|origin| (origin, of(kept, origin), of(new, origin)))
-            // What is rounded to nothing was start or end.
+            // A cost that rounds to zero belongs to startup or shutdown.
             .filter(|(_, _, new)| *new >= 0.5)
             .collect();
         if lines.is_empty() {

@@ -14,12 +14,12 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// Time until the head of the answer.
+/// The timeout for the response head.
 const HEAD_MAX: Duration = Duration::from_secs(10);
-/// No line of a watch is longer.
+/// No watch sends a longer line.
 const LINE_BYTES_MAX: usize = 1 << 20;
 
-/// The lines of an answer's body.
+/// The lines of a response body.
 pub(crate) struct Lines {
     body: Incoming,
     buffer: BytesMut,
@@ -27,7 +27,7 @@ pub(crate) struct Lines {
 }
 
 impl Lines {
-    /// Sends a request and returns when the head of a 200 is there.
+    /// Sends a request and waits for the response head. Fails unless the status is 200.
     pub(crate) async fn open(
         address: SocketAddr,
         method: Method,
@@ -43,7 +43,7 @@ impl Lines {
         let answer = timeout(HEAD_MAX, async {
             let stream = TcpStream::connect(address).await?;
             let (mut sender, connection) = handshake(TokioIo::new(stream)).await?;
-            // Ends with the connection; its errors come back through the body.
+            // The task exits when the connection closes. Its errors surface through the body.
             tokio::spawn(connection);
             anyhow::Ok(sender.send_request(request).await?)
         });
@@ -71,14 +71,14 @@ impl Lines {
         }
     }
 
-    /// The next line without its end; `None` when the answer has ended.
+    /// The next line without its newline; `None` at the end of the response.
     pub(crate) async fn next(&mut self) -> anyhow::Result<Option<Bytes>> {
         if self.is_grpc {
             return self.next_message().await;
         }
         let mut searched = 0;
         loop {
-            // Faster than a look at each byte.
+            // `skip_until` is faster than a byte-by-byte loop.
             let end = searched + (&self.buffer[searched..]).skip_until(b'\n')?;
             if end > searched && self.buffer[end - 1] == b'\n' {
                 let mut line = self.buffer.split_to(end);
@@ -133,7 +133,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A server whose one answer has these bytes as its body, in these pieces.
+    /// Starts a server that sends one response, with its body written in these pieces.
     pub(crate) async fn answering(status: &'static str, pieces: Vec<String>) -> SocketAddr {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = listener.local_addr().unwrap();

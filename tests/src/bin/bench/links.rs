@@ -1,8 +1,8 @@
 //! Links: a primary and a standby cluster, joined through a [`Relay`].
 //!
 //! A round writes to three new primaries, so that none inherits another's data: one without a link,
-//! one whose link is up, and one whose link is down. The last then sends its backlog. A round counts
-//! only if both clusters hold the same documents afterwards.
+//! one whose link is up, and one whose link is down. The last then sends its backlog. A round
+//! counts only if both clusters hold the same documents afterwards.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -29,7 +29,7 @@ const DOCUMENTS: Documents = Documents {
     collection: COLLECTION,
     value_bytes: VALUE_BYTES,
 };
-/// Ends the backlog: it is written last, and it sorts last.
+/// Marks the end of the backlog: it is written last and sorts last.
 const LAST_KEY: &str = "z";
 /// The time between the writes whose lag is measured.
 const PACE: Duration = Duration::from_millis(10);
@@ -56,7 +56,6 @@ const GOALS: &[Goal] = &[
     Goal::ours("extra_outage_mib", Bound::AtMost(100.0)),
 ];
 
-/// Runs the bench.
 pub(crate) async fn run(
     arguments: &Arguments,
     nodes: u16,
@@ -114,7 +113,7 @@ pub(crate) async fn run(
     })
 }
 
-/// How much a round does.
+/// The parameters of a round.
 struct Round<'a> {
     workspace: &'a Workspace,
     nodes: u16,
@@ -133,7 +132,7 @@ struct Pair {
     relay: Relay,
 }
 
-/// What the 64 writers achieved.
+/// The results of the 64 writers.
 struct Writes {
     count: u64,
     per_second: f64,
@@ -141,7 +140,7 @@ struct Writes {
 }
 
 impl Round<'_> {
-    /// One number for each column.
+    /// Returns one value per column.
     async fn run(&self, number: u16) -> anyhow::Result<[f64; COLUMNS.len()]> {
         progress(format!("links: round {number}: no link"));
         let name = format!("alone-{number}");

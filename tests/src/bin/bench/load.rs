@@ -16,42 +16,41 @@ use tokio::task::JoinSet;
 
 use crate::backend::{CLOSING, end_of_head};
 
-/// How long one answer may take.
+/// The timeout for a request and its response.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// A kind of load.
+/// The parameters of a load.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Load {
-    /// Connections at once.
+    /// The number of concurrent connections.
     pub(crate) connections: u32,
-    /// Whether they are kept; if not, each request has a new one.
+    /// Whether connections are kept alive. Otherwise each request opens a new one.
     pub(crate) is_kept: bool,
-    /// Requests a second over all connections; `None` for as many as go.
+    /// The total requests per second; `None` for as fast as possible.
     pub(crate) rate: Option<u32>,
-    /// How long the body of an answer is.
+    /// The size of each response body.
     pub(crate) body_bytes: usize,
 }
 
-/// When a load is over.
+/// When a load stops.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum End {
-    /// After this time.
     After(Duration),
     /// After this many requests on each connection.
     Requests(u32),
 }
 
-/// What became of a load.
+/// The measurements of a load.
 pub(crate) struct Outcome {
-    /// Of each request, in ascending order.
+    /// Each request's latency, in ascending order.
     latencies: Vec<Duration>,
-    /// From the first request to the last answer.
+    /// The time from the first request to the last response.
     elapsed: Duration,
 }
 
 impl Load {
-    /// Sends it. Fails at the first request that is not answered with 200.
+    /// Runs the load. Fails on any response other than 200.
     pub(crate) async fn run(self, target: SocketAddr, end: End) -> anyhow::Result<Outcome> {
         let start = Instant::now();
         let mut connections = JoinSet::new();
@@ -80,7 +79,7 @@ impl Load {
         let interval = self
             .rate
             .map(|rate| Duration::from_secs(1) * self.connections / rate.max(1));
-        // Spread over the interval, so that the connections do not send in step.
+        // Stagger the connections over the interval, so that they do not send in bursts.
         let mut due = start + interval.unwrap_or_default() * index / self.connections.max(1);
         while !end.is_reached(start, latencies.len()) {
             if let Some(interval) = interval {
@@ -124,13 +123,13 @@ impl fmt::Display for Load {
     }
 }
 
-/// One request after the other.
+/// Sends requests sequentially.
 struct Client {
     target: SocketAddr,
     request: Vec<u8>,
     is_kept: bool,
     body_bytes: usize,
-    /// What the next request goes out on, if there is one.
+    /// The keep-alive connection for the next request, if one is open.
     stream: Option<TcpStream>,
     buffer: Vec<u8>,
 }
@@ -153,9 +152,9 @@ impl Client {
         }
     }
 
-    /// Returns how long it took until all of the answer was there.
+    /// Sends one request and returns the time until the response was complete.
     async fn exchange(&mut self) -> anyhow::Result<Duration> {
-        // A connection that is kept is not part of what a request takes, not even of the first.
+        // With keep-alive, connection setup is excluded from latency, even for the first request.
         if self.is_kept && self.stream.is_none() {
             self.stream = Some(connect(self.target).await?);
         }
@@ -170,8 +169,8 @@ impl Client {
         if self.is_kept {
             self.stream = Some(stream);
         } else {
-            // Whoever closes first has to remember the connection for a while, and this side
-            // would run out of ports.
+            // Wait for the server to close. The side that closes first enters TIME_WAIT, and the
+            // client would run out of ephemeral ports.
             let more = stream.read(&mut self.buffer).await?;
             anyhow::ensure!(more == 0, "more than the answer");
         }
@@ -214,23 +213,22 @@ async fn connect(target: SocketAddr) -> anyhow::Result<TcpStream> {
 }
 
 impl Outcome {
-    /// How many requests were answered.
+    /// The number of completed requests.
     pub(crate) fn requests(&self) -> usize {
         self.latencies.len()
     }
 
-    /// Answers in a second.
     pub(crate) fn per_second(&self) -> f64 {
         self.requests() as f64 / self.elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
     }
 
-    /// The latency that this share of all requests did not exceed.
+    /// The latency at quantile `share`, from 0 to 1.
     pub(crate) fn latency(&self, share: f64) -> Duration {
         quantile(&self.latencies, share)
     }
 }
 
-/// The length that the head of an answer states.
+/// The `Content-Length` in a response head.
 pub(crate) fn content_length(head: &[u8]) -> Option<usize> {
     let head = std::str::from_utf8(head).ok()?;
     let mut fields = head.lines().filter_map(|line| line.split_once(':'));

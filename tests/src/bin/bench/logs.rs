@@ -39,7 +39,6 @@ const fn column(key: &'static str, heading: &'static str, unit: Unit) -> Column 
     }
 }
 
-/// Runs the bench.
 pub(crate) async fn run(
     arguments: &Arguments,
     nodes: u16,

@@ -1,14 +1,15 @@
 //! `scripts/bench`: benchmarks against well-known programs.
 //!
-//! Each bench gives the same work to an agent cluster and, in the same run on the same machine, to
-//! a peer: etcd for replication, serf for failure detection and all else about membership, nginx
-//! and HAProxy for the proxy, Galera for database replication. A peer that is not installed is
+//! Each bench runs the same workload on an agent cluster and on a peer, in the same run on the same
+//! machine. The peers are etcd for replication, serf for membership and failure detection, nginx
+//! and HAProxy for the proxy, and Galera for database replication. A peer that is not installed is
 //! reported with installation instructions, never silently skipped. Figures are medians over
-//! rounds, and every load is bounded in number and in time. For the proxies, instructions can be
+//! rounds, and every load is bounded in size and duration. For the proxies, instructions can be
 //! counted instead, which needs no quiet machine. Everything runs on loopback, as children of this
-//! process, in a directory that goes away with them; when a bench fails, the directory stays.
+//! process, in a temporary directory that is kept only if the bench fails. The exception is the
+//! failover bench, which runs its cluster through `scripts/cluster`.
 //!
-//! Exit codes: 0 done, 1 failed (with `--check` also when a goal was not met), 2 wrong usage.
+//! Exit codes: 0 success, 1 failure (with `--check`, also a missed goal), 2 usage error.
 
 #![forbid(unsafe_code)]
 
@@ -58,7 +59,7 @@ use crate::workspace::Workspace;
 #[tokio::main]
 async fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    // A child is ended when its handle is dropped, which a signal would skip.
+    // Children are stopped when their handles are dropped, which an unhandled signal would skip.
     let result = tokio::select! {
         result = run(&arguments) => result,
         interrupted = interrupted() => interrupted,
@@ -136,7 +137,7 @@ async fn interrupted() -> anyhow::Result<()> {
     anyhow::bail!("interrupted; what was started is stopped")
 }
 
-/// Says what is going on, beside the output proper.
+/// Prints a progress message to standard error.
 fn progress(text: impl AsRef<str>) {
     let _ = writeln!(io::stderr(), "{}", text.as_ref());
 }

@@ -9,8 +9,8 @@ use anyhow::Context;
 use rustix::process::Pid;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-/// Two halves of the processors that this process may use. What it has, and what it starts,
-/// stays in the first one until this is dropped.
+/// Two halves of the CPUs available to this process. Its threads and new children are pinned to the
+/// first half until this is dropped.
 pub(crate) struct Halves {
     all: CpuSet,
     first: CpuSet,
@@ -18,7 +18,7 @@ pub(crate) struct Halves {
 }
 
 impl Halves {
-    /// Moves this process into the first half; `None` where there is but one processor.
+    /// Pins this process to the first half. Returns `None` if there is only one CPU.
     pub(crate) fn confine() -> anyhow::Result<Option<Self>> {
         let all = sched_getaffinity(None).context("cannot read which processors there are")?;
         let Some((first, second)) = halves(&all) else {
@@ -29,7 +29,7 @@ impl Halves {
         Ok(Some(halves))
     }
 
-    /// Starts something in the second half.
+    /// Runs `start` so that the processes it spawns are pinned to the second half.
     pub(crate) fn in_second<T>(&self, start: impl FnOnce() -> T) -> anyhow::Result<T> {
         move_thread(None, &self.second)?;
         let started = start();
@@ -40,7 +40,7 @@ impl Halves {
 
 impl Drop for Halves {
     fn drop(&mut self) {
-        // What is measured next would only be slower.
+        // A failure only slows down later measurements.
         let _ = move_all_threads(&self.all);
     }
 }
@@ -63,7 +63,7 @@ fn move_all_threads(to: &CpuSet) -> anyhow::Result<()> {
     for thread in threads {
         let name = thread?.file_name();
         let id = name.to_str().and_then(|name| name.parse().ok());
-        // One that has ended meanwhile needs no processor.
+        // `ESRCH` means that the thread has exited since the listing.
         if let Some(id) = id.and_then(Pid::from_raw)
             && let Err(error) = sched_setaffinity(Some(id), to)
             && error != rustix::io::Errno::SRCH

@@ -27,7 +27,7 @@ use crate::workspace::Workspace;
 
 pub(crate) const BACKENDS: u16 = 3;
 const READY_MAX: Duration = Duration::from_secs(20);
-/// What each contestant gets of a load before the first round.
+/// How long each contestant runs a load before the first round.
 const WARM_UP: Duration = Duration::from_millis(250);
 
 const DIRECT_LOADS: [Load; 7] = [
@@ -39,12 +39,13 @@ const DIRECT_LOADS: [Load; 7] = [
         is_kept: false,
         ..kept(64, 1 << 10)
     },
-    // What each can carry: who carries more than another has its requests wait for the rest of the machine.
+    // A rate that all can sustain. At saturation, the proxy with the higher throughput loads the
+    // rest of the machine more, which inflates its latency.
     Load {
         rate: Some(8000),
         ..kept(256, 1 << 10)
     },
-    // A rate that none has trouble with: how long does a request take while nobody waits in line?
+    // A low rate, to measure latency without queueing.
     Load {
         rate: Some(2000),
         ..kept(8, 1 << 10)
@@ -95,7 +96,7 @@ const COLUMNS: &[Column] = &[
     },
 ];
 
-/// At a small and a middling body.
+/// The goals for small and medium bodies.
 const SERVING: &[Goal] = &[
     Goal::beside(Program::Nginx, PROCESSOR, Bound::AtMost(0.9)),
     Goal::beside(Program::Nginx, P99, Bound::AtMost(1.0)),
@@ -113,7 +114,7 @@ enum Setup {
     BetweenHosts,
     /// One proxy that connects to every backend.
     Direct,
-    /// The same, but nginx and HAProxy have one worker, which costs them the least CPU per request.
+    /// Like `Direct`, but nginx and HAProxy have one worker, which minimizes their CPU per request.
     OneWorker,
 }
 
@@ -200,7 +201,7 @@ const fn kept(connections: u32, body_bytes: usize) -> Load {
     }
 }
 
-/// One proxy, running, or none.
+/// A contestant: a running proxy, or the direct path to a backend.
 struct Lane<'a> {
     name: &'static str,
     version: String,
@@ -210,7 +211,6 @@ struct Lane<'a> {
 
 type ProcessorTime<'a> = Box<dyn Fn() -> anyhow::Result<Duration> + Send + Sync + 'a>;
 
-/// Runs the bench.
 pub(crate) async fn run(
     arguments: &Arguments,
     workspace: &Workspace,
@@ -340,7 +340,7 @@ async fn take_turns(
 }
 
 impl Lane<'_> {
-    /// One round.
+    /// Runs one round and adds it to `figures`.
     async fn measure(
         &self,
         load: Load,
@@ -363,10 +363,10 @@ impl Lane<'_> {
     }
 }
 
-/// The backends, with agents beside them if ours is measured.
+/// The backends, and their agents if the agent is measured.
 pub(crate) struct Backends {
     pub(crate) agents: Option<Agents>,
-    /// Those that no agent has brought with it.
+    /// The standalone backends, used when there are no agents to own them.
     _servers: Vec<Backend>,
     pub(crate) addresses: Vec<SocketAddr>,
 }
@@ -420,7 +420,7 @@ impl Backends {
     }
 }
 
-/// Waits until a peer answers.
+/// Waits until a peer responds with 200.
 pub(crate) async fn wait_ready(
     program: Program,
     peer: &Contestant,

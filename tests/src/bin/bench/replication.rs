@@ -1,10 +1,10 @@
-//! Replication: a write on one node until it is visible on all others.
+//! Replication: the time until a write on one node is visible on all others.
 //!
-//! Each round starts a new cluster with empty stores. First one writer writes one document after
-//! the other: when is it acknowledged, and when has a watch on each other node reported it? Then 64
-//! writers write as fast as they can: how many writes a second, and what CPU time of the whole
-//! cluster does one cost? Then the same with the writers spread over all nodes. A round counts only
-//! if every acknowledged write was seen on every other node.
+//! Each round starts a new cluster with empty stores. First, one sequential writer measures the
+//! time until a write is acknowledged, and until a watch on every other node reports it. Then 64
+//! closed-loop writers measure throughput and the whole cluster's CPU time per write, first on one
+//! node and then spread over all nodes. A round counts only if every acknowledged write was seen on
+//! every other node.
 //!
 //! The agent has two rows: with its default acknowledgement, and with the `acks` that make a
 //! majority, which is the durability of an etcd write.
@@ -29,7 +29,7 @@ use crate::workspace::Workspace;
 
 pub(crate) const VALUE_BYTES: usize = 512;
 const WRITERS: u64 = 64;
-/// Writes of the 64 writers at most, whatever the time.
+/// The maximum number of writes by the 64 writers together, regardless of the duration.
 const WRITES_MAX: u64 = 200_000;
 
 const COLUMNS: &[Column] = &[
@@ -109,13 +109,12 @@ pub(crate) trait Store: Send + Sync + 'static {
         key: &str,
         document: String,
     ) -> impl Future<Output = anyhow::Result<()>> + Send;
-    /// A watch on a node, counted from 0, from now on.
+    /// Opens a watch for future changes on a node, counted from 0.
     fn watch(&self, node: usize) -> impl Future<Output = anyhow::Result<Watch>> + Send;
-    /// Processor time of all processes of the cluster.
+    /// The total CPU time of the cluster's processes.
     fn processor_time(&self) -> anyhow::Result<Duration>;
 }
 
-/// Runs the bench.
 pub(crate) async fn run(
     arguments: &Arguments,
     nodes: u16,
@@ -182,7 +181,8 @@ pub(crate) async fn run(
     Ok(table)
 }
 
-/// Our majority row divided by etcd's, if both were measured. The table divides only our first row.
+/// The agent's majority row divided by etcd's, if both were measured. The table itself computes
+/// ratios only for the agent's first row.
 fn like_for_like(table: &Table) -> Option<String> {
     let json = table.to_json();
     let figure = |row: usize, key: &str| json["contestants"][row]["figures"][key].as_f64();
@@ -194,13 +194,13 @@ fn like_for_like(table: &Table) -> Option<String> {
     Some(format!("{} / etcd: {ratios}", table.contestants[1].name))
 }
 
-/// What many writers came to.
+/// The throughput and CPU time per write with concurrent writers.
 struct ManyWriters {
     per_second: f64,
     processor_us: f64,
 }
 
-/// How much a round does.
+/// The parameters of a round.
 #[derive(Clone, Copy)]
 struct Effort {
     nodes: u64,
@@ -228,7 +228,7 @@ impl Effort {
         }
     }
 
-    /// One round on a new cluster; one number for each column.
+    /// Runs one round on a new cluster. Returns one value per column.
     async fn spend(self, store: impl Store) -> anyhow::Result<Vec<f64>> {
         let mut others = Vec::new();
         for node in 1..usize::try_from(self.nodes)? {
@@ -241,7 +241,7 @@ impl Effort {
 
         let store = Arc::new(store);
         let one = self.many_writers(&store, &[&sightings], "m", 1).await?;
-        // What is written on another node is to be seen on the first one, too.
+        // Writes on the other nodes must also become visible on the first.
         let first = Sightings::start(vec![store.watch(0).await?]);
         let all = self
             .many_writers(&store, &[&sightings, &first], "a", self.nodes)
@@ -258,8 +258,8 @@ impl Effort {
         ])
     }
 
-    /// Writes with many writers, each on one of the first `nodes` nodes, and waits until
-    /// all of it is seen.
+    /// Runs concurrent writers spread over the first `nodes` nodes, and waits until every write is
+    /// visible.
     async fn many_writers(
         &self,
         store: &Arc<impl Store>,
@@ -284,8 +284,8 @@ impl Effort {
     }
 }
 
-/// Writes one document after the other. Returns, in ascending order, the times
-/// until the acknowledgement and until the last other node showed it.
+/// Writes documents sequentially. Returns the sorted latencies until acknowledgement, and until
+/// visibility on all other nodes.
 async fn write_one_by_one(
     prefix: &str,
     count: u64,
@@ -307,8 +307,8 @@ async fn write_one_by_one(
     Ok((acknowledged, visible))
 }
 
-/// Writes with many writers until the time is up. Returns how many documents
-/// were acknowledged: keys 0 to that number, each once.
+/// Runs concurrent writers for `duration`. Returns the number of acknowledged writes. Each key
+/// number below that count was written exactly once.
 pub(crate) async fn write_at_once(
     store: &Arc<impl Store>,
     prefix: &'static str,

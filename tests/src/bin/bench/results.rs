@@ -8,11 +8,10 @@ use serde_json::Value;
 use crate::instructions::Instructions;
 use crate::table::Table;
 
-/// Where results go.
 pub(crate) struct Results {
-    /// In JSON, if that is wanted.
+    /// The results collected for `--json`; `None` for text output.
     documents: Option<Vec<Value>>,
-    /// Goals that were not kept, each with its bench.
+    /// The missed goals, each with its bench.
     missed: Vec<String>,
 }
 
@@ -24,13 +23,11 @@ impl Results {
         }
     }
 
-    /// Takes a table.
     pub(crate) fn add_table(&mut self, table: &Table) -> io::Result<()> {
         self.judge(table);
         self.add(table, || table.to_json())
     }
 
-    /// Takes counts of instructions.
     pub(crate) fn add_instructions(&mut self, instructions: &Instructions) -> io::Result<()> {
         self.judge(&instructions.table);
         self.add(instructions, || instructions.to_json())
@@ -43,7 +40,7 @@ impl Results {
         self.missed.extend(missed);
     }
 
-    /// Takes a result as text or as JSON.
+    /// Prints a result as text, or stores it for the JSON output.
     fn add(&mut self, text: &impl Display, document: impl FnOnce() -> Value) -> io::Result<()> {
         match &mut self.documents {
             Some(documents) => documents.push(document()),
@@ -52,7 +49,7 @@ impl Results {
         Ok(())
     }
 
-    /// Prints what has waited for the end, and returns the goals that were not kept.
+    /// Prints the JSON output, if any, and returns the missed goals.
     pub(crate) fn finish(self) -> io::Result<Vec<String>> {
         if let Some(documents) = self.documents {
             print(&format!("{:#}\n", Value::from(documents)))?;
@@ -61,7 +58,7 @@ impl Results {
     }
 }
 
-/// A reader that has gone away, as `head` does, is no failure.
+/// Ignores a closed pipe, as when the output goes to `head`.
 fn print(text: &str) -> io::Result<()> {
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),

@@ -9,57 +9,57 @@ use basic_tests::harness::node::Service;
 use basic_tests::harness::process::{ProcessId, Signal};
 use basic_tests::harness::wait::wait_until;
 
-/// How long a child may take to end after SIGTERM.
+/// How long a dropped child may take to exit after SIGTERM.
 const END_MAX: Duration = Duration::from_secs(10);
-/// The same for one that has something to write before.
+/// The timeout for a graceful shutdown in which the child has output to write first.
 const END_IN_ORDER_MAX: Duration = Duration::from_secs(60);
-/// After so long without an end the signal is repeated: nginx does not see one that comes just before it begins to
-/// wait, until the next.
+/// SIGTERM is resent after this long. nginx misses a signal that arrives just before it starts
+/// waiting for events, until another one arrives.
 const REPEAT_AFTER: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A child process. Dropping it ends it by SIGTERM, so that it ends its own
-/// children too (nginx has some), and by SIGKILL if it does not.
+/// A child process. Dropping it sends SIGTERM, so that it stops its own children (such as nginx's
+/// workers), and then SIGKILL if it does not exit.
 pub(crate) struct Contestant {
     service: Service,
 }
 
 impl Contestant {
-    /// Starts it; its output goes to `log`.
+    /// Starts the process with its output appended to `log`.
     pub(crate) fn start(command: &mut Command, log: &Path) -> anyhow::Result<Contestant> {
         let service = Service::start(command, log.to_owned())
             .with_context(|| format!("cannot start {}", command.get_program().display()))?;
         Ok(Contestant { service })
     }
 
-    /// Kills it at once. Returns the moment before.
+    /// Sends SIGKILL. Returns the time just before it was sent.
     pub(crate) fn kill(&self) -> anyhow::Result<Instant> {
         self.signal(Signal::KILL)
     }
 
-    /// What it has said so far.
+    /// The contents of the log so far.
     pub(crate) fn output(&self) -> String {
         self.service.output()
     }
 
-    /// What it has said after the first `offset` bytes.
+    /// The contents of the log after the first `offset` bytes.
     pub(crate) fn output_from(&self, offset: u64) -> String {
         self.service.output_from(offset)
     }
 
-    /// How many bytes it has said so far.
+    /// The current size of the log, in bytes.
     pub(crate) fn output_length(&self) -> u64 {
         self.service.output_length()
     }
 
-    /// Asks it by a signal to end in order. Returns the moment before.
+    /// Sends a signal. Returns the time just before it was sent.
     pub(crate) fn signal(&self, signal: Signal) -> anyhow::Result<Instant> {
         let moment = Instant::now();
         self.service.signal(signal)?;
         Ok(moment)
     }
 
-    /// Asks it to end in order, and waits until it has.
+    /// Sends SIGTERM and waits for the process to exit.
     pub(crate) async fn end(&self, name: &str) -> anyhow::Result<()> {
         let gone = || async {
             match self.service.id().is_alive() {
@@ -76,7 +76,7 @@ impl Contestant {
         Ok(())
     }
 
-    /// Bytes of its memory that are resident; fails if it has ended.
+    /// The resident memory, in bytes. Fails if the process has exited.
     pub(crate) fn resident(&self) -> anyhow::Result<u64> {
         let usage = self.service.id().usage();
         Ok(usage
@@ -84,7 +84,7 @@ impl Contestant {
             .resident)
     }
 
-    /// The most bytes that were resident at once since it started.
+    /// The peak resident memory since the process started, in bytes.
     pub(crate) fn peak_resident(&self) -> anyhow::Result<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.service.id().pid))?;
         let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
@@ -92,7 +92,7 @@ impl Contestant {
         Ok(peak.trim_end_matches("kB").trim().parse::<u64>()? * 1024)
     }
 
-    /// Fails with its last lines if it has ended.
+    /// Fails with the end of the log if the process has exited.
     pub(crate) fn check_alive(&self, name: &str) -> anyhow::Result<()> {
         if self.service.id().is_alive() {
             return Ok(());
@@ -103,8 +103,7 @@ impl Contestant {
         anyhow::bail!("{name} has ended:\n{}", last.collect::<Vec<_>>().join("\n"))
     }
 
-    /// Processor time of it and its children since their start; fails if it
-    /// has ended.
+    /// The total CPU time of the process and its live children. Fails if it has exited.
     pub(crate) fn processor_time(&self) -> anyhow::Result<Duration> {
         let own = self.service.id();
         let usage = own
@@ -118,20 +117,20 @@ impl Contestant {
 impl Drop for Contestant {
     fn drop(&mut self) {
         let family: Vec<_> = children(self.service.id().pid).collect();
-        // An error means that it has ended already.
+        // An error means that the process has already exited.
         let _ = self.service.signal(Signal::TERM);
         let start = Instant::now();
         while self.service.id().is_alive() && start.elapsed() < END_MAX {
             std::thread::sleep(POLL_INTERVAL);
         }
-        // Whoever outlives the parent; `Service` itself kills the parent.
+        // Kill any surviving children. `Service` kills the parent.
         for child in family {
             let _ = child.signal(Signal::KILL);
         }
     }
 }
 
-/// The children of a process, of all its threads.
+/// The children of all of a process's threads.
 fn children(pid: u32) -> impl Iterator<Item = ProcessId> {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task"))
         .into_iter()

@@ -1,4 +1,4 @@
-//! Delivery through sinks, beside direct POSTs to the same receiver.
+//! Delivery through sinks, compared with direct POSTs to the same receiver.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -174,7 +174,8 @@ impl Receiver {
         Ok(())
     }
 
-    /// The median and 99th percentile in milliseconds. The first write waits for an owner and is not counted.
+    /// The median and 99th percentile, in milliseconds. The first write waits for the sink to get
+    /// an owner and is not counted.
     async fn latency(&self, addresses: &[SocketAddr], samples: usize) -> anyhow::Result<[f64; 2]> {
         let mut times = Vec::new();
         for (number, &address) in (0..).zip(addresses.iter().cycle()).take(samples + 1) {

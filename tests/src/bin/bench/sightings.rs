@@ -11,27 +11,26 @@ use tokio::time::timeout;
 
 use crate::lines::Lines;
 
-/// How long a write may take until it is seen everywhere.
+/// The timeout for a write to become visible on a node.
 const VISIBLE_MAX: Duration = Duration::from_secs(30);
 
 /// An open watch on one node.
 pub(crate) struct Watch {
-    /// What it says.
-    /// On which node, counted from 0.
+    /// The node's index, counted from 0.
     pub(crate) node: usize,
     pub(crate) lines: Lines,
-    /// Reads the keys that changed out of one line.
+    /// Extracts the changed keys from one line.
     pub(crate) keys: fn(&[u8]) -> anyhow::Result<Vec<String>>,
 }
 
-/// Reads watches to their end; dropping it closes them. It remembers every key,
-/// so it holds as much as is written while it lives.
+/// Reads watches in the background; dropping it closes them. It retains every key, so its memory
+/// grows with the number of writes.
 pub(crate) struct Sightings {
     watches: Vec<(usize, Arc<Seen>)>,
     _readers: JoinSet<()>,
 }
 
-/// What one watch has told.
+/// The keys that one watch has reported.
 #[derive(Default)]
 struct Seen {
     state: Mutex<State>,
@@ -41,7 +40,7 @@ struct Seen {
 #[derive(Default)]
 struct State {
     times: HashMap<String, Instant>,
-    /// Why it tells no more.
+    /// Why the watch ended, if it has.
     ended: Option<String>,
 }
 
@@ -59,7 +58,7 @@ impl Sightings {
         }
     }
 
-    /// Waits until every watch has told of this key; returns when the last did.
+    /// Waits until every watch has reported `key`. Returns the time of the last report.
     pub(crate) async fn wait_for(&self, key: &str) -> anyhow::Result<Instant> {
         let mut last = None;
         for (node, seen) in &self.watches {
@@ -109,7 +108,8 @@ impl Seen {
                     anyhow::bail!("{ended}");
                 }
             }
-            // There is one who waits, so a permit left behind is enough.
+            // There is only one waiter, so the permit stored by `notify_one` prevents a lost
+            // wakeup.
             self.changed.notified().await;
         }
     }

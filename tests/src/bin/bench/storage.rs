@@ -25,15 +25,15 @@ use crate::workspace::Workspace;
 const DOCUMENTS: u64 = 500_000;
 const DOCUMENTS_QUICK: u64 = 100_000;
 const VALUE_BYTES: usize = 1024;
-/// For so long the second cluster remembers deletions, and so many times as long it runs: by the
-/// middle of that its feed is full, too.
+/// The churn cluster's tombstone retention, and the number of such periods for which it runs. Its
+/// change feed is full by the middle of the run.
 const HORIZON: Duration = Duration::from_secs(10);
 const HORIZONS: u32 = 16;
-/// Documents that are made and deleted in each tick.
+/// The number of documents created and deleted per tick.
 const CHURN: u64 = 500;
 const TICKS_PER_SECOND: u64 = 4;
 const DELETIONS_PER_SECOND: u64 = CHURN * TICKS_PER_SECOND;
-/// By then all is in the store's file.
+/// Long enough for all writes to be flushed to the store's file.
 const SETTLE: Duration = Duration::from_secs(8);
 const LIMIT: Duration = Duration::from_secs(120);
 
@@ -97,18 +97,18 @@ const COLUMNS: &[Column] = &[
     },
 ];
 
-/// Deletions older than they are remembered cost nothing, whether that is for seconds, as here,
-/// or for a day.
+/// Tombstones older than the retention period must cost nothing, whether that period is seconds, as
+/// here, or a day.
 const GOALS: &[Goal] = &[
-    // A horizon's, and what is made until all have agreed and gone through the store: some
-    // rounds of a 24th of a horizon each. Who lets go of none remembers [`HORIZONS`], 1600 %.
+    // Allows one horizon of tombstones, plus those created until all nodes agree and have scanned
+    // their stores, which takes a few rounds of 1/24 horizon each. Without garbage collection the
+    // figure would be `HORIZONS` horizons, or 1600 %.
     Goal::ours("remembered_percent_of_horizon", Bound::AtMost(200.0)),
-    // What is kept for ever of each deletion grows by a third from 120 s to 160 s, and the disk by
-    // less: it also holds the journal and the feed, which are bounded, and full by then.
+    // A per-deletion leak would grow by a third from 120 s to 160 s. Disk usage would grow less,
+    // because it includes the journal and the feed, which are bounded and full by then.
     Goal::ours("disk_growth_percent", Bound::AtMost(10.0)),
 ];
 
-/// Runs the bench.
 pub(crate) async fn run(arguments: &Arguments, workspace: &Workspace) -> anyhow::Result<Table> {
     let documents = match arguments.quick {
         true => DOCUMENTS_QUICK,
@@ -158,8 +158,8 @@ pub(crate) async fn run(arguments: &Arguments, workspace: &Workspace) -> anyhow:
     })
 }
 
-/// Disk and memory that each of so many documents takes on the first node of a new cluster,
-/// written or deleted again; and memory in all.
+/// Writes documents to a new cluster and, if `deleted`, deletes them. Returns the first node's disk
+/// and memory bytes per document, and its total resident memory in MiB.
 async fn sizes(
     workspace: &Workspace,
     name: &str,
@@ -189,8 +189,8 @@ async fn sizes(
     ])
 }
 
-/// How much of a horizon's deletions is remembered, and how much the disk grows, both in
-/// hundredths.
+/// Returns the retained tombstones as a percentage of one horizon's deletions, and the disk growth
+/// in percent.
 async fn horizon(workspace: &Workspace, round: u16) -> anyhow::Result<Vec<f64>> {
     progress(format!(
         "storage: {} deletions a second for {} s",
@@ -213,7 +213,7 @@ async fn horizon(workspace: &Workspace, round: u16) -> anyhow::Result<Vec<f64>> 
     let began = Instant::now();
     let mut ticks = interval(Duration::from_millis(1000 / TICKS_PER_SECOND));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    // The most that was seen in the third and in the last quarter.
+    // `third` and `last` are the peak disk usage in the third and last quarters of the run.
     let (mut made, mut third, mut last) = (0, 0, 0);
     while began.elapsed() < HORIZON * HORIZONS {
         ticks.tick().await;
@@ -244,7 +244,7 @@ async fn horizon(workspace: &Workspace, round: u16) -> anyhow::Result<Vec<f64>> 
     ])
 }
 
-/// Waits until both nodes hold the same, deletions let go of left out.
+/// Waits until both nodes hold the same data, ignoring garbage-collected tombstones.
 async fn wait_until_equal(cluster: &Agents) -> anyhow::Result<()> {
     let url = format!("http://{}/v1/sync/verify", cluster.api(0)?);
     let client = Client::default();

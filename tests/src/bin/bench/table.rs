@@ -9,59 +9,53 @@ use serde_json::{Map, Value, json};
 use crate::goals::{Goal, Judged};
 use crate::peers::Program;
 
-/// The name of our own row.
+/// The name of the agent's row.
 pub(crate) const OURS: &str = "basic-agent";
 
 /// The result of one bench.
 pub(crate) struct Table {
-    /// Its name on the command line.
+    /// The bench's name on the command line.
     pub(crate) bench: &'static str,
-    /// What was done, in a sentence or two.
+    /// A short description of the workload.
     pub(crate) work: String,
-    /// How many nodes did it.
+    /// The cluster size.
     pub(crate) nodes: u16,
-    /// What was measured.
     pub(crate) columns: &'static [Column],
-    /// Who was measured, ours first.
+    /// One row per contestant, starting with the agent.
     pub(crate) contestants: Vec<Figures>,
     /// Peers that are not installed.
     pub(crate) absent: Vec<Program>,
-    /// What ours is to keep to.
     pub(crate) goals: &'static [Goal],
-    /// What a reader should know to judge the figures.
+    /// Context that a reader needs to interpret the figures.
     pub(crate) notes: Vec<String>,
 }
 
-/// One figure of each contestant.
+/// A metric, with one figure per contestant.
 pub(crate) struct Column {
-    /// Its name in JSON, with its unit.
+    /// The JSON key, which includes the unit.
     pub(crate) key: &'static str,
-    /// Its heading, without the unit.
+    /// The heading, without the unit.
     pub(crate) heading: &'static str,
-    /// Its unit.
     pub(crate) unit: Unit,
-    /// How it follows from what was measured.
     pub(crate) summary: Summary,
 }
 
-/// How many measurements become one figure.
+/// How samples are aggregated into one figure.
 #[derive(Clone, Copy)]
 pub(crate) enum Summary {
-    /// The middle one of those under the column's own key.
+    /// The median of the samples under the column's key.
     Median,
-    /// The middle one of a series that several columns look at.
+    /// The median of a named series, which several columns can share.
     MedianOf(&'static str),
-    /// The largest of such a series.
+    /// The maximum of a named series.
     WorstOf(&'static str),
-    /// All that are under the column's own key together.
+    /// The sum of the samples under the column's key.
     Sum,
-    /// A quartile of a series, where the contestants took turns, round by round. So ours is
-    /// divided by theirs of the same round, and this is the quartile of the ratios too: what
-    /// slowed a whole round down is in none of them.
+    /// A quartile of a named series in which contestants alternate each round. Ratios are computed
+    /// per round before their quartile is taken, so noise that slows a whole round cancels out.
     ByRound(&'static str, Quartile),
 }
 
-/// What a quarter, a half or three quarters of the values are not above.
 #[derive(Clone, Copy)]
 pub(crate) enum Quartile {
     Lower = 1,
@@ -69,35 +63,25 @@ pub(crate) enum Quartile {
     Upper = 3,
 }
 
-/// How a figure is written.
+/// Determines how a figure is formatted.
 #[derive(Clone, Copy)]
 pub(crate) enum Unit {
-    /// Milliseconds.
     Milliseconds,
-    /// Microseconds.
     Microseconds,
-    /// Events in a second.
     PerSecond,
-    /// Hundredths: of one processor core, say.
     Percent,
     /// Percent with three decimals, for figures such as 99.995 %.
     PrecisePercent,
-    /// Mebibytes.
     Mebibytes,
-    /// Things counted.
     Count,
 }
 
-/// A contestant with all that was measured of it.
+/// A contestant and its measurements.
 pub(crate) struct Figures {
-    /// Its name.
     pub(crate) name: String,
-    /// Which version of it.
     pub(crate) version: String,
-    /// Measurements in the order in which they were made, by the key of a column
-    /// or the name of a series, in the column's unit.
+    /// The samples by column key or series name, in chronological order and in the column's unit.
     samples: BTreeMap<&'static str, Vec<f64>>,
-    /// In how many rounds they were made.
     pub(crate) rounds: u16,
 }
 
@@ -111,7 +95,6 @@ impl Figures {
         }
     }
 
-    /// Adds one measurement.
     pub(crate) fn add(&mut self, series: &'static str, value: f64) {
         self.samples.entry(series).or_default().push(value);
     }
@@ -130,7 +113,7 @@ impl Figures {
 }
 
 impl Column {
-    /// Where its measurements are.
+    /// The name of the series that holds the column's samples.
     fn series(&self) -> &'static str {
         match self.summary {
             Summary::Median | Summary::Sum => self.key,
@@ -162,7 +145,7 @@ impl Column {
 }
 
 impl Table {
-    /// Each contestant's figures, then for each peer ours divided by its.
+    /// Each contestant's name and figures.
     fn rows(&self) -> Vec<(String, Vec<Option<f64>>)> {
         let measured = self.contestants.iter();
         let rows = measured.map(|c| (c.name.clone(), c.figures(self.columns)));
@@ -184,7 +167,7 @@ impl Table {
             .collect()
     }
 
-    /// The goals, if ours was measured.
+    /// Evaluates the goals. Returns none if the agent was not measured.
     pub(crate) fn judged(&self) -> Vec<Judged> {
         let contestants = &self.contestants;
         let Some(ours) = contestants.iter().find(|c| c.name == OURS) else {
@@ -208,7 +191,7 @@ impl Table {
         judged.collect()
     }
 
-    /// The same as a JSON document, with every measurement.
+    /// The table as JSON, including every sample.
     pub(crate) fn to_json(&self) -> Value {
         let keyed = |values: &[Option<f64>]| {
             let keys = self.columns.iter().map(|column| column.key.to_owned());
@@ -322,12 +305,10 @@ impl Unit {
     }
 }
 
-/// A duration as a figure of a column in milliseconds.
 pub(crate) fn milliseconds(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e3
 }
 
-/// A duration as a figure of a column in microseconds.
 pub(crate) fn microseconds(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e6
 }
@@ -336,7 +317,7 @@ fn divided(ours: f64, theirs: f64) -> Option<f64> {
     (theirs > 0.0).then(|| ours / theirs)
 }
 
-/// Between two of the values in proportion; so the median of two is their mean.
+/// Interpolates linearly between samples, so the median of two is their mean.
 fn quartile(mut values: Vec<f64>, which: Quartile) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     let quarters = which as usize * values.len().checked_sub(1)?;
@@ -345,7 +326,7 @@ fn quartile(mut values: Vec<f64>, which: Quartile) -> Option<f64> {
     Some(below + (above - below) * (quarters % 4) as f64 / 4.0)
 }
 
-/// The first cell of each line to the left, all others to the right.
+/// Writes aligned columns: the first left-aligned, the others right-aligned.
 pub(crate) fn write_aligned(f: &mut fmt::Formatter<'_>, lines: &[Vec<String>]) -> fmt::Result {
     let width = |column: usize| {
         let cells = lines.iter().filter_map(|line| line.get(column));

@@ -10,19 +10,18 @@ use anyhow::Context;
 use basic_tests::harness::http::Client;
 use tokio::task::JoinSet;
 
-/// Questions a second, to all agents together.
+/// The total polling rate over all agents, in requests per second.
 const QUESTIONS: u32 = 2000;
-/// By when all have to see it.
+/// The timeout for every agent to report the state.
 const SEEN_MAX: Duration = Duration::from_secs(60);
 
-/// Those who are looking; dropping it ends them.
+/// The polling tasks. Dropping this cancels them.
 pub(crate) struct Views {
     looking: JoinSet<anyhow::Result<Instant>>,
 }
 
 impl Views {
-    /// Asks at each of these URLs, which lead to a member as one agent sees it,
-    /// until that agent sees the member in this state.
+    /// Polls each URL, which is one agent's view of a member, until it reports `state`.
     pub(crate) fn look(client: &Arc<Client>, urls: Vec<String>, state: &'static str) -> Views {
         let agents = u32::try_from(urls.len()).unwrap_or(u32::MAX);
         let interval = Duration::from_secs(1) * agents / QUESTIONS;
@@ -33,7 +32,7 @@ impl Views {
         Views { looking }
     }
 
-    /// How long after `moment` each agent saw it, when all have.
+    /// Waits for all agents, and returns how long after `moment` each reported the state.
     pub(crate) async fn since(mut self, moment: Instant) -> anyhow::Result<Vec<Duration>> {
         let mut seen = Vec::new();
         while let Some(finished) = self.looking.join_next().await {

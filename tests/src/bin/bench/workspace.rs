@@ -1,5 +1,5 @@
-//! The directory of one bench, beside the executables, on the same disk as
-//! everybody's data, so that all pay the same for a sync.
+//! A bench's working directory, next to the build directory. All contestants keep their data in it,
+//! so a sync costs the same for each.
 
 use std::path::{Path, PathBuf};
 
@@ -27,7 +27,7 @@ impl Workspace {
         Ok(Workspace { directory })
     }
 
-    /// A new directory in it, with that many nodes' free ports.
+    /// Creates a subdirectory and finds free ports for `nodes` nodes.
     pub(crate) fn layout(&self, name: &str, nodes: u16) -> anyhow::Result<Layout> {
         let directory = self.path().join(name);
         std::fs::create_dir_all(&directory)
@@ -35,12 +35,11 @@ impl Workspace {
         Ok(ports::free_layout(directory, nodes)?)
     }
 
-    /// Leaves the directory where it is, and says where.
+    /// Disables deletion and returns the directory's path.
     pub(crate) fn keep(self) -> PathBuf {
         self.directory.keep()
     }
 
-    /// Where it is.
     pub(crate) fn path(&self) -> &Path {
         self.directory.path()
     }

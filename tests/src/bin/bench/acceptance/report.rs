@@ -8,7 +8,8 @@ use crate::goals::Goal;
 use crate::table::Unit::{Count, Mebibytes, Milliseconds, Percent, PrecisePercent};
 use crate::table::{Column, Figures, OURS, Summary, Table, Unit};
 
-/// In a shorter run, the store's 32 MiB cache is still filling during the first window that is compared.
+/// In a shorter run, the store's 32 MiB cache is still filling during the first of the two compared
+/// windows.
 const FLATNESS_MINUTES_MIN: u32 = 60;
 
 struct Section {

@@ -210,7 +210,7 @@ impl State {
         writes.filter(|w| w.acknowledged && !w.delivered).count()
     }
 
-    /// Reports the minute's spread, logs its failures, and returns the totals for the progress line.
+    /// Reports the minute's spread, logs its failures, and returns totals for the progress line.
     pub(super) fn end_minute(&mut self, report: &mut Report) -> String {
         for (kind, key) in ["read_spread_percent", "spread_percent"].iter().enumerate() {
             let counts = self.served.iter().map(|counts| counts[kind]);

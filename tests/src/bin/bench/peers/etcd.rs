@@ -1,9 +1,8 @@
 //! etcd: a key-value store replicated by Raft.
 //!
-//! A write is acknowledged when a majority has it on disk, and goes through the
-//! leader, so that node comes first here: the writes then take the shortest way
-//! that etcd has. Writes and watches use its native gRPC interface; only the search
-//! for the leader uses the JSON gateway. All settings are its defaults.
+//! A write goes through the leader and is acknowledged once a majority has it on disk. The leader
+//! is therefore node 0 here, which gives writes etcd's shortest path. Writes and watches use the
+//! native gRPC interface; only leader discovery uses the JSON gateway. All settings are defaults.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -25,15 +24,14 @@ use crate::workspace::Workspace;
 
 const READY_MAX: Duration = Duration::from_secs(30);
 
-/// A cluster of etcd.
 pub(crate) struct Etcd {
     members: Vec<Contestant>,
-    /// The leader's first.
+    /// One channel per member, starting with the leader's.
     channels: Vec<Channel>,
 }
 
 impl Etcd {
-    /// A new cluster that has a leader.
+    /// Starts a cluster and waits until it has elected a leader.
     pub(crate) async fn start(
         workspace: &Workspace,
         name: &str,
@@ -101,12 +99,12 @@ impl Store for Etcd {
     }
 
     async fn watch(&self, node: usize) -> anyhow::Result<Watch> {
-        // Every key: from the zero byte on, without an end.
+        // In etcd, a zero byte as both key and range end selects every key.
         let create_request = Some(WatchCreateRequest {
             key: vec![0],
             range_end: vec![0],
         });
-        // A connection of its own, as each of our watches has.
+        // Each watch gets its own connection, as with the agent.
         let channel = Channel::open(self.channel(node)?.address).await?;
         let (first, lines) = channel
             .stream(

@@ -1,8 +1,8 @@
 //! HAProxy as a reverse proxy: one thread per core, which is its default.
 //!
 //! Non-default settings: the required timeouts, round-robin, and upstream connection reuse for new
-//! clients, as in nginx and the agent. Between hosts, buffers are 64 KB instead of 16 KB, and idle TLS
-//! connections stay open between rounds.
+//! clients, as in nginx and the agent. Between hosts, buffers are 64 KB instead of 16 KB, and idle
+//! TLS connections stay open between rounds.
 
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -16,7 +16,8 @@ use crate::peers::tls::Role;
 use crate::service::Contestant;
 use crate::workspace::Workspace;
 
-/// HAProxy before these backends, with that many threads or one a core. Returns where it listens.
+/// Starts HAProxy in front of `backends`, with `workers` threads or one per core. Returns the
+/// process and its listen address.
 pub(crate) fn start(
     workspace: &Workspace,
     backends: &[SocketAddr],

@@ -1,7 +1,7 @@
 //! The programs that the agent is compared with.
 //!
-//! Each runs with its own defaults, except for what the work itself demands;
-//! the file of each says what was set and why.
+//! Each runs with its default settings, except where the workload requires otherwise. Each module
+//! documents what it changes and why.
 
 pub(crate) mod etcd;
 pub(crate) mod galera;
@@ -17,7 +17,7 @@ use std::process::Command;
 
 use basic_tests::harness::binaries::directory_of_this_build;
 
-/// Where a program may be, beyond the PATH of one who is not root.
+/// Searched after `PATH`, which may lack the sbin directories for users other than root.
 const SYSTEM_DIRECTORIES: &str = "/usr/sbin:/usr/bin:/usr/local/sbin:/usr/local/bin";
 
 /// A peer's program.
@@ -36,7 +36,7 @@ pub(crate) enum Program {
 }
 
 impl Program {
-    /// Its name, which is that of its executable.
+    /// The program's name, which is also its executable's.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Program::Etcd => "etcd",
@@ -47,7 +47,7 @@ impl Program {
         }
     }
 
-    /// How to get it.
+    /// Installation instructions.
     pub(crate) fn advice(self) -> String {
         let package = match self {
             Program::Etcd => "etcd-server",
@@ -74,7 +74,7 @@ impl Program {
         candidates.into_iter().find(|candidate| candidate.is_file())
     }
 
-    /// What it says of its version: the first word with a digit and a dot in it.
+    /// The version that the program prints: the first word that looks like a dotted number.
     pub(crate) fn version(self) -> String {
         let argument = match self {
             Program::Etcd | Program::Serf => "version",
@@ -93,7 +93,7 @@ impl Program {
         let Ok(output) = Command::new(program).arg(argument).output() else {
             return String::new();
         };
-        // nginx says it on the error output.
+        // nginx prints its version to standard error.
         let text = [output.stdout, output.stderr].concat();
         let text = String::from_utf8_lossy(&text).into_owned();
         version_in(&text).unwrap_or_default().to_owned()

@@ -15,7 +15,8 @@ use crate::peers::tls::Role;
 use crate::service::Contestant;
 use crate::workspace::Workspace;
 
-/// nginx before these backends, with that many workers or one a core. Returns where it listens.
+/// Starts nginx in front of `backends`, with `workers` processes or one per core. Returns the
+/// process and its listen address.
 pub(crate) fn start(
     workspace: &Workspace,
     backends: &[SocketAddr],
@@ -24,7 +25,7 @@ pub(crate) fn start(
     start_as(workspace, backends, &processes(workers), |command| command)
 }
 
-/// The same as one process that does all, by the command that `run_as` makes of the usual one.
+/// Like [`start`], but in single-process mode, with the command passed through `run_as`.
 pub(crate) fn start_alone(
     workspace: &Workspace,
     backends: &[SocketAddr],
@@ -42,7 +43,8 @@ pub(super) fn start_tls(
 ) -> anyhow::Result<Contestant> {
     let (listen, local) = (node.proxy(), upstream("local", &[backend]));
     let server = match role {
-        // An upstream cannot mix plain and TLS servers. A hash of two counters selects the local share.
+        // An upstream cannot mix plain and TLS servers. A hash of two counters selects the local
+        // share.
         Role::Front(remotes) => format!(
             "{}
   split_clients $connection.$connection_requests $is_local {{ {:.2}% 1; * 0; }}

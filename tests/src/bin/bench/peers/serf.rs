@@ -1,9 +1,8 @@
 //! serf: gossip membership with SWIM failure detection.
 //!
-//! It comes with named timings; `lan` is the default, `local` the fastest. All
-//! other settings are defaults. What it sees is read from its log, which has a
-//! line for each event as it happens: asking it by its command line would cost
-//! a process, and some ten milliseconds, for every question.
+//! serf has named timing profiles: `lan` is the default and `local` the fastest. All other settings
+//! are defaults. Membership events are read from its log, which gets a line as each one happens.
+//! Polling with its CLI would cost a process and about ten milliseconds per query.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -19,7 +18,7 @@ use crate::service::Contestant;
 use crate::workspace::Workspace;
 
 const READY_MAX: Duration = Duration::from_secs(60);
-/// By when an event has to be seen by all.
+/// The timeout for all nodes to report an event.
 const SEEN_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -32,7 +31,7 @@ pub(crate) struct Serf {
 }
 
 impl Serf {
-    /// Agents that all know each other.
+    /// Starts a cluster and waits until every agent knows all others.
     pub(crate) async fn start(
         workspace: &Workspace,
         name: &str,
@@ -78,14 +77,14 @@ impl Serf {
             command.arg(format!("-retry-join={}", other.peer()));
         }
         let log = self.layout.directory().join(format!("{}.log", node.id()));
-        // A restarted agent must not read the events of the one before.
+        // A restarted agent's log must not contain its predecessor's events.
         if log.exists() {
             std::fs::remove_file(&log)?;
         }
         Contestant::start(&mut command, &log)
     }
 
-    /// Waits until `observer` has said after `from` bytes of its log that `node` is there.
+    /// Waits until the log of `observer`, after byte offset `from`, reports that `node` joined.
     async fn wait_joined(&self, observer: usize, node: usize, from: u64) -> anyhow::Result<()> {
         let needle = event("EventMemberJoin", node);
         wait_until(
@@ -102,8 +101,8 @@ impl Serf {
         Ok(())
     }
 
-    /// How long after `since` each other node had said this, beyond what it had
-    /// said before.
+    /// The time from `since` until each other node logged `event`. `before` holds the log offsets
+    /// at which to start searching.
     async fn seen_by_others(
         &self,
         node: usize,
@@ -128,7 +127,7 @@ impl Serf {
         Ok(seen)
     }
 
-    /// Starts a node again, and waits until all is as before.
+    /// Restarts a node and waits until it and all others see each other.
     async fn restart(&mut self, node: usize) -> anyhow::Result<()> {
         let before = self.log_lengths();
         let layout = self.layout.iter().nth(node);
@@ -169,7 +168,7 @@ impl Group for Serf {
 
     async fn leave(&mut self, node: usize) -> anyhow::Result<Leave> {
         let before = self.log_lengths();
-        // An interrupt means an orderly leave.
+        // serf leaves gracefully on SIGINT.
         let asked = self.agents[node].signal(Signal::INT)?;
         let event = event("EventMemberLeave", node);
         let seen = self.seen_by_others(node, &event, &before, asked).await?;
@@ -189,7 +188,7 @@ impl Drop for Serf {
     }
 }
 
-/// How the log tells of an event at a node, up to its address.
+/// The text that serf logs for an event about a node, up to the node's address.
 fn event(kind: &str, node: usize) -> String {
     format!("{kind}: n{} ", node + 1)
 }

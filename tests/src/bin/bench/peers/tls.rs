@@ -1,7 +1,7 @@
 //! nginx or HAProxy with one instance per backend, as on separate hosts.
 //!
-//! The first instance takes the load. It balances over its own backend, in plain HTTP, and the other
-//! instances, over TLS 1.3 with keep-alive. The cipher is OpenSSL's default, AES-256-GCM.
+//! The first instance takes the load. It balances over its own backend, in plain HTTP, and the
+//! other instances, over TLS 1.3 with keep-alive. The cipher is OpenSSL's default, AES-256-GCM.
 //! Certificates are not verified, which would affect only the handshakes.
 
 use std::net::SocketAddr;
