@@ -9,7 +9,7 @@ use basic_tests::harness::wait::wait_until;
 
 use crate::arguments::Target;
 use crate::failure::Failure;
-use crate::state::{self, State};
+use crate::state::State;
 use crate::{down, output};
 
 /// A killed process exits immediately unless it is blocked on disk I/O.
@@ -50,8 +50,7 @@ pub(crate) async fn cont(directory: &Path, target: &Target) -> Result<(), Failur
 
 /// `leave N`: makes the agent leave gracefully and waits for it to exit.
 pub(crate) async fn leave(directory: &Path, number: u16) -> Result<(), Failure> {
-    let state = State::load(directory)?;
-    let _lock = state::lock(directory)?;
+    let (state, _lock) = State::load_locked(directory)?;
     let (node, processes) = state.node(number)?;
     let Some(agent) = processes.agent.filter(|agent| agent.is_alive()) else {
         return Err(Failure::NotRunning(format!(
@@ -87,8 +86,7 @@ fn signal(
     signal: Signal,
     done: &str,
 ) -> Result<Vec<ProcessId>, Failure> {
-    let state = State::load(directory)?;
-    let _lock = state::lock(directory)?;
+    let (state, _lock) = State::load_locked(directory)?;
     let (node, processes) = state.node(target.node)?;
     let number = node.number();
     let mut reached = Vec::new();

@@ -8,7 +8,7 @@ use basic_tests::harness::process::{ProcessId, Signal};
 use crate::disturb::KILL_LIMIT;
 use crate::failure::Failure;
 use crate::output;
-use crate::state::{self, State};
+use crate::state::State;
 
 /// How long agents may take to leave and drain after SIGTERM.
 const AGENT_GRACE: Duration = Duration::from_secs(15);
@@ -27,10 +27,7 @@ pub(crate) async fn down(directory: &Path, kill: bool) -> Result<(), Failure> {
 }
 
 async fn down_one(directory: &Path, kill: bool) -> Result<(), Failure> {
-    // Fail before locking, which would create the directory of a nonexistent cluster.
-    State::load(directory)?;
-    let _lock = state::lock(directory)?;
-    let state = State::load(directory)?;
+    let (state, _lock) = State::load_locked(directory)?;
     match kill {
         true => kill_all(&state).await,
         false => stop_all(&state).await,

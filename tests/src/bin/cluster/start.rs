@@ -12,7 +12,7 @@ use basic_tests::harness::process::{Activity, spawn_detached};
 use crate::failure::Failure;
 use crate::output;
 use crate::probe::Probe;
-use crate::state::{self, State};
+use crate::state::State;
 
 /// The readiness timeout. It is extended for each node being started, because they share the CPUs.
 /// Both values are generous, to allow for busy machines.
@@ -26,10 +26,7 @@ const LAST_LINES: usize = 20;
 
 /// `restart N`: starts whichever of agent and server is down.
 pub(crate) async fn restart(directory: &Path, number: u16) -> Result<(), Failure> {
-    let mut state = State::load(directory)?;
-    let lock = state::lock(directory)?;
-    // Reload the state, which may have changed while another command held the lock.
-    state = State::find(directory)?.unwrap_or(state);
+    let (mut state, lock) = State::load_locked(directory)?;
     let (node, before) = state.node(number)?;
     for (name, process) in [("agent", before.agent), ("server", before.app)] {
         if process.and_then(|process| process.activity()) == Some(Activity::Stopped) {

@@ -108,6 +108,14 @@ impl State {
         })
     }
 
+    /// Waits for the directory's lock, and then loads the state that its last holder left.
+    pub(crate) fn load_locked(directory: &Path) -> Result<(Self, File), Failure> {
+        // Fail before locking, which would create the directory of a nonexistent cluster.
+        Self::load(directory)?;
+        let lock = lock(directory)?;
+        Ok((Self::load(directory)?, lock))
+    }
+
     /// The standby of the cluster in this directory, if one was started and not taken down.
     pub(crate) fn find_standby(directory: &Path) -> Result<Option<Self>, Failure> {
         Self::find(&standby_directory(directory))
