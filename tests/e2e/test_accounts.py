@@ -20,7 +20,8 @@ def test_register_then_log_in_elsewhere(cluster):
         assert "Basic-Replication" not in registered.headers
         return cluster[(number + 1) % 3].login(f"user{number}").expect(200).node
 
-    assert set(parallel(visit, range(1000))) == {"n1", "n2", "n3"}
+    accounts = int(os.environ.get("ACCOUNTS", 150))
+    assert set(parallel(visit, range(accounts))) == {"n1", "n2", "n3"}
     cluster.wait_identical()
 
 

@@ -11,7 +11,7 @@
 //!   clocks are in [`clocks`], those about single messages of a pull in [`pulls`].
 //!
 //! A failure prints the seed, the options and the command that replays it:
-//! `SIMULATION_SEED=n cargo nextest run -p basic-tests --test simulation many_seeds`.
+//! `SIMULATION_SEED=n cargo nextest run -p basic-simulation many_seeds`.
 //! `SIMULATION_SEEDS=n` sets how many seeds a run covers, `SIMULATION_FIRST=n` the first of
 //! them; `scripts/soak simulation` runs many such runs, on all cores.
 #![forbid(unsafe_code)]

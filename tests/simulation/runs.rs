@@ -38,7 +38,7 @@ pub(crate) fn run(seed: u64) -> World {
     outcome.unwrap_or_else(|panic| {
         eprintln!(
             "seed {seed} failed with {options:?}\nreplay: SIMULATION_SEED={seed} \
-             cargo nextest run -p basic-tests --test simulation many_seeds"
+             cargo nextest run -p basic-simulation many_seeds"
         );
         resume_unwind(panic)
     })

@@ -89,11 +89,13 @@ async fn thirty_nodes_converge_and_detect_a_failure_quickly() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long: scripts/soak scale runs it"]
 async fn a_hundred_nodes_converge_and_detect_a_failure_quickly() {
     detects(forms(plan(100)).await, 3).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long: scripts/soak scale runs it"]
 async fn a_hundred_nodes_converge_quickly_without_connections_too() {
     let plan = Plan {
         connections: false,
