@@ -134,9 +134,9 @@ def test_rows_keep_their_types_and_a_rebuilt_table_loses_no_deletion(cluster):
             "sinks.unified-auth-permissions", url=receiver.url, source="table:user_permissions"
         )
         cluster.start(USERS, nodes=1)
-        assert "does not exist" in wait(
-            lambda: wait_sink(node, "unified-auth-permissions", state="blocked")["error"]
-        )
+        # At first the sink is blocked because the database is not ready.
+        missing = "unified-auth-permissions"
+        wait(lambda: "does not exist" in wait_sink(node, missing, state="blocked")["error"])
         receiver.after(sql, PERMISSIONS, "INSERT INTO user_permissions VALUES (1, 'read')")
         revoked = receiver.after(sql, "DELETE FROM user_permissions")
         assert (revoked["event_type"], revoked["user_id"]) == ("permission.deleted", 1)
