@@ -4,12 +4,13 @@ import os
 import shutil
 import signal
 import tempfile
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
 pytest.register_assert_rewrite(
+    "applications",
     "dashboard",
     "django_app",
     "engines",
@@ -23,7 +24,9 @@ pytest.register_assert_rewrite(
 
 import engines  # noqa: E402
 from hosts import Hosts  # noqa: E402
+from machines import Machine  # noqa: E402
 from managed import ManagedHosts  # noqa: E402
+from namespaces import Namespace  # noqa: E402
 from nodes import AGENT, Cluster  # noqa: E402
 from support import BINARIES, SCRIPTS, parallel, run  # noqa: E402
 
@@ -141,6 +144,27 @@ def deb(root):
     """The Debian package of the binary under test. The tarball is beside it."""
     run(SCRIPTS / "package", "--binary", AGENT, "--output", root, "--", "--fast")
     return next(root.glob("*.deb"))
+
+
+@pytest.fixture
+def switch():
+    with closing(Namespace()) as switch:
+        switch.ip("link add name switch up type bridge")
+        yield switch
+
+
+@pytest.fixture
+def boot(mounts, directory, switch):
+    """Boots some machines with systemd. The test's module defines the fixture `mounts`."""
+    with ExitStack() as stack:
+
+        def boot(count):
+            made = (Machine(number + 1, directory, switch, mounts) for number in range(count))
+            machines = [stack.enter_context(closing(machine)) for machine in made]
+            parallel(Machine.wait_booted, machines)
+            return machines
+
+        yield boot
 
 
 @pytest.fixture

@@ -37,17 +37,16 @@ exec systemd-nspawn --directory=/run/machine --register=no --keep-unit --link-jo
 
 
 class Machine:
-    def __init__(self, number, directory, switch, deb):
+    def __init__(self, number, directory, switch, mounts):
+        """`mounts` maps paths in the machine to this host's files, which it may only read."""
         self.name, self.address = f"n{number}", f"10.0.0.{number}"
         self.switch, self.network = switch, attach(switch, self.name, self.address)
         cgroups = run("findmnt", "--types=cgroup2", "--first-only", "-no", "TARGET").strip()
         self.cgroup = Path(tempfile.mkdtemp(prefix="basic-test-", dir=cgroups))
         self.container = Process(directory / f"{self.name}.log")
-        options = [
-            f"--machine={self.name}",
-            f"--bind-ro={deb}:/opt/basic-agent.deb",
-            f"--bind-ro={BINARIES}/sample-server:/opt/sample-server",
-        ]
+        mounts = {"/opt/sample-server": BINARIES / "sample-server"} | mounts
+        options = [f"--machine={self.name}"]
+        options += [f"--bind-ro={source}:{path}" for path, source in mounts.items()]
         with self.network:
             boot = ("sh", "-ec", BOOT, "sh", *options)
             self.container.start("sh", "-ec", ENTER_CGROUP, self.cgroup, *boot)

@@ -4,12 +4,11 @@ import http.client
 import itertools
 import json
 import time
-from contextlib import ExitStack, closing, suppress
+from contextlib import closing, suppress
 
 import pytest
 
-from machines import Machine, attach
-from namespaces import Namespace
+from machines import attach
 from support import TIMEOUT, parallel, repeating, wait
 
 INSTALL = "apt-get install -y /opt/basic-agent.deb"
@@ -42,24 +41,8 @@ SERVERS = {
 
 
 @pytest.fixture
-def switch():
-    with closing(Namespace()) as switch:
-        switch.ip("link add name switch up type bridge")
-        yield switch
-
-
-@pytest.fixture
-def boot(deb, directory, switch):
-    """Boots some machines, on which the package is not installed yet."""
-    with ExitStack() as stack:
-
-        def boot(count):
-            made = (Machine(number + 1, directory, switch, deb) for number in range(count))
-            machines = [stack.enter_context(closing(machine)) for machine in made]
-            parallel(Machine.wait_booted, machines)
-            return machines
-
-        yield boot
+def mounts(deb):
+    return {"/opt/basic-agent.deb": deb}
 
 
 @pytest.fixture
